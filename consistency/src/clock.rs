@@ -138,13 +138,21 @@ impl Clock {
     ///
     /// # Errors
     /// [`ClockAhead`] when it lies too far ahead.
-    pub fn observe(&mut self, remote: Hlc) -> Result<(), ClockAhead> {
+    pub fn adopt(&mut self, remote: Hlc) -> Result<(), ClockAhead> {
         self.check(remote)?;
         self.raise(remote);
         Ok(())
     }
 
-    /// Takes over a value without a look at how far ahead it is. Beside [`Clock::observe`] only mutants call it.
+    /// As [`Clock::adopt`], for a program that sets no bounds.
+    ///
+    /// # Errors
+    /// [`ClockAhead`] when it lies more than [`CLOCK_AHEAD_MAX_MS`] ahead of `now`.
+    pub fn observe(&mut self, now: Now, remote: Hlc) -> Result<(), ClockAhead> {
+        check_ahead(now, remote).map(|()| self.raise(remote))
+    }
+
+    /// Takes over a value without a look at how far ahead it is. Outside this file only mutants call it.
     pub(crate) fn raise(&mut self, remote: Hlc) {
         self.last = self.last.max(remote);
     }
@@ -198,10 +206,10 @@ mod tests {
         let mut clock = Clock::resume(Hlc::ZERO);
         clock.set_bounds(at(1000), false);
         clock.tick(at(1000));
-        let refused = clock.observe(Hlc::from_ms(601_000));
+        let refused = clock.adopt(Hlc::from_ms(601_000));
         assert_eq!(refused, Err(ClockAhead { ahead_ms: 600_000 }));
         assert!(clock.tick(at(1001)).ms() < 1010);
-        assert!(clock.observe(Hlc::from_ms(1500)).is_ok());
+        assert!(clock.adopt(Hlc::from_ms(1500)).is_ok());
         assert!(clock.tick(at(1001)) > Hlc::from_ms(1500));
     }
 

@@ -118,6 +118,10 @@ pub const LOG_AGE_S: u64 = 72 * 3600;
 /// Shards whose logs are looked at in one step, to drop what they need not hold.
 pub const LOGS_LOOKED_AT: usize = 256;
 
+/// Kept for programs of version 0.1.0 that name it.
+#[deprecated(note = "no node goes by it")]
+pub const AGREED_MS: u64 = 10_000;
+
 /// For so long at least a deletion is remembered, milliseconds: longer than a backup restored at home, a retried request or
 /// a page of rows may be under way.
 pub const DELETED_MS: u64 = 600_000;

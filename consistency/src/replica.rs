@@ -473,7 +473,7 @@ impl Replica {
         let admitted = self.admit(&job.request);
         // Once taken over it is below the clock's durable bound: a restart knows that it may be from before.
         let known = match issued {
-            Some(issued) if admitted.is_ok() => self.clock.observe(issued),
+            Some(issued) if admitted.is_ok() => self.clock.adopt(issued),
             _ => Ok(()),
         };
         if let Err(refusal) = admitted.and(known.map_err(|ahead| local::from_the_future(&ahead))) {
@@ -560,7 +560,7 @@ impl Replica {
         }
         match self.rules.broken(Mutant::ClockNotMerged) {
             true => self.clock.check(remote),
-            false => self.clock.observe(remote),
+            false => self.clock.adopt(remote),
         }
     }
 

@@ -167,7 +167,7 @@ impl Replica {
             return false;
         };
         self.proposals.remove(&vote.round);
-        let _ = self.clock.observe(Hlc(promised.n));
+        let _ = self.clock.adopt(Hlc(promised.n));
         match promised.origin.node == self.me.node {
             true => self.owners.forget(row),
             false => self.owners.keep(row, promised.origin.node, now),

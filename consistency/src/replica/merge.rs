@@ -42,7 +42,7 @@ impl Replica {
             | State::Distinct(_)
             | State::Siblings(_) => Hlc::ZERO,
         };
-        self.clock.observe(written).map_err(|ahead| {
+        self.clock.adopt(written).map_err(|ahead| {
             let message = format!(
                 "the backup holds a row that was written by {ahead}: mend this node's clock, or restore when its time has come"
             );

@@ -171,7 +171,7 @@ impl Replica {
     /// Raises this node's clock to the newest that a session has seen: what it writes is stamped later, and what it saw
     /// expired stays so.
     pub(super) fn take_up(&mut self, newest: Hlc) -> Result<(), Refusal> {
-        let known = self.clock.observe(newest);
+        let known = self.clock.adopt(newest);
         known.map_err(|_| {
             Refusal::not_applied(
                 Reason::Invalid,

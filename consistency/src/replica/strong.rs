@@ -618,7 +618,7 @@ impl Replica {
     pub(super) fn on_proposal_refused(&mut self, turn: &mut Turn<'_>, row: &Row, promised: Ballot) {
         turn.note(Note::Nacked);
         // Ballots are clock values: having seen it, the next one lies above.
-        let _ = self.clock.observe(Hlc(promised.n));
+        let _ = self.clock.adopt(Hlc(promised.n));
         if self.yields(turn, row, promised) && self.begin_combining(turn, row) {
             return;
         }
