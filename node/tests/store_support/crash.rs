@@ -170,6 +170,7 @@ pub(crate) fn failed_sync(engine: Engine) {
     let store = open(engine, &dir, OPTIONS).unwrap();
     store.apply(&groups::group(0)).unwrap();
     store.sync().unwrap();
+    let file = std::fs::File::open(dir.join("current/db/db"));
     disk.cut();
     // The batch may already be refused by the engine; the sync at the latest has to fail.
     let applied = store.apply(&[put(Family::Data, "late", "x")]);
@@ -190,6 +191,12 @@ pub(crate) fn failed_sync(engine: Engine) {
     assert_eq!(store.get(Family::Data, b"later").unwrap(), None);
     assert_eq!(groups::check(&*store, Some(0)), Ok(Some(0)), "reads go on");
     drop(store);
+    if engine == Engine::Sled {
+        // A thread of sled's pool may still have the file, and its lock: until then the disk can not be unmounted.
+        let mut wait = Command::new("flock");
+        wait.args(["-w", "60", "0"]).stdin(file.unwrap());
+        assert!(wait.status().unwrap().success());
+    }
 
     disk.restore();
     let store = open(engine, &dir, OPTIONS).unwrap();
