@@ -4,8 +4,8 @@
 //   npx tsc --strict --target es2022 --module nodenext --lib es2022,dom --types node client.mts
 //   node client.mjs http://127.0.0.1:7201 http://127.0.0.1:7202
 //
-// NODE_EXTRA_CA_CERTS=certs/ca.crt makes Node.js believe https:// addresses of a cluster with certificates, but its `fetch` can
-// not show one without another package: calls are refused there as UNAUTHENTICATED.
+// NODE_EXTRA_CA_CERTS=certs/ca.crt makes Node.js believe https:// addresses of a cluster with certificates, and HANSA_TOKEN
+// says who asks there: `hansa access token` makes one.
 //
 // Each address is where a node serves its console. The first is asked to put and get at every level, to compare and set, and to
 // count once although it is asked twice; then a session moves to the second with its token. Every step checks what came
@@ -61,12 +61,15 @@ class Refused extends Error {
 }
 
 class Node {
-  constructor(readonly address: string) {}
+  constructor(
+    readonly address: string,
+    readonly token?: string,
+  ) {}
 
   async call<Name extends keyof Calls>(name: Name, request: Calls[Name][0]): Promise<Calls[Name][1]> {
     const response = await fetch(`${this.address}/v1/kv/${name}`, {
       method: "POST",
-      headers: { "content-type": "application/json" },
+      headers: { "content-type": "application/json", ...(this.token ? { authorization: `Bearer ${this.token}` } : {}) },
       body: JSON.stringify(request),
       signal: AbortSignal.timeout(10_000),
     });
@@ -136,7 +139,7 @@ async function moveSession(first: Node, second: Node, run: string): Promise<void
   check(got.value === "seen", `the session lost its write: ${got.value}`);
 }
 
-const [first, second] = process.argv.slice(2).map((address) => new Node(address));
+const [first, second] = process.argv.slice(2).map((address) => new Node(address, process.env.HANSA_TOKEN?.trim()));
 if (!first || !second) {
   console.error("usage: client.mjs http[s]://HOST:PORT http[s]://HOST:PORT");
   process.exit(2);

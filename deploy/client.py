@@ -4,6 +4,7 @@
     pip install grpcio grpcio-reflection
     deploy/client.py 127.0.0.1:7101 127.0.0.1:7102
     deploy/client.py --certs certs eu-1:7101 us-1:7101        where the cluster has certificates: see `hansa certs`
+    HANSA_TOKEN=... deploy/client.py --certs certs ...        with a token, for which ca.crt is enough
 
 It asks the first endpoint what `hansa.v1.Kv` looks like, then puts and gets at every level, compares and sets,
 increments a counter at most once although it asks twice, and moves a session from the first endpoint to the
@@ -17,6 +18,7 @@ The keyspaces are those of deploy/compose/topology.toml and of `hansa demo`: pro
 from __future__ import annotations
 
 import argparse
+import os
 import queue
 import random
 import sys
@@ -46,8 +48,11 @@ Message = Any
 
 
 def credentials(certs: Path, user: str) -> grpc.ChannelCredentials:
-    """Whom this client believes, and who it says it is: files of a folder that `hansa certs` made."""
+    """Whom this client believes, and who it says it is: files of a folder that `hansa certs` made, or a token."""
     authority, key, certificate = (certs / name for name in ("ca.crt", f"{user}.key", f"{user}.crt"))
+    if token := os.environ.get("HANSA_TOKEN", "").strip():
+        believed = grpc.ssl_channel_credentials(authority.read_bytes())
+        return grpc.composite_channel_credentials(believed, grpc.access_token_call_credentials(token))
     return grpc.ssl_channel_credentials(authority.read_bytes(), key.read_bytes(), certificate.read_bytes())
 
 

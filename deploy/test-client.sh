@@ -295,6 +295,24 @@ run_secured() {
     say "without a certificate: refused"
 }
 
+# The same with access rules, and a token in the place of a certificate.
+run_tokens() {
+    step="tokens"
+    local certs=$work/certs urls=("${pages[@]/#/https://}") token
+    local access=(env -i "${secured[@]}" "$binary" access --endpoint "${clients[0]}")
+    printf 'roles.app = [{ may = ["read", "write", "status"] }]\nusers.app.roles = ["app"]\n' >"$work/access.toml"
+    "${access[@]}" apply "$work/access.toml" --yes >"$work/access.out" 2>&1 || fail "$(cat "$work/access.out")"
+    token=$("${access[@]}" token app) || fail "no token"
+    with_token() {
+        env HANSA_TOKEN="$token" NODE_EXTRA_CA_CERTS="$certs/ca.crt" "$@" >"$work/client.out" 2>&1 || fail "$(cat "$work/client.out")"
+        say "${2##*/} with a token: ok"
+    }
+    ! has_grpc || with_token "$python" "$here/client.py" --certs "$certs" --user nobody "${clients[@]:0:2}"
+    [[ ! -f $work/npm/client.mjs ]] || with_token node "$work/npm/client.mjs" "${urls[@]:0:2}"
+    shown=(--cacert "$certs/ca.crt" --oauth2-bearer "$token")
+    run_curl "${urls[0]}"
+}
+
 stop_nodes() {
     step="stop of the nodes"
     local at code
@@ -320,6 +338,7 @@ run_browser
 run_prometheus
 stop_nodes
 run_secured
+run_tokens
 stop_nodes
 say "ok"
 finish

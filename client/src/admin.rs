@@ -1,34 +1,38 @@
 //! What operators ask one node: status, topology, digests, backups, lost values; and a demo's links.
 
+mod security;
+
 use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_proto::v1;
 use hansa_proto::v1::admin_client::AdminClient;
+use hansa_proto::v1::security_client::SecurityClient;
 use tokio::time::timeout;
-use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 use tonic_types::StatusExt as _;
 
 pub use hansa_proto::v1::{
-    Conflict, ConflictSide, ConflictsReply, ConflictsRequest, Decider, DigestReply, HotKey,
-    KeyspaceDigest, KeyspaceInfo, KeyspaceStatus, LinkDirection, LinkState, NodeInfo, PeerStatus,
-    RegionInfo, RegionTrip, RepairPair, RepairReply, RepairRow, RepairStart, ShardDigest,
-    ShardPage, Standing, StatusReply, TopologyReply,
+    AccessReply, AuditReply, AuditRequest, Conflict, ConflictSide, ConflictsReply,
+    ConflictsRequest, DataKey, Decider, DigestReply, EraseReply, EraseRequest, EraseStep, HotKey,
+    KeysReply, KeyspaceDigest, KeyspaceInfo, KeyspaceStatus, LinkDirection, LinkState, NodeInfo,
+    PeerStatus, RegionInfo, RegionTrip, RepairPair, RepairReply, RepairRow, RepairStart,
+    ResidencyReply, Rotate, ShardDigest, ShardPage, Standing, StatusReply, TopologyReply,
 };
 
-use crate::dial::{Address, Certs};
+use crate::dial::{Address, Bearer, Certs, Connection};
 use crate::error::{Applied, Error, ErrorKind, what_came_first};
 
 /// The longest reply that is read, bytes: the metrics of a node with hundreds of keyspaces.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
-/// A connection to one node's `Admin` service. The replies are the wire's own messages: see
-/// `admin.proto` for units and bounds.
+/// A connection to one node's services `Admin` and `Security`. The replies are the wire's own messages: see
+/// `admin.proto` and `security.proto` for units and bounds.
 #[derive(Clone, Debug)]
 pub struct Admin {
     url: String,
-    client: AdminClient<Channel>,
+    client: AdminClient<Connection>,
+    security: SecurityClient<Connection>,
     time: Duration,
 }
 
@@ -51,7 +55,21 @@ impl Admin {
         certs: Option<&Certs>,
         time: Duration,
     ) -> Result<Admin, Error> {
-        let address = Address::new(url, certs, time)?;
+        Admin::connect_as(url, certs, None, time).await
+    }
+
+    /// The same as the user of a token, if one is given.
+    ///
+    /// # Errors
+    /// As [`connect_with`](Admin::connect_with), and when the token is none, or would go to another machine in plain text.
+    pub async fn connect_as(
+        url: &str,
+        certs: Option<&Certs>,
+        token: Option<&str>,
+        time: Duration,
+    ) -> Result<Admin, Error> {
+        let bearer = token.map(Bearer::of).transpose()?.unwrap_or_default();
+        let address = Address::new(url, (certs, bearer), time)?;
         let failed = |why: &str| Error::unreachable(format!("{url}: {why}")).at(url, 1);
         let connection = timeout(time, address.connect())
             .await
@@ -59,6 +77,7 @@ impl Admin {
             .map_err(|error| failed(error.message()))?;
         Ok(Admin {
             url: url.to_owned(),
+            security: SecurityClient::new(connection.clone()),
             client: AdminClient::new(connection).max_decoding_message_size(REPLY_BYTES_MAX),
             time,
         })
@@ -216,7 +235,7 @@ impl Admin {
     /// When the keyspace or the shard is unknown, this node does not hold it (`NOT_HERE`: ask another one) or
     /// no answer comes in time.
     pub async fn read_shard(&self, keyspace: &str, shard: u32) -> Result<ShardPages, Error> {
-        self.shard_pages(keyspace, shard, false).await
+        self.shard_pages(shard_of(keyspace, shard)).await
     }
 
     /// As [`Admin::read_shard`], with the strong writes that this node accepted and does not know to be decided:
@@ -229,21 +248,15 @@ impl Admin {
         keyspace: &str,
         shard: u32,
     ) -> Result<ShardPages, Error> {
-        self.shard_pages(keyspace, shard, true).await
+        self.shard_pages(v1::ReadShardRequest {
+            undecided: true,
+            ..shard_of(keyspace, shard)
+        })
+        .await
     }
 
-    async fn shard_pages(
-        &self,
-        keyspace: &str,
-        shard: u32,
-        undecided: bool,
-    ) -> Result<ShardPages, Error> {
+    async fn shard_pages(&self, request: v1::ReadShardRequest) -> Result<ShardPages, Error> {
         let mut client = self.client.clone();
-        let request = v1::ReadShardRequest {
-            keyspace: keyspace.to_owned(),
-            shard,
-            undecided,
-        };
         let pages = self
             .bounded(client.read_shard(request), Applied::No)
             .await?;
@@ -312,6 +325,14 @@ impl Admin {
     }
 }
 
+fn shard_of(keyspace: &str, shard: u32) -> v1::ReadShardRequest {
+    v1::ReadShardRequest {
+        keyspace: keyspace.to_owned(),
+        shard,
+        ..v1::ReadShardRequest::default()
+    }
+}
+
 /// The pages of one shard, in order. The shard was read completely when they end without an error.
 #[derive(Debug)]
 pub struct ShardPages {
@@ -356,7 +377,14 @@ fn refusal(url: &str, status: &Status, lost: Applied) -> Error {
         let retry = status.get_details_retry_info();
         let kind = ErrorKind::of_refusal(code, &info.reason, applied);
         let field = info.metadata.get("field").cloned();
+        let regions = info
+            .metadata
+            .get("regions")
+            .into_iter()
+            .flat_map(|it| it.split(','));
+        let regions = regions.map(str::to_owned).collect();
         return Error::new(kind, applied, info.reason, status.message())
+            .with_regions(regions)
             .with_field(field.unwrap_or_default())
             .with_retry_after(retry.and_then(|info| info.retry_delay));
     }

@@ -340,7 +340,11 @@ impl<R> Call<R> {
         reply.map_err(|error| error.of_write(named))
     }
 
-    fn reply(&self, body: ReplyBody, about: About) -> Result<R, Error> {
+    fn reply(&self, mut body: ReplyBody, about: About) -> Result<R, Error> {
+        if let (RequestBody::Scan(asked), ReplyBody::Scan(page)) = (&self.body, &mut body) {
+            // A node of 0.1.0 knows no prefix, and answers with all rows.
+            page.rows.retain(|it| it.key.starts_with(&asked.key_prefix));
+        }
         let written = self.effect != Effect::Read;
         (self.decode)(body, about).ok_or_else(|| {
             let applied = if written { Applied::Maybe } else { Applied::No };

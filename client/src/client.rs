@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use crate::dial::Certs;
+use crate::dial::{Bearer, Certs};
 use crate::endpoint::{Endpoint, Shared};
 use crate::error::Error;
 use crate::hedge::HEDGE_AFTER;
@@ -48,6 +48,7 @@ impl Client {
             home: None,
             stays_home: false,
             certs: None,
+            bearer: Ok(Bearer::default()),
             connect_timeout: CONNECT_TIMEOUT_DEFAULT,
             deadline: DEADLINE_DEFAULT,
         }
@@ -161,6 +162,7 @@ pub struct Builder {
     home: Option<String>,
     stays_home: bool,
     certs: Option<Certs>,
+    bearer: Result<Bearer, Error>,
     connect_timeout: Duration,
     deadline: Duration,
 }
@@ -182,6 +184,12 @@ impl Builder {
     /// What to show and whom to believe at endpoints that are `https`.
     pub fn certs(mut self, certs: Certs) -> Builder {
         self.certs = Some(certs);
+        self
+    }
+
+    /// Who the client is, by a token of `hansa access token`. It counts before a certificate, and goes to other machines over `https` only.
+    pub fn token(mut self, token: impl AsRef<str>) -> Builder {
+        self.bearer = Bearer::of(token.as_ref());
         self
     }
 
@@ -232,8 +240,8 @@ impl Builder {
         let shared = Arc::new(Shared::default());
         let endpoint = |(region, url): &(Option<String>, String)| {
             let region = region.clone();
-            let (certs, shared) = (self.certs.as_ref(), shared.clone());
-            Endpoint::new((url, region), certs, self.connect_timeout, shared).map(Arc::new)
+            let (shown, shared) = ((self.certs.as_ref(), self.bearer.clone()?), shared.clone());
+            Endpoint::new((url, region), shown, self.connect_timeout, shared).map(Arc::new)
         };
         let endpoints: Result<Vec<_>, Error> = self.endpoints.iter().map(endpoint).collect();
         let client = Client(Arc::new(Inner {

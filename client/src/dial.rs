@@ -1,11 +1,16 @@
 //! Connections to nodes: plain text to `http://host:port`, TLS to `https://host:port`.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use hansa_certs::files::Folder;
 use hansa_certs::{Dialler, tls};
+use tonic::metadata::AsciiMetadataValue;
+use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Request, Status};
 
 use crate::error::{Error, with_sources};
 
@@ -49,12 +54,47 @@ impl Certs {
     }
 }
 
+/// The token that goes with every call, if there is one. `Debug` does not show it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Bearer(Option<AsciiMetadataValue>);
+
+/// A connection whose calls carry it.
+pub(crate) type Connection = InterceptedService<Channel, Bearer>;
+
+impl Bearer {
+    pub(crate) fn of(token: &str) -> Result<Bearer, Error> {
+        // As it was read from a file.
+        let token = token.trim_start_matches('\u{feff}').trim();
+        let is_word = !token.is_empty() && token.bytes().all(|it| it.is_ascii_graphic());
+        let header = format!("Bearer {token}").parse().ok().filter(|_| is_word);
+        let wrong = || {
+            Error::invalid("the token is none: give it as `hansa access token` printed it")
+                .with_field("token")
+        };
+        let mut header: AsciiMetadataValue = header.ok_or_else(wrong)?;
+        header.set_sensitive(true);
+        Ok(Bearer(Some(header)))
+    }
+}
+
+impl Interceptor for Bearer {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        if let Some(header) = &self.0 {
+            request
+                .metadata_mut()
+                .insert("authorization", header.clone());
+        }
+        Ok(request)
+    }
+}
+
 /// Where one node is, and how it is connected to.
 #[derive(Clone, Debug)]
 pub(crate) struct Address {
     endpoint: Endpoint,
     /// For `https` only.
     certs: Option<Certs>,
+    bearer: Bearer,
 }
 
 impl Address {
@@ -64,7 +104,7 @@ impl Address {
     /// When the URL is no address of a node, or needs certificates that are not there.
     pub(crate) fn new(
         url: &str,
-        certs: Option<&Certs>,
+        (certs, bearer): (Option<&Certs>, Bearer),
         connect_timeout: Duration,
     ) -> Result<Address, Error> {
         let invalid = |why: String| Error::invalid(why).with_field("endpoint");
@@ -91,6 +131,18 @@ impl Address {
                     "`{url}` is no endpoint: write it as http://host:port, or https:// with certificates"
                 ))
             })?;
+        let host = endpoint
+            .uri()
+            .host()
+            .unwrap_or_default()
+            .trim_matches(['[', ']']);
+        let is_local =
+            host == "localhost" || host.parse::<IpAddr>().is_ok_and(|it| it.is_loopback());
+        if bearer.0.is_some() && certs.is_none() && !is_local {
+            return Err(invalid(format!(
+                "the token would go to `{url}` in plain text: use https, with the cluster's ca.crt"
+            )));
+        }
         let endpoint = endpoint
             .connect_timeout(connect_timeout)
             // Without it a small request waits 40 ms for the acknowledgement of the one before.
@@ -98,11 +150,15 @@ impl Address {
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
             .keep_alive_while_idle(true);
-        Ok(Address { endpoint, certs })
+        Ok(Address {
+            endpoint,
+            certs,
+            bearer,
+        })
     }
 
     /// Connects. The caller bounds the time.
-    pub(crate) async fn connect(&self) -> Result<Channel, Error> {
+    pub(crate) async fn connect(&self) -> Result<Connection, Error> {
         let connected = match &self.certs {
             None => self.endpoint.connect().await,
             Some(certs) => {
@@ -110,6 +166,7 @@ impl Address {
                 self.endpoint.connect_with_connector(dialler).await
             }
         };
-        connected.map_err(|error| Error::unreachable(with_sources(&error)))
+        let channel = connected.map_err(|error| Error::unreachable(with_sources(&error)))?;
+        Ok(InterceptedService::new(channel, self.bearer.clone()))
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::dial::{Address, Certs};
+use crate::dial::{Address, Bearer, Certs};
 use crate::error::{Applied, Error, ErrorKind};
 use crate::hedge::Hedges;
 use crate::pipe::Stream;
@@ -93,11 +93,11 @@ impl Endpoint {
     /// Does not connect.
     pub(crate) fn new(
         (url, region): (&str, Option<String>),
-        certs: Option<&Certs>,
+        shown: (Option<&Certs>, Bearer),
         connect_timeout: Duration,
         shared: Arc<Shared>,
     ) -> Result<Endpoint, Error> {
-        let address = Address::new(url, certs, connect_timeout)?;
+        let address = Address::new(url, shown, connect_timeout)?;
         let health = Health {
             region: region.clone(),
             ..Health::default()

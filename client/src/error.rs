@@ -116,6 +116,7 @@ struct Details {
     retry_after: Option<Duration>,
     endpoint: String,
     attempts: u32,
+    regions: Vec<String>,
     named: Option<Unfinished>,
 }
 
@@ -138,6 +139,7 @@ impl Error {
             retry_after: None,
             endpoint: String::new(),
             attempts: 0,
+            regions: Vec::new(),
             named: None,
         }))
     }
@@ -154,6 +156,11 @@ impl Error {
 
     pub(crate) fn with_field(mut self, field: impl Into<String>) -> Error {
         self.0.field = field.into();
+        self
+    }
+
+    pub(crate) fn with_regions(mut self, regions: Vec<String>) -> Error {
+        self.0.regions = regions;
         self
     }
 
@@ -250,6 +257,11 @@ impl Error {
     /// How long to wait before a retry is worth anything, where the server knows.
     pub fn retry_after(&self) -> Option<Duration> {
         self.0.retry_after
+    }
+
+    /// For `RESIDENCY`: the regions in which the keyspace answers; else none.
+    pub fn regions(&self) -> &[String] {
+        &self.0.regions
     }
 
     /// The address of the endpoint that said so; empty when none did.

@@ -20,7 +20,7 @@ use crate::hedge::HEDGE_AFTER;
 use crate::pipe::{Failure, Stream};
 use crate::request_ids::{RequestId, Unfinished};
 use crate::retry::{Ended, Next, Safety, next};
-use crate::wire;
+use crate::{residency, wire};
 
 /// Pauses of a call that left nothing behind: between two rounds over all endpoints, or before an
 /// overloaded node is asked again. Then it gives up. A write that may have been applied goes on
@@ -174,6 +174,8 @@ struct Journey<'a> {
     /// Endpoints asked in this round.
     tried: BTreeSet<usize>,
     pauses: u32,
+    /// The refusal that named the only regions where the keyspace answers.
+    residency: Option<Error>,
 }
 
 /// Makes attempts until one succeeds or none is allowed any more. The caller bounds the time.
@@ -182,15 +184,7 @@ pub(crate) async fn execute(
     plan: &Plan,
     progress: &Progress,
 ) -> Result<ReplyBody, Error> {
-    let mut journey = Journey {
-        client,
-        plan,
-        progress,
-        first: None,
-        issued: plan.repeats.as_ref().map(|before| before.id.issued),
-        tried: BTreeSet::new(),
-        pauses: 0,
-    };
+    let mut journey = Journey::new(client, plan, progress);
     if let Some(before) = plan
         .repeats
         .as_ref()
@@ -213,6 +207,7 @@ pub(crate) async fn execute(
         };
         progress.not_reached(index, &error);
         let unknown = progress.unknown.load(Ordering::Relaxed);
+        let is_barred = journey.is_barred(index, &error);
         let error = progress.of_call(plan.safety, error.at(&endpoint.url, attempt));
         place = next(plan.safety, ended, unknown);
         tracing::debug!(
@@ -222,7 +217,17 @@ pub(crate) async fn execute(
             ?place,
             "attempt failed"
         );
-        if place == Next::GiveUp || !journey.goes_on(place, unknown) {
+        if ended == Ended::Limited
+            && place != Next::GiveUp
+            && journey.waits_for_rate(index, &error).await
+        {
+            continue;
+        }
+        if place == Next::GiveUp
+            || ended == Ended::Limited
+            || is_barred
+            || !journey.goes_on(place, unknown)
+        {
             return Err(match error.kind() {
                 ErrorKind::Unreachable => {
                     Error::unreachable(progress.tried()).at(&endpoint.url, attempt)
@@ -237,7 +242,20 @@ pub(crate) async fn execute(
     }
 }
 
-impl Journey<'_> {
+impl<'a> Journey<'a> {
+    fn new(client: &'a Client, plan: &'a Plan, progress: &'a Progress) -> Journey<'a> {
+        Journey {
+            client,
+            plan,
+            progress,
+            first: None,
+            issued: plan.repeats.as_ref().map(|before| before.id.issued),
+            tried: BTreeSet::new(),
+            pauses: 0,
+            residency: None,
+        }
+    }
+
     /// The nearest allowed endpoint not asked in this round; after a pause a new round begins.
     async fn choose(&mut self, place: Next) -> Result<usize, Error> {
         let allowed = self.allowed(place);
@@ -259,6 +277,10 @@ impl Journey<'_> {
     /// The error of a call that no endpoint may be asked for.
     fn nowhere(&self, place: Next) -> Error {
         let attempts = self.progress.attempts.load(Ordering::Relaxed);
+        // Endpoints that had not greeted at the refusal have turned out to be elsewhere, too.
+        if let Some(refusal) = &self.residency {
+            return refusal.clone().at("", attempts);
+        }
         let message = match (&self.first, place) {
             (Some(first), Next::SameNode | Next::SameRegion) => format!(
                 "no endpoint leads to region `{}` any more, where the first attempt went",
@@ -274,7 +296,8 @@ impl Journey<'_> {
 
     /// Endpoints the next attempt may go to, nearest first.
     fn allowed(&self, place: Next) -> Vec<usize> {
-        let order = self.client.order();
+        let mut order = self.client.order();
+        order.retain(|index| self.may_be_home(*index));
         let Some(first) = &self.first else {
             return self.first_allowed(order);
         };
@@ -299,6 +322,48 @@ impl Journey<'_> {
         };
         let there: Vec<usize> = order.iter().copied().filter(leads_there).collect();
         if there.is_empty() { order } else { there }
+    }
+
+    fn may_be_home(&self, index: usize) -> bool {
+        self.residency.as_ref().is_none_or(|refusal| {
+            let region = self.client.region_of(index);
+            region.is_none_or(|it| refusal.regions().contains(&it))
+        })
+    }
+
+    /// Notes where the keyspace answers, if an error says so. Whether that leaves nobody to ask: no endpoint is there, or this one
+    /// is, and the user is not.
+    fn is_barred(&mut self, index: usize, error: &Error) -> bool {
+        if error.regions().is_empty() {
+            return false;
+        }
+        self.residency = Some(error.clone());
+        self.may_be_home(index)
+            || !self
+                .client
+                .order()
+                .into_iter()
+                .any(|it| self.may_be_home(it))
+    }
+
+    /// Waits until the user's rate has room again, if the deadline leaves time for that. A little longer, so that many calls that
+    /// wait do not all come back for one place.
+    async fn waits_for_rate(&mut self, index: usize, error: &Error) -> bool {
+        let [more, longest] = PAUSE;
+        let more = (more * self.progress.attempts.load(Ordering::Relaxed)).min(longest);
+        let wait = error.retry_after().unwrap_or_default() + more.mul_f64(rand::random());
+        let round_trip = self
+            .client
+            .endpoint(index)
+            .health()
+            .round_trip
+            .unwrap_or_default();
+        if Instant::now() + wait + round_trip + ANSWER_MARGIN >= self.plan.deadline {
+            return false;
+        }
+        self.tried.remove(&index);
+        sleep(wait).await;
+        true
     }
 
     /// Whether another attempt is worth it.
@@ -461,6 +526,7 @@ impl Journey<'_> {
             );
             return refused(Ended::NotSent, elsewhere);
         }
+        residency::check(hello, &self.plan.body).map_err(|error| (Ended::RefusedHere, error))?;
         match (&self.first, place) {
             (Some(first), Next::SameNode) if first.node != hello.node => {
                 let other = "another node answers at this address now".to_owned();

@@ -86,6 +86,7 @@ mod pipe;
 mod portable;
 mod reply;
 mod request_ids;
+mod residency;
 mod retry;
 mod route;
 mod session;

@@ -178,6 +178,17 @@ macro_rules! operations {
                 Call::new(self, Effect::Read, body, wire::page)
             }
 
+            /// Reads a page of the rows whose partition keys begin with `prefix`, shard by shard: all that a user may scan whose
+            /// grant has a prefix.
+            pub fn scan_prefix(&self, keyspace: impl Into<String>, prefix: impl Into<Bytes>) -> Call<Page> {
+                let body = Body::Scan(v1::ScanRequest {
+                    keyspace: keyspace.into(),
+                    key_prefix: prefix.into(),
+                    ..v1::ScanRequest::default()
+                });
+                Call::new(self, Effect::Read, body, wire::page)
+            }
+
             /// Reads the rows of one partition key in order of their sort keys; only those whose
             /// sort key starts with `key`'s. Levels eventual and session.
             pub fn scan_key(&self, keyspace: impl Into<String>, key: impl Into<Key>) -> Call<Page> {
@@ -301,6 +312,7 @@ fn members(keyspace: impl Into<String>, key: impl Into<Key>) -> Body {
 fn scan(keyspace: impl Into<String>, key: impl Into<Key>, whole_sort: bool) -> Body {
     let Key { partition, sort } = key.into();
     Body::Scan(v1::ScanRequest {
+        key_prefix: Bytes::new(),
         keyspace: keyspace.into(),
         key: partition,
         sort_prefix: sort,

@@ -35,6 +35,8 @@ pub(crate) enum Ended {
     /// Was refused, nothing applied, and the same node may do better in a moment; another one if it
     /// does not.
     RefusedNow,
+    /// Was refused, nothing applied, and the user has to wait: other nodes are not there to get round its rate.
+    Limited,
     /// Was refused for good.
     RefusedForGood,
 }
@@ -47,7 +49,11 @@ impl Ended {
     pub(crate) fn refused(reason: &str) -> Ended {
         match reason {
             "OVERLOADED" => Ended::RefusedNow,
-            "NOT_HERE"
+            "RATE_LIMITED" => Ended::Limited,
+            "ACCESS_UNKNOWN"
+            | "KEY_UNREACHABLE"
+            | "RESIDENCY"
+            | "NOT_HERE"
             | "AWAITING_READMISSION"
             | "BACKLOG_FULL"
             | "CLOCK_OUT_OF_BOUNDS"

@@ -258,6 +258,7 @@ pub(crate) fn error(refusal: v1::Error, is_read: bool) -> Error {
     };
     Error::new(kind, applied, refusal.reason, message)
         .with_field(refusal.field)
+        .with_regions(refusal.regions)
         .with_etag(Etag(refusal.etag))
         .with_session_token(refusal.session_token)
         .with_retry_after(hint)

@@ -242,6 +242,13 @@ pub fn sort_prefix(keyspace: KeyspaceId, shards: u16, partition: &[u8], sort: &[
     out.freeze()
 }
 
+/// The storage key prefix of all rows of a shard whose partition keys start with `partition`.
+pub fn key_prefix(shard: ShardId, partition: &[u8]) -> Bytes {
+    let mut out = BytesMut::from(&shard.prefix()[..]);
+    escape_open(&mut out, partition);
+    out.freeze()
+}
+
 /// The beginning that the storage keys of all rows under one partition key share, of one of them; `None` when it is none.
 pub fn partition_prefix(key: &[u8]) -> Option<&[u8]> {
     let (partition, _) = escaped(key.get(HEAD..)?)?;

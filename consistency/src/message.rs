@@ -18,6 +18,7 @@ use crate::roster::{Acceptor, Decree, Roster, Version};
 use crate::tombstone::{Collect, Collected};
 use crate::version::{Ballot, Origin, Seq, ShardEpoch};
 
+mod keyspaces;
 mod repair;
 
 pub use repair::{Repair, secret};

@@ -26,6 +26,8 @@ RARE = {
     "hansa_plain_connections",
     "hansa_repair_bytes_total",
     "hansa_repair_rows_total",
+    "hansa_residency_refused_total",
+    "hansa_residency_sent_bytes_total",
 }
 
 

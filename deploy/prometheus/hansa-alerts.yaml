@@ -58,6 +58,30 @@ groups:
         annotations:
           summary: "the certificate of {{ $labels.node }} ends within 30 days"
           runbook: docs/runbooks.md#hansacertificateends
+      - alert: HansaAccessRulesOld
+        expr: "hansa_access_version < 0 or hansa_access_version < on (job) group_left max by (job) (hansa_access_version)"
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.node }} does not apply the newest access rules"
+          runbook: docs/runbooks.md#hansaaccessrulesold
+      - alert: HansaAuditFails
+        expr: "increase(hansa_audit_failures_total[5m]) > 0"
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.node }} can not write its audit log, and refuses operators"
+          runbook: docs/runbooks.md#hansaauditfails
+      - alert: HansaResidencyRefused
+        expr: "increase(hansa_residency_refused_total[15m]) > 0"
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.node }} dropped messages about {{ $labels.keyspace }} at the border to {{ $labels.peer_region }}"
+          runbook: docs/runbooks.md#hansaresidencyrefused
       - alert: HansaPeerUnreachable
         expr: "hansa_peer_reachable == 0"
         for: 2m

@@ -3,6 +3,7 @@
 //! Reading order: `mix.rs` and `keys.rs` (what is asked), `schedule.rs` (when), `peer.rs` (whom), `load.rs` (all together),
 //! `figures.rs` (what came of it), `bars.rs` (what has to come of it), `gaps.rs` (what a lost
 //! region costs), `cut.rs` (what one costs that comes back), `space.rs` (what data takes on a disk), `age.rs` (what an old cluster costs),
+//! `security.rs` (what certificates, rules and encryption cost),
 //! `sweep.rs` (how it grows), `document.rs` (all of it, for others). No history is written and nothing is judged but speed and size. `repair.rs` stands alone: it starts no cluster.
 
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ mod peer;
 mod redis;
 pub mod repair;
 mod schedule;
+pub mod security;
 pub mod space;
 pub mod sweep;
 pub mod table;

@@ -31,6 +31,7 @@ pub mod mutants;
 pub mod planned;
 pub mod repair;
 pub mod run;
+pub mod security;
 pub mod space;
 
 /// Which runs of the simulator to do.

@@ -196,6 +196,8 @@ enum Part {
     Space(commands::space::SpaceArgs),
     /// What a cluster costs after many restarts and deletions, beside a new one; exits with 1 where a bar is missed.
     Age(commands::age::AgeArgs),
+    /// What certificates, access rules and encryption cost, beside a cluster without; exits with 1 where a bar is missed.
+    Security(commands::security::SecurityArgs),
 }
 
 fn main() -> ExitCode {
@@ -256,6 +258,7 @@ fn run(args: Args) -> anyhow::Result<bool> {
             Some(Part::Repair(args)) => commands::repair::repair(&args),
             Some(Part::Cut(args)) => commands::cut::cut(&args),
             Some(Part::Space(args)) => commands::space::space(&args),
+            Some(Part::Security(args)) => commands::security::security(&args),
             Some(Part::Age(args)) => commands::age::age(&args),
             None => commands::bench::bench(&args),
         },

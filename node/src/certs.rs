@@ -8,14 +8,15 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::SystemTime;
 
-use hansa_certs::files::{CA, CertsError, Folder};
+use hansa_certs::files::{CA, CertsError, Folder, Identity};
 use hansa_certs::tls::{answering, dialling, names_in};
 use hansa_certs::{Dialler, Kind, Shown, dns_name, names};
 use hansa_consistency::key::NodeId;
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ServerConfig};
 
-use crate::driver::Who;
+use crate::access::Who;
+use crate::cipher::sha256;
 use crate::limits::CERTS_LOOKED_AT;
 use crate::metrics::Metrics;
 use crate::settings::{Names, Plain, Settings};
@@ -36,7 +37,7 @@ pub struct Certs {
 struct Ready {
     /// When the files were written.
     written: Vec<Option<SystemTime>>,
-    ends_at: i64,
+    identity: Option<Identity>,
     dialling: Arc<ClientConfig>,
     clients: Arc<ServerConfig>,
     peers: Arc<ServerConfig>,
@@ -73,7 +74,7 @@ impl Certs {
     pub(crate) async fn keep(self: Arc<Certs>, metrics: Arc<Metrics>) {
         let mut said = String::new();
         loop {
-            metrics.certificate_ends_at(self.ready().ends_at);
+            metrics.certificate_ends_at(self.identity().map_or(0, |it| it.ends_at));
             tokio::time::sleep(CERTS_LOOKED_AT).await;
             let written = written(&self.dir, &self.node);
             if written == self.ready().written {
@@ -93,6 +94,16 @@ impl Certs {
                 Err(_) => {}
             }
         }
+    }
+
+    /// The certificate that is shown now, with its key.
+    pub(crate) fn identity(&self) -> Option<Identity> {
+        self.ready().identity
+    }
+
+    /// Its SHA-256.
+    pub(crate) fn fingerprint(&self) -> Option<String> {
+        self.identity().map(|it| sha256(it.certificate()))
     }
 
     /// What answers on a port for nodes, or for clients.
@@ -137,8 +148,8 @@ impl Certs {
         let mut all = names.iter().map(String::as_str);
         match node {
             Some(node) => Who::Node(*node),
-            None if names::label_among(Kind::User, &self.cluster, &mut all).is_some() => Who::User,
-            None => Who::Nobody,
+            None => names::label_among(Kind::User, &self.cluster, &mut all)
+                .map_or(Who::Nobody, |it| Who::User(it.into())),
         }
     }
 }
@@ -153,7 +164,7 @@ impl Ready {
         };
         Ok(Ready {
             written,
-            ends_at: folder.identity().map_or(0, |it| it.ends_at),
+            identity: folder.identity().cloned(),
             dialling: dialling(&folder).map_err(unusable)?,
             clients: answering(&folder, Shown::IfAny).map_err(unusable)?,
             peers: answering(&folder, Shown::Always).map_err(unusable)?,

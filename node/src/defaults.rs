@@ -145,6 +145,11 @@ impl DefaultLevels {
         levels
     }
 
+    /// The data directory.
+    pub(crate) fn dir(&self) -> &std::path::Path {
+        self.path.parent().unwrap_or(&self.path)
+    }
+
     /// A keyspace's level.
     pub fn of(&self, keyspace: KeyspaceId) -> Level {
         let current = self.current.get(usize::from(keyspace.0));

@@ -66,7 +66,7 @@ use crate::store::overlay::{Overlay, Pending};
 use crate::store::sequence::SequenceFile;
 use crate::store::{Store, StoreError, View};
 
-pub use self::caller::{Caller, Who};
+pub use self::caller::Caller;
 pub use self::clock::now;
 
 /// How often it is looked whether a snapshot is durable.
@@ -387,8 +387,13 @@ impl DriverHandle {
         Arc::clone(&self.status.borrow())
     }
 
-    /// Returns when a newer status than the last one seen through this handle is there: `true`, or the driver has ended.
-    pub async fn status_changed(&mut self) -> bool {
+    /// Returns when a newer status than the last one seen through this handle is there, or the driver has ended.
+    pub async fn status_changed(&mut self) {
+        self.next_status().await;
+    }
+
+    /// As [`Self::status_changed`]; `false` when the driver has ended.
+    pub(crate) async fn next_status(&mut self) -> bool {
         self.status.changed().await.is_ok()
     }
 

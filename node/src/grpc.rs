@@ -3,17 +3,25 @@
 //! | file | what |
 //! | --- | --- |
 //! | `serve` | the one way to data: what is asked, by whom, and what became of it |
+//! | `gate`, `needs` | who gets through; what a request for data needs for that |
+//! | `parts` | the part of a keyspace in which a key lives |
+//! | `encrypted`, `erase` | values under their subjects' keys; the end of such a key |
 //! | `kv` | reads and writes |
 //! | `repeated` | request ids that do not say whether they are repeated |
 //! | `scan` | pages of rows, of a key or of a whole keyspace |
 //! | `pipe` | all of that over one stream |
 //! | `admin` | status, topology, digests; a demo's links |
+//! | `security` | statements of residency, data keys |
+//! | `audited` | what goes into the audit log |
+//! | `documents` | how the next two are changed, and come to every node |
+//! | `rules` | the access rules |
 //! | `defaults` | the level of requests that name none |
 //! | `conflicts` | the ledger of conflicts, read |
 //! | `backup` | shards read for a backup, and merged back in |
 //! | `peer` | the receiving end of the links between nodes |
 //! | `health` | which levels can be served now |
 //! | `trips` | round trips between other regions |
+//! | `heard` | what peers tell of their rules and audit logs |
 //! | `hot` | the keys that clients ask for most |
 //! | `wishes` | reads at the best of several levels |
 //! | `slow` | what is logged of slow requests |
@@ -21,19 +29,29 @@
 //! | `status` | refusals; the only file that names gRPC codes |
 
 pub mod admin;
-mod backup;
+mod audited;
+pub mod backup;
 mod bundle;
 mod conflicts;
 mod defaults;
+mod documents;
+mod encrypted;
+mod erase;
 mod eviction;
+mod gate;
 pub mod health;
+mod heard;
 mod hot;
 mod kv;
+mod needs;
+mod parts;
 pub mod peer;
 mod pipe;
 mod repair;
 mod repeated;
+mod rules;
 mod scan;
+mod security;
 pub(crate) mod serve;
 mod slow;
 pub mod status;
@@ -46,32 +64,43 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::{Duration, Instant};
 
 use axum::extract::State;
-use axum::middleware::map_response_with_state;
+use axum::middleware::{from_fn_with_state, map_response_with_state};
 use axum::response::Response;
 use hansa_consistency::clock::Hlc;
-use hansa_consistency::key::NodeId;
+use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::replica::Opened;
 use hansa_consistency::request::{Applied, Reply, Request};
 use hansa_proto::v1;
 use hansa_proto::v1::admin_server::AdminServer;
 use hansa_proto::v1::kv_server::KvServer;
 use hansa_proto::v1::peer_server::PeerServer;
+use hansa_proto::v1::security_server::SecurityServer;
 use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::{Health, HealthServer};
 
 use self::health::Pulse;
+use self::heard::Heard;
 use self::hot::HotKeys;
 use self::slow::SlowLog;
 use self::status::Failure;
 use self::trips::Trips;
+use crate::access::{Access, Rules};
+use crate::audit::Audit;
+use crate::certs::Certs;
 use crate::defaults::DefaultLevels;
-use crate::driver::{DriverHandle, Who};
+use crate::driver::DriverHandle;
 use crate::greeting::Greeting;
-use crate::limits::{BACKUP_CALLS_MAX, DEADLINE_GRACE, MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{
+    BACKUP_CALLS_MAX, DEADLINE_GRACE, MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX, SUBJECT_KEY_LEASE,
+};
 use crate::metrics::Metrics;
+use crate::residency::Border;
 use crate::settings::Names;
+use crate::store::Engine;
+use crate::store::keyring::Keyring;
+use crate::subjects::Remembered;
 use crate::traces::Traces;
 
 /// What the services of one node share.
@@ -84,7 +113,7 @@ pub struct Edge {
     started: Instant,
     pulse: Pulse,
     /// The level of requests that name none.
-    defaults: Arc<DefaultLevels>,
+    defaults: DefaultLevels,
     /// Set when the node is about to stop.
     stopping: AtomicBool,
     /// Set as long as clients are to ask other nodes.
@@ -101,6 +130,25 @@ pub struct Edge {
     traces: Traces,
     hot: HotKeys,
     trips: Trips,
+    safeguards: Safeguards,
+    access: Access,
+    /// Where there are certificates.
+    audit: Option<Audit>,
+    border: Border,
+    heard: Heard,
+    subject_keys: Remembered,
+}
+
+/// What protects a node; by default nothing.
+#[derive(Default)]
+pub(crate) struct Safeguards {
+    pub(crate) certs: Option<Arc<Certs>>,
+    /// Whether it speaks plain text with no other machine.
+    pub(crate) is_closed: bool,
+    /// Where its store is encrypted.
+    pub(crate) keys: Option<Arc<Keyring>>,
+    /// That of the store.
+    pub(crate) engine: Engine,
 }
 
 impl Edge {
@@ -114,8 +162,43 @@ impl Edge {
         defaults: DefaultLevels,
         traces: Traces,
     ) -> Arc<Edge> {
+        Edge::guarded(
+            names,
+            (node, opened),
+            driver,
+            metrics,
+            defaults,
+            traces,
+            Safeguards::default(),
+        )
+    }
+
+    /// The same with certificates or keys.
+    pub(crate) fn guarded(
+        names: Arc<Names>,
+        (node, opened): (NodeId, Opened),
+        driver: DriverHandle,
+        metrics: Arc<Metrics>,
+        defaults: DefaultLevels,
+        traces: Traces,
+        safeguards: Safeguards,
+    ) -> Arc<Edge> {
+        let audit = |_| {
+            Audit::new(
+                defaults.dir(),
+                Arc::clone(&names),
+                node,
+                Arc::clone(&metrics),
+            )
+        };
         let pulse = Pulse::new(driver.status(), Instant::now());
         Arc::new(Edge {
+            audit: safeguards.certs.as_ref().map(audit),
+            access: Access::open(Arc::clone(&names), node, defaults.dir().join("access")),
+            border: Border::new(Arc::clone(&names), node, &metrics),
+            safeguards,
+            heard: Heard::default(),
+            subject_keys: Remembered::default(),
             names,
             node,
             opened,
@@ -123,7 +206,7 @@ impl Edge {
             metrics,
             started: Instant::now(),
             pulse,
-            defaults: Arc::new(defaults),
+            defaults,
             stopping: AtomicBool::new(false),
             drained: AtomicBool::new(false),
             serving: AtomicUsize::new(0),
@@ -135,6 +218,49 @@ impl Edge {
             hot: HotKeys::new(Instant::now()),
             trips: Trips::default(),
         })
+    }
+
+    /// All that the edge does by itself, until the future is dropped.
+    pub(crate) async fn keep(self: Arc<Edge>) {
+        let forget_keys = async {
+            while self.safeguards.keys.is_some() {
+                tokio::time::sleep(SUBJECT_KEY_LEASE).await;
+                self.subject_keys.sweep(self.driver.now().monotonic);
+            }
+        };
+        tokio::join!(
+            Arc::clone(&self).keep_default_levels(),
+            Arc::clone(&self).keep_document::<Rules>(),
+            Arc::clone(&self).keep_rules_confirmed(),
+            Arc::clone(&self).keep_audit(),
+            forget_keys,
+        );
+    }
+
+    fn region(&self) -> RegionId {
+        self.names.region_of(self.node)
+    }
+
+    /// A deadline so long from now.
+    fn after(&self, time: Duration) -> Duration {
+        self.driver.now().monotonic + time
+    }
+
+    /// Does something that may wait for a disk, on a thread that may.
+    async fn blocking<T: Send + 'static>(
+        self: &Arc<Edge>,
+        work: impl FnOnce(&Edge) -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        let edge = Arc::clone(self);
+        let done = tokio::task::spawn_blocking(move || work(&edge)).await;
+        done.map_err(|error| Failure::internal(error.to_string()))
+    }
+
+    /// An outcome as a unary call says it.
+    fn answer<T>(&self, outcome: Result<T, Failure>) -> Result<tonic::Response<T>, Status> {
+        outcome
+            .map(tonic::Response::new)
+            .map_err(|failure| self.refusal(failure))
     }
 
     /// Asks the driver, and ends at the request's deadline even when the driver does not.
@@ -154,9 +280,8 @@ impl Edge {
 
     /// Sends what is left to say of traced requests.
     pub async fn finish_traces(self: &Arc<Edge>) {
-        let edge = Arc::clone(self);
         // A panic in there is told by itself, and nothing depends on it.
-        let _ = tokio::task::spawn_blocking(move || edge.traces.finish()).await;
+        let _ = self.blocking(|edge| edge.traces.finish()).await;
     }
 
     /// A value of this node's hybrid clock that a client may name later.
@@ -193,15 +318,15 @@ pub fn client_routes<H: Health>(
     let kv = KvServer::new(kv::KvService::new(Arc::clone(edge)))
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let refusing = Arc::clone(edge);
-    let proved = move |request: tonic::Request<()>| match serve::caller(request.extensions()).who()
-    {
-        Who::Nobody => Err(refusing.refusal(Failure::unauthenticated())),
-        Who::Anybody | Who::User | Who::Node(_) => Ok(request),
-    };
-    let admin = admin::NodeAdmin::new(Arc::clone(edge));
-    let admin = AdminServer::with_interceptor(admin, proved);
-    let ours = Routes::new(kv).add_service(admin).into_axum_router();
+    let admin = AdminServer::new(admin::NodeAdmin::new(Arc::clone(edge)));
+    let security = SecurityServer::new(security::NodeSecurity {
+        edge: Arc::clone(edge),
+    });
+    let ours = Routes::new(kv)
+        .add_service(admin)
+        .add_service(security)
+        .into_axum_router();
+    let ours = ours.route_layer(from_fn_with_state(Arc::clone(edge), gate::gate));
     let mut routes = Routes::from(ours.layer(map_response_with_state(Arc::clone(edge), explained)))
         .add_service(health);
     if reflection {

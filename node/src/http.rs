@@ -28,6 +28,7 @@ use axum::middleware::from_fn;
 use axum::routing::{get, post};
 
 use self::gateway::Gateway;
+pub(crate) use self::gateway::metrics_gate;
 use self::json::DescriptorError;
 use crate::grpc::Edge;
 use crate::limits::HTTP_BODY_BYTES_MAX;

@@ -28,14 +28,16 @@ use crate::limits::{
     LATE_ROWS_AT_ONCE, LATE_ROWS_LOOKED, LATE_ROWS_RETRY, LATE_STORE_RETRY, PAGE_BYTES_MAX,
     STATUS_INTERVAL,
 };
-use crate::open::renewal::{LATE, MERGED, OUTDATED, Renewal};
+use crate::open::renewal::{LATE, MERGED, Renewal, old_stores};
 use crate::store::directory::{replace_file, sync_names};
+use crate::store::keyring::Keyring;
 use crate::store::{self, Engine, Options, Store, StoreError};
 
 /// A node whose old stores are looked through.
 pub(crate) struct Late {
     pub(crate) dir: PathBuf,
     pub(crate) engine: Engine,
+    pub(crate) keys: Option<Arc<Keyring>>,
     pub(crate) cluster: ClusterId,
     pub(crate) region: RegionId,
     pub(crate) driver: DriverHandle,
@@ -105,7 +107,8 @@ impl Late {
             Some(Err(_)) | None => Hlc::ZERO,
         };
         let (engine, path) = (self.engine, aside.join("store"));
-        let opened = move || store::open(engine, &path, Options::default());
+        let keys = self.keys.clone();
+        let opened = move || store::open_with(engine, &path, Options::default(), keys.as_ref());
         let store = spawn_blocking(opened).await.map_err(ended)??;
         let mut outcome = Outcome::default();
         let progress = aside.join(PROGRESS);
@@ -186,20 +189,6 @@ fn may_pass(reason: Reason) -> bool {
             | Reason::StoreFailed
             | Reason::ShuttingDown
     )
-}
-
-/// The directories of old stores that hold rows to be merged in, oldest first.
-fn old_stores(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut stores = Vec::new();
-    for entry in std::fs::read_dir(dir)? {
-        let entry = entry?;
-        let is_old = entry.file_name().to_string_lossy().starts_with(OUTDATED);
-        if is_old && entry.path().join(LATE).try_exists()? {
-            stores.push(entry.path());
-        }
-    }
-    stores.sort();
-    Ok(stores)
 }
 
 /// The rows that are `late`, from a key on.

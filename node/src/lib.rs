@@ -1,6 +1,9 @@
 //! A Hansa node as a library.
 
+pub mod access;
+pub mod audit;
 mod certs;
+pub mod cipher;
 pub mod defaults;
 pub mod driver;
 pub mod format;
@@ -15,8 +18,11 @@ pub mod metrics;
 pub mod mutant;
 pub mod open;
 pub mod peers;
+pub mod provider;
+pub mod residency;
 pub mod server;
 pub mod settings;
 pub mod store;
+mod subjects;
 pub mod telemetry;
 pub mod traces;

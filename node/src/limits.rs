@@ -225,8 +225,8 @@ pub const DISK_SILENT_MAX: Duration = Duration::from_secs(5);
 /// How often health is brought up to date from the published status.
 pub const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How often a node looks whether operators chose other default levels: so much later they count everywhere at the latest, and
-/// what they take to get there.
+/// How often a node looks whether operators chose other default levels or access rules: so much later they count everywhere at the
+/// latest, and what they take to get there.
 pub const DEFAULT_LEVELS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// So often in a row they are found older than what the node knows before it looks whether they were lost.
@@ -272,3 +272,69 @@ pub const LATE_ROWS_RETRY: Duration = Duration::from_secs(1);
 
 /// How long it may take until a node shows that it gave a region up.
 pub const EVICTED_WITHIN: Duration = Duration::from_secs(2);
+
+/// How long the command of a key provider may take: a cloud's key service answers in far less, retries included.
+pub const PROVIDER_WITHIN: Duration = Duration::from_secs(30);
+
+/// What a key provider may answer, bytes. A wrapped key takes some hundred.
+pub const WRAPPED_BYTES_MAX: u64 = 64 << 10;
+
+/// Data keys of one node. Each rotation adds one for each keyspace, and only a start drops those that are not needed.
+pub const DATA_KEYS_MAX: usize = 16_384;
+
+/// How often a node that encrypts its store looks whether its keys were rotated.
+pub const ROTATION_LOOKED_AT: Duration = Duration::from_secs(1);
+
+/// The access rules as JSON, bytes: some 1500 users with a token each. They are one register, which every node reads.
+pub const ACCESS_BYTES_MAX: usize = 256 << 10;
+
+/// Roles in them.
+pub const ROLES_MAX: usize = 256;
+
+/// Grants of one role: a request is held against all grants of its user.
+pub const GRANTS_MAX: usize = 64;
+
+/// Tokens of one user: enough to replace them one after the other.
+pub const TOKENS_MAX: usize = 8;
+
+/// The shortest `offline` of a user. A node confirms the rules once a second at most, and that takes a round trip.
+pub const OFFLINE_MIN: Duration = Duration::from_secs(5);
+
+/// Where a user has `offline`, a node has a majority confirm the rules so often at least.
+pub const CONFIRM_EVERY: Duration = Duration::from_secs(10);
+
+/// So much of a user's rate may be used at once.
+pub const RATE_BURST: Duration = Duration::from_secs(1);
+
+/// How often counted requests are written into the audit log. Those of so long are missing after a kill.
+pub const AUDIT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How often a node writes down where its neighbours' audit logs end.
+pub const WITNESS_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Combinations of user, region, call, keyspace and outcome that are counted apart in one interval; further ones are `others`.
+pub const AUDIT_COUNTS_MAX: usize = 4096;
+
+/// A file of the audit log is closed above so many bytes.
+pub const AUDIT_FILE_BYTES: u64 = 64 << 20;
+
+/// Files of the audit log that are kept: 4 GiB.
+pub const AUDIT_FILES_MAX: usize = 64;
+
+/// For so long a node remembers the key of a data subject, and an erasure waits.
+pub const SUBJECT_KEY_LEASE: Duration = Duration::from_secs(5);
+
+/// Keys of data subjects that a node remembers.
+pub const SUBJECT_KEYS_MAX: usize = 65_536;
+
+/// Records of one family that are counted of a keyspace that must not be here: one is too many.
+pub const FOREIGN_RECORDS_COUNTED: u64 = 1000;
+
+/// How often a node that refuses users because it does not know the access rules asks a majority for them.
+pub const ACCESS_ASKED_EVERY: Duration = Duration::from_millis(200);
+
+/// For so long a request waits for that, where the answer is about to come.
+pub const ACCESS_AWAITED: Duration = Duration::from_secs(2);
+
+/// Rows of one reply whose subjects' keys are looked up side by side.
+pub const SUBJECTS_AT_ONCE: usize = 128;

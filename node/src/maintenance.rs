@@ -3,6 +3,7 @@
 //!
 //! Done while hardly anything is written, and only when enough was written since the last time: so that all merging together
 //! costs no more than a few times what clients write. How much that is outlives the process, in the file `DATA/unmerged`.
+//! After a rotation of data keys it is done at once, however much is written.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,8 @@ use std::{io, thread};
 
 use tokio::sync::watch;
 
-use crate::limits::{MAINTAIN_FROM_BYTES, MAINTENANCE_INTERVAL, QUIET_BYTES};
+use crate::limits::{MAINTAIN_FROM_BYTES, MAINTENANCE_INTERVAL, QUIET_BYTES, ROTATION_LOOKED_AT};
+use crate::store::keyring::Keyring;
 use crate::store::{Stats, Store};
 
 /// The thread that looks after a store. Dropped, it ends as soon as it does not merge.
@@ -29,13 +31,18 @@ impl Maintenance {
     ///
     /// # Errors
     /// When the system has no thread left.
-    pub(crate) fn start(store: Arc<dyn Store>, dir: &Path) -> io::Result<Maintenance> {
+    pub(crate) fn start(
+        store: Arc<dyn Store>,
+        keys: Option<Arc<Keyring>>,
+        dir: &Path,
+    ) -> io::Result<Maintenance> {
         let note = Note(dir.join("unmerged"));
         let (stop, stopped) = mpsc::channel();
         let (ends, ended) = watch::channel(());
         let look = move || {
             let mut due = Due::new(note.read().unwrap_or_else(|| store.stats().disk_bytes));
-            while stopped.recv_timeout(MAINTENANCE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            let keys = keys.filter(|_| store.engine().rewrites());
+            while pause(&stopped, &*store, keys.as_deref()) {
                 let stats = store.stats();
                 // Merging writes everything once more before it gives anything back.
                 if due.look(stats) && store.room_for(stats.disk_bytes).is_ok() {
@@ -62,6 +69,31 @@ impl Maintenance {
         self.stop = None;
         while self.ended.changed().await.is_ok() {}
     }
+}
+
+/// Waits for the next look at the store, and follows rotations of its keys meanwhile. `false` when it is stopped.
+fn pause(stopped: &mpsc::Receiver<()>, store: &dyn Store, mut keys: Option<&Keyring>) -> bool {
+    let began = Instant::now();
+    while let Some(left) = MAINTENANCE_INTERVAL.checked_sub(began.elapsed()) {
+        let time = keys.map_or(left, |_| left.min(ROTATION_LOOKED_AT));
+        if stopped.recv_timeout(time) != Err(RecvTimeoutError::Timeout) {
+            return false;
+        }
+        let Some(due) = keys.filter(|it| it.is_rewrite_due()) else {
+            continue;
+        };
+        match store
+            .room_for(store.stats().disk_bytes)
+            .and_then(|()| due.rewrite(store))
+        {
+            Ok(()) => tracing::info!("the store's files are written again, under its present keys"),
+            Err(error) => {
+                tracing::warn!(%error, "records stay under their old keys for now: this is tried again");
+                keys = None;
+            }
+        }
+    }
+    true
 }
 
 fn maintain(store: &dyn Store) {
@@ -178,7 +210,7 @@ mod tests {
                 value: Some("value".into()),
             };
             store.apply(&[write]).unwrap();
-            let mut maintenance = Maintenance::start(store, dir.path()).unwrap();
+            let mut maintenance = Maintenance::start(store, None, dir.path()).unwrap();
             maintenance.ended().await;
             let note = fs::read_to_string(dir.path().join("unmerged")).unwrap();
             assert_eq!(note, noted, "start {number}");
@@ -192,7 +224,7 @@ mod tests {
     #[tokio::test]
     async fn it_ends_when_it_is_told() {
         let dir = tempfile::tempdir().unwrap();
-        let mut maintenance = Maintenance::start(memory(), dir.path()).unwrap();
+        let mut maintenance = Maintenance::start(memory(), None, dir.path()).unwrap();
         let ended = tokio::time::timeout(MAINTENANCE_INTERVAL / 2, maintenance.ended());
         assert!(ended.await.is_ok());
         maintenance.ended().await;

@@ -4,6 +4,7 @@
 //! `region` and `node`; no label ever holds a key, a value or anything else a client chose.
 
 mod http;
+mod security;
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
@@ -25,7 +26,9 @@ use crate::driver::{Condition, GroupStats, Observer};
 use crate::limits::RENEW_BEFORE;
 use crate::settings::Names;
 
+pub(crate) use self::http::pages;
 pub use self::http::{Health, serve};
+pub(crate) use self::security::{Crossing, SecurityMetrics};
 
 /// One metric of the catalogue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -60,7 +63,7 @@ const fn row(
 
 /// Every metric of a node.
 #[rustfmt::skip]
-pub const TABLE: [Described; 37] = [
+pub const TABLE: [Described; 43] = [
     row("hansa_operations_total", "counter", "requests", "keyspace, command, level, outcome", "requests answered; outcome is ok or the refusal's reason"),
     row("hansa_operation_seconds", "histogram", "seconds", "keyspace, command, level", "time from a request's arrival to its answer, refusals left out"),
     row("hansa_pipes", "gauge", "streams", "", "Pipe streams open"),
@@ -69,6 +72,12 @@ pub const TABLE: [Described; 37] = [
     row("hansa_handshakes_total", "counter", "connections", "listener, outcome", "where there are certificates: connections that began with tls or plain text, or failed"),
     row("hansa_plain_connections", "gauge", "connections", "listener", "where there are certificates: connections open that have shown none, and may do everything all the same (plain = accept)"),
     row("hansa_certificate_expires_seconds", "gauge", "unix time", "", "when this node's certificate ends; 0 where there is none"),
+    row("hansa_access_version", "gauge", "version", "", "the access rules that it applies; 0 where there are none, -1 while it refuses users because it does not know"),
+    row("hansa_access_age_seconds", "gauge", "seconds", "", "since a majority confirmed the access rules, which is asked regularly only where a user has offline; -1 when none did"),
+    row("hansa_audit_failures_total", "counter", "failures", "", "times that the audit log could not be written"),
+    row("hansa_oldest_data_key_seconds", "gauge", "unix time", "", "when the oldest key was made under which records may be; 0 where there is none"),
+    row("hansa_residency_sent_bytes_total", "counter", "bytes", "keyspace, peer_region", "messages to peers that tell of rows of a restricted keyspace"),
+    row("hansa_residency_refused_total", "counter", "messages", "keyspace, peer_region", "messages to or from a region that may not have the keyspace, which were dropped"),
     row("hansa_groups_total", "counter", "groups", "", "groups made durable: one atomic batch each"),
     row("hansa_group_events_total", "counter", "events", "", "steps whose effects were in those groups"),
     row("hansa_group_writes_total", "counter", "writes", "", "changes of the store in those groups"),
@@ -240,6 +249,7 @@ impl Traffic {
 /// One node's metrics. Every method is cheap and never blocks for long.
 pub struct Metrics {
     registry: Registry,
+    pub(crate) security: SecurityMetrics,
     names: Arc<Names>,
     owed: Mutex<Owed>,
     /// The keyspaces' names, by number.
@@ -297,6 +307,7 @@ impl Metrics {
         let keyspaces = keyspaces.map(|it| Word::Shared(it.name.as_str().into()));
         let mut metrics = Metrics {
             registry: Registry::with_labels(labels.into_iter()),
+            security: SecurityMetrics::default(),
             keyspaces: keyspaces.collect(),
             names,
             owed: Mutex::new(Owed {
@@ -351,6 +362,7 @@ impl Metrics {
 
     fn register(&mut self) {
         let registry = &mut self.registry;
+        self.security.register(registry);
         put(registry, "hansa_operations_total", &self.operations);
         put(registry, "hansa_operation_seconds", &self.operation_seconds);
         put(registry, "hansa_pipes", &self.pipes);

@@ -39,6 +39,20 @@ pub(crate) enum DiskMutant {
     ShortStoreAccepted,
     /// A store is served without having been read once.
     VerifySkipped,
+    /// The tag of an encrypted record does not cover its family and name.
+    PlaceNotAuthenticated,
+    /// A rotation drops the data keys that it replaces.
+    KeyDroppedAtRotation,
+    /// Of a batch only the first key is held against the access rules.
+    FirstKeyChecked,
+    /// A grant covers a scan whose prefix is the beginning of its own.
+    PrefixEndIgnored,
+    /// What a peer hands on for another one passes the border unchecked.
+    RelayedUnchecked,
+    /// An operator's call is carried out though its line is not in the audit log.
+    AuditNotAwaited,
+    /// A subject's key is remembered for longer than an erasure waits.
+    LeaseIgnored,
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.
@@ -102,6 +116,14 @@ pub use self::chosen::{UnknownRule, choose, warn};
 
 #[cfg(all(test, feature = "mutants"))]
 pub(crate) use self::chosen::breaking;
+
+/// Asserts that something holds; and, in a build that can break rules, that it does not without this one.
+#[cfg(test)]
+pub(crate) fn holds_unless(mutant: DiskMutant, holds: impl Fn() -> bool) {
+    assert!(holds(), "it is as if the code were {mutant:?}");
+    #[cfg(feature = "mutants")]
+    assert!(!breaking(mutant, holds), "nobody noticed {mutant:?}");
+}
 
 /// The rule that this process leaves out.
 #[cfg(feature = "mutants")]
@@ -202,7 +224,7 @@ mod chosen {
 
     impl DiskMutant {
         /// All of them, in the order of the declaration.
-        const ALL: [DiskMutant; 15] = [
+        const ALL: [DiskMutant; 22] = [
             DiskMutant::SyncSkipped,
             DiskMutant::SyncSkippedAtTimes,
             DiskMutant::RepliedBeforeSync,
@@ -218,6 +240,13 @@ mod chosen {
             DiskMutant::StartCounted,
             DiskMutant::ShortStoreAccepted,
             DiskMutant::VerifySkipped,
+            DiskMutant::PlaceNotAuthenticated,
+            DiskMutant::KeyDroppedAtRotation,
+            DiskMutant::FirstKeyChecked,
+            DiskMutant::PrefixEndIgnored,
+            DiskMutant::RelayedUnchecked,
+            DiskMutant::AuditNotAwaited,
+            DiskMutant::LeaseIgnored,
         ];
     }
 

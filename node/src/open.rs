@@ -8,6 +8,9 @@
 //! DATA/quarantine-START/     a damaged or shortened store, put aside by the start of that number
 //! DATA/unmerged              how much was written since the store's files were merged last (`maintenance`)
 //! DATA/default-levels        the level of requests that name none, as operators chose it (`defaults`)
+//! DATA/access                the access rules (`access`)
+//! DATA/audit/                the audit log (`audit`)
+//! DATA/keys                  the keys of an encrypted store, wrapped (`store::keyring`)
 //! DATA/renewal               while a store is outdated: what the next one begins with (`renewal`)
 //! DATA/outdated-NUMBER/      an outdated store, put aside; its rows are merged in again (`late`)
 //! ```
@@ -20,6 +23,7 @@
 //! | a damaged record, a store that does not open, or one behind its sequence file | refused, naming the way out; with `rebuild` put aside, and then as above |
 //! | a store without its identity | refused; with `rebuild` as above |
 //! | somebody else's directory, another engine's or a newer format | refused, always |
+//! | encrypted records without their key | refused, always |
 //! | a path or a record the system does not let it look at | refused, always |
 //!
 //! A node that lost data stays so over restarts: its identity says it until it is readmitted.
@@ -38,11 +42,13 @@ use hansa_consistency::key::NodeId;
 use hansa_consistency::port::{Family, Write};
 use hansa_consistency::replica::{self, Config, Opened, Replica, Retention};
 
-use self::renewal::Renewal;
+use self::renewal::{Renewal, old_stores};
 use crate::identity::{Identity, IdentityError, fresh_incarnation};
 use crate::mutant::{DiskMutant, DiskRules, core_rules};
+use crate::provider::Provider;
 use crate::settings::Names;
 use crate::store::directory::make_durable;
+use crate::store::keyring::{self, Keyring, Rotation};
 use crate::store::overlay::{Overlay, Pending};
 use crate::store::sequence::{SequenceError, SequenceFile};
 use crate::store::verify::{Unverified, verify};
@@ -85,6 +91,8 @@ pub struct Node {
     pub identity_path: PathBuf,
     /// Keeps others out of the directory.
     pub lock: File,
+    /// Where the store is encrypted.
+    pub(crate) keys: Option<Arc<Keyring>>,
 }
 
 /// Why a node is not opened.
@@ -170,14 +178,30 @@ fn exists(path: &Path) -> Result<bool, OpenError> {
 /// # Errors
 /// See [`OpenError`]. But for the start number and what the engine's own recovery does, nothing was changed.
 pub fn open(plan: Plan<'_>, stop: &AtomicBool) -> Result<Node, OpenError> {
+    open_with(plan, None, stop)
+}
+
+/// As [`open`], for a node whose store is encrypted where it has a provider.
+pub(crate) fn open_with(
+    plan: Plan<'_>,
+    provider: Option<&Provider>,
+    stop: &AtomicBool,
+) -> Result<Node, OpenError> {
     make_durable(plan.dir).map_err(io_error("making the data directory", plan.dir))?;
     let lock = lock(plan.dir)?;
     let mut identity = identify(plan)?;
+    let keys = provider.map(|it| Keyring::open(plan.dir, it, plan.names.keyspaces().len()));
+    let keys = keys.transpose()?;
+    let is_home = plan.names.is_home(plan.names.region_of(plan.node));
+    if let Some(keys) = keys.as_ref().filter(|it| is_home && it.overview().plain) {
+        tracing::warn!("this region holds keys of data subjects now: records are encrypted again");
+        keys.rotate(Rotation::All)?;
+    }
     let path = plan.identity_path();
     identity.begin_start(&path)?;
     let (store, sequence, replica) = match Renewal::awaiting(plan)? {
-        Some(renewal) => renew(plan, &mut identity, &renewal)?,
-        None => as_found(plan, &mut identity, stop)?,
+        Some(renewal) => renew(plan, keys.as_ref(), &mut identity, &renewal)?,
+        None => as_found(plan, keys.as_ref(), &mut identity, stop)?,
     };
     Ok(Node {
         replica,
@@ -188,23 +212,25 @@ pub fn open(plan: Plan<'_>, stop: &AtomicBool) -> Result<Node, OpenError> {
         identity,
         identity_path: path,
         lock,
+        keys,
     })
 }
 
 /// The store as it is, or a new one.
 fn as_found(
     plan: Plan<'_>,
+    keys: Keys<'_>,
     identity: &mut Identity,
     stop: &AtomicBool,
 ) -> Result<Found, OpenError> {
     let found = match identity.prepared {
-        true => look(plan, identity, stop),
+        true => look(plan, keys, identity, stop),
         false => Err(Look::Missing),
     };
     match found {
         // Also when there is nothing to look at: what would follow changes things.
         _ if stop.load(Ordering::Relaxed) => Err(OpenError::Stopped),
-        Ok(found) => Ok(found),
+        Ok(found) => tend_keys(plan, keys).map(|()| found),
         Err(Look::Refused(error)) => Err(error),
         Err(Look::Missing) => {
             if identity.prepared {
@@ -213,7 +239,7 @@ fn as_found(
                 );
                 *identity = after_loss(identity.clone());
             }
-            prepare(plan, identity, &[])
+            prepare(plan, keys, identity, &[])
         }
         Err(Look::Damaged(what)) if plan.rebuild => {
             tracing::warn!(
@@ -221,7 +247,7 @@ fn as_found(
                 "the store is put aside: this node is refilled from its peers"
             );
             *identity = after_loss(identity.clone());
-            prepare(plan, identity, &[])
+            prepare(plan, keys, identity, &[])
         }
         Err(Look::Damaged(what)) => Err(OpenError::Damaged {
             dir: plan.dir.to_owned(),
@@ -230,14 +256,39 @@ fn as_found(
     }
 }
 
+/// After every record of a store was read: drops the data keys that nothing needs, and makes those that are missing.
+fn tend_keys(plan: Plan<'_>, keys: Keys<'_>) -> Result<(), OpenError> {
+    // The records of an outdated store were not read, and have yet to be.
+    let is_all = old_stores(plan.dir)
+        .map_err(io_error("looking into", plan.dir))?
+        .is_empty();
+    let Some(keys) = keys else {
+        // Left by the way back to no encryption. With it a provider that is named later would encrypt nothing.
+        let left = plan.dir.join(keyring::FILE);
+        if is_all && keyring::is_key_file(&left) {
+            fs::remove_file(&left).map_err(io_error("removing", &left))?;
+        }
+        return Ok(());
+    };
+    if is_all {
+        keys.drop_unused()?;
+    }
+    Ok(keys.complete(true)?)
+}
+
 /// A new store instead of an outdated one. A crash at any point leads back here.
-fn renew(plan: Plan<'_>, identity: &mut Identity, renewal: &Renewal) -> Result<Found, OpenError> {
+fn renew(
+    plan: Plan<'_>,
+    keys: Keys<'_>,
+    identity: &mut Identity,
+    renewal: &Renewal,
+) -> Result<Found, OpenError> {
     tracing::warn!(
         "this region was evicted while it was away: the store is put aside, and the node is refilled from its peers"
     );
     *identity = after_loss(identity.clone());
     renewal.put_aside(plan)?;
-    let made = prepare(plan, identity, &renewal.records)?;
+    let made = prepare(plan, keys, identity, &renewal.records)?;
     renewal.finish(plan)?;
     Ok(made)
 }
@@ -340,10 +391,17 @@ impl<E: Into<OpenError>> From<E> for Look {
     }
 }
 
+type Keys<'a> = Option<&'a Arc<Keyring>>;
+
 type Found = (Arc<dyn Store>, SequenceFile, Replica);
 
 /// Opens the store of an earlier start and checks everything in it.
-fn look(plan: Plan<'_>, identity: &Identity, stop: &AtomicBool) -> Result<Found, Look> {
+fn look(
+    plan: Plan<'_>,
+    keys: Keys<'_>,
+    identity: &Identity,
+    stop: &AtomicBool,
+) -> Result<Found, Look> {
     let exists = exists(&plan.store_path().join("current"))?;
     if exists && plan.engine == Engine::Memory {
         return Err(StoreError::WrongEngine {
@@ -356,7 +414,7 @@ fn look(plan: Plan<'_>, identity: &Identity, stop: &AtomicBool) -> Result<Found,
     if !exists {
         return Err(Look::Missing);
     }
-    let store = open_store(plan).map_err(|error| match error.condemns() {
+    let store = open_store(plan, keys).map_err(|error| match error.condemns() {
         true => Look::Damaged(error.to_string()),
         false => refused(plan, error).into(),
     })?;
@@ -402,7 +460,7 @@ fn known_format(family: Family, value: &Bytes) -> Result<(), StoreError> {
 /// Why a store that is not damaged is not served.
 fn refused(plan: Plan<'_>, error: StoreError) -> OpenError {
     match error {
-        StoreError::Io { .. } => OpenError::Unread {
+        StoreError::Io { .. } if !error.is_no_key() => OpenError::Unread {
             dir: plan.dir.to_owned(),
             source: error,
         },
@@ -410,8 +468,8 @@ fn refused(plan: Plan<'_>, error: StoreError) -> OpenError {
     }
 }
 
-fn open_store(plan: Plan<'_>) -> Result<Arc<dyn Store>, StoreError> {
-    store::open(plan.engine, &plan.store_path(), plan.options)
+fn open_store(plan: Plan<'_>, keys: Keys<'_>) -> Result<Arc<dyn Store>, StoreError> {
+    store::open_with(plan.engine, &plan.store_path(), plan.options, keys)
 }
 
 fn open_replica(plan: Plan<'_>, identity: &Identity, store: &dyn Store) -> Result<Replica, Look> {
@@ -436,12 +494,20 @@ fn open_replica(plan: Plan<'_>, identity: &Identity, store: &dyn Store) -> Resul
 ///
 /// The identity is written first, unprepared: a crash at any point leads back here, and never to a store that
 /// is taken for the old one.
-fn prepare(plan: Plan<'_>, identity: &mut Identity, records: &[Write]) -> Result<Found, OpenError> {
+fn prepare(
+    plan: Plan<'_>,
+    keys: Keys<'_>,
+    identity: &mut Identity,
+    records: &[Write],
+) -> Result<Found, OpenError> {
     let path = plan.identity_path();
     identity.write(&path)?;
     put_aside(plan, identity.start)?;
     let sequence = SequenceFile::create(&plan.sequence_path(), 0)?;
-    let store = open_store(plan)?;
+    if let Some(keys) = keys {
+        keys.complete(false)?;
+    }
+    let store = open_store(plan, keys)?;
     store.apply(records)?;
     store.sync()?;
     let replica = open_replica(plan, identity, &*store).map_err(|look| match look {

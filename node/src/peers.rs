@@ -28,9 +28,11 @@ use self::outbox::{Outbox, Parcel};
 use crate::certs::Certs;
 use crate::driver::{DriverHandle, Outbound};
 use crate::greeting::Greeting;
+use crate::grpc::Edge;
 use crate::grpc::wire::envelope_to_wire;
 use crate::limits::{MESSAGE_BYTES_MAX, OVERSIZED_MESSAGE_LOG_INTERVAL};
 use crate::metrics::{Direction, Metrics};
+use crate::residency::Border;
 use crate::settings::{Names, Settings};
 
 /// The outboxes of all peers: what the driver sends into.
@@ -39,6 +41,7 @@ pub struct Outboxes {
     boxes: BTreeMap<NodeId, Arc<Outbox>>,
     metrics: Arc<Metrics>,
     oversized: Oversized,
+    border: Border,
 }
 
 impl Outboxes {
@@ -46,6 +49,7 @@ impl Outboxes {
     pub fn new(names: &Names, me: NodeId, metrics: Arc<Metrics>) -> Arc<Outboxes> {
         let nodes = (0..).map(NodeId).take(names.nodes().len());
         Arc::new(Outboxes {
+            border: Border::new(Arc::new(names.clone()), me, &metrics),
             me,
             boxes: nodes
                 .filter(|node| *node != me)
@@ -99,6 +103,9 @@ impl Outbound for Outboxes {
         if !outbox.is_open() {
             return dropped(0);
         }
+        let Some(crossings) = self.border.pass(to, &envelope.message) else {
+            return dropped(0);
+        };
         let frame = PeerFrame {
             body: Some(peer_frame::Body::Envelope(envelope_to_wire(envelope))),
         };
@@ -109,7 +116,10 @@ impl Outbound for Outboxes {
             return;
         }
         if !outbox.push(Parcel { frame, kind, bytes }) {
-            dropped(bytes);
+            return dropped(bytes);
+        }
+        for crossing in crossings {
+            crossing.sent_bytes.inc_by(bytes as u64);
         }
     }
 }
@@ -129,6 +139,7 @@ impl Peers {
         outboxes: Arc<Outboxes>,
         driver: &DriverHandle,
         greeting: &Arc<Greeting>,
+        edge: &Arc<Edge>,
     ) -> Peers {
         let mut links = JoinSet::new();
         for (peer, outbox) in &outboxes.boxes {
@@ -144,12 +155,16 @@ impl Peers {
                 names: Arc::clone(names),
                 greeting: Arc::clone(greeting),
                 outbox: Arc::clone(outbox),
+                edge: Arc::clone(edge),
                 driver: driver.clone(),
                 metrics: Arc::clone(&outboxes.metrics),
             };
             links.spawn_on(link.run(), runtime);
         }
-        links.spawn_on(trips::tell(Arc::clone(&outboxes), driver.clone()), runtime);
+        links.spawn_on(
+            trips::tell(Arc::clone(&outboxes), driver.clone(), Arc::clone(edge)),
+            runtime,
+        );
         Peers { links, outboxes }
     }
 

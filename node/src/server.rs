@@ -37,7 +37,7 @@ use crate::certs::Certs;
 use crate::defaults::DefaultLevels;
 use crate::driver::{self, Driver, DriverHandle, NextStart, Observer, Outbound, Parts, Stuck};
 use crate::greeting::{Formats, Greeting};
-use crate::grpc::{self, Edge};
+use crate::grpc::{self, Edge, Safeguards};
 use crate::identity::Identity;
 use crate::late::Late;
 use crate::maintenance::Maintenance;
@@ -46,6 +46,7 @@ use crate::open::renewal::Renewal;
 use crate::open::{self, Node, OpenError, Plan};
 use crate::peers::{Outboxes, Peers};
 use crate::settings::{Names, Settings, SettingsError};
+use crate::store::keyring::Keyring;
 use crate::store::{Options, Store};
 use crate::traces::Traces;
 
@@ -199,13 +200,7 @@ pub async fn serve_on(
         .node(&settings.node)
         .ok_or(ServeError::Ended("the topology"))?;
     let certs = Certs::of(&settings, &names)?;
-    let pages = settings
-        .metrics_listen
-        .filter(|it| settings.console.is_served_on(it.ip()));
-    let mut open = [Some(settings.listen), Some(settings.peer_listen), pages]
-        .into_iter()
-        .flatten();
-    if let (None, Some(listen)) = (&certs, open.find(|it| !it.ip().is_loopback())) {
+    if let (None, Some(listen)) = (&certs, settings.exposed()) {
         tracing::warn!(%listen, "without certificates whoever reaches this port reads and writes everything: see `hansa certs`");
     }
     tokio::pin!(shutdown);
@@ -260,13 +255,14 @@ async fn serve_store(
         observer: Arc::clone(&metrics) as Arc<dyn Observer>,
     })
     .map_err(start_error("starting the driver"))?;
-    let maintenance = Maintenance::start(Arc::clone(&store), &settings.data_dir);
+    let maintenance = Maintenance::start(Arc::clone(&store), node.keys.clone(), &settings.data_dir);
     let mut maintenance = maintenance.map_err(start_error("starting maintenance"))?;
     let sockets = listeners.try_clone();
     let sockets = sockets.map_err(start_error("keeping the listeners"))?;
     let handle = driver.handle();
     let served = Served {
         store: &store,
+        keys: node.keys.as_ref(),
         settings,
         certs,
         names,
@@ -302,6 +298,7 @@ async fn serve_store(
 /// With what a node answers.
 struct Served<'a> {
     store: &'a Arc<dyn Store>,
+    keys: Option<&'a Arc<Keyring>>,
     settings: &'a Settings,
     certs: Option<&'a Arc<Certs>>,
     names: &'a Arc<Names>,
@@ -335,20 +332,8 @@ impl Served<'_> {
             self.settings.format_max,
         );
         let greeting = Greeting::new(names, me, opened, formats);
-        let counted = Arc::clone(&metrics);
-        let kept = self.settings.data_dir.join("default-levels");
-        let defaults = DefaultLevels::open(Arc::clone(names), kept, || grpc::now(handle));
         let mut rpc = Rpc::start().map_err(start_error("starting the RPC runtime"))?;
-        let traces = self.traces(&rpc)?;
-        let edge = Edge::new(
-            Arc::clone(names),
-            me,
-            opened,
-            handle.clone(),
-            counted,
-            defaults,
-            traces,
-        );
+        let edge = self.edge(handle, &metrics, self.traces(&rpc)?);
         let links = Peers::start(
             rpc.handle(),
             (self.settings, self.certs),
@@ -356,6 +341,7 @@ impl Served<'_> {
             outboxes,
             handle,
             &greeting,
+            &edge,
         );
         let reporter = rpc
             .serve(
@@ -369,13 +355,14 @@ impl Served<'_> {
         let late = Late {
             dir: self.settings.data_dir.clone(),
             engine: self.settings.engine,
+            keys: self.keys.cloned(),
             cluster: names.cluster(),
             region: handle.status().region,
             driver: handle.clone(),
         };
         // Both end with the runtime.
         drop(rpc.handle().spawn(late.merge_all()));
-        drop(rpc.handle().spawn(Arc::clone(&edge).keep_default_levels()));
+        drop(rpc.handle().spawn(Arc::clone(&edge).keep()));
         let node = &self.settings.node;
         tracing::info!(node, start = opened.start, "serving");
         supervisor_hears(NotifyState::Ready);
@@ -386,6 +373,28 @@ impl Served<'_> {
             rpc,
             handle: handle.clone(),
         })
+    }
+
+    fn edge(&self, handle: &DriverHandle, metrics: &Arc<Metrics>, traces: Traces) -> Arc<Edge> {
+        let kept = self.settings.data_dir.join("default-levels");
+        let defaults = DefaultLevels::open(Arc::clone(self.names), kept, || grpc::now(handle));
+        let safeguards = Safeguards {
+            certs: self.certs.cloned(),
+            is_closed: self.certs.is_some_and(|it| !it.plain_links())
+                || self.settings.exposed().is_none(),
+            keys: self.keys.cloned(),
+            engine: self.settings.engine,
+        };
+        let (names, metrics) = (Arc::clone(self.names), Arc::clone(metrics));
+        Edge::guarded(
+            names,
+            (self.me, self.opened),
+            handle.clone(),
+            metrics,
+            defaults,
+            traces,
+            safeguards,
+        )
     }
 
     /// Where spans go: nowhere, as a rule.
@@ -429,6 +438,8 @@ impl Running {
         self.links.stop().await;
         let stopped = driver.stop(STOP_WITHIN).await;
         self.rpc.stop().await;
+        // A disk that does not answer must not keep the node from ending.
+        let _ = tokio::time::timeout(STOP_WITHIN, self.edge.finish_audit()).await;
         stopped
     }
 }
@@ -466,7 +477,7 @@ async fn look_at_disk(
         age: settings.log_age,
         ..Retention::default()
     };
-    let names = Arc::clone(names);
+    let (names, provider) = (Arc::clone(names), settings.keys.clone());
     let stop = Arc::new(AtomicBool::new(false));
     let told = Arc::clone(&stop);
     let look = move || {
@@ -479,7 +490,7 @@ async fn look_at_disk(
             rebuild,
             retention,
         };
-        open::open(plan, &told)
+        open::open_with(plan, provider.as_ref(), &told)
     };
     let mut looking = tokio::task::spawn_blocking(look);
     let looked = tokio::select! {

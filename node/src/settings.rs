@@ -9,9 +9,10 @@
 
 mod example;
 mod filter;
-mod lines;
+pub(crate) mod lines;
 mod names;
 mod problem;
+mod protection;
 mod source;
 mod topology;
 mod units;
@@ -23,12 +24,14 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::provider::Provider;
 use crate::store::Engine;
 
 pub use self::example::{NODE_EXAMPLE, TOPOLOGY_EXAMPLE};
 pub(crate) use self::filter::{FILTER_ADVICE, parse_filter};
 pub use self::names::{KeyspaceNames, Names, NodeNames};
 pub use self::problem::{Place, Problem, SettingsError};
+pub use self::protection::{KEYS_TYPE, Protection, Protections};
 pub use self::source::{Origin, Partial};
 pub use self::topology::{
     KeyspaceSettings, NodeSettings, RegionSettings, TopologySettings, is_name, level_from,
@@ -50,7 +53,7 @@ pub struct Field {
 }
 
 /// Every setting of a node.
-pub const FIELDS: [Field; 18] = [
+pub const FIELDS: [Field; 19] = [
     Field {
         name: "node",
         environment: "HANSA_NODE",
@@ -104,6 +107,12 @@ pub const FIELDS: [Field; 18] = [
         environment: "HANSA_PLAIN",
         default: Some("local"),
         help: "who may do without TLS where there are certificates: local, which is clients on this machine, or accept, which is everybody while a cluster moves to TLS",
+    },
+    Field {
+        name: "keys",
+        environment: "HANSA_KEYS",
+        default: Some("off"),
+        help: "who keeps the key under which the store is encrypted: file:PATH, command:PATH, or off",
     },
     Field {
         name: "engine",
@@ -223,6 +232,8 @@ pub struct Settings {
     pub certs: Option<PathBuf>,
     /// Who may do without TLS where there are certificates.
     pub plain: Plain,
+    /// Who keeps the key under which the store is encrypted; `None` = it is not.
+    pub keys: Option<Provider>,
     /// The storage engine.
     pub engine: Engine,
     /// Writes are kept for nodes that are away up to so many bytes, all together.
@@ -241,6 +252,8 @@ pub struct Settings {
     pub reflection: bool,
     /// The whole cluster.
     pub topology: TopologySettings,
+    /// Which of its keyspaces are restricted, parts, or encrypted.
+    pub protections: Protections,
     /// Addresses that replace the topology's when dialling a peer, by its name.
     pub dial: BTreeMap<String, String>,
     /// Whether a damaged or shortened store is put aside and refilled from the peers. A flag only, never
@@ -272,7 +285,7 @@ impl Settings {
             ("data_dir", data_dir.display().to_string()),
         ];
         let partial = Partial::flags(given)?.over(Partial::defaults());
-        let mut settings = build(&partial, topology)?;
+        let mut settings = build(&partial, (topology, Protections::new()))?;
         settings.data_dir = data_dir;
         settings.check()?;
         Ok(settings)
@@ -309,7 +322,7 @@ impl Settings {
     /// # Errors
     /// [`SettingsError`] with every problem found.
     pub fn check(&self) -> Result<(), SettingsError> {
-        let mut problems = self.topology.problems();
+        let mut problems = self.topology.problems_with(&self.protections);
         problems.extend(self.problems(|_| Place::Unknown));
         SettingsError::none_of(problems)
     }
@@ -336,6 +349,7 @@ impl Settings {
             problems.extend(topology::address_problem(&format!("dial.{name}"), address));
         }
         problems.extend(self.equal_listeners(&place));
+        problems.extend(self.bare_keys());
         let located = |problem: Problem| {
             let place = place(&problem.field);
             problem.at(place)
@@ -348,7 +362,39 @@ impl Settings {
     /// # Errors
     /// [`SettingsError`] when the topology has problems.
     pub fn names(&self) -> Result<Arc<Names>, SettingsError> {
-        Names::new(&self.topology).map(Arc::new)
+        Names::protected(&self.topology, &self.protections).map(Arc::new)
+    }
+
+    /// Subjects' keys on a disk that is not encrypted would outlive their erasure there.
+    fn bare_keys(&self) -> Option<Problem> {
+        let (region, _) = self.topology.nodes().find(|(_, it)| it.name == self.node)?;
+        let region = &self.topology.regions[region].name;
+        let mut held = self
+            .topology
+            .keyspaces
+            .iter()
+            .filter(|it| it.regions.contains(region));
+        let name = &held.find(|it| it.value_type == KEYS_TYPE)?.name;
+        let (field, what, advice) = match (&self.keys, self.engine) {
+            (None, _) => ("keys", "is off", "write file:PATH or command:PATH"),
+            (_, Engine::Sled) => (
+                "engine",
+                "can not rotate data keys",
+                "write fjall, on an empty data directory",
+            ),
+            _ => return None,
+        };
+        let what = format!("{what}, and this region holds the subjects' keys in `{name}`");
+        Some(Problem::new(field, what, advice))
+    }
+
+    /// An address on which data is served to other machines, if there is one.
+    pub(crate) fn exposed(&self) -> Option<SocketAddr> {
+        let pages = self
+            .metrics_listen
+            .filter(|it| self.console.is_served_on(it.ip()));
+        let mut all = [self.listen, self.peer_listen].into_iter().chain(pages);
+        all.find(|it| !it.ip().is_loopback())
     }
 
     fn equal_listeners(&self, place: &impl Fn(&str) -> Place) -> Vec<Problem> {
@@ -392,7 +438,10 @@ impl Settings {
 }
 
 /// Reads each value out of the merged texts.
-fn build(partial: &Partial, topology: TopologySettings) -> Result<Settings, SettingsError> {
+fn build(
+    partial: &Partial,
+    (topology, protections): (TopologySettings, Protections),
+) -> Result<Settings, SettingsError> {
     let address = "write ip:port, for example 127.0.0.1:7101";
     let metrics = partial.text("metrics_listen")?;
     Ok(Settings {
@@ -410,6 +459,14 @@ fn build(partial: &Partial, topology: TopologySettings) -> Result<Settings, Sett
             _ => Some(partial.path("certs")?),
         },
         plain: partial.parse("plain", "write local or accept")?,
+        keys: match partial.text("keys")? {
+            "off" => None,
+            _ => {
+                let provider: Provider =
+                    partial.parse("keys", "write file:PATH, command:PATH, or off")?;
+                Some(provider.within(partial.folder("keys")))
+            }
+        },
         engine: partial.parse("engine", "write fjall, sled or memory")?,
         log_bytes: partial
             .parse::<Size>("log_bytes", "write a size like 512MiB")?
@@ -425,6 +482,7 @@ fn build(partial: &Partial, topology: TopologySettings) -> Result<Settings, Sett
             .0,
         reflection: partial.parse::<Switch>("reflection", "write on or off")?.0,
         topology,
+        protections,
         dial: partial
             .parse::<Dial>("dial", "write NAME=host:port, separated by commas")?
             .0,

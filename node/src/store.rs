@@ -1,7 +1,8 @@
 //! What a node keeps: ordered, checksummed records in families, changed by atomic batches.
 //!
 //! [`open`] gives a [`Store`] over one of the engines of [`Engine`]. Whatever the engine, the store
-//! wraps every value with a format version and a checksum (`record`), refuses what is out of bounds,
+//! wraps every value with a format version and a checksum (`record`), encrypts it where the node has keys (`keyring`),
+//! refuses what is out of bounds,
 //! keeps a reserve of free disk space, and stops taking writes for good after a failed sync (`checked`).
 //! An engine itself only moves raw bytes (`raw`).
 //!
@@ -22,6 +23,7 @@ pub(crate) mod directory;
 mod error;
 mod fjall;
 mod forgotten;
+pub(crate) mod keyring;
 mod memory;
 pub mod overlay;
 mod raw;
@@ -45,6 +47,7 @@ pub use self::error::StoreError;
 use self::checked::Checked;
 use self::directory::Directory;
 use self::fjall::FjallStore;
+use self::keyring::Keyring;
 use self::memory::MemoryStore;
 use self::sled::SledStore;
 
@@ -205,6 +208,11 @@ impl Engine {
     /// All engines.
     pub const ALL: [Engine; 3] = [Engine::Fjall, Engine::Sled, Engine::Memory];
 
+    /// Whether it puts old records under new data keys when it merges its files.
+    pub(crate) fn rewrites(self) -> bool {
+        self == Engine::Fjall
+    }
+
     /// The name in settings and in a store's `FORMAT` file.
     pub fn name(self) -> &'static str {
         match self {
@@ -265,15 +273,30 @@ impl Default for Options {
 /// [`StoreError::NotAStore`]; [`StoreError::Broken`] when the engine finds its files damaged;
 /// [`StoreError::Io`]. The files are left as they were, but for what the engine's own recovery does.
 pub fn open(engine: Engine, dir: &Path, options: Options) -> Result<Arc<dyn Store>, StoreError> {
+    open_with(engine, dir, options, None)
+}
+
+/// As [`open`], for records that are encrypted under these keys.
+pub(crate) fn open_with(
+    engine: Engine,
+    dir: &Path,
+    options: Options,
+    keys: Option<&Arc<Keyring>>,
+) -> Result<Arc<dyn Store>, StoreError> {
     match engine {
         Engine::Memory => Ok(Arc::new(Checked::new(
             MemoryStore::default(),
             engine,
             None,
             options,
+            keys.cloned(),
         ))),
-        Engine::Fjall => open_on_disk(engine, dir, options, |db| FjallStore::open(db, options)),
-        Engine::Sled => open_on_disk(engine, dir, options, |db| SledStore::open(db, options)),
+        Engine::Fjall => open_on_disk(engine, dir, options, keys, |db| {
+            FjallStore::open(db, options, keys)
+        }),
+        Engine::Sled => open_on_disk(engine, dir, options, keys, |db| {
+            SledStore::open(db, options)
+        }),
     }
 }
 
@@ -281,6 +304,7 @@ fn open_on_disk<R: raw::RawStore>(
     engine: Engine,
     dir: &Path,
     options: Options,
+    keys: Option<&Arc<Keyring>>,
     open_raw: impl Fn(&Path) -> Result<R, StoreError>,
 ) -> Result<Arc<dyn Store>, StoreError> {
     let directory = Directory::open(dir, engine, |db| open_raw(db).map(drop))?;
@@ -290,6 +314,7 @@ fn open_on_disk<R: raw::RawStore>(
         engine,
         Some(directory),
         options,
+        keys.cloned(),
     )))
 }
 

@@ -25,6 +25,7 @@ const PACKAGES: [Package; 2] = [
             "hansa/v1/kv.proto",
             "hansa/v1/peer.proto",
             "hansa/v1/admin.proto",
+            "hansa/v1/security.proto",
         ],
         generated: ("src/generated", &["hansa.v1.rs", "hansa.v1.bin"]),
         served: true,

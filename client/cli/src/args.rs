@@ -1,11 +1,13 @@
 //! The command line.
 
 mod admin;
+mod backup;
 mod certs;
 mod differences;
 mod import;
 mod kv;
 mod places;
+mod security;
 mod wan;
 mod wanted;
 mod watching;
@@ -22,6 +24,7 @@ use crate::output::Format;
 use crate::text::Encoding;
 
 pub(crate) use admin::{AdminCommand, Direction, EvictArgs, LinkArgs, ReadmitArgs, RecoverArgs};
+pub(crate) use backup::{BackupCommand, CreateArgs, RestoreArgs};
 pub(crate) use certs::CertsCommand;
 pub(crate) use differences::{ConflictsCommand, RepairCommand};
 pub(crate) use import::{Cells, ImportArgs, TableArgs};
@@ -29,6 +32,9 @@ pub(crate) use kv::{
     Again, AtomicArgs, ElementArgs, FieldKind, KeyArgs, KvCommand, Switch, ValueArgs,
 };
 pub(crate) use places::{ContextCommand, KeyspaceCommand, NodeCommand, RegionCommand};
+pub(crate) use security::{
+    AccessCommand, Asking, AuditCommand, EraseArgs, KeysCommand, ResidencyCommand, TestArgs,
+};
 pub(crate) use wan::{Distance, WanArgs};
 pub(crate) use wanted::Wanted;
 pub(crate) use watching::{
@@ -99,9 +105,12 @@ pub(crate) struct Reach {
     // Filled in by `context::settle`, as the next one.
     #[arg(long, global = true, value_name = "DIR")]
     pub(crate) certs: Option<PathBuf>,
-    /// Who asks, by the name of a certificate in --certs [default: the context's, HANSA_USER, or root if its certificate is there]
+    /// Who asks, by the name of a certificate in --certs [default: HANSA_TOKEN, the context's, HANSA_USER, the file `token` there, or root]
     #[arg(long, global = true, value_name = "NAME", value_parser = word)]
     pub(crate) user: Option<String>,
+    // No flag: everybody on the machine can read those.
+    #[arg(skip)]
+    pub(crate) token: Option<String>,
     #[command(flatten)]
     pub(crate) patience: Patience,
 }
@@ -280,6 +289,20 @@ Examples:
         #[command(subcommand)]
         command: CertsCommand,
     },
+    /// Who may do what: users, roles and tokens
+    #[command(after_help = security::ACCESS_HELP)]
+    Access(Asking<AccessCommand>),
+    /// Show that restricted keyspaces stay in their regions
+    #[command(after_help = "Example:\n  hansa residency verify")]
+    Residency(Asking<ResidencyCommand>),
+    /// Who did what: read the nodes' audit logs, and check them
+    #[command(after_help = "Example:\n  hansa audit read")]
+    Audit(Asking<AuditCommand>),
+    /// The keys under which nodes encrypt their stores
+    #[command(after_help = "Example:\n  hansa keys show")]
+    Keys(Asking<KeysCommand>),
+    /// Make a data subject's values unreadable for good, in all regions and backups, and print a receipt
+    Erase(EraseArgs),
     /// Save how all nodes are into a folder, for whoever helps: no keys and no values
     Debug(DebugArgs),
     /// Compare the rows of all nodes, and make equal what differs
@@ -338,7 +361,12 @@ impl Command {
             Command::Latency(args) => args.printing.format,
             Command::Top(args) => args.printing.format,
             Command::Tune { args, .. } => args.printing.format,
-            Command::Backup { printing, .. }
+            Command::Access(Asking { printing, .. })
+            | Command::Residency(Asking { printing, .. })
+            | Command::Audit(Asking { printing, .. })
+            | Command::Keys(Asking { printing, .. })
+            | Command::Erase(EraseArgs { printing, .. })
+            | Command::Backup { printing, .. }
             | Command::Conflicts { printing, .. }
             | Command::Repair { printing, .. }
             | Command::Keyspace { printing, .. }
@@ -368,7 +396,12 @@ impl Command {
             Command::Top(args) => Some(&mut args.reach),
             Command::Tune { args, .. } => Some(&mut args.reach),
             Command::Debug(args) => Some(&mut args.reach),
-            Command::Backup { reach, .. }
+            Command::Access(Asking { reach, .. })
+            | Command::Residency(Asking { reach, .. })
+            | Command::Audit(Asking { reach, .. })
+            | Command::Keys(Asking { reach, .. })
+            | Command::Erase(EraseArgs { reach, .. })
+            | Command::Backup { reach, .. }
             | Command::Conflicts { reach, .. }
             | Command::Repair { reach, .. }
             | Command::Keyspace { reach, .. }
@@ -442,6 +475,9 @@ pub(crate) struct NodeArgs {
     /// Who may do without TLS where there are certificates: local or accept [env: HANSA_PLAIN] [default: local]
     #[arg(long, value_name = "WHO")]
     plain: Option<String>,
+    /// Who keeps the key under which the store is encrypted: file:PATH, command:PATH, or off [env: HANSA_KEYS] [default: off]
+    #[arg(long, value_name = "PROVIDER|off")]
+    keys: Option<String>,
     /// gRPC server reflection, on or off [env: HANSA_REFLECTION] [default: on]
     #[arg(long, value_name = "on|off")]
     reflection: Option<String>,
@@ -470,6 +506,7 @@ impl NodeArgs {
             ("traces", &self.traces),
             ("certs", &self.certs),
             ("plain", &self.plain),
+            ("keys", &self.keys),
             ("reflection", &self.reflection),
             ("dial", &self.dial),
         ];
@@ -495,49 +532,6 @@ pub(crate) struct ServeArgs {
     /// Stop when standard input ends: how `demo` makes sure that no node outlives it
     #[arg(long, hide = true)]
     pub(crate) parent_pipe: bool,
-}
-
-#[derive(Subcommand, Debug)]
-pub(crate) enum BackupCommand {
-    /// Write a backup of all keyspaces, or of some, into a directory
-    #[command(after_help = "\
-Each shard is as one of its replicas held it at one moment, with what was deleted. If the command \
-ends early, run it again: it goes on with the shards that are missing.
-
-Examples:
-  hansa backup create backups/2026-01-01
-  hansa backup create carts.backup carts --endpoint http://db-1:7101")]
-    Create {
-        /// A new or empty directory, or one with a half-written backup
-        directory: PathBuf,
-        /// The keyspaces; else all
-        keyspaces: Vec<String>,
-    },
-    /// Read a whole backup and name what is damaged or missing; asks no node
-    #[command(after_help = "\
-Example:
-  hansa backup verify backups/2026-01-01
-
-Ends with 0 when everything is there and whole, else with 2.")]
-    Verify {
-        /// The backup's directory
-        directory: PathBuf,
-    },
-    /// Merge a backup into a running cluster, which may have other regions, nodes and shards
-    #[command(after_help = "\
-Rows keep their place among writes: in the cluster that the backup is of, what was written or \
-deleted later stays so. To get deleted data back, restore into a new cluster. If the command ends \
-early, run it again.
-
-Examples:
-  hansa backup restore backups/2026-01-01 --endpoint http://new-1:7101
-  hansa backup restore backups/2026-01-01 carts stock")]
-    Restore {
-        /// The backup's directory
-        directory: PathBuf,
-        /// The keyspaces; else all of the backup
-        keyspaces: Vec<String>,
-    },
 }
 
 #[derive(Args, Debug)]

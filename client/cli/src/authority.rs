@@ -18,20 +18,18 @@ use hansa_node::settings::TopologySettings;
 
 pub(crate) use self::folder::{Authority, Held, held};
 pub(crate) use self::made::{Names, USER_DAYS};
+pub(crate) use hansa_node::access::ROOT;
 
 use self::made::NODE_DAYS;
 use crate::exit::Failure;
-
-/// Who may do everything.
-pub(crate) const ROOT: &str = "root";
 
 /// Makes what is missing, and says for whom.
 pub(crate) fn create(topology: &Path, dir: &Path) -> Result<Vec<String>, Failure> {
     let wrong = |error: String| Failure::local(error);
     let text = fs::read_to_string(topology);
     let text = text.map_err(|error| wrong(format!("{}: {error}", topology.display())))?;
-    let read = TopologySettings::from_text(topology, &text);
-    let topology = read.map_err(|error| wrong(error.to_string()))?;
+    let read = TopologySettings::with_protections(topology, &text);
+    let (topology, _) = read.map_err(|error| wrong(error.to_string()))?;
     let cluster = &topology.cluster_id;
     let authority = Authority::open(dir, cluster)?;
     let (there, mut made) = (held(dir)?, Vec::new());

@@ -3,17 +3,21 @@
 //! | file | what |
 //! | --- | --- |
 //! | `files` | the directory: what stands where, and how damage is found |
+//! | `encryption` | pages under a key |
+//! | `subjects` | the keys of data subjects, which no backup has |
 //! | `nodes` | who is asked, and who next |
 //! | `shards` | several shards at once, and how far they are |
 //! | `create`, `verify`, `restore` | the commands |
 //! | `recover` | `hansa admin recover`: a backup of everybody who is left |
 
 mod create;
+mod encryption;
 mod files;
 pub(crate) mod nodes;
 pub(crate) mod recover;
 mod restore;
 mod shards;
+mod subjects;
 mod verify;
 
 use crate::args::{BackupCommand, Printing, Reach};
@@ -28,15 +32,9 @@ pub(crate) async fn run(
 ) -> Result<Code, Failure> {
     let output = Output::new(printing.format);
     match command {
-        BackupCommand::Create {
-            directory,
-            keyspaces,
-        } => create::run(reach, output, directory, keyspaces).await,
+        BackupCommand::Create(args) => create::run(reach, output, &args).await,
         BackupCommand::Verify { directory } => verify::run(output, &directory),
-        BackupCommand::Restore {
-            directory,
-            keyspaces,
-        } => restore::run(reach, output, directory, keyspaces).await,
+        BackupCommand::Restore(args) => restore::run(reach, output, &args).await,
     }
 }
 

@@ -27,13 +27,12 @@ pub(crate) fn run(printing: Printing, command: &CertsCommand) -> Result<Code, Fa
             authority.make(name, &names, *days)?;
             vec![name.clone()]
         }
-        CertsCommand::Renew { dir } => {
-            let authority = Authority::read(dir)?;
-            let all = held(dir)?;
-            for one in &all {
-                authority.make(&one.file, &one.names, one.days)?;
-            }
-            all.into_iter().map(|one| one.file).collect()
+        CertsCommand::Renew { dir, ca: false } => Authority::read(dir)?.renew()?,
+        CertsCommand::Renew { dir, ca: true } => {
+            let (made, next) = Authority::read(dir)?.replace()?;
+            let printed =
+                output.either(&json!({ "made": made, "next": next }), &format!("{next}\n"));
+            return told(printed.map_err(Failure::afterwards), Code::Ok);
         }
         CertsCommand::Show { dir } => return told(show(output, dir), Code::Ok),
     };
@@ -53,12 +52,25 @@ pub(crate) fn run(printing: Printing, command: &CertsCommand) -> Result<Code, Fa
 fn show(output: Output, dir: &Path) -> Result<(), Failure> {
     let held = held(dir)?;
     if output.is_json() {
-        let one =
-            |it: &Held| json!({"name": it.file, "names": it.names.all, "ends_at": it.ends_at});
+        let one = |it: &Held| {
+            json!({
+                "name": it.file,
+                "names": it.names.all,
+                "ends_at": it.ends_at,
+                "fingerprint": it.fingerprint,
+            })
+        };
         let all: Vec<_> = held.iter().map(one).collect();
         return output.json(&json!({ "certificates": all }));
     }
-    let row = |it: &Held| vec![it.file.clone(), it.ends.clone(), it.names.all.join(",")];
+    let row = |it: &Held| {
+        vec![
+            it.file.clone(),
+            it.ends.clone(),
+            it.names.all.join(","),
+            it.fingerprint.clone(),
+        ]
+    };
     let rows: Vec<_> = held.iter().map(row).collect();
-    output.rows_under_head(&["certificate", "ends", "names"], &rows)
+    output.rows_under_head(&["certificate", "ends", "names", "fingerprint"], &rows)
 }

@@ -8,9 +8,11 @@ use std::path::Path;
 
 use clap::CommandFactory as _;
 use hansa_certs::files::Folder;
+use hansa_node::cipher::fresh_secret;
 use hansa_node::identity::{Identity, IdentityError};
 use hansa_node::settings::{
-    FIELDS, Loaded, NODE_EXAMPLE, Origin, Partial, Settings, SettingsError, TOPOLOGY_EXAMPLE,
+    FIELDS, KEYS_TYPE, Loaded, NODE_EXAMPLE, Origin, Partial, Settings, SettingsError,
+    TOPOLOGY_EXAMPLE,
 };
 use serde_json::json;
 
@@ -47,6 +49,23 @@ fn check_certs(settings: &Settings) -> Result<(), Failure> {
     }
 }
 
+/// Whether the key provider answers, and whether subjects' keys outlive a lost disk: they are in no backup.
+fn check_keys(settings: &Settings) -> Result<(), Failure> {
+    let keys = settings
+        .topology
+        .keyspaces
+        .iter()
+        .filter(|it| it.value_type == KEYS_TYPE);
+    let few = keys.filter(|it| it.regions.len() < 2 && it.replicas < 3).map(|it| {
+        format!("topology, keyspace {}: when its disks are lost all subjects are erased; give it three regions, or three replicas", it.name)
+    });
+    let away = settings
+        .keys
+        .as_ref()
+        .and_then(|it| it.wrap(&fresh_secret()).err());
+    none_of(few.chain(away.map(|it| it.to_string())).collect())
+}
+
 /// Runs one command.
 pub(crate) fn run(printing: Printing, command: ConfigCommand) -> Result<Code, Failure> {
     let output = Output::new(printing.format);
@@ -57,6 +76,7 @@ pub(crate) fn run(printing: Printing, command: ConfigCommand) -> Result<Code, Fa
             check_addresses(&settings)?;
             check_data(&settings)?;
             check_certs(&settings)?;
+            check_keys(&settings)?;
             let topology = &settings.topology;
             let regions = topology.regions.len();
             let line = format!(
@@ -88,7 +108,15 @@ pub(crate) fn run(printing: Printing, command: ConfigCommand) -> Result<Code, Fa
 /// Finds variables that are meant for us and that nothing reads: as a rule they are misspelt.
 fn check_variables() -> Result<(), Failure> {
     let mut known: BTreeSet<String> = FIELDS.map(|field| field.environment.to_owned()).into();
-    known.extend(["HANSA_ENDPOINTS", "HANSA_CONTEXTS"].map(str::to_owned));
+    known.extend(
+        [
+            "HANSA_ENDPOINTS",
+            "HANSA_CONTEXTS",
+            "HANSA_USER",
+            "HANSA_TOKEN",
+        ]
+        .map(str::to_owned),
+    );
     if cfg!(feature = "mutants") {
         known.insert("HANSA_MUTANT".to_owned());
     }

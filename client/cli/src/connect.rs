@@ -44,17 +44,24 @@ fn with_scheme(scheme: &str, text: &str) -> (Option<String>, String) {
 
 impl Reach {
     /// Whom these commands believe, and who they say they are: the user that is named, else `root`, else the node beside which they
-    /// run, of whose certificates the folder has some.
+    /// run, of whose certificates the folder has some. Beside a token none is shown.
     pub(crate) fn credentials(&self) -> Option<Certs> {
         let dir = self.certs.as_ref()?;
         let there = |name: &String| dir.join(format!("{name}.key")).exists();
         let beside = || std::env::var("HANSA_NODE").ok().filter(there);
         let found = || Some("root".to_owned()).filter(there).or_else(beside);
         let certs = Certs::new(dir);
-        Some(match self.user.clone().or_else(found) {
-            Some(user) => certs.user(user),
-            None => certs,
-        })
+        Some(
+            match self
+                .user
+                .clone()
+                .or_else(found)
+                .filter(|_| self.token.is_none())
+            {
+                Some(user) => certs.user(user),
+                None => certs,
+            },
+        )
     }
 
     /// As [`endpoint`]. With certificates an address speaks TLS unless it says otherwise.
@@ -69,7 +76,13 @@ impl Reach {
 
     /// Connects to what one node says of itself.
     pub(crate) async fn admin(&self, url: &str) -> Result<Admin, Error> {
-        Admin::connect_with(url, self.credentials().as_ref(), self.patience.timeout).await
+        Admin::connect_as(
+            url,
+            self.credentials().as_ref(),
+            self.token.as_deref(),
+            self.patience.timeout,
+        )
+        .await
     }
 }
 
@@ -172,6 +185,7 @@ pub(crate) fn builder(reach: &Reach) -> Builder {
         Some(certs) => builder.certs(certs),
         None => builder,
     };
+    let builder = reach.token.iter().fold(builder, Builder::token);
     let endpoints = reach.endpoints.iter().map(|text| reach.endpoint(text));
     endpoints.fold(builder, |builder, endpoint| match endpoint {
         (Some(region), url) => builder.endpoint(region, url),

@@ -44,6 +44,7 @@ pub(crate) struct Context {
 /// Fills in whom to ask, and what to show, where the command does not say it. Returns the context, if one counts.
 pub(crate) fn settle(reach: &mut Reach) -> Result<Option<Context>, Failure> {
     let context = whom(reach)?;
+    reach.token = variable("HANSA_TOKEN").filter(|_| reach.user.is_none());
     if reach.certs.is_none() {
         // A context has its own certificates, or none.
         let (certs, user) = match &context {
@@ -62,7 +63,19 @@ pub(crate) fn settle(reach: &mut Reach) -> Result<Option<Context>, Failure> {
     if reach.user.is_none() {
         reach.user = variable("HANSA_USER");
     }
+    find_token(reach)?;
     Ok(context)
+}
+
+/// Where nobody is named, a file `token` beside the certificates says who asks.
+pub(crate) fn find_token(reach: &mut Reach) -> Result<(), Failure> {
+    let path = reach.certs.as_ref().map(|dir| dir.join("token"));
+    if let (Some(path), None, None) = (path.filter(|it| it.exists()), &reach.user, &reach.token) {
+        let read = fs::read_to_string(&path);
+        reach.token =
+            Some(read.map_err(|error| Failure::local(format!("{}: {error}", path.display())))?);
+    }
+    Ok(())
 }
 
 /// A variable that says something.

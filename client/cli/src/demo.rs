@@ -30,6 +30,7 @@ mod ports;
 mod ready;
 mod schedule;
 mod scrape;
+mod secure;
 mod shape;
 mod smoke;
 mod table;
@@ -102,7 +103,7 @@ pub(crate) struct DemoArgs {
     /// Write what --smoke did and saw as JSON lines (docs/history-format.md)
     #[arg(long, value_name = "FILE", requires = "smoke")]
     pub(crate) history: Option<PathBuf>,
-    /// With certificates: nodes speak TLS, and who shows none is refused
+    /// With certificates, users, encrypted stores, a restricted keyspace and an erasable one
     #[arg(long, conflicts_with = "bench_strong")]
     pub(crate) secure: bool,
     /// Measure 200 strong gets and 200 strong puts in each region, with nothing else running

@@ -61,6 +61,12 @@ pub(crate) const RESTORE: &str = "the restore";
 /// What was being done when a default level could not be chosen.
 pub(crate) const LEVELS: &str = "the default level";
 
+/// What `hansa access` is doing.
+pub(crate) const ACCESS: &str = "the access rules";
+
+/// What `hansa erase` is doing.
+pub(crate) const ERASURE: &str = "the erasure";
+
 /// What `hansa conflicts restore` is doing.
 pub(crate) const CONFLICT: &str = "the restore of the lost value";
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use hansa_client::{Applied, Error, ErrorKind};
 
-use crate::exit::{BACKUP, CONFLICT, LEVELS, LINKS, OF_TYPE, RESTORE};
+use crate::exit::{ACCESS, BACKUP, CONFLICT, ERASURE, LEVELS, LINKS, OF_TYPE, RESTORE};
 
 /// How this program is called here: `hansa` when that is what a shell finds, the form with cargo in
 /// the repository it was built in, else the path it was called by.
@@ -79,6 +79,30 @@ fn of_value(reason: &str, hansa: &str) -> Option<String> {
     })
 }
 
+/// What to do about rights, borders and erasures.
+fn of_security(error: &Error, doing: &str, hansa: &str) -> Option<String> {
+    let is_passing = error.applied() == Applied::Maybe
+        || matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Conflict);
+    Some(match (error.reason(), doing) {
+        ("UNAUTHENTICATED", _) => "set HANSA_CERTS, and HANSA_USER or HANSA_TOKEN".to_owned(),
+        ("ACCESS_DENIED", _) => {
+            format!("ask for a grant: who has `access` sees them with `{hansa} access show`")
+        }
+        ("RESIDENCY", BACKUP) => {
+            "make it there, or begin another one with --without and that keyspace".to_owned()
+        }
+        ("RESIDENCY", _) => format!(
+            "name an --endpoint in {}, and leave out --stay",
+            error.regions().join(" or ")
+        ),
+        (_, ACCESS) if is_passing => format!("look at `{hansa} access show`, then run it again"),
+        (_, ERASURE) if is_passing => {
+            "run it again when a majority of the home regions answers".to_owned()
+        }
+        _ => return None,
+    })
+}
+
 /// What writes and reads values of the type that `doing` names.
 fn fitting(doing: &str) -> Option<&'static str> {
     let (_, value_type) = doing.rsplit_once(OF_TYPE)?;
@@ -120,7 +144,7 @@ pub(crate) fn next_step(error: &Error, doing: &str) -> String {
             "look at `{hansa} keyspace list`, then run `{hansa} tune apply` again, first without --yes"
         );
     }
-    if let Some(again) = again(error, doing) {
+    if let Some(again) = of_security(error, doing, &hansa).or_else(|| again(error, doing)) {
         return again;
     }
     if error.applied() == Applied::Maybe {

@@ -84,6 +84,10 @@ fn print(output: Output, topology: &TopologyReply) -> Result<(), Failure> {
                 "default_level": keyspace.default_level,
                 "mixing": keyspace.mixing,
                 "ttl_ms": keyspace.ttl_ms,
+                "restricted": keyspace.restricted,
+                "part_of": keyspace.part_of,
+                "prefix": keyspace.prefix,
+                "encrypted_by": keyspace.encrypted_by,
             })
         };
         let all: Vec<Json> = keyspaces.map(one).collect();

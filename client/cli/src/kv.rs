@@ -193,9 +193,10 @@ impl Work<'_> {
                 keyspace,
                 key,
                 prefix,
+                key_prefix,
                 conflicts,
                 limit,
-            } => list::scan(self, keyspace, (key, prefix), conflicts, limit).await,
+            } => list::scan(self, keyspace, [key, prefix, key_prefix], conflicts, limit).await,
             KvCommand::Import(args) => import::run(self, &args).await,
             KvCommand::Export { keyspaces } => export::run(self, keyspaces).await,
         }

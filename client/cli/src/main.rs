@@ -3,8 +3,10 @@
 
 #![forbid(unsafe_code)]
 
+mod access;
 mod admin;
 mod args;
+mod audit;
 mod authority;
 mod backup;
 mod certs;
@@ -15,10 +17,12 @@ mod connect;
 mod context;
 mod debug;
 mod demo;
+mod erase;
 mod exit;
 mod health;
 mod hint;
 mod interrupt;
+mod keys;
 mod keyspace;
 mod kv;
 mod latency;
@@ -29,6 +33,7 @@ mod output;
 mod progress;
 mod region;
 mod repair;
+mod residency;
 mod samples;
 mod serve;
 mod status;
@@ -89,7 +94,11 @@ async fn run(mut cli: Cli) -> Result<Code, Failure> {
     if let (Some(context), Command::Kv { options, .. }) = (context, &mut cli.command) {
         options.region = options.region.take().or(context.region);
     }
-    match cli.command {
+    dispatch(cli.command).await
+}
+
+async fn dispatch(command: Command) -> Result<Code, Failure> {
+    match command {
         Command::Serve(args) => serve::run(args).await,
         // A large future: it holds the whole demo.
         Command::Demo(args) => Box::pin(demo::run(args)).await,
@@ -127,6 +136,11 @@ async fn run(mut cli: Cli) -> Result<Code, Failure> {
         } => node::run(&reach, printing, &command).await,
         Command::Context { printing, command } => context::run(printing, command),
         Command::Certs { printing, command } => certs::run(printing, &command),
+        Command::Access(args) => access::run(&args).await,
+        Command::Residency(args) => residency::run(&args).await,
+        Command::Audit(args) => audit::run(&args).await,
+        Command::Keys(args) => keys::run(&args).await,
+        Command::Erase(args) => erase::run(&args).await,
         Command::Debug(args) => debug::run(&args).await,
         Command::Repair {
             reach,

@@ -69,6 +69,14 @@ impl Output {
         bytes(text.as_bytes())
     }
 
+    /// An answer as JSON where that was asked for, else as text.
+    pub(crate) fn either(self, json: &Json, text: &str) -> Result<(), Failure> {
+        match self.is_json() {
+            true => self.json(json),
+            false => bytes(text.as_bytes()),
+        }
+    }
+
     /// Rows with a head: aligned for people, with tabs and without the head for programs. No cell is broken: what clients wrote is to be
     /// read and copied as it is.
     pub(crate) fn rows(self, head: &[&str], rows: &[Vec<String>]) -> Result<(), Failure> {

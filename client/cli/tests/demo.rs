@@ -580,7 +580,8 @@ fn is_answer(printed: &str, answer: &[String]) -> bool {
 
 impl Shown {
     /// Runs it in a shell, as a reader would: again where what it looks for may take a moment.
-    fn try_out(&self, base: u16, folder: &Path) {
+    fn try_out(&self, base: u16, folder: &Path, certs: Option<&str>) {
+        let endpoints = endpoints(base).replace("http://", "");
         let script = format!(
             "hansa() {{ \"$HANSA\" \"$@\"; }}\n{{ {}\n}} 2>&1",
             self.command
@@ -592,7 +593,8 @@ impl Shown {
             let output = Command::new("bash")
                 .args(["-c", &script])
                 .env("HANSA", env!("CARGO_BIN_EXE_hansa"))
-                .env("HANSA_ENDPOINTS", endpoints(base))
+                .env("HANSA_ENDPOINTS", &endpoints)
+                .envs(certs.map(|it| ("HANSA_CERTS", it)))
                 .env("HANSA_DEMO_ADMIN", format!("http://127.0.0.1:{base}"))
                 .current_dir(folder)
                 .output()
@@ -631,7 +633,7 @@ fn documented_commands_do_what_the_documents_say() {
         let shown = shown_in(&fs::read_to_string(root.join(name)).unwrap());
         assert!(shown.len() >= least, "{name}: {} commands", shown.len());
         for command in shown {
-            command.try_out(base, folder.path());
+            command.try_out(base, folder.path(), None);
         }
     }
 }
@@ -755,7 +757,7 @@ fn what_is_printed_as_json_is_as_described() {
 fn a_secured_demo_says_what_to_show() {
     let _alone = alone();
     let base = free_base();
-    let mut running = Running::start(base, &["--engine", "memory", "--secure"]);
+    let mut running = Running::start(base, &["--secure"]);
     let told = running.wait_for("export HANSA_CERTS=");
     let (_, certs) = told.trim().split_once('=').unwrap();
     let nodes = (1..=3).map(|node| format!("127.0.0.1:{}", base + node));
@@ -798,6 +800,21 @@ fn a_secured_demo_says_what_to_show() {
         "root",
     ]);
     assert!(with_context(&["status"]).contains("ap-northeast-1"));
+
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/security.md");
+    let (page, folder) = (
+        fs::read_to_string(page).unwrap(),
+        tempfile::tempdir().unwrap(),
+    );
+    let rules = page
+        .split("```")
+        .find_map(|it| it.strip_prefix("toml\n# access.toml"));
+    fs::write(folder.path().join("access.toml"), rules.unwrap()).unwrap();
+    let shown = shown_in(&page);
+    assert!(shown.len() >= 15, "{shown:?}");
+    for command in shown {
+        command.try_out(base, folder.path(), Some(certs));
+    }
 }
 
 /// Whether JSON is as the schema's definition of this name says.

@@ -50,6 +50,7 @@ impl Service {
     /// One request after the other; only `Delay` and `Silence` let others pass.
     async fn converse(self, mut requests: Streaming<v1::PipeRequest>, outbox: Outbox) {
         let hello = Reply::Hello(v1::Hello {
+            homes: Vec::new(),
             cluster_id: CLUSTER.to_owned(),
             node: self.node.clone(),
             region: self.region.clone(),

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -106,6 +107,11 @@ impl Files {
     /// When the directory takes no file.
     pub(super) fn write(&self, spec: &Spec, ports: &Ports, network: &Network) -> Result<()> {
         write(&self.path.join("topology.toml"), &topology(spec, ports))?;
+        if spec.encrypted {
+            let key = self.path.join("store.key");
+            fs::write(&key, rand::random::<[u8; 32]>())?;
+            fs::set_permissions(key, fs::Permissions::from_mode(0o600))?;
+        }
         for node in 0..spec.layout.nodes() {
             let name = spec.node_name(node);
             let text = settings(spec, node, &name, ports.of(node), |to| {
@@ -246,6 +252,14 @@ fn topology(spec: &Spec, ports: &Ports) -> String {
             let _ = writeln!(text, "shards = {shards}");
         }
     }
+    if spec.encrypted {
+        let (name, replicas) = (Spec::PERSONAL, spec.layout.nodes_per_region);
+        let _ = write!(
+            text,
+            "\n[[keyspaces]]\nname = \"people\"\ntype = \"keys\"\nreplicas = {replicas}\n\
+             \n[[keyspaces]]\nname = \"{name}\"\ntype = \"register\"\nreplicas = {replicas}\nencrypted_by = \"people\"\n"
+        );
+    }
     text
 }
 
@@ -269,9 +283,14 @@ fn settings(
     } else {
         ""
     };
+    let keys = if spec.encrypted {
+        "keys = \"file:store.key\"\n"
+    } else {
+        ""
+    };
     let mut text = format!(
         "node = \"{name}\"\ntopology = \"topology.toml\"\ndata_dir = \"{folder}\"\nlisten = \"{client}\"\n\
-         peer_listen = \"{peer}\"\nmetrics_listen = \"{metrics}\"\nengine = \"{engine}\"\n{certs}\n[dial]\n"
+         peer_listen = \"{peer}\"\nmetrics_listen = \"{metrics}\"\nengine = \"{engine}\"\n{certs}{keys}\n[dial]\n"
     );
     for to in (0..spec.layout.nodes()).filter(|to| *to != node) {
         if let Some(address) = dial(to) {

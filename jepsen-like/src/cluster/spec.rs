@@ -59,6 +59,8 @@ pub struct Spec {
     pub kills_cut_power: bool,
     /// Whether nodes and clients have certificates, and speak TLS.
     pub secure: bool,
+    /// Whether nodes encrypt their stores, and there is a keyspace [`Spec::PERSONAL`] of values under their subjects' keys.
+    pub encrypted: bool,
     /// The rule that the nodes break; the binary has to be one built with feature `mutants`.
     pub mutant: Option<String>,
     /// Seed of what is left to chance: which bit is flipped, what a torn write leaves.
@@ -66,6 +68,9 @@ pub struct Spec {
 }
 
 impl Spec {
+    /// The name of that keyspace.
+    pub const PERSONAL: &str = "personal";
+
     /// A cluster of this shape with every default.
     #[must_use]
     pub fn new(layout: Layout) -> Spec {
@@ -82,6 +87,7 @@ impl Spec {
             strict_names: false,
             kills_cut_power: false,
             secure: false,
+            encrypted: false,
             mutant: None,
             seed: 1,
         }

@@ -96,7 +96,7 @@ pub struct RunArgs {
     /// What connects the nodes; hosts need root.
     #[arg(long, value_enum, default_value = "proxies")]
     wires: Wires,
-    /// Nodes and clients with certificates, which speak TLS; so they do for the fault `certificates`, too.
+    /// Nodes and clients with certificates, which speak TLS, as for the fault `certificates`; and with encrypted stores.
     #[arg(long)]
     secure: bool,
     /// Nodes without changeable clocks and disks: faster, and the faults that need them are not done.
@@ -400,6 +400,7 @@ impl RunArgs {
             program: self.bin.clone(),
             clocks: !self.plain && kinds.iter().any(|kind| kind.needs_clocks()),
             disks: !self.plain && kinds.iter().any(|kind| kind.needs_disks()),
+            encrypted: self.secure,
             secure: self.secure || kinds.iter().any(|kind| kind.needs_certs()),
             seed: options.seed,
             ..Spec::new(self.layout(kinds))

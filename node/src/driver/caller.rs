@@ -3,51 +3,22 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use hansa_consistency::key::NodeId;
-
 tokio::task_local! {
     static CALLER: Caller;
 }
 
-/// Who somebody has proved to be.
+/// A user of the access rules, else a connection of clients, or the node itself.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Who {
-    /// Nobody has to prove anything here.
-    Anybody,
-    /// It has shown nothing that this cluster believes.
-    Nobody,
-    /// A user of the cluster.
-    User,
-    /// A node of it.
-    Node(NodeId),
-}
-
-/// A connection of clients, or the node itself.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Caller {
-    number: u64,
-    who: Who,
-}
+pub struct Caller(u64);
 
 impl Caller {
     /// The node itself, and whoever came by no connection that is told apart.
-    pub const NODE: Caller = Caller {
-        number: 0,
-        who: Who::Anybody,
-    };
+    pub const NODE: Caller = Caller(0);
 
     /// One that was never there before.
-    pub fn fresh(who: Who) -> Caller {
+    pub fn fresh() -> Caller {
         static LAST: AtomicU64 = AtomicU64::new(0);
-        Caller {
-            number: LAST.fetch_add(1, Ordering::Relaxed) + 1,
-            who,
-        }
-    }
-
-    /// Who it has proved to be.
-    pub fn who(self) -> Who {
-        self.who
+        Caller(LAST.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
     /// Whatever is asked in `work` is asked by this caller.
@@ -116,7 +87,7 @@ mod tests {
     #[test]
     fn whoever_comes_last_finds_something_however_greedy_the_others_are() {
         let mut shares = Shares::of(1 << 14);
-        let callers: Vec<Caller> = (0..8).map(|_| Caller::fresh(Who::Anybody)).collect();
+        let callers: Vec<Caller> = (0..8).map(|_| Caller::fresh()).collect();
         let held: Vec<usize> = callers.iter().map(|it| greedy(&mut shares, *it)).collect();
         assert_eq!(held[..3], [1 << 13, 1 << 12, 1 << 11]);
         assert!(held.iter().all(|held| *held > 0), "{held:?}");

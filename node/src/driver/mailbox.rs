@@ -309,7 +309,6 @@ mod tests {
     use hansa_consistency::request::Level;
     use hansa_consistency::session::Context;
 
-    use super::super::caller::Who;
     use super::*;
 
     const ROOM: usize = 16 * MAILBOX_EVENT_BYTES;
@@ -394,7 +393,7 @@ mod tests {
     #[test]
     fn callers_take_turns_and_peers_wait_for_nobody() {
         let mailbox = Mailbox::new(ROOM, ROOM);
-        let (greedy, modest) = (Caller::fresh(Who::Anybody), Caller::fresh(Who::Anybody));
+        let (greedy, modest) = (Caller::fresh(), Caller::fresh());
         let full = (0..).find(|id| ask(&mailbox, greedy, *id, 0).is_err());
         assert_eq!(full, Some(8), "half of the room");
         ask(&mailbox, modest, 100, 0).unwrap();

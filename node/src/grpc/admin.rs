@@ -17,13 +17,14 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
 use super::backup::Pages;
-use super::serve::caller;
+use super::gate::shown;
 use super::status::Failure;
 use super::{Edge, transport_deadline, wire};
-use crate::driver::{Condition, Who};
+use crate::access::{Asker, Who};
+use crate::driver::Condition;
 use crate::limits::DIGEST_WITHIN;
 use crate::metrics::Health as _;
-use crate::settings::{mixing_name, value_type_name};
+use crate::settings::{KEYS_TYPE, mixing_name, value_type_name};
 
 /// The service `hansa.v1.Admin` of a node.
 pub(crate) struct NodeAdmin {
@@ -46,7 +47,7 @@ impl NodeAdmin {
     }
 
     /// How the node is. Who asks shows by that whether it speaks plain text.
-    pub(crate) fn status_reply(&self, asker: Who) -> v1::StatusReply {
+    pub(crate) fn status_reply(&self, asker: &Who) -> v1::StatusReply {
         let (edge, names) = (&self.edge, &self.edge.names);
         let (status, disk) = (edge.driver.status(), edge.driver.condition());
         let answers = edge.disk_answers();
@@ -93,7 +94,7 @@ impl NodeAdmin {
             clock_trouble: clock_trouble(&status),
             certs_trouble: edge
                 .metrics
-                .certs_trouble(SystemTime::now(), asker == Who::Anybody),
+                .certs_trouble(SystemTime::now(), *asker == Who::Anybody),
             incarnation: edge.opened.incarnation,
             trips: edge.trips.between(names, &status),
             drained: edge.drained.load(Ordering::Relaxed),
@@ -148,10 +149,10 @@ impl NodeAdmin {
         }
     }
 
-    pub(crate) fn hot_keys_reply(&self) -> v1::HotKeysReply {
-        v1::HotKeysReply {
-            keys: self.edge.hot.hottest(&self.edge.names, Instant::now()),
-        }
+    pub(crate) fn hot_keys_reply(&self, asker: &Asker) -> v1::HotKeysReply {
+        let mut keys = self.edge.hot.hottest(&self.edge.names, Instant::now());
+        keys.retain(|it| self.edge.shows(asker, &it.keyspace, &it.key));
+        v1::HotKeysReply { keys }
     }
 
     pub(crate) fn topology_reply(&self) -> v1::TopologyReply {
@@ -168,6 +169,8 @@ impl NodeAdmin {
         let regions = names.regions().iter().enumerate();
         let policies = names.topology().keyspaces.iter().zip(names.keyspaces());
         let policies = (0..).map(KeyspaceId).zip(policies);
+        let name_of =
+            |id: Option<KeyspaceId>| id.map_or("", |id| names.keyspace_name(id)).to_owned();
         v1::TopologyReply {
             cluster_id: names.cluster_id().to_owned(),
             epoch: names.epoch(),
@@ -182,12 +185,15 @@ impl NodeAdmin {
             keyspaces: policies
                 .map(|(id, (policy, keyspace))| v1::KeyspaceInfo {
                     name: keyspace.name.clone(),
-                    r#type: value_type_name(policy.value_type).to_owned(),
-                    regions: policy
-                        .regions
-                        .iter()
-                        .map(|region| names.region_name(*region).to_owned())
-                        .collect(),
+                    r#type: match keyspace.holds_keys {
+                        true => KEYS_TYPE.to_owned(),
+                        false => value_type_name(policy.value_type).to_owned(),
+                    },
+                    restricted: keyspace.restricted,
+                    part_of: name_of(keyspace.part_of),
+                    prefix: keyspace.prefix.clone(),
+                    encrypted_by: name_of(keyspace.encrypted_by),
+                    regions: names.holder_names(id),
                     replicas: u32::from(policy.replicas),
                     shards: u32::from(policy.shards),
                     default_level: self.edge.defaults.of(id).name().to_owned(),
@@ -297,8 +303,7 @@ impl Admin for NodeAdmin {
         &self,
         request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusReply>, Status> {
-        let asker = caller(request.extensions()).who();
-        Ok(Response::new(self.status_reply(asker)))
+        Ok(Response::new(self.status_reply(&shown(&request).who)))
     }
 
     async fn topology(
@@ -325,18 +330,16 @@ impl Admin for NodeAdmin {
     ) -> Result<Response<v1::DigestReply>, Status> {
         let within = transport_deadline(request.metadata());
         let reply = self.digests(request.into_inner(), within).await;
-        reply
-            .map(Response::new)
-            .map_err(|failure| self.edge.refusal(failure))
+        self.edge.answer(reply)
     }
 
     async fn conflicts(
         &self,
         request: Request<v1::ConflictsRequest>,
     ) -> Result<Response<v1::ConflictsReply>, Status> {
-        let page = self.edge.conflicts(request.into_inner()).await;
-        page.map(Response::new)
-            .map_err(|failure| self.edge.refusal(failure))
+        let asker = self.edge.asker(&request);
+        let page = self.edge.conflicts(&asker, request.into_inner()).await;
+        self.edge.answer(page)
     }
 
     async fn set_link(
@@ -351,17 +354,29 @@ impl Admin for NodeAdmin {
         &self,
         request: Request<v1::RepairRequest>,
     ) -> Result<Response<v1::RepairReply>, Status> {
-        let reply = self.edge.repair(request.get_ref()).await;
-        reply
-            .map(Response::new)
-            .map_err(|failure| self.edge.refusal(failure))
+        let reply = self
+            .edge
+            .repair(&self.edge.asker(&request), request.get_ref())
+            .await;
+        self.edge.answer(reply)
     }
 
     async fn evict_region(
         &self,
         request: Request<v1::EvictRegionRequest>,
     ) -> Result<Response<v1::EvictRegionReply>, Status> {
-        let evicted = self.edge.evict_region(request.get_ref()).await;
+        let asker = self.edge.asker(&request);
+        let known = self
+            .edge
+            .names
+            .regions()
+            .iter()
+            .find(|it| **it == request.get_ref().region);
+        let what = ("evict_region", None, known.cloned().unwrap_or_default());
+        let evicted = self
+            .edge
+            .recorded(&asker, what, self.edge.evict_region(request.get_ref()))
+            .await;
         evicted
             .map(|()| Response::new(v1::EvictRegionReply {}))
             .map_err(|failure| self.edge.refusal(failure))
@@ -371,10 +386,11 @@ impl Admin for NodeAdmin {
         &self,
         request: Request<v1::SetDefaultLevelRequest>,
     ) -> Result<Response<v1::SetDefaultLevelReply>, Status> {
-        let reply = self.edge.set_default_level(request.get_ref()).await;
-        reply
-            .map(Response::new)
-            .map_err(|failure| self.edge.refusal(failure))
+        let reply = self
+            .edge
+            .set_default_level(&self.edge.asker(&request), request.get_ref())
+            .await;
+        self.edge.answer(reply)
     }
 
     async fn drain(
@@ -382,18 +398,28 @@ impl Admin for NodeAdmin {
         request: Request<v1::DrainRequest>,
     ) -> Result<Response<v1::DrainReply>, Status> {
         let drained = !request.get_ref().resume;
-        if self.edge.drained.swap(drained, Ordering::SeqCst) != drained {
-            tracing::info!(drained, "told whether to serve clients");
-        }
-        let open_requests = self.edge.serving.load(Ordering::SeqCst) as u64;
-        Ok(Response::new(v1::DrainReply { open_requests }))
+        let drain = async {
+            if self.edge.drained.swap(drained, Ordering::SeqCst) != drained {
+                tracing::info!(drained, "told whether to serve clients");
+            }
+            let open_requests = self.edge.serving.load(Ordering::SeqCst) as u64;
+            Ok(v1::DrainReply { open_requests })
+        };
+        let what = ("drain", None, if drained { "on" } else { "off" }.to_owned());
+        self.edge.answer(
+            self.edge
+                .recorded(&self.edge.asker(&request), what, drain)
+                .await,
+        )
     }
 
     async fn hot_keys(
         &self,
-        _: Request<v1::HotKeysRequest>,
+        request: Request<v1::HotKeysRequest>,
     ) -> Result<Response<v1::HotKeysReply>, Status> {
-        Ok(Response::new(self.hot_keys_reply()))
+        Ok(Response::new(
+            self.hot_keys_reply(&self.edge.asker(&request)),
+        ))
     }
 
     type ReadShardStream = Pages;
@@ -402,10 +428,17 @@ impl Admin for NodeAdmin {
         &self,
         request: Request<v1::ReadShardRequest>,
     ) -> Result<Response<Pages>, Status> {
-        let pages = self.edge.read_shard(request.into_inner()).await;
-        pages
-            .map(Response::new)
-            .map_err(|failure| self.edge.refusal(failure))
+        let (asker, request) = (self.edge.asker(&request), request.into_inner());
+        let pages = async {
+            let id = self
+                .edge
+                .may_back_up(&asker, "read_shard", &request.keyspace)?;
+            let what = ("read_shard", Some(id), format!("shard {}", request.shard));
+            self.edge
+                .recorded(&asker, what, self.edge.read_shard(request))
+                .await
+        };
+        self.edge.answer(pages.await)
     }
 
     async fn merge_page(
@@ -413,10 +446,21 @@ impl Admin for NodeAdmin {
         request: Request<v1::MergePageRequest>,
     ) -> Result<Response<v1::MergePageReply>, Status> {
         let within = transport_deadline(request.metadata());
-        let reply = self.edge.merge_page(request.into_inner(), within).await;
-        reply
-            .map(Response::new)
-            .map_err(|failure| self.edge.refusal(failure))
+        let (asker, request) = (self.edge.asker(&request), request.into_inner());
+        let reply = async {
+            let id = self
+                .edge
+                .may_back_up(&asker, "merge_page", &request.keyspace)?;
+            let what = (
+                "merge_page",
+                Some(id),
+                format!("{} bytes", request.page.len()),
+            );
+            self.edge
+                .recorded(&asker, what, self.edge.merge_page(request, within))
+                .await
+        };
+        self.edge.answer(reply.await)
     }
 }
 

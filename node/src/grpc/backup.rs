@@ -4,6 +4,7 @@
 //! sort key, element and state. No storage keys: they name keyspace and shard by number, and the next cluster has
 //! other ones.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use hansa_consistency::codec::{DecodeError, Decoder, Encode as _, Encoder};
-use hansa_consistency::key::{ClusterId, Row, RowParts, ShardId};
+use hansa_consistency::key::{ClusterId, KeyspaceId, Row, RowParts, ShardId};
 use hansa_consistency::layout;
 use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS, SCAN_ROWS_MAX};
 use hansa_consistency::port::{Damaged, Family};
@@ -33,6 +34,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::Edge;
 use super::status::Failure;
 use super::wire::{self, Target};
+use crate::access::{Asker, Need, Verb};
 use crate::driver::plain;
 use crate::limits::{BACKUP_PAGE_WITHIN, PAGE_BYTES_MAX};
 use crate::store::{StoreError, View};
@@ -92,6 +94,48 @@ impl Page {
     }
 }
 
+fn next_row(input: &mut Decoder) -> Result<(RowParts, State), DecodeError> {
+    let name = RowParts {
+        partition: input.bytes("key")?,
+        sort: input.bytes("sort key")?,
+        element: input.option()?,
+    };
+    Ok((name, input.get()?))
+}
+
+/// Pages that hold each row of these, which replicas of one shard gave, once and in its newest state.
+///
+/// # Errors
+/// When one is no page.
+pub fn joined(pages: &[v1::ShardPage]) -> Result<Vec<v1::ShardPage>, DecodeError> {
+    let (mut cluster, mut rows) = (ClusterId(0), BTreeMap::new());
+    for page in pages {
+        let mut input = Decoder::record(&page.page)?;
+        cluster = ClusterId(input.number("cluster")?);
+        while !input.is_empty() {
+            let (name, state) = next_row(&mut input)?;
+            let known = rows.entry((name.partition, name.sort, name.element));
+            known.or_insert_with(|| state.clone()).merge(&state);
+        }
+    }
+    let (mut full, mut page) = (Vec::new(), Page::of(cluster));
+    for ((partition, sort, element), state) in rows {
+        if page.is_full() {
+            full.push(std::mem::replace(&mut page, Page::of(cluster)).finish(None, false));
+        }
+        page.put(
+            &RowParts {
+                partition,
+                sort,
+                element,
+            },
+            &state,
+        );
+    }
+    full.push(page.finish(None, true));
+    Ok(full)
+}
+
 /// The rows of a page for a keyspace, and the cluster that they are of.
 fn rows_of(target: Target<'_>, page: &Bytes) -> Result<(ClusterId, Vec<(Row, State)>), Failure> {
     let unreadable = |error: DecodeError| Failure::invalid("page", error.to_string());
@@ -99,12 +143,8 @@ fn rows_of(target: Target<'_>, page: &Bytes) -> Result<(ClusterId, Vec<(Row, Sta
     let cluster = ClusterId(input.number("cluster").map_err(unreadable)?);
     let mut rows = Vec::new();
     while !input.is_empty() {
-        let mut row = || {
-            let name = (input.bytes("key")?, input.bytes("sort key")?);
-            Ok((name, input.option::<Bytes>()?, input.get::<State>()?))
-        };
-        let ((key, sort), element, state) = row().map_err(unreadable)?;
-        let row = target.any_row(&key, &sort, element.as_deref())?;
+        let (name, state) = next_row(&mut input).map_err(unreadable)?;
+        let row = target.any_row(&name.partition, &name.sort, name.element.as_deref())?;
         if !target.policy.holds(&row).is_some_and(|it| state.fits(it)) {
             let message = "holds rows of another type than the keyspace";
             return Err(Failure::wrong_type("page", message));
@@ -126,12 +166,33 @@ impl Edge {
         replicas.values().flatten().any(|node| *node == self.node)
     }
 
+    /// The keyspace of this name, if somebody may read and merge its pages. Who has subjects' keys can undo erasures, and make them.
+    pub(super) fn may_back_up(
+        &self,
+        asker: &Asker,
+        did: &'static str,
+        keyspace: &str,
+    ) -> Result<KeyspaceId, Failure> {
+        let id = self.target(keyspace)?.id;
+        self.require(asker, did, Need::to(Verb::Backup).of(id, b""))?;
+        if self.holds_keys(id) {
+            self.require(asker, did, Need::to(Verb::Erase).of(id, b""))?;
+        }
+        Ok(id)
+    }
+
     /// Reads one shard on a thread of its own, as fast as the pages are taken.
     pub(super) async fn read_shard(
         self: &Arc<Edge>,
         request: v1::ReadShardRequest,
     ) -> Result<Pages, Failure> {
         let target = self.target(&request.keyspace)?;
+        if self.holds_keys(target.id) && !request.keys {
+            return Err(Failure::invalid(
+                "keyspace",
+                "holds the keys of data subjects, which belong into no backup",
+            ));
+        }
         let index = u16::try_from(request.shard).ok();
         let index = index.filter(|index| *index < target.policy.shards);
         let shard = ShardId {
@@ -206,6 +267,12 @@ impl Edge {
             return Err(Failure::invalid("page", message));
         }
         let (cluster, rows) = rows_of(target, &request.page)?;
+        // Merged in here they would be hidden, and where they may not be.
+        let mut keys = rows.iter().filter_map(|(row, _)| row.parts());
+        if keys.any(|it| self.names.part_for(target.id, &it.partition) != target.id) {
+            let message = "holds keys that live in another part here: restore it into a cluster with the old topology, then export and import";
+            return Err(Failure::invalid("page", message));
+        }
         let count = rows.len() as u32;
         let most = Duration::from_millis(DEADLINE_MAX_MS);
         let within = within.map_or(Duration::from_millis(DEADLINE_DEFAULT_MS), wire::in_time);
@@ -234,6 +301,11 @@ impl Edge {
         deadline: Duration,
         (row, cluster, state): (Row, ClusterId, State),
     ) -> Result<(), Failure> {
+        if self.holds_keys(row.shard().keyspace)
+            && !self.takes_key(&row, state.bytes(), deadline).await?
+        {
+            return Ok(());
+        }
         // In so many regions that each majority has one of them.
         let regions = policy.regions.len();
         let further = (regions - majority(regions)) as u8;

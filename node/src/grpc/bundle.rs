@@ -4,7 +4,7 @@ use bytes::Bytes;
 use hansa_consistency::limits::ATOMIC_CHANGES_MAX;
 use hansa_consistency::register::{Alteration, Bundle, Expect};
 use hansa_consistency::request::{Command, Found, Level, ScannedRow};
-use hansa_consistency::topology::ValueType;
+use hansa_consistency::topology::{Mixing, ValueType};
 use hansa_proto::v1;
 use hansa_proto::v1::atomic_change::Change;
 use hansa_proto::v1::atomic_condition::Expect as WireExpect;
@@ -15,6 +15,11 @@ use super::wire::{self, Target};
 impl Target<'_> {
     pub(super) fn is_bundle(&self) -> bool {
         self.policy.value_type == ValueType::Bundle
+    }
+
+    /// Whether it takes writes at level strong only.
+    pub(super) fn is_strong_only(&self) -> bool {
+        self.is_bundle() || self.policy.mixing == Mixing::StrongOnly
     }
 
     /// The level of writes that name none. There is only one at which a bundle takes any.

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::conflict::{Conflict, Decider};
@@ -14,13 +15,15 @@ use hansa_consistency::request::{Reason, Refusal};
 use hansa_consistency::version::{Stamp, Tag};
 use hansa_proto::v1;
 
-use super::Edge;
 use super::status::Failure;
-use crate::limits::PAGE_BYTES_MAX;
+use super::{Edge, wire};
+use crate::access::Asker;
+use crate::limits::{PAGE_BYTES_MAX, SUBJECTS_AT_ONCE};
 use crate::store::{StoreError, View};
 
 /// What is asked for, as the store names it.
 struct Wanted {
+    asker: Asker,
     keyspace: Option<KeyspaceId>,
     since: Hlc,
     id: u64,
@@ -31,9 +34,10 @@ struct Wanted {
 }
 
 impl Edge {
-    /// A page of what this node found.
+    /// A page of what this node found, of the rows that the asker could get here.
     pub(crate) async fn conflicts(
         self: &Arc<Edge>,
+        asker: &Asker,
         request: v1::ConflictsRequest,
     ) -> Result<v1::ConflictsReply, Failure> {
         let keyspace = match request.keyspace.as_str() {
@@ -44,6 +48,7 @@ impl Edge {
             }
         };
         let wanted = Wanted {
+            asker: asker.clone(),
             keyspace,
             since: Hlc::from_ms(request.since_ms.min(u64::MAX >> 16)),
             id: request.id,
@@ -60,8 +65,41 @@ impl Edge {
         let edge = Arc::clone(self);
         let read = move || edge.conflict_page(&*view, &wanted);
         let page = tokio::task::spawn_blocking(read).await;
-        page.map_err(|error| unread(&error))?
-            .map_err(|error| unread(&error))
+        let mut page = page
+            .map_err(|error| unread(&error))?
+            .map_err(|error| unread(&error))?;
+        let mut left = Vec::new();
+        for some in page.conflicts.chunks(SUBJECTS_AT_ONCE) {
+            left.extend(
+                try_join_all(some.iter().map(|it| self.in_plain(it.clone())))
+                    .await?
+                    .into_iter()
+                    .flatten(),
+            );
+        }
+        page.conflicts = left;
+        Ok(page)
+    }
+
+    /// A conflict with its value as it was written; `None` when that is erased.
+    async fn in_plain(&self, mut conflict: v1::Conflict) -> Result<Option<v1::Conflict>, Failure> {
+        let Some(stored) = conflict.value.take() else {
+            return Ok(Some(conflict));
+        };
+        let name = (
+            self.target(&conflict.keyspace)?.id,
+            &conflict.key[..],
+            &conflict.sort[..],
+        );
+        let value = self
+            .decrypt(name, vec![stored], self.after(wire::budget(0, None)?))
+            .await?
+            .pop();
+        Ok(value.map(|value| v1::Conflict {
+            value_bytes: value.len() as u64,
+            value: Some(value),
+            ..conflict
+        }))
     }
 
     fn conflict_page(
@@ -97,24 +135,25 @@ impl Edge {
     fn shown(&self, conflict: &Conflict, wanted: &Wanted) -> Option<v1::Conflict> {
         let (row, id) = (&conflict.row, conflict.id());
         let keyspace = row.shard().keyspace;
-        let asked_for = wanted.keyspace.is_none_or(|it| it == keyspace)
+        let whole = self.names.keyspace_names(keyspace)?.part_of;
+        let asked_for = wanted
+            .keyspace
+            .is_none_or(|it| it == keyspace || Some(it) == whole)
             && conflict.found >= wanted.since
             && (wanted.id == 0 || wanted.id == id);
         let shows = self.holds(row.shard()) && !conflict.loser.is_expired(wanted.now);
         if !(asked_for && shows) {
             return None;
         }
-        let parts = row.parts()?;
+        let name = self.names.keyspace_name(keyspace);
+        let parts = row
+            .parts()
+            .filter(|it| self.shows(&wanted.asker, name, &it.partition))?;
         let (winner, loser) = (&conflict.winner, &conflict.loser);
         let value = loser.bytes();
         Some(v1::Conflict {
             id,
-            keyspace: self
-                .names
-                .keyspaces()
-                .get(usize::from(keyspace.0))?
-                .name
-                .clone(),
+            keyspace: name.to_owned(),
             key: parts.partition,
             sort: parts.sort,
             found_ms: conflict.found.ms(),

@@ -186,6 +186,16 @@ impl metrics::Health for Edge {
 
     fn refresh(&self, metrics: &Metrics) {
         metrics.status(&self.driver.status());
+        let (gauges, now) = (&metrics.security, self.driver.now().monotonic);
+        let version = self.access.version().unwrap_or(0) as i64;
+        gauges
+            .access_version
+            .set(if self.misses_rules() { -1 } else { version });
+        gauges
+            .access_age
+            .set(self.access.age(now).map_or(-1, |it| it.as_secs() as i64));
+        let oldest = self.safeguards.keys.as_ref().and_then(|it| it.oldest());
+        gauges.oldest_key.set(oldest.unwrap_or(0) as i64);
     }
 
     fn check(&self) -> Result<String, String> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesOrdered;
 use futures_util::{Stream, StreamExt as _};
-use hansa_consistency::key::Row;
+use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::limits::ATOMIC_CHANGES_MAX;
 use hansa_consistency::register::Expect;
 use hansa_consistency::request::{self, Answer, Applied, Command, Found, Level};
@@ -19,8 +19,10 @@ use hansa_proto::v1::update_request::Change;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::gate::shown;
+use super::parts::part_for;
 use super::pipe::Replies;
-use super::serve::{Asked, caller};
+use super::serve::Asked;
 use super::status::Failure;
 use super::wire::{self, Options, Target};
 use super::wishes::Served;
@@ -240,6 +242,13 @@ impl Edge {
         })
     }
 
+    /// The strongest default level of the parts that a batch reads.
+    pub(super) fn default_of_batch(&self, id: KeyspaceId, batch: &v1::BatchGetRequest) -> Level {
+        let keys = batch.keys.iter().take(BATCH_KEYS_MAX);
+        let levels = keys.map(|it| self.defaults.of(self.names.part_for(id, &it.key)));
+        levels.max().unwrap_or(Level::Eventual)
+    }
+
     /// Reads the keys side by side, holding no more values than `room` has permits.
     pub(super) async fn batch_get(
         &self,
@@ -253,17 +262,31 @@ impl Edge {
             let message = format!("there are {count}, name 1 to {BATCH_KEYS_MAX}");
             return Err(Failure::invalid("keys", message));
         }
-        let (now, default) = (self.driver.now(), target.default_level);
+        let (now, default) = (
+            self.driver.now(),
+            self.default_of_batch(target.id, &request),
+        );
         let options = wire::options(&self.names, now, request.options, default, within)?;
         let row = |key: &v1::BatchKey| {
             let (element, field) = (key.element.as_deref(), key.field.as_ref());
-            target.row(&key.key, &key.sort, element, field)
+            let part = part_for(&self.names, target.id, &key.key)?;
+            let part = self.target(self.names.keyspace_name(part))?;
+
+            Ok((
+                part.row(&key.key, &key.sort, element, field)?,
+                &part.policy.regions[..],
+            ))
         };
-        let rows: Vec<Row> = request.keys.iter().map(row).collect::<Result<_, _>>()?;
+        let rows: Vec<_> = request
+            .keys
+            .iter()
+            .map(row)
+            .collect::<Result<_, Failure>>()?;
         let _room = self.room_for(count, &options, room.of(&options)).await?;
-        let regions = &target.policy.regions;
-        let ask = |row| self.read(&options, regions, Command::Get(row));
-        let mut replies: FuturesOrdered<_> = rows.into_iter().map(ask).collect();
+        let mut replies = FuturesOrdered::new();
+        for (row, regions) in rows {
+            replies.push_back(self.read(&options, regions, Command::Get(row)));
+        }
         let mut batch = Batch::default();
         let mut keys = request.keys.iter();
         while let Some(reply) = replies.next().await {
@@ -384,10 +407,11 @@ impl KvService {
 /// One unary method: what a Pipe would carry, served as it is there.
 macro_rules! unary {
     ($service:ident, $request:ident, $call:ident) => {{
-        let (metadata, extensions, request) = $request.into_parts();
+        let shown = shown(&$request);
+        let (metadata, _, request) = $request.into_parts();
         let traced = metadata.get(TRACEPARENT).and_then(|it| it.to_str().ok());
         let asked = Asked {
-            caller: caller(&extensions),
+            shown: &shown,
             within: transport_deadline(&metadata),
             traceparent: traced,
             batch_room: None,
@@ -474,8 +498,11 @@ impl Kv for KvService {
         &self,
         request: Request<Streaming<v1::PipeRequest>>,
     ) -> Result<Response<Self::PipeStream>, Status> {
-        let caller = caller(request.extensions());
-        let replies = Replies::new(Arc::clone(&self.edge), caller, request.into_inner());
+        let replies = Replies::new(
+            Arc::clone(&self.edge),
+            shown(&request),
+            request.into_inner(),
+        );
         Ok(Response::new(Box::pin(replies)))
     }
 }

@@ -18,10 +18,10 @@ use prost::Message as _;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Edge;
-use super::serve::caller;
+use super::gate::shown;
 use super::status::{garbled_peer, refused_peer};
 use super::wire::envelope_from_wire;
-use crate::driver::Who;
+use crate::access::{Credentials, Who};
 use crate::format;
 use crate::greeting::Greeting;
 use crate::limits::{HELLO_WITHIN, REFUSED_PEER_LOG_INTERVAL};
@@ -70,6 +70,9 @@ pub enum HelloError {
     /// It is not the node that its certificate names.
     #[error("the peer says it is `{0}`, and its certificate does not: give it its own files")]
     Unproved(String),
+    /// Its certificate is under `denied`.
+    #[error("the access rules deny the certificate of `{0}`: give it a new one")]
+    Denied(String),
     /// It claims to be this node.
     #[error(
         "the peer says it is `{0}`, which is this node: two nodes run under one name, or one dials itself"
@@ -185,6 +188,7 @@ impl PeerService {
 /// One accepted link.
 struct Inbound {
     edge: Arc<Edge>,
+    shown: Credentials,
     peer: NodeId,
     frames: Streaming<PeerFrame>,
     traffic: Traffic,
@@ -199,6 +203,11 @@ impl Inbound {
                 // The peer closed it, or is gone.
                 Ok(None) | Err(_) => return None,
             };
+            if self.edge.access.denies(&self.shown) {
+                return Some(refused_peer(
+                    HelloError::Denied(self.edge.names.node_name(self.peer).to_owned()).to_string(),
+                ));
+            }
             match frame.body {
                 Some(Body::Envelope(envelope)) => {
                     if let Err(status) = self.receive(envelope).await {
@@ -208,6 +217,12 @@ impl Inbound {
                     }
                 }
                 Some(Body::Trips(trips)) => self.edge.trips.heard(self.peer, trips.trips),
+                Some(Body::Known(known)) => {
+                    if known.access_version > 0 {
+                        self.edge.access.note_that_there_are_some();
+                    }
+                    self.edge.heard.said(self.peer, known);
+                }
                 // A frame of a later version.
                 Some(Body::Hello(_)) | None => {}
             }
@@ -222,7 +237,14 @@ impl Inbound {
             return Err(garbled_peer("a message in another node's name"));
         }
         self.traffic.count(envelope.message.name(), bytes);
-        self.edge.driver.received(envelope, bytes).await;
+        if self
+            .edge
+            .border
+            .pass(self.peer, &envelope.message)
+            .is_some()
+        {
+            self.edge.driver.received(envelope, bytes).await;
+        }
         Ok(())
     }
 }
@@ -235,7 +257,7 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<PeerFrame>>,
     ) -> Result<Response<Self::LinkStream>, Status> {
-        let who = caller(request.extensions()).who();
+        let shown = shown(&request);
         let mut frames = request.into_inner();
         let first = tokio::time::timeout(HELLO_WITHIN, frames.message()).await;
         let first = first.map_err(|_| refused_peer("no hello in time"))??;
@@ -243,13 +265,17 @@ impl Peer for PeerService {
             return Err(refused_peer("the first frame is no hello"));
         };
         let (names, me) = (&self.edge.names, self.edge.node);
-        let peer = check_hello(names, me, &hello).and_then(|peer| match who {
+        let peer = check_hello(names, me, &hello).and_then(|peer| match shown.who {
+            _ if self.edge.access.denies(&shown) => Err(HelloError::Denied(hello.node.clone())),
             Who::Anybody => Ok(peer),
             Who::Node(node) if node == peer => Ok(peer),
-            Who::Node(_) | Who::User | Who::Nobody => Err(HelloError::Unproved(hello.node.clone())),
+            Who::Node(_) | Who::User(_) | Who::Nobody => {
+                Err(HelloError::Unproved(hello.node.clone()))
+            }
         });
         let peer = peer.map_err(|error| self.refuse(&hello, &error))?;
         self.refusals.accepted(peer);
+        self.edge.heard.greeted(peer);
         self.greeting.heard(peer, &hello);
         tracing::info!(
             peer = hello.node,
@@ -261,6 +287,7 @@ impl Peer for PeerService {
         };
         let inbound = Inbound {
             edge: Arc::clone(&self.edge),
+            shown,
             peer,
             frames,
             traffic: self.edge.metrics.traffic(peer, Direction::Received),

@@ -20,9 +20,10 @@ use tonic::Status;
 
 use super::Edge;
 use super::kv::BatchRoom;
+use super::parts::homes;
 use super::serve::Asked;
 use super::status::{Failure, broken_stream, unreadable};
-use crate::driver::Caller;
+use crate::access::Credentials;
 use crate::limits::PIPE_IN_FLIGHT_MAX;
 
 type Open = Pin<Box<dyn Future<Output = v1::PipeReply> + Send>>;
@@ -30,7 +31,8 @@ type Open = Pin<Box<dyn Future<Output = v1::PipeReply> + Send>>;
 /// The replies of one Pipe whose requests come in by `S`.
 pub(super) struct Replies<S> {
     edge: Arc<Edge>,
-    caller: Caller,
+    /// Held against the rules at each request, so that a revocation ends no Pipe but counts on it.
+    shown: Arc<Credentials>,
     requests: S,
     /// The client has closed its side.
     ended: bool,
@@ -44,11 +46,11 @@ pub(super) struct Replies<S> {
 }
 
 impl<S> Replies<S> {
-    pub(super) fn new(edge: Arc<Edge>, caller: Caller, requests: S) -> Replies<S> {
+    pub(super) fn new(edge: Arc<Edge>, shown: Credentials, requests: S) -> Replies<S> {
         edge.metrics.pipes(1);
         Replies {
             edge,
-            caller,
+            shown: Arc::new(shown),
             requests,
             ended: false,
             greeted: false,
@@ -70,6 +72,7 @@ impl<S> Replies<S> {
             server_hlc: self.edge.hlc().0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             in_flight_max: PIPE_IN_FLIGHT_MAX as u32,
+            homes: homes(names),
         };
         v1::PipeReply {
             id: 0,
@@ -87,10 +90,10 @@ impl<S> Replies<S> {
             return Err(broken_stream("is the number of a request still open"));
         }
         let (edge, room) = (Arc::clone(&self.edge), Arc::clone(&self.batch_room));
-        let caller = self.caller;
+        let shown = Arc::clone(&self.shown);
         self.open.push(Box::pin(async move {
             let asked = Asked {
-                caller,
+                shown: &shown,
                 within: None,
                 traceparent: None,
                 batch_room: Some(&room),

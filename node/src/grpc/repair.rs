@@ -1,27 +1,44 @@
 //! `Admin.Repair`: how far a node's rows are compared with those of its peers.
 
+use std::sync::Arc;
+
 use hansa_consistency::key::{NodeId, Row};
 use hansa_consistency::replica::PairProgress;
 use hansa_proto::v1;
 
 use super::Edge;
 use super::status::Failure;
+use crate::access::{Asker, Need, Verb};
 use crate::limits::REPAIR_BEGINS_WITHIN;
 
 impl Edge {
     /// Begins what is asked for, and says how far it is.
     pub(crate) async fn repair(
-        &self,
+        self: &Arc<Edge>,
+        asker: &Asker,
         request: &v1::RepairRequest,
     ) -> Result<v1::RepairReply, Failure> {
         let start = v1::RepairStart::try_from(request.start)
             .map_err(|_| Failure::invalid("start", "is none"))?;
-        match start {
-            v1::RepairStart::Unspecified => {}
-            v1::RepairStart::Mend => self.begin_repair(true).await,
-            v1::RepairStart::Compare => self.begin_repair(false).await,
+        if start != v1::RepairStart::Unspecified {
+            self.require(asker, "repair", Need::to(Verb::Operate))?;
+            let begin = async {
+                self.begin_repair(start == v1::RepairStart::Mend).await;
+                Ok(())
+            };
+            self.recorded(
+                asker,
+                ("repair", None, start.as_str_name().to_owned()),
+                begin,
+            )
+            .await?;
         }
-        Ok(self.repair_reply())
+        let mut reply = self.repair_reply();
+        for pair in &mut reply.pairs {
+            pair.rows
+                .retain(|it| self.shows(asker, &it.keyspace, &it.key));
+        }
+        Ok(reply)
     }
 
     /// Returns when the status tells of it.
@@ -29,9 +46,8 @@ impl Edge {
         let mut driver = self.driver.clone();
         let before = driver.status().repair.begun;
         driver.repair(mend);
-        let told = async {
-            while driver.status().repair.begun == before && driver.status_changed().await {}
-        };
+        let told =
+            async { while driver.status().repair.begun == before && driver.next_status().await {} };
         // A disk that does not answer holds the driver up. The reply says then that nothing runs yet.
         let _ = tokio::time::timeout(REPAIR_BEGINS_WITHIN, told).await;
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use hansa_consistency::key::{FieldType, KeyspaceId, ShardId, prefix_end, sort_prefix};
+use hansa_consistency::key::{FieldType, KeyspaceId, ShardId, key_prefix, prefix_end, sort_prefix};
 use hansa_consistency::limits::SCAN_ROWS_MAX;
 use hansa_consistency::request::{Answer, Command, Level, Reply, Scan, ScannedRow, usage};
 use hansa_consistency::topology::ValueType;
@@ -25,8 +25,12 @@ const PIPE_BYTES: usize = 32;
 enum Extent {
     /// The rows of one key.
     Key { from: Bytes, to: Bytes },
-    /// All shards.
-    Keyspace { id: KeyspaceId, shards: u16 },
+    /// In all shards the keys with this beginning.
+    Keyspace {
+        id: KeyspaceId,
+        shards: u16,
+        prefix: Bytes,
+    },
 }
 
 impl Extent {
@@ -34,13 +38,16 @@ impl Extent {
     fn range(&self, index: u16) -> Option<(Bytes, Bytes)> {
         match self {
             Extent::Key { from, to } => (index == 0).then(|| (from.clone(), to.clone())),
-            Extent::Keyspace { id, shards } => {
+            Extent::Keyspace { id, shards, prefix } => {
                 let shard = ShardId {
                     keyspace: *id,
                     index,
                 };
-                let from = Bytes::copy_from_slice(&shard.prefix());
-                let to = Bytes::copy_from_slice(&shard.end()?);
+                let from = key_prefix(shard, prefix);
+                let to = match prefix.is_empty() {
+                    true => Bytes::copy_from_slice(&shard.end()?),
+                    false => prefix_end(&from)?,
+                };
                 (index < *shards).then_some((from, to))
             }
         }
@@ -320,6 +327,14 @@ fn elements_of(target: Target<'_>, key: &[u8], sort: &[u8]) -> Result<Extent, Fa
 /// The ranges of a scan request.
 fn extent(target: Target<'_>, request: &v1::ScanRequest) -> Result<Extent, Failure> {
     let (id, shards) = (target.id, target.policy.shards);
+    if !request.key_prefix.is_empty() {
+        if !request.key.is_empty() {
+            return Err(Failure::invalid("key_prefix", "is for scans without a key"));
+        }
+        target
+            .any_row(&request.key_prefix, b"", None)
+            .map_err(|it| it.at("key_prefix"))?;
+    }
     if target.is_bundle() && !request.key.is_empty() {
         return elements_of(target, &request.key, b"");
     }
@@ -331,7 +346,11 @@ fn extent(target: Target<'_>, request: &v1::ScanRequest) -> Result<Extent, Failu
             let message = "needs a key: sort keys are ordered under one key only";
             return Err(Failure::invalid("sort_prefix", message));
         }
-        return Ok(Extent::Keyspace { id, shards });
+        return Ok(Extent::Keyspace {
+            id,
+            shards,
+            prefix: request.key_prefix.clone(),
+        });
     }
     // Checks the bounds of both.
     target.any_row(&request.key, &request.sort_prefix, None)?;
@@ -378,6 +397,7 @@ mod tests {
     fn keyspace(shards: u16) -> Extent {
         Extent::Keyspace {
             id: KeyspaceId(2),
+            prefix: Bytes::new(),
             shards,
         }
     }

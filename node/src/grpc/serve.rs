@@ -4,25 +4,27 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::request::Level;
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body as Ask;
 use tokio::time::timeout;
-use tonic::Extensions;
 
+use super::audited::{Ending, outcome};
 use super::kv::{BatchRoom, Within};
+use super::needs::each_need;
 use super::slow::Answered;
 use super::status::Failure;
-use super::{Edge, repeated};
-use crate::driver::{Caller, Who};
+use super::{Edge, parts, repeated, wire};
+use crate::access::{Asker, Credentials, Need, Verb};
 use crate::limits::MEET_WITHIN;
 use crate::traces::Traced;
 
 /// How a request came.
 pub(crate) struct Asked<'a> {
-    /// Who asks.
-    pub(super) caller: Caller,
+    /// What its asker has shown.
+    pub(super) shown: &'a Credentials,
     /// Time that the transport leaves for it.
     pub(super) within: Within,
     /// The trace context that came beside it.
@@ -33,19 +35,14 @@ pub(crate) struct Asked<'a> {
 
 impl<'a> Asked<'a> {
     /// By itself, over a transport that names no time for it.
-    pub(crate) fn alone(caller: Caller, traceparent: Option<&'a str>) -> Asked<'a> {
+    pub(crate) fn alone(shown: &'a Credentials, traceparent: Option<&'a str>) -> Asked<'a> {
         Asked {
-            caller,
+            shown,
             within: None,
             traceparent,
             batch_room: None,
         }
     }
-}
-
-/// On which connection a call came.
-pub(super) fn caller(extensions: &Extensions) -> Caller {
-    extensions.get().copied().unwrap_or(Caller::NODE)
 }
 
 impl Edge {
@@ -57,27 +54,75 @@ impl Edge {
         }
         let options = options.clone();
         let room = asked.batch_room.unwrap_or(&self.batch_room);
+        let asker = self.identify(asked.shown).await;
+        let stretch = parts::route(&self.names, &mut body);
         let (command, keyspace) = about(&body);
-        let keyspace = keyspace.to_owned();
-        let default = self
-            .names
-            .keyspace(&keyspace)
-            .map(|(id, ..)| self.defaults.of(id));
-        let is_strong = level_name(command, default, options.as_ref()) == "strong";
+        let id = self.names.keyspace(keyspace).map(|(id, ..)| id);
+        let default = id.map(|id| match &body {
+            Ask::BatchGet(batch) => self.default_of_batch(id, batch),
+            _ => self.defaults.of(id),
+        });
+        let level = level_name(command, default, options.as_ref());
         let mut within = asked.within;
         let served = async {
-            match asked.caller.who() {
-                Who::Nobody => return Err(Failure::unauthenticated()),
-                Who::Anybody | Who::User | Who::Node(_) => {}
-            }
-            if is_strong {
+            let wishes = options.as_ref().map_or(&[][..], |it| &it.wishes);
+            each_need(&self.names, (id, &body), (level, wishes), |need| {
+                self.permit(&asker, need)
+            })?;
+            asker.spend(self.driver.now().monotonic)?;
+            let (stretch, hides_total) = (stretch?, self.hides_total(&asker, id, &body));
+            if level == "strong" {
                 self.met(repeated::options(&mut body), &mut within).await;
             }
-            self.call(body, within, room).await
+            let mut reply = match id.filter(|id| self.encrypts(*id)) {
+                // Boxed, or every request would have room for it.
+                Some(id) => Box::pin(self.call_encrypted(id, body, within, room)).await?,
+                None => self.call(body, within, room).await?,
+            };
+            match (&mut reply, stretch) {
+                (Reply::Scan(page), Some(stretch)) => stretch.go_on(page),
+                (Reply::Update(update), _) if hides_total => update.total = None,
+                _ => {}
+            }
+            Ok(reply)
         };
-        let about = (command, &*keyspace);
-        let counted = self.counted(about, options.as_ref(), asked.traceparent, served);
-        asked.caller.asks(counted).await
+        let counted = self.counted(
+            (command, id, level),
+            options.as_ref(),
+            asked.traceparent,
+            served,
+        );
+        let ending = Ending::of(|outcome| self.count(&asker, command, id, outcome));
+        let result = asker.caller.asks(counted).await;
+        ending.with(&result);
+        result
+    }
+
+    /// Whether the reply to an update would tell a value to who may not get it.
+    fn hides_total(&self, asker: &Asker, id: Option<KeyspaceId>, body: &Ask) -> bool {
+        let (Ask::Update(update), Some(id)) = (body, id) else {
+            return false;
+        };
+        self.permit(asker, Need::to(Verb::Get).of(id, &update.key))
+            .is_err()
+    }
+
+    /// A call whose values are under their subjects' keys. Finding those counts against its deadline.
+    async fn call_encrypted(
+        &self,
+        id: KeyspaceId,
+        mut body: Ask,
+        mut within: Within,
+        room: &BatchRoom,
+    ) -> Result<Reply, Failure> {
+        let (began, given) = (Instant::now(), repeated::options(&mut body).as_ref());
+        let deadline = self.after(wire::budget(given.map_or(0, |it| it.deadline_ms), within)?);
+        self.encrypt_request(id, &mut body, deadline).await?;
+        spend(began.elapsed(), repeated::options(&mut body), &mut within);
+        let mut reply = self.call(body.clone(), within, room).await?;
+        self.decrypt_reply(id, (&body, &mut reply), deadline)
+            .await?;
+        Ok(reply)
     }
 
     async fn call(&self, body: Ask, within: Within, room: &BatchRoom) -> Result<Reply, Failure> {
@@ -99,14 +144,12 @@ impl Edge {
     /// Runs one client request and counts its outcome. `header` is the trace context that came beside it.
     async fn counted(
         &self,
-        (command, keyspace): (&'static str, &str),
+        (command, id, level): (&'static str, Option<KeyspaceId>, &'static str),
         options: Option<&v1::RequestOptions>,
         header: Option<&str>,
         request: impl Future<Output = Result<Reply, Failure>>,
     ) -> Result<Reply, Failure> {
-        let id = self.names.keyspace(keyspace).map(|(id, ..)| id);
-        let default = id.map(|id| self.defaults.of(id));
-        let level = level_name(command, default, options);
+        let keyspace = id.map(|id| self.names.keyspace_name(id));
         let named = options
             .map(|it| it.traceparent.as_str())
             .filter(|it| !it.is_empty());
@@ -122,16 +165,14 @@ impl Edge {
             Some((_, why)) => Err(Failure::closed(why)),
             None => request.await,
         };
-        let outcome = result
-            .as_ref()
-            .map_or_else(|failure| failure.reason, |_| "ok");
+        let outcome = outcome(&result);
         let header = result.as_ref().ok().and_then(header_of);
         // Of several wishes one was granted.
         let level = header.map_or(level, |it| word(it.level()));
         let took = began.elapsed();
         self.metrics.operation(id, (command, level), outcome, took);
         self.slow.note(Answered {
-            keyspace: id.map(|_| keyspace),
+            keyspace,
             command,
             level,
             outcome,
@@ -139,7 +180,7 @@ impl Edge {
         });
         if let Some(context) = trace {
             let traced = Traced {
-                keyspace: id.map_or("", |_| keyspace),
+                keyspace: keyspace.unwrap_or_default(),
                 command,
                 level,
                 outcome,
@@ -157,23 +198,19 @@ impl Edge {
         let Some(left) = MEET_WITHIN.checked_sub(self.started.elapsed()) else {
             return;
         };
-        let deadline = options.as_mut().map(|it| &mut it.deadline_ms);
-        let mut deadline = deadline.filter(|it| **it > 0);
-        let given = deadline
-            .iter()
-            .map(|it| Duration::from_millis(u64::from(**it)));
-        let given = given.chain(*within).map(|it| it / 2);
+        let deadline = options.iter().map(|it| it.deadline_ms).filter(|it| *it > 0);
+        let given = deadline.map(|it| Duration::from_millis(it.into()));
+        let most = given
+            .chain(*within)
+            .map(|it| it / 2)
+            .fold(left, Duration::min);
         let mut driver = self.driver.clone();
         let met =
-            async { while !driver.status().strong_available && driver.status_changed().await {} };
+            async { while !driver.status().strong_available && driver.next_status().await {} };
         let began = Instant::now();
         // Who waited in vain is told by the core that there is no majority.
-        let _ = timeout(given.fold(left, Duration::min), met).await;
-        let waited = began.elapsed();
-        *within = within.map(|it| it.saturating_sub(waited));
-        if let Some(deadline) = &mut deadline {
-            **deadline = deadline.saturating_sub(waited.as_millis() as u32).max(1);
-        }
+        let _ = timeout(most, met).await;
+        spend(began.elapsed(), options, within);
     }
 
     /// Whether a request repeats one that this node took: perhaps nobody else can tell what became of that.
@@ -181,6 +218,17 @@ impl Edge {
         let id = options.and_then(|it| it.request_id.as_ref());
         id.filter(|id| id.attempt > 0 && repeated::is_said(id))
             .is_some_and(|id| id.first_node == self.names.node_name(self.node))
+    }
+}
+
+/// Takes time that has passed off what a request gives.
+fn spend(time: Duration, options: &mut Option<v1::RequestOptions>, within: &mut Within) {
+    *within = within.map(|it| it.saturating_sub(time));
+    if let Some(options) = options.as_mut().filter(|it| it.deadline_ms > 0) {
+        options.deadline_ms = options
+            .deadline_ms
+            .saturating_sub(time.as_millis() as u32)
+            .max(1);
     }
 }
 

@@ -4,6 +4,7 @@
 //! in its status and `google.rpc` details; a Pipe says the same in an `Error` message.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use hansa_consistency::clock::Hlc;
@@ -15,13 +16,15 @@ use hansa_proto::v1;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
+use crate::access::Denial;
+use crate::cipher::hex;
 use crate::limits::{BATCH_REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 
 /// The domain of every reason, as `google.rpc.ErrorInfo` wants one.
 pub const DOMAIN: &str = "hansa";
 
 /// Reasons that only the edge of a node gives; the others are [`Reason::ALL`].
-pub const EDGE_REASONS: [&str; 10] = [
+pub const EDGE_REASONS: [&str; 15] = [
     "TOO_FAR",
     "TOPOLOGY_EPOCH_DIFFERS",
     "SESSION_TOKEN_MALFORMED",
@@ -31,6 +34,11 @@ pub const EDGE_REASONS: [&str; 10] = [
     "REPLY_TOO_LARGE",
     "NOT_SERVED",
     "UNAUTHENTICATED",
+    "ACCESS_DENIED",
+    "ACCESS_UNKNOWN",
+    "RATE_LIMITED",
+    "RESIDENCY",
+    "KEY_UNREACHABLE",
     "INTERNAL",
 ];
 
@@ -52,6 +60,8 @@ pub struct Failure {
     pub session_token: Box<[u8]>,
     /// When repeating makes sense.
     pub retry_after: Option<Duration>,
+    /// Where the keyspace answers, if not here. Behind one pointer: every request has room for a failure.
+    regions: Option<Arc<Vec<String>>>,
 }
 
 impl Failure {
@@ -65,6 +75,7 @@ impl Failure {
             etag: Box::default(),
             session_token: Box::default(),
             retry_after: None,
+            regions: None,
         }
     }
 
@@ -163,10 +174,31 @@ impl Failure {
         Failure::new(Code::Unimplemented, "NOT_SERVED", message)
     }
 
-    /// Who asks has shown no certificate of this cluster, and has to.
-    pub fn unauthenticated() -> Failure {
-        let message = "show a certificate of this cluster: `hansa certs user` makes one, and HANSA_CERTS and HANSA_USER name it";
-        Failure::new(Code::Unauthenticated, "UNAUTHENTICATED", message)
+    /// What is asked for does not leave these regions.
+    pub fn residency(what: &str, regions: Vec<String>) -> Failure {
+        let message = format!(
+            "{what} answers in {} only: ask a node there, as a user who is there",
+            regions.join(", ")
+        );
+        Failure {
+            regions: Some(Arc::new(regions)),
+            ..Failure::new(Code::PermissionDenied, "RESIDENCY", message)
+        }
+    }
+
+    /// A key can not be made or read now.
+    pub fn key_unreachable(message: impl Into<String>) -> Failure {
+        Failure::new(Code::Unavailable, "KEY_UNREACHABLE", message)
+    }
+
+    /// The edge refuses for a reason that the core has, too. Nothing was applied.
+    pub fn refused(reason: Reason, message: impl Into<String>) -> Failure {
+        Failure::of(ClusterId(0), Refusal::not_applied(reason, message))
+    }
+
+    /// Whether it has this reason.
+    pub fn is(&self, reason: Reason) -> bool {
+        self.reason == reason.name()
     }
 
     /// Something that can not happen did. A write may have been applied.
@@ -192,6 +224,11 @@ impl Failure {
         let message = format!("the node is {why}: ask another one");
         let refusal = Refusal::not_applied(Reason::ShuttingDown, message);
         Failure::of(ClusterId(0), refusal)
+    }
+
+    /// The node is kept free of clients.
+    pub fn drained() -> Failure {
+        Failure::closed("drained")
     }
 
     /// The core's refusal.
@@ -221,6 +258,12 @@ impl Failure {
             }
         };
         put("field", self.field.to_owned());
+        put(
+            "regions",
+            self.regions
+                .as_ref()
+                .map_or_else(String::new, |it| it.join(",")),
+        );
         put("etag", hex(&self.etag));
         put("session_token", hex(&self.session_token));
         if server > Hlc::ZERO {
@@ -242,10 +285,11 @@ impl Failure {
             applied: applied_to_wire(self.applied).into(),
             message: self.text(),
             etag: self.etag.into(),
-            retry_after_ms: retry_after.as_millis() as u32,
+            retry_after_ms: retry_after.as_nanos().div_ceil(1_000_000) as u32,
             session_token: self.session_token.into(),
             field: self.field.to_owned(),
             server_hlc: server.0,
+            regions: self.regions.map(Arc::unwrap_or_clone).unwrap_or_default(),
         }
     }
 
@@ -254,6 +298,7 @@ impl Failure {
         match self.code {
             Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => 400,
             Code::Unauthenticated => 401,
+            Code::PermissionDenied => 403,
             Code::NotFound => 404,
             Code::Aborted | Code::AlreadyExists => 409,
             Code::ResourceExhausted => 429,
@@ -268,6 +313,32 @@ impl Failure {
         match self.field {
             "" => self.message.clone(),
             field => format!("{field}: {}", self.message),
+        }
+    }
+}
+
+impl From<Denial> for Failure {
+    fn from(denial: Denial) -> Failure {
+        let unknown = |message| Failure::new(Code::Unavailable, "ACCESS_UNKNOWN", message);
+        match denial {
+            Denial::Unauthenticated(advice) => {
+                Failure::new(Code::Unauthenticated, "UNAUTHENTICATED", advice)
+            }
+            Denial::NotGranted(what) => Failure::new(Code::PermissionDenied, "ACCESS_DENIED", what),
+            Denial::Unknown => unknown(
+                "no majority of regions has told this node the access rules yet: ask another one, or as root",
+            ),
+            Denial::Unconfirmed => unknown(
+                "this node could not confirm the access rules within the user's `offline`: ask another one",
+            ),
+            Denial::Limited(wait) => Failure {
+                retry_after: Some(wait),
+                ..Failure::new(
+                    Code::ResourceExhausted,
+                    "RATE_LIMITED",
+                    "the user is above its rate at this node: wait",
+                )
+            },
         }
     }
 }
@@ -344,16 +415,6 @@ fn applied_to_wire(applied: Applied) -> v1::Applied {
         Applied::No => v1::Applied::No,
         Applied::Maybe => v1::Applied::Maybe,
     }
-}
-
-/// Lower-case hexadecimal digits.
-pub(super) fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        // Writing to a String can not fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }
 
 #[cfg(test)]

@@ -29,6 +29,7 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
 use super::*;
+use crate::access::{Credentials, Who};
 use crate::defaults::DefaultLevels;
 use crate::driver::{Driver, Outbound, Parts, start};
 use crate::greeting::{Formats, Greeting};
@@ -37,7 +38,7 @@ use crate::settings::TopologySettings;
 use crate::store::{Engine, Options};
 
 /// One region, one node, every type of keyspace.
-const ALONE: &str = r#"
+pub(super) const ALONE: &str = r#"
 cluster_id = "alone"
 epoch = 3
 [[regions]]
@@ -61,6 +62,10 @@ name = "locks"
 type = "register"
 mixing = "strong_only"
 "#;
+
+pub(super) fn anybody() -> Credentials {
+    Credentials::secured(Who::Anybody, None)
+}
 
 struct Nobody;
 
@@ -428,7 +433,7 @@ async fn compare_and_set_is_strong_and_says_what_it_found() {
     );
     assert_eq!(told(&status), expected);
     let info = status.get_details_error_info().unwrap();
-    assert_eq!(info.metadata["etag"], status::hex(&created.etag));
+    assert_eq!(info.metadata["etag"], crate::cipher::hex(&created.etag));
 
     let next = swap(b"k", Expect::ExpectEtag(created.etag), Some(b"two"));
     kv.compare_and_set(next).await.unwrap();

@@ -7,16 +7,17 @@ use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
-use axum::extract::{ConnectInfo, Path, State};
-use axum::http::header::CONTENT_TYPE;
-use axum::http::{Extensions, HeaderMap, StatusCode};
+use axum::extract::{Path, Request, State};
+use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode};
+use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use hansa_proto::v1;
 use serde_json::{Value, json};
 
 use super::json::{DescriptorError, Messages};
 use super::openapi;
-use crate::driver::{Caller, Who};
+use crate::access::Credentials;
 use crate::grpc::Edge;
 use crate::grpc::admin::NodeAdmin;
 use crate::grpc::serve::Asked;
@@ -38,23 +39,56 @@ pub(super) async fn call(
     headers: HeaderMap,
     body: Result<Bytes, BytesRejection>,
 ) -> Response {
-    let caller = extensions.get().map(|ConnectInfo(caller)| *caller);
-    let caller = caller.unwrap_or(Caller::NODE);
-    let parsed = match caller.who() {
-        Who::Nobody => Err(Failure::unauthenticated()),
-        Who::Anybody | Who::User | Who::Node(_) => parse(body),
-    };
-    let served = match (service.as_str(), parsed) {
+    let shown = Credentials::of(&extensions, &headers);
+    let served = match (service.as_str(), parse(body)) {
         (_, Err(failure)) => Err(failure),
         ("kv", Ok(request)) => {
             let traced = headers.get(TRACEPARENT).and_then(|it| it.to_str().ok());
-            let asked = Asked::alone(caller, traced);
+            let asked = Asked::alone(&shown, traced);
             gateway.kv(&call, request, asked).await
         }
-        ("admin", Ok(request)) => gateway.admin(&call, request, caller.who()).await,
+        ("admin", Ok(request)) => gateway.admin(&call, request, &shown).await,
         _ => Err(unknown(&service)),
     };
     gateway.answer(served)
+}
+
+/// Stands before `/metrics`, which is open until there are access rules, and `/healthz`, which always is.
+pub(crate) async fn metrics_gate(
+    State(edge): State<Arc<Edge>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if request.uri().path() != "/healthz" && edge.has_rules() {
+        let shown = Credentials::of(request.extensions(), request.headers());
+        if let Err(failure) = edge.admit(&shown, "metrics").await {
+            let (status, headers) = head_of(&failure);
+            return (
+                status,
+                headers,
+                format!("{}: {}\n", failure.reason, failure.message),
+            )
+                .into_response();
+        }
+    }
+    next.run(request).await
+}
+
+/// The status of a refusal, and the headers that HTTP's own clients go by.
+fn head_of(failure: &Failure) -> (StatusCode, HeaderMap) {
+    let status =
+        StatusCode::from_u16(failure.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let mut headers = HeaderMap::new();
+    if status == StatusCode::UNAUTHORIZED {
+        headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    }
+    if let Some(wait) = failure
+        .retry_after
+        .filter(|_| status == StatusCode::TOO_MANY_REQUESTS)
+    {
+        headers.insert(RETRY_AFTER, (wait.as_secs_f64().ceil() as u64).into());
+    }
+    (status, headers)
 }
 
 fn parse(body: Result<Bytes, BytesRejection>) -> Result<Value, Failure> {
@@ -113,21 +147,27 @@ impl Gateway {
         Ok(reply[call].take())
     }
 
-    async fn admin(&self, call: &str, request: Value, asker: Who) -> Result<Value, Failure> {
+    async fn admin(
+        &self,
+        call: &str,
+        request: Value,
+        shown: &Credentials,
+    ) -> Result<Value, Failure> {
+        let asker = self.edge.admit(shown, call).await?;
         let admin = NodeAdmin::new(Arc::clone(&self.edge));
         let wrong = |why: String| Failure::invalid("", why);
         match call {
-            "status" => self.write("StatusReply", &admin.status_reply(asker)),
+            "status" => self.write("StatusReply", &admin.status_reply(&shown.who)),
             "topology" => self.write("TopologyReply", &admin.topology_reply()),
-            "hot_keys" => self.write("HotKeysReply", &admin.hot_keys_reply()),
+            "hot_keys" => self.write("HotKeysReply", &admin.hot_keys_reply(&asker)),
             "repair" => {
                 let asked = self.messages.read("RepairRequest", request);
-                let reply = self.edge.repair(&asked.map_err(wrong)?).await?;
+                let reply = self.edge.repair(&asker, &asked.map_err(wrong)?).await?;
                 self.write("RepairReply", &reply)
             }
             "conflicts" => {
                 let asked = self.messages.read("ConflictsRequest", request);
-                let reply = self.edge.conflicts(asked.map_err(wrong)?).await?;
+                let reply = self.edge.conflicts(&asker, asked.map_err(wrong)?).await?;
                 self.write("ConflictsReply", &reply)
             }
             _ => Err(unknown(call)),
@@ -145,11 +185,10 @@ impl Gateway {
             Ok(reply) => return page(StatusCode::OK, &reply),
             Err(failure) => failure,
         };
-        let status = StatusCode::from_u16(failure.http_status());
-        let status = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let (status, headers) = head_of(&failure);
         let error = self.edge.error(failure);
         match self.messages.write("Error", &error) {
-            Ok(error) => page(status, &error),
+            Ok(error) => (headers, page(status, &error)).into_response(),
             Err(why) => (status, why).into_response(),
         }
     }

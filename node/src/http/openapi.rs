@@ -48,7 +48,8 @@ pub(super) fn document(messages: &Messages) -> Value {
             "description": "The calls of hansa.v1 as JSON. 64-bit numbers are written as strings and read as either.",
         },
         "paths": paths,
-        "components": {"schemas": schemas},
+        "security": [{}, {"token": []}],
+        "components": {"schemas": schemas, "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}}},
     })
 }
 

@@ -6,17 +6,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::connect_info::Connected;
 use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use axum::routing::get;
-use axum::serve::{IncomingStream, Listener};
+use axum::serve::Listener;
 use hansa_consistency::request::Level;
 
 use super::Metrics;
-use crate::driver::Caller;
 use crate::settings::level_from;
 
 /// What the server asks before it answers.
@@ -31,7 +29,7 @@ pub trait Health: Send + Sync + 'static {
 
 type Shared = (Arc<Metrics>, Arc<dyn Health>);
 
-/// Serves these two and `more` until `shutdown` is done.
+/// Serves these two and `more` until `shutdown` is done, to everybody: for a program that has a listener of its own.
 ///
 /// # Errors
 /// The listener's.
@@ -41,19 +39,18 @@ pub async fn serve<L: Listener<Addr = SocketAddr>>(
     health: Arc<dyn Health>,
     more: Router,
     shutdown: impl Future<Output = ()> + Send + 'static,
-) -> io::Result<()>
-where
-    Caller: for<'a> Connected<IncomingStream<'a, L>>,
-{
-    let router = Router::new()
+) -> io::Result<()> {
+    axum::serve(listener, pages(metrics, health).merge(more))
+        .with_graceful_shutdown(shutdown)
+        .await
+}
+
+/// The two pages.
+pub(crate) fn pages(metrics: Arc<Metrics>, health: Arc<dyn Health>) -> Router {
+    Router::new()
         .route("/metrics", get(metrics_page))
         .route("/healthz", get(health_page))
         .with_state((metrics, health))
-        .merge(more);
-    let router = router.into_make_service_with_connect_info::<Caller>();
-    axum::serve(listener, router)
-        .with_graceful_shutdown(shutdown)
-        .await
 }
 
 async fn metrics_page(State((metrics, health)): State<Shared>) -> impl IntoResponse {

@@ -1,8 +1,6 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use axum::extract::connect_info::Connected;
-use axum::serve::IncomingStream;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::RegionId;
 use hansa_consistency::replica::{PairProgress, PeerStatus, RepairProgress, Standing};
@@ -11,13 +9,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
-use crate::driver::{Caller, Who};
-
-impl Connected<IncomingStream<'_, TcpListener>> for Caller {
-    fn connect_info(_: IncomingStream<'_, TcpListener>) -> Caller {
-        Caller::fresh(Who::Anybody)
-    }
-}
 use crate::settings::{TOPOLOGY_EXAMPLE, TopologySettings};
 
 fn metrics() -> Metrics {
@@ -27,6 +18,7 @@ fn metrics() -> Metrics {
 
 /// Something of everything: a family without members is not shown.
 fn fill(metrics: &Metrics) {
+    metrics.security.crossing("profiles", "us-east");
     let spent = Duration::from_millis(90);
     metrics.operation(Some(KeyspaceId(0)), ("get", "strong"), "ok", spent);
     metrics.message(NodeId(1), Direction::Sent, "append", 100);

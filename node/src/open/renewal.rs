@@ -137,6 +137,20 @@ pub(crate) const MERGED: &str = "merged";
 /// With what the names of the directories of outdated stores begin.
 pub(crate) const OUTDATED: &str = "outdated-";
 
+/// The directories of old stores that hold rows to be merged in, oldest first.
+pub(crate) fn old_stores(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut stores = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let is_old = entry.file_name().to_string_lossy().starts_with(OUTDATED);
+        if is_old && entry.path().join(LATE).try_exists()? {
+            stores.push(entry.path());
+        }
+    }
+    stores.sort();
+    Ok(stores)
+}
+
 /// The file does not hold what was written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Unreadable;

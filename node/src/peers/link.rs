@@ -11,10 +11,11 @@ use hansa_proto::v1::{PeerFrame, PeerHello, peer_frame};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, Streaming};
 
-use super::outbox::Outbox;
+use super::outbox::{Outbox, Parcel};
 use crate::certs::Certs;
 use crate::driver::DriverHandle;
 use crate::greeting::Greeting;
+use crate::grpc::Edge;
 use crate::grpc::peer::{HelloError, check_hello};
 use crate::limits::{
     CONNECT_WITHIN, CONNECTION_WINDOW_BYTES, HELLO_WITHIN, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT,
@@ -37,6 +38,7 @@ pub(super) struct Link {
     pub(super) names: Arc<Names>,
     pub(super) greeting: Arc<Greeting>,
     pub(super) outbox: Arc<Outbox>,
+    pub(super) edge: Arc<Edge>,
     pub(super) driver: DriverHandle,
     pub(super) metrics: Arc<Metrics>,
 }
@@ -142,6 +144,10 @@ impl Link {
     async fn connect(&self) -> Result<Streaming<PeerFrame>, Broken> {
         let channel = self.channel().await?;
         let number = self.outbox.open();
+        self.outbox.push(Parcel::of(
+            "known",
+            peer_frame::Body::Known(self.edge.known()),
+        ));
         let greet = async {
             let mut client = PeerClient::new(channel)
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)

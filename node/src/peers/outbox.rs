@@ -7,6 +7,8 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use hansa_proto::v1::PeerFrame;
+use hansa_proto::v1::peer_frame::Body;
+use prost::Message as _;
 use tokio::sync::Notify;
 
 use crate::limits::{OUTBOX_BYTES_MAX, OUTBOX_MESSAGES_MAX};
@@ -19,6 +21,18 @@ pub(super) struct Parcel {
     pub(super) kind: &'static str,
     /// Its encoded length.
     pub(super) bytes: usize,
+}
+
+impl Parcel {
+    /// Something that is no message of the core.
+    pub(super) fn of(kind: &'static str, body: Body) -> Parcel {
+        let frame = PeerFrame { body: Some(body) };
+        Parcel {
+            bytes: frame.encoded_len(),
+            frame,
+            kind,
+        }
+    }
 }
 
 /// One peer's queue.

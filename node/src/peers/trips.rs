@@ -1,34 +1,31 @@
-//! What nodes tell each other of their round trips, so that each knows the ways between all regions.
+//! What nodes tell each other of their round trips, so that each knows the ways between all regions. What they tell of access
+//! rules and audit logs goes with it.
 
 use std::sync::Arc;
 
 use hansa_consistency::key::RegionId;
 use hansa_consistency::replica::Status;
-use hansa_proto::v1::{PeerFrame, PeerTrip, PeerTrips, peer_frame};
-use prost::Message as _;
+use hansa_proto::v1::{PeerTrip, PeerTrips, peer_frame};
 use tokio::time::sleep;
 
 use super::Outboxes;
 use super::outbox::Parcel;
 use crate::driver::DriverHandle;
+use crate::grpc::Edge;
 use crate::limits::TRIPS_INTERVAL;
 
 /// Tells all peers, again and again, until the future is dropped.
-pub(super) async fn tell(outboxes: Arc<Outboxes>, driver: DriverHandle) {
+pub(super) async fn tell(outboxes: Arc<Outboxes>, driver: DriverHandle, edge: Arc<Edge>) {
     loop {
         sleep(TRIPS_INTERVAL).await;
         let trips = PeerTrips {
             trips: measured(&driver.status()),
         };
-        let bytes = trips.encoded_len();
+        let known = edge.known();
         for outbox in outboxes.boxes.values() {
-            let body = Some(peer_frame::Body::Trips(trips.clone()));
             // What is dropped is said again.
-            outbox.push(Parcel {
-                frame: PeerFrame { body },
-                kind: "trips",
-                bytes,
-            });
+            outbox.push(Parcel::of("trips", peer_frame::Body::Trips(trips.clone())));
+            outbox.push(Parcel::of("known", peer_frame::Body::Known(known.clone())));
         }
     }
 }

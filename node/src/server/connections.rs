@@ -25,8 +25,8 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 use tonic::transport::server::Connected;
 
+use crate::access::{Credentials, Who};
 use crate::certs::Certs;
-use crate::driver::{Caller, Who};
 use crate::limits::{
     CLIENT_CONNECTIONS_MAX, FILES_WANTED, HANDSHAKE_WITHIN, METRICS_CONNECTIONS_MAX,
     PEER_CONNECTIONS_MAX,
@@ -153,7 +153,8 @@ impl Bounded {
                     let counted = self.counted(room);
                     let Some(entrance) = self.entrance.clone() else {
                         let stream = Either::Left(stream);
-                        return Poll::Ready((Connection::new(stream, Who::Anybody, counted), from));
+                        let shown = Credentials::plain(Who::Anybody, from.ip());
+                        return Poll::Ready((Connection::new(stream, shown, counted), from));
                     };
                     self.entering.spawn(entrance.enter(stream, from, counted));
                 }
@@ -195,18 +196,18 @@ impl Entrance {
     ) -> Option<(Connection, SocketAddr)> {
         let shaken = tokio::time::timeout(HANDSHAKE_WITHIN, self.shake(stream, from)).await;
         let why = match shaken {
-            Ok(Ok((stream, who))) => {
+            Ok(Ok((stream, shown))) => {
                 let outcome = match &stream {
                     Either::Left(_) => "plain",
                     Either::Right(_) => "tls",
                 };
                 counted.metrics.handshake(counted.name, outcome);
                 // Who may do everything without a certificate, and is to get one.
-                if who == Who::Anybody {
+                if shown.who == Who::Anybody {
                     counted.is_plain = true;
                     counted.metrics.plain_connections(counted.name, 1);
                 }
-                return Some((Connection::new(stream, who, counted), from));
+                return Some((Connection::new(stream, shown, counted), from));
             }
             Ok(Err(error)) => error.to_string(),
             Err(_) => "it took too long".to_owned(),
@@ -216,20 +217,20 @@ impl Entrance {
         None
     }
 
-    async fn shake(&self, stream: TcpStream, from: SocketAddr) -> io::Result<(Wire, Who)> {
+    async fn shake(&self, stream: TcpStream, from: SocketAddr) -> io::Result<(Wire, Credentials)> {
         let mut first = [0];
         stream.peek(&mut first).await?;
         if first != TLS_BEGINS {
             let who = self.certs.plain(from.ip(), self.shown);
             let who = who.ok_or_else(|| io::Error::other("plain text is not taken here"))?;
-            return Ok((Either::Left(stream), who));
+            return Ok((Either::Left(stream), Credentials::plain(who, from.ip())));
         }
         let acceptor = TlsAcceptor::from(self.certs.answering(self.shown));
         let stream = acceptor.accept(stream).await?;
         let (_, session) = stream.get_ref();
         let shown = session.peer_certificates().and_then(<[_]>::first);
-        let who = self.certs.who(shown);
-        Ok((Either::Right(Box::new(stream)), who))
+        let shown = Credentials::secured(self.certs.who(shown), shown.map(|it| &it[..]));
+        Ok((Either::Right(Box::new(stream)), shown))
     }
 }
 
@@ -282,32 +283,32 @@ impl Drop for Counted {
 /// An accepted connection.
 pub(super) struct Connection {
     stream: Wire,
-    caller: Caller,
+    shown: Credentials,
     _counted: Counted,
 }
 
 impl Connection {
-    fn new(stream: Wire, who: Who, counted: Counted) -> Connection {
+    fn new(stream: Wire, shown: Credentials, counted: Counted) -> Connection {
         Connection {
             stream,
-            caller: Caller::fresh(who),
+            shown,
             _counted: counted,
         }
     }
 }
 
 impl Connected for Connection {
-    /// Every call on the connection has it, so that one who asks much is told apart.
-    type ConnectInfo = Caller;
+    /// Every call on the connection has it.
+    type ConnectInfo = Credentials;
 
-    fn connect_info(&self) -> Caller {
-        self.caller
+    fn connect_info(&self) -> Credentials {
+        self.shown.clone()
     }
 }
 
-impl axum::extract::connect_info::Connected<IncomingStream<'_, Bounded>> for Caller {
-    fn connect_info(stream: IncomingStream<'_, Bounded>) -> Caller {
-        stream.io().caller
+impl axum::extract::connect_info::Connected<IncomingStream<'_, Bounded>> for Credentials {
+    fn connect_info(stream: IncomingStream<'_, Bounded>) -> Credentials {
+        stream.io().shown.clone()
     }
 }
 

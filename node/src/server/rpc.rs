@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::middleware::from_fn;
+use axum::middleware::{from_fn, from_fn_with_state};
 use hansa_certs::Shown;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
@@ -21,6 +21,7 @@ use tonic::transport::Server;
 
 use super::connections::{Bounded, Entrance, Room};
 use super::{Listeners, ServeError, start_error};
+use crate::access::Credentials;
 use crate::certs::Certs;
 use crate::driver::DriverHandle;
 use crate::greeting::Greeting;
@@ -195,7 +196,10 @@ impl Rpc {
         (metrics, pages): (Arc<Metrics>, Router),
         edge: Arc<Edge>,
     ) {
-        let server = metrics::serve(listener, metrics, edge, pages, self.stopping());
+        let gate = from_fn_with_state(Arc::clone(&edge), http::metrics_gate);
+        let pages = metrics::pages(metrics, edge).route_layer(gate).merge(pages);
+        let pages = pages.into_make_service_with_connect_info::<Credentials>();
+        let server = axum::serve(listener, pages).with_graceful_shutdown(self.stopping());
         let logged = async {
             if let Err(error) = server.await {
                 tracing::error!(%error, "the metrics listener failed");
@@ -227,7 +231,7 @@ impl Rpc {
             // The first status may be older than the last request.
             driver.status_changed().await;
             driver.status_changed().await;
-            while driver.status().open_requests > 0 && driver.status_changed().await {}
+            while driver.status().open_requests > 0 && driver.next_status().await {}
         };
         tokio::select! {
             () = closed => {}

@@ -29,6 +29,9 @@ certs = "off"
 # while a cluster moves to TLS.
 plain = "local"
 
+# Who keeps the key under which the store is encrypted: "file:PATH" with 32 random bytes, "command:PATH", or off.
+keys = "off"
+
 # fjall, sled or memory (keeps nothing over a restart).
 engine = "fjall"
 
@@ -74,6 +77,8 @@ nodes = [{ name = "ap-northeast-1", peer_address = "127.0.0.1:7203", client_addr
 # type: register, counter, quota, set, distinct, multi, map or bundle. Left out: regions = all, replicas = 1 (in each region),
 # shards = 64, default_level = "eventual", mixing = "strong_wins" (or "strong_only": strong writes alone are taken). Registers may have a
 # ttl, such as "30s", "12h" or "90d": then what is written ends after that time, unless the write names another one.
+# residency = "restricted" keeps a keyspace within its regions; part_of and prefix do so for some keys of another one; encrypted_by names
+# a keyspace of type keys, and makes values erasable: docs/security.md.
 [[keyspaces]]
 name = "profiles"
 type = "register"

@@ -12,7 +12,7 @@ use super::problem::{Place, Problem};
 
 /// The lines of a file's values, by their paths: `regions[0].name`. A table stands where its header does.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Lines {
+pub(crate) struct Lines {
     file: PathBuf,
     lines: BTreeMap<String, usize>,
 }
@@ -20,7 +20,7 @@ pub(super) struct Lines {
 impl Lines {
     /// The place of a value, or of the nearest table it would belong to; the file's first line when the file
     /// has none of them.
-    pub(super) fn place(&self, field: &str) -> Place {
+    pub(crate) fn place(&self, field: &str) -> Place {
         self.at(self.line(field))
     }
 
@@ -44,7 +44,7 @@ impl Lines {
 ///
 /// # Errors
 /// The reader's first complaint, with its line.
-pub(super) fn read<T: DeserializeOwned>(file: &Path, text: &str) -> Result<(T, Lines), Problem> {
+pub(crate) fn read<T: DeserializeOwned>(file: &Path, text: &str) -> Result<(T, Lines), Problem> {
     let mut lines = Lines {
         file: file.to_owned(),
         lines: BTreeMap::new(),
@@ -104,7 +104,7 @@ fn walk_value(
 ///
 /// # Errors
 /// When it can not be read, or is not UTF-8.
-pub(super) fn text_of(
+pub(crate) fn text_of(
     file: &Path,
     unreadable: impl FnOnce(String) -> Problem,
 ) -> Result<String, Problem> {

@@ -9,6 +9,7 @@ use hansa_consistency::request::Level;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 
 use super::problem::{Problem, SettingsError};
+use super::protection::{KEYS_TYPE, Protections};
 use super::topology::{TopologySettings, level_from, mixing_from, ttl_from, value_type_from};
 
 /// A node's names.
@@ -31,6 +32,18 @@ pub struct KeyspaceNames {
     pub name: String,
     /// The level of requests that name none, unless operators chose another one: [`crate::defaults`].
     pub default_level: Level,
+    /// Whether nothing of it leaves its regions.
+    pub restricted: bool,
+    /// Whether it holds the keys of data subjects, and is none for clients.
+    pub holds_keys: bool,
+    /// The keyspace of the keys under which its values are encrypted.
+    pub encrypted_by: Option<KeyspaceId>,
+    /// The keyspace of which it is a part.
+    pub part_of: Option<KeyspaceId>,
+    /// What the keys of a part begin with; else empty.
+    pub prefix: String,
+    /// Its own parts, in order.
+    pub parts: Vec<KeyspaceId>,
 }
 
 /// The topology by name and by number. Numbers are positions in the file.
@@ -53,7 +66,18 @@ impl Names {
     /// # Errors
     /// [`SettingsError`] when the topology has problems.
     pub fn new(settings: &TopologySettings) -> Result<Names, SettingsError> {
-        SettingsError::none_of(settings.problems())?;
+        Names::protected(settings, &Protections::new())
+    }
+
+    /// The same where keyspaces are restricted or encrypted.
+    ///
+    /// # Errors
+    /// [`SettingsError`] when either has problems.
+    pub fn protected(
+        settings: &TopologySettings,
+        protections: &Protections,
+    ) -> Result<Names, SettingsError> {
+        SettingsError::none_of(settings.problems_with(protections))?;
         let nodes: Vec<NodeNames> = settings
             .nodes()
             .map(|(region, node)| NodeNames {
@@ -70,7 +94,7 @@ impl Names {
         let (policies, keyspaces): (Vec<_>, Vec<_>) = settings
             .keyspaces
             .iter()
-            .map(|keyspace| policy(settings, keyspace))
+            .map(|keyspace| policy(settings, protections, keyspace))
             .collect::<Option<Vec<_>>>()
             .ok_or_else(|| Problem::new("keyspaces", "an unknown word", "check the file"))?
             .into_iter()
@@ -79,8 +103,8 @@ impl Names {
         Ok(Names {
             cluster_id: settings.cluster_id.clone(),
             epoch: settings.epoch,
-            digest: digest(settings),
-            layout: layout(settings),
+            digest: digest(settings, protections),
+            layout: layout(settings, protections),
             topology: Arc::new(Topology {
                 cluster: ClusterId::of(&settings.cluster_id),
                 regions,
@@ -116,7 +140,7 @@ impl Names {
     }
 
     /// What data is stored under: a digest of the regions and nodes in their order, then one of each
-    /// keyspace (name, type, regions, replicas, shards) in order. Policies, levels and addresses may change
+    /// keyspace (name, type, regions, replicas, shards, parts, encryption) in order. Policies, levels and addresses may change
     /// under stored data; these may not, but for keyspaces appended to the end.
     pub fn layout(&self) -> &[u64] {
         &self.layout
@@ -171,6 +195,68 @@ impl Names {
         self.nodes.get(usize::from(node.0))
     }
 
+    /// The region of a node of the topology.
+    pub fn region_of(&self, node: NodeId) -> RegionId {
+        self.node_names(node)
+            .map_or(RegionId(u8::MAX), |it| it.region)
+    }
+
+    /// A keyspace by number; `None` for Hansa's own.
+    pub fn keyspace_names(&self, id: KeyspaceId) -> Option<&KeyspaceNames> {
+        self.keyspaces.get(usize::from(id.0))
+    }
+
+    /// A keyspace's name; `?` for a number the topology does not know.
+    pub fn keyspace_name(&self, id: KeyspaceId) -> &str {
+        self.keyspace_names(id).map_or("?", |it| &it.name)
+    }
+
+    /// The regions that hold a keyspace.
+    pub fn holders(&self, id: KeyspaceId) -> &[RegionId] {
+        self.topology.keyspace(id).map_or(&[], |it| &it.regions)
+    }
+
+    /// Their names.
+    pub fn holder_names(&self, id: KeyspaceId) -> Vec<String> {
+        self.holders(id)
+            .iter()
+            .map(|it| self.region_name(*it).to_owned())
+            .collect()
+    }
+
+    /// Whether a region holds keys of data subjects.
+    pub(crate) fn is_home(&self, region: RegionId) -> bool {
+        let mut all = self.keyspaces().iter().zip(&self.topology().keyspaces);
+        all.any(|(it, policy)| it.holds_keys && policy.regions.contains(&region))
+    }
+
+    /// The keyspace of the keys under which a keyspace's values are encrypted.
+    pub fn keys_of(&self, id: KeyspaceId) -> Option<KeyspaceId> {
+        self.keyspace_names(id)?.encrypted_by
+    }
+
+    /// The parts of a keyspace, in order, with their prefixes.
+    pub fn parts(&self, id: KeyspaceId) -> impl Iterator<Item = (KeyspaceId, &[u8])> {
+        let parts = self.keyspace_names(id).map_or(&[][..], |it| &it.parts);
+        parts
+            .iter()
+            .filter_map(|part| Some((*part, self.keyspace_names(*part)?.prefix.as_bytes())))
+    }
+
+    /// Where a key of a keyspace, or of one of its parts, lives: in the part with the longest prefix of it, else in the keyspace.
+    pub fn part_for(&self, id: KeyspaceId, key: &[u8]) -> KeyspaceId {
+        let whole = self
+            .keyspace_names(id)
+            .and_then(|it| it.part_of)
+            .unwrap_or(id);
+        let fitting = self
+            .parts(whole)
+            .filter(|(_, prefix)| key.starts_with(prefix));
+        fitting
+            .max_by_key(|(_, prefix)| prefix.len())
+            .map_or(whole, |(part, _)| part)
+    }
+
     /// A keyspace by name: its number, its policy and its default level.
     pub fn keyspace(&self, name: &str) -> Option<(KeyspaceId, &Keyspace, Level)> {
         let id = *self.keyspace_ids.get(name)?;
@@ -196,6 +282,7 @@ fn system(first: &Keyspace) -> Keyspace {
 
 fn policy(
     settings: &TopologySettings,
+    protections: &Protections,
     keyspace: &super::KeyspaceSettings,
 ) -> Option<(Keyspace, KeyspaceNames)> {
     let number = |name: &String| {
@@ -215,14 +302,35 @@ fn policy(
             None => None,
         },
     };
+    let own = protections.get(&keyspace.name).cloned().unwrap_or_default();
+    let all = || {
+        (0..)
+            .map(KeyspaceId)
+            .zip(settings.keyspaces.iter().map(|it| &it.name))
+    };
+    let id_of = |name: String| all().find_map(|(id, it)| (*it == name).then_some(id));
+    let is_part = |name| {
+        protections
+            .get(name)
+            .is_some_and(|it| it.part_of.as_ref() == Some(&keyspace.name))
+    };
+    let holds_keys = keyspace.value_type == KEYS_TYPE;
     let names = KeyspaceNames {
         name: keyspace.name.clone(),
         default_level: level_from(&keyspace.default_level)?,
+        restricted: own.restricted || holds_keys,
+        holds_keys,
+        encrypted_by: own.encrypted_by.and_then(id_of),
+        part_of: own.part_of.and_then(id_of),
+        prefix: own.prefix,
+        parts: all()
+            .filter_map(|(id, name)| is_part(name).then_some(id))
+            .collect(),
     };
     Some((policy, names))
 }
 
-fn layout(settings: &TopologySettings) -> Vec<u64> {
+fn layout(settings: &TopologySettings, protections: &Protections) -> Vec<u64> {
     let hash = |out: Encoder| xxhash_rust::xxh3::xxh3_64(&out.finish());
     let mut places = Encoder::record();
     for region in &settings.regions {
@@ -241,13 +349,23 @@ fn layout(settings: &TopologySettings) -> Vec<u64> {
         }
         out.number(u64::from(keyspace.replicas));
         out.number(u64::from(keyspace.shards));
+        // A new part would hide the rows under its prefix, and other keys all values.
+        for (name, it) in protections {
+            if it.part_of.as_ref() == Some(&keyspace.name) {
+                out.bytes(name.as_bytes());
+                out.bytes(it.prefix.as_bytes());
+            }
+            if let Some(keys) = it.encrypted_by.as_ref().filter(|_| *name == keyspace.name) {
+                out.bytes(keys.as_bytes());
+            }
+        }
         hash(out)
     });
     std::iter::once(hash(places)).chain(keyspaces).collect()
 }
 
 /// Over the core's canonical encoding, so that it does not depend on how a file is laid out.
-fn digest(settings: &TopologySettings) -> u128 {
+fn digest(settings: &TopologySettings, protections: &Protections) -> u128 {
     let mut out = Encoder::record();
     out.bytes(settings.cluster_id.as_bytes());
     out.number(settings.epoch);
@@ -277,6 +395,17 @@ fn digest(settings: &TopologySettings) -> u128 {
         if let Some(ttl) = keyspace.ttl.as_deref().and_then(ttl_from) {
             out.number(at as u64);
             out.number(ttl.as_millis() as u64);
+        }
+    }
+    for (name, it) in protections {
+        out.bool(it.restricted);
+        for text in [
+            Some(name),
+            it.part_of.as_ref(),
+            Some(&it.prefix),
+            it.encrypted_by.as_ref(),
+        ] {
+            out.bytes(text.map_or(&[], |it| it.as_bytes()));
         }
     }
     xxhash_rust::xxh3::xxh3_128(&out.finish())

@@ -61,6 +61,7 @@ struct NodeFile {
     console: Option<String>,
     certs: Option<String>,
     plain: Option<String>,
+    keys: Option<String>,
     engine: Option<String>,
     log_bytes: Option<String>,
     log_age: Option<String>,
@@ -153,6 +154,7 @@ impl Partial {
         take("console", file.console);
         take("certs", file.certs);
         take("plain", file.plain);
+        take("keys", file.keys);
         take("engine", file.engine);
         take("log_bytes", file.log_bytes);
         take("log_age", file.log_age);
@@ -229,13 +231,15 @@ impl Partial {
             let problem = Problem::new(name, "is empty", "write a path");
             return Err(problem.at(self.place(name)).into());
         }
-        Ok(match self.given.get(name) {
-            Some((_, Origin::File { path, .. })) => match path.parent() {
-                Some(folder) => folder.join(text),
-                None => PathBuf::from(text),
-            },
-            _ => PathBuf::from(text),
-        })
+        Ok(self.folder(name).join(text))
+    }
+
+    /// What relative paths in a value are relative to: the folder of its file, else the working directory.
+    pub(super) fn folder(&self, name: &str) -> &Path {
+        match self.given.get(name) {
+            Some((_, Origin::File { path, .. })) => path.parent().unwrap_or(Path::new("")),
+            _ => Path::new(""),
+        }
     }
 
     /// Where a value stands, or one inside it like `dial.NAME`; for one that nobody gave, where it belongs in

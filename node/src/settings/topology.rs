@@ -1,6 +1,6 @@
 //! The topology file: who there is, and what is kept where.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::lines::{self, text_of};
 use super::problem::{Place, Problem, SettingsError};
+use super::protection::{self, KEYS_TYPE, Protection, Protections};
 use super::units::Span;
 use crate::limits::{KEYSPACES_MAX, NAME_BYTES_MAX, NODES_MAX, SHARDS_MAX};
 
@@ -55,7 +56,7 @@ pub struct NodeSettings {
 pub struct KeyspaceSettings {
     /// Its name.
     pub name: String,
-    /// `register`, `counter`, `quota`, `set`, `distinct`, `multi`, `map` or `bundle`.
+    /// `register`, `counter`, `quota`, `set`, `distinct`, `multi`, `map`, `bundle` or `keys`.
     #[serde(rename = "type")]
     pub value_type: String,
     /// The regions that hold it; in the file, left out = all.
@@ -99,6 +100,28 @@ struct KeyspaceFile {
     default_level: Option<String>,
     mixing: Option<String>,
     ttl: Option<String>,
+    residency: Option<Residency>,
+    part_of: Option<String>,
+    prefix: Option<String>,
+    encrypted_by: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Residency {
+    Restricted,
+}
+
+impl KeyspaceFile {
+    fn protection(&self) -> Option<(String, Protection)> {
+        let protection = Protection {
+            restricted: self.residency.is_some(),
+            part_of: self.part_of.clone(),
+            prefix: self.prefix.clone().unwrap_or_default(),
+            encrypted_by: self.encrypted_by.clone(),
+        };
+        (protection != Protection::default()).then(|| (self.name.clone(), protection))
+    }
 }
 
 impl TopologySettings {
@@ -106,13 +129,16 @@ impl TopologySettings {
     ///
     /// # Errors
     /// [`SettingsError`] with every problem found.
-    pub(super) fn read(path: &Path, named: Place) -> Result<TopologySettings, SettingsError> {
+    pub(super) fn read(
+        path: &Path,
+        named: Place,
+    ) -> Result<(TopologySettings, Protections), SettingsError> {
         let advice = "name the topology file with --topology, HANSA_TOPOLOGY or in node.toml; \
                       `hansa config init` writes one";
         let text = text_of(path, |what| {
             Problem::new("topology", what, advice).at(named)
         })?;
-        TopologySettings::from_text(path, &text)
+        TopologySettings::with_protections(path, &text)
     }
 
     /// Takes and checks the text of a topology file; `path` is used in messages.
@@ -120,14 +146,45 @@ impl TopologySettings {
     /// # Errors
     /// [`SettingsError`] with every problem found.
     pub fn from_text(path: &Path, text: &str) -> Result<TopologySettings, SettingsError> {
+        let (topology, protections) = TopologySettings::with_protections(path, text)?;
+        let lost = |name| {
+            Problem::new(
+                "keyspaces",
+                format!("`{name}` would lose its protection"),
+                "read this file with `with_protections`",
+            )
+        };
+        SettingsError::none_of(protections.keys().map(lost).collect())?;
+        Ok(topology)
+    }
+
+    /// The same for a file that may restrict or encrypt keyspaces.
+    ///
+    /// # Errors
+    /// [`SettingsError`] with every problem found.
+    pub fn with_protections(
+        path: &Path,
+        text: &str,
+    ) -> Result<(TopologySettings, Protections), SettingsError> {
         let (file, lines) = lines::read::<TopologyFile>(path, text)?;
+        let protections = file
+            .keyspaces
+            .iter()
+            .filter_map(KeyspaceFile::protection)
+            .collect();
         let topology = from_file(file);
         let located = |problem: Problem| {
             let place = lines.place(&problem.field);
             problem.at(place)
         };
-        SettingsError::none_of(topology.problems().into_iter().map(located).collect())?;
-        Ok(topology)
+        SettingsError::none_of(
+            topology
+                .problems_with(&protections)
+                .into_iter()
+                .map(located)
+                .collect(),
+        )?;
+        Ok((topology, protections))
     }
 
     /// The text of a topology file that says the same.
@@ -136,6 +193,33 @@ impl TopologySettings {
     /// The TOML writer's, for values TOML has no form for; names that pass [`Self::problems`] have one.
     pub fn to_text(&self) -> Result<String, toml::ser::Error> {
         toml::to_string(self)
+    }
+
+    /// The same with what protects its keyspaces.
+    ///
+    /// # Errors
+    /// As [`Self::to_text`].
+    pub fn to_text_with(&self, protections: &Protections) -> Result<String, toml::ser::Error> {
+        let mut text = self.to_text()?;
+        for (name, it) in protections {
+            let fields = [
+                ("residency", it.restricted.then_some("restricted")),
+                ("part_of", it.part_of.as_deref()),
+                ("prefix", it.part_of.as_ref().map(|_| it.prefix.as_str())),
+                ("encrypted_by", it.encrypted_by.as_deref()),
+            ];
+            let head = format!("[[keyspaces]]\nname = \"{name}\"\n");
+            text = text.replace(
+                &head,
+                &(head.clone() + &toml::to_string(&BTreeMap::from(fields))?),
+            );
+        }
+        Ok(text)
+    }
+
+    /// Everything that is wrong, also with what protects its keyspaces.
+    pub(super) fn problems_with(&self, protections: &Protections) -> Vec<Problem> {
+        [self.problems(), protection::problems(self, protections)].concat()
     }
 
     /// Every node, with its region's position.
@@ -298,7 +382,13 @@ fn from_file(file: TopologyFile) -> TopologySettings {
 }
 
 fn keyspace_from(keyspace: KeyspaceFile, all: &[String]) -> KeyspaceSettings {
-    let mixing = keyspace.mixing.unwrap_or_else(|| "strong_wins".to_owned());
+    let usual = match keyspace.value_type.as_str() {
+        KEYS_TYPE => Mixing::StrongOnly,
+        _ => Mixing::StrongWins,
+    };
+    let mixing = keyspace
+        .mixing
+        .unwrap_or_else(|| mixing_name(usual).to_owned());
     // Eventual writes would all be refused there.
     let level = match (mixing.as_str(), keyspace.value_type.as_str()) {
         ("strong_only", _) | (_, "bundle") => Level::Strong,
@@ -327,7 +417,7 @@ fn word_problems(field: &str, keyspace: &KeyspaceSettings) -> Vec<Problem> {
         unknown(
             "type",
             &keyspace.value_type,
-            "write register, counter, quota, set, distinct, multi, map or bundle",
+            "write register, counter, quota, set, distinct, multi, map, bundle or keys",
         );
     }
     if level_from(&keyspace.default_level).is_none() {
@@ -416,6 +506,7 @@ pub(super) fn value_type_from(word: &str) -> Option<ValueType> {
     ValueType::ALL
         .into_iter()
         .find(|value_type| value_type_name(*value_type) == word)
+        .or((word == KEYS_TYPE).then_some(ValueType::Register))
 }
 
 /// The word for a value type in files and replies.

@@ -11,6 +11,7 @@ use hansa_consistency::port::{Family, Write};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::directory::Directory;
+use super::keyring::Keyring;
 use super::raw::{RawStore, RawView};
 use super::{
     Engine, KEY_BYTES_MAX, Options, Stats, Store, StoreError, VALUE_BYTES_MAX, View, VisitEach,
@@ -27,6 +28,8 @@ pub(super) struct Checked<R> {
     directory: Option<Arc<Directory>>,
     engine: Engine,
     options: Options,
+    /// Where records are encrypted.
+    keys: Option<Arc<Keyring>>,
     /// Set once, by the first failed batch or sync.
     poison: OnceLock<String>,
     /// In which records are written.
@@ -42,12 +45,14 @@ impl<R: RawStore> Checked<R> {
         engine: Engine,
         directory: Option<Directory>,
         options: Options,
+        keys: Option<Arc<Keyring>>,
     ) -> Self {
         Checked {
             raw,
             directory: directory.map(Arc::new),
             engine,
             options,
+            keys,
             poison: OnceLock::new(),
             format: AtomicU8::new(FORMAT),
             written_bytes: AtomicU64::new(0),
@@ -132,7 +137,7 @@ impl BuildHasher for Keyed {
 }
 
 /// The batch as the engine gets it: values wrapped, and of the writes to one key only the last one.
-fn prepare(format: u8, batch: &[Write]) -> Vec<Write> {
+fn prepare(keys: Option<&Keyring>, format: u8, batch: &[Write]) -> Vec<Write> {
     let mut seen = HashSet::with_capacity_and_hasher(batch.len(), Keyed(rand::random()));
     let mut prepared = Vec::with_capacity(batch.len());
     for write in batch.iter().rev() {
@@ -143,24 +148,30 @@ fn prepare(format: u8, batch: &[Write]) -> Vec<Write> {
         prepared.push(Write {
             family: write.family,
             key: write.key.clone(),
-            value: value.map(|value| record::wrap(format, write.family, &write.key, value)),
+            value: value.map(|value| record::wrap(keys, format, write.family, &write.key, value)),
         });
     }
     prepared
 }
 
-fn get(raw: &dyn RawView, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+fn get(
+    raw: &dyn RawView,
+    keys: Option<&Keyring>,
+    family: Family,
+    key: &[u8],
+) -> Result<Option<Bytes>, StoreError> {
     if !key_in_bounds(key) {
         return Ok(None);
     }
     let record = raw.get(family, key)?;
     record
-        .map(|record| record::unwrap(family, key, record))
+        .map(|record| record::unwrap(keys, family, key, record))
         .transpose()
 }
 
 fn scan(
     raw: &dyn RawView,
+    keys: Option<&Keyring>,
     family: Family,
     from: &[u8],
     to: Option<&[u8]>,
@@ -170,13 +181,13 @@ fn scan(
         return Ok(());
     }
     raw.scan(family, from, to, &mut |key, record| {
-        visit(key, record::unwrap(family, key, record))
+        visit(key, record::unwrap(keys, family, key, record))
     })
 }
 
 impl<R: RawStore> View for Checked<R> {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        get(&self.raw, family, key)
+        get(&self.raw, self.keys.as_deref(), family, key)
     }
 
     fn scan_each(
@@ -186,19 +197,20 @@ impl<R: RawStore> View for Checked<R> {
         to: Option<&[u8]>,
         visit: &mut VisitEach<'_>,
     ) -> Result<(), StoreError> {
-        scan(&self.raw, family, from, to, visit)
+        scan(&self.raw, self.keys.as_deref(), family, from, to, visit)
     }
 }
 
 /// A snapshot with the same checks.
 struct CheckedView {
     raw: Box<dyn RawView>,
+    keys: Option<Arc<Keyring>>,
     _directory: Option<Arc<Directory>>,
 }
 
 impl View for CheckedView {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        get(&*self.raw, family, key)
+        get(&*self.raw, self.keys.as_deref(), family, key)
     }
 
     fn scan_each(
@@ -208,7 +220,7 @@ impl View for CheckedView {
         to: Option<&[u8]>,
         visit: &mut VisitEach<'_>,
     ) -> Result<(), StoreError> {
-        scan(&*self.raw, family, from, to, visit)
+        scan(&*self.raw, self.keys.as_deref(), family, from, to, visit)
     }
 }
 
@@ -220,6 +232,7 @@ impl<R: RawStore> Store for Checked<R> {
     fn snapshot(&self) -> Result<Box<dyn View>, StoreError> {
         Ok(Box::new(CheckedView {
             raw: self.raw.snapshot()?,
+            keys: self.keys.clone(),
             _directory: self.directory.clone(),
         }))
     }
@@ -230,7 +243,11 @@ impl<R: RawStore> Store for Checked<R> {
             return Ok(());
         }
         self.admit(batch)?;
-        let records = prepare(self.format.load(Ordering::Relaxed), batch);
+        let records = prepare(
+            self.keys.as_deref(),
+            self.format.load(Ordering::Relaxed),
+            batch,
+        );
         if self.rules.broken(DiskMutant::BatchTorn) {
             return records
                 .into_iter()
@@ -283,7 +300,10 @@ impl<R: RawStore> Store for Checked<R> {
             });
         }
         let snapshot = self.snapshot()?;
-        copy(&*snapshot, &*super::open(self.engine, dir, self.options)?)
+        copy(
+            &*snapshot,
+            &*super::open_with(self.engine, dir, self.options, self.keys.as_ref())?,
+        )
     }
 
     fn maintain(&self) -> Result<(), StoreError> {

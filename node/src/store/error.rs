@@ -8,6 +8,9 @@ use rustix::io::Errno;
 
 use super::Engine;
 
+/// What was being done when a key was missing.
+const NO_KEY: &str = "encryption at rest";
+
 /// Why a store refused or failed. No message holds a key or a value.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
@@ -175,6 +178,16 @@ impl StoreError {
                     | Errno::INTR
             )
         )
+    }
+
+    /// A key is missing, or is another one. That says nothing against the data.
+    pub(crate) fn no_key(why: String) -> StoreError {
+        StoreError::io(NO_KEY)(io::Error::new(io::ErrorKind::PermissionDenied, why))
+    }
+
+    /// Whether it is that.
+    pub(crate) fn is_no_key(&self) -> bool {
+        matches!(self, StoreError::Io { what: NO_KEY, .. })
     }
 
     /// For `map_err`: the system refused while `what` was being done.

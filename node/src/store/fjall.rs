@@ -7,6 +7,7 @@
 //! open, and it does not always tell us that the journal could not be synced (`journal`); it compacts only
 //! as a side effect of writes (`maintain`).
 
+mod filter;
 mod journal;
 mod manifest;
 
@@ -22,8 +23,10 @@ use fjall::{
 };
 use hansa_consistency::port::{Damaged, Family, Write};
 
+use self::filter::Filter;
 use self::journal::OwnFile;
-use super::forgotten::{Forgotten, LeaveOut};
+use super::forgotten::Forgotten;
+use super::keyring::Keyring;
 use super::raw::{RawStore, RawView, Visit, guarded, taken};
 use super::{Engine, KEY_BYTES_MAX, Options, StoreError};
 
@@ -60,22 +63,31 @@ pub(super) struct FjallStore {
     /// Held while a batch is written and while a snapshot is taken: the engine's own background work may publish half
     /// of a batch to one that is taken in the middle of it. Reads without a snapshot never wait for it.
     batches: Mutex<()>,
+    has_keys: bool,
     /// By family.
     forgotten: [Arc<Forgotten>; Family::ALL.len()],
 }
 
 impl FjallStore {
     /// Opens the database in `path`, or makes one there.
-    pub(super) fn open(path: &Path, options: Options) -> Result<FjallStore, StoreError> {
-        match FjallStore::open_as_is(path, options) {
+    pub(super) fn open(
+        path: &Path,
+        options: Options,
+        keys: Option<&Arc<Keyring>>,
+    ) -> Result<FjallStore, StoreError> {
+        match FjallStore::open_as_is(path, options, keys) {
             Err(StoreError::Broken { .. }) if journal::drop_torn(path)? => {
-                FjallStore::open_as_is(path, options)
+                FjallStore::open_as_is(path, options, keys)
             }
             opened => opened,
         }
     }
 
-    fn open_as_is(path: &Path, options: Options) -> Result<FjallStore, StoreError> {
+    fn open_as_is(
+        path: &Path,
+        options: Options,
+        keys: Option<&Arc<Keyring>>,
+    ) -> Result<FjallStore, StoreError> {
         guarded(Engine::Fjall, || {
             let damage = manifest::damage(path).map_err(StoreError::io("looking at the trees"))?;
             if let Some(what) = damage {
@@ -83,7 +95,7 @@ impl FjallStore {
                 return Err(StoreError::Broken { engine, what });
             }
             let forgotten: [Arc<Forgotten>; Family::ALL.len()] = Default::default();
-            let db = open_db(path, options, forgotten.clone())?;
+            let db = open_db(path, options, forgotten.clone(), keys.cloned())?;
             let journal = OwnFile::open(path).map_err(StoreError::io("opening the journal"))?;
             let keyspace = |family: Family| {
                 let options = || {
@@ -104,6 +116,7 @@ impl FjallStore {
                 db,
                 journal,
                 batches: Mutex::default(),
+                has_keys: keys.is_some(),
                 forgotten,
             })
         })
@@ -117,12 +130,14 @@ impl FjallStore {
     }
 
     /// Empties a long journal once all that it says is in the trees. The engine itself begins a new one only when it is
-    /// longer still, and reads the old one again at every start.
+    /// longer still, and reads the old one again at every start. Where there are data keys a short one, too: it holds records
+    /// under those of before a rotation.
     fn empty_journal(&self) -> Result<(), StoreError> {
-        if !self
-            .journal
-            .is_long()
-            .map_err(StoreError::io("looking at the journal"))?
+        if !self.has_keys
+            && !self
+                .journal
+                .is_long()
+                .map_err(StoreError::io("looking at the journal"))?
         {
             return Ok(());
         }
@@ -154,10 +169,12 @@ fn open_db(
     path: &Path,
     options: Options,
     forgotten: [Arc<Forgotten>; Family::ALL.len()],
+    keys: Option<Arc<Keyring>>,
 ) -> Result<Database, StoreError> {
     let filters = move |name: &str| -> Option<Arc<dyn Factory>> {
         let family = Family::ALL.into_iter().find(|it| it.name() == name)?;
-        Some(Arc::new(LeaveOut(Arc::clone(&forgotten[family as usize]))))
+        let forgotten = Arc::clone(&forgotten[family as usize]);
+        Some(Arc::new(Filter::new(family, forgotten, keys.clone())))
     };
     Database::builder(path)
         .with_compaction_filter_factories(Arc::new(filters))

@@ -1,4 +1,4 @@
-//! What nobody reads any more: ranges of keys, and how `fjall` gets rid of the records in them.
+//! What nobody reads any more: ranges of keys, whose records `fjall` gets rid of (`fjall/filter.rs`).
 //!
 //! Deleting a record costs an engine of this kind as much as writing it did. Compaction reads and writes every record now and
 //! then anyway, and leaves out what it is told to: so forgotten records cost nothing but the space they take until
@@ -8,12 +8,9 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{PoisonError, RwLock};
 
 use bytes::Bytes;
-use fjall::compaction::filter::{
-    CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict,
-};
 
 /// Ranges by where they begin, with where they end. They do not overlap.
 #[derive(Debug, Default)]
@@ -28,48 +25,11 @@ impl Forgotten {
     }
 
     /// The end of the range in which a key lies.
-    fn end_at(&self, key: &[u8]) -> Option<Bytes> {
+    pub(super) fn end_at(&self, key: &[u8]) -> Option<Bytes> {
         let ranges = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let upto = (Bound::Unbounded, Bound::Included(key));
         let (_, end) = ranges.range::<[u8], _>(upto).next_back()?;
         (key < &end[..]).then(|| end.clone())
-    }
-}
-
-/// Makes the filters of one family.
-pub(super) struct LeaveOut(pub(super) Arc<Forgotten>);
-
-impl Factory for LeaveOut {
-    fn name(&self) -> &'static str {
-        "hansa-forgotten"
-    }
-
-    fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
-        Box::new(Filter {
-            forgotten: Arc::clone(&self.0),
-            end: None,
-        })
-    }
-}
-
-/// The filter of one compaction, which goes through keys in their order.
-struct Filter {
-    forgotten: Arc<Forgotten>,
-    /// Where the range ends in which the last key lay.
-    end: Option<Bytes>,
-}
-
-impl CompactionFilter for Filter {
-    fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
-        let key = &item.key()[..];
-        if self.end.as_ref().is_none_or(|end| key >= &end[..]) {
-            self.end = self.forgotten.end_at(key);
-        }
-        Ok(match &self.end {
-            // An older record may come to light under the key. Nobody looks.
-            Some(_) => Verdict::Destroy,
-            None => Verdict::Keep,
-        })
     }
 }
 

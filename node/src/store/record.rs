@@ -1,7 +1,8 @@
 //! How a value lies in an engine: wrapped with a format version and a checksum over where it belongs.
 //!
 //! ```text
-//! format u8 | checksum u64 LE | payload
+//! plain:      format u8        | checksum u64 LE | payload
+//! encrypted:  0x80 + format u8 | checksum u64 LE | data key u32 LE | nonce 12 | ciphertext | tag 16
 //! ```
 //!
 //! The checksum is xxh3-64 chained over family name, format, key and payload, so that a value read back
@@ -9,61 +10,139 @@
 //! wrong bytes; this finds every single flip, and misses other damage once in 2^64.
 //! Every later format keeps the first nine bytes as they are: that is how a newer
 //! record is told from a damaged one.
+//!
+//! The checksum is over what is stored, so that a flipped bit is damage, which peers mend, and never taken for a wrong key. The tag
+//! covers format, family and key, too.
 
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use bytes::{Buf as _, Bytes};
 use hansa_consistency::port::{Damaged, Family};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::StoreError;
+use super::keyring::Keyring;
+use crate::cipher::{NONCE_BYTES, TAG_BYTES};
 use crate::format::{self, FORMAT};
 use crate::mutant::{DiskMutant, DiskRules};
 
 /// Bytes in front of the payload.
 const HEAD: usize = 9;
 
+/// In the first byte of an encrypted record. A version that knows no encryption takes it for a newer format.
+const ENCRYPTED: u8 = 0x80;
+
+/// What encryption adds to a record, bytes.
+const ENCRYPTION_BYTES: usize = 4 + NONCE_BYTES + TAG_BYTES;
+
 fn checksum(family: Family, format: u8, key: &[u8], payload: &[u8]) -> u64 {
     let place = xxh3_64_with_seed(family.name().as_bytes(), u64::from(format));
     xxh3_64_with_seed(payload, xxh3_64_with_seed(key, place))
 }
 
-/// The bytes to store for `payload` under `key`, in this format.
-pub(super) fn wrap(format: u8, family: Family, key: &[u8], payload: &[u8]) -> Bytes {
-    let mut record = BytesMut::with_capacity(HEAD + payload.len());
-    record.put_u8(format);
-    record.put_u64_le(0);
-    record.put_slice(payload);
-    if format > FORMAT {
-        turn(&mut record[HEAD..]);
+/// What the tag of an encrypted record covers beside its payload.
+fn place(format: u8, family: Family, key: &[u8]) -> Vec<u8> {
+    match DiskRules::of_process().broken(DiskMutant::PlaceNotAuthenticated) {
+        true => Vec::new(),
+        false => [&[format], family.name().as_bytes(), &[0], key].concat(),
     }
-    let sum = checksum(family, format, key, &record[HEAD..]);
+}
+
+/// The bytes to store for `payload` under `key`, in this format.
+pub(super) fn wrap(
+    keys: Option<&Keyring>,
+    format: u8,
+    family: Family,
+    key: &[u8],
+    payload: &[u8],
+) -> Bytes {
+    let turned = (format > FORMAT).then(|| turn(payload));
+    let payload = turned.as_deref().unwrap_or(payload);
+    let begin = |first: u8, more: usize| {
+        let mut record = Vec::with_capacity(HEAD + more + payload.len());
+        record.resize(HEAD, first);
+        record
+    };
+    if let Some(keys) = keys
+        && let Some((id, cipher)) = keys.ready().writing(family, key)
+    {
+        let (mut record, nonce) = (begin(ENCRYPTED | format, ENCRYPTION_BYTES), keys.nonce());
+        record.extend_from_slice(&id.to_le_bytes());
+        record.extend_from_slice(&nonce);
+        cipher.encrypt(nonce, &place(format, family, key), payload, &mut record);
+        return summed(family, key, record);
+    }
+    let mut record = begin(format, 0);
+    record.extend_from_slice(payload);
+    summed(family, key, record)
+}
+
+/// A record with its checksum filled in.
+pub(super) fn summed(family: Family, key: &[u8], mut record: Vec<u8>) -> Bytes {
+    let sum = checksum(family, record[0], key, &record[HEAD..]);
     record[1..HEAD].copy_from_slice(&sum.to_le_bytes());
-    record.freeze()
+    record.into()
+}
+
+/// A stored record as it would be written now; `None` when it is so, or can not be read: that is for its reader to find.
+pub(super) fn rewrap(keys: &Keyring, family: Family, key: &[u8], record: &[u8]) -> Option<Bytes> {
+    let (&[first, ..], rest) = record.split_first_chunk::<HEAD>()?;
+    let under = rest.first_chunk().filter(|_| first & ENCRYPTED != 0);
+    let wanted = keys.ready().writing(family, key).map(|(id, _)| id);
+    if under.copied().map(u32::from_le_bytes) == wanted {
+        return None;
+    }
+    let payload = unwrap(Some(keys), family, key, Bytes::copy_from_slice(record)).ok()?;
+    Some(wrap(Some(keys), first & !ENCRYPTED, family, key, &payload))
+}
+
+/// The payload of an encrypted record, of what stands behind its checksum.
+fn decrypt(keys: Option<&Keyring>, place: &[u8], stored: &[u8]) -> Result<Bytes, StoreError> {
+    let Some(keys) = keys else {
+        let why = "the store is encrypted: set `keys` to the provider that it was written with";
+        return Err(StoreError::no_key(why.to_owned()));
+    };
+    let (id, encrypted) = stored.split_first_chunk().unwrap_or((&[0; 4], &[]));
+    let id = u32::from_le_bytes(*id);
+    let payload = keys
+        .ready()
+        .reading(id)
+        .and_then(|it| it.unwrap(place, encrypted));
+    payload.map(Bytes::from).ok_or_else(|| {
+        StoreError::no_key(format!(
+            "a record does not open under data key {id:08x} of {}: put back the file `keys` that belongs to this store, or start \
+             with an empty data directory, which is refilled from the peers",
+            keys.provider()
+        ))
+    })
 }
 
 /// What the next format does to a payload, as long as no version needs one: every bit is the other one. Who reads it without
 /// knowing the format reads garbage.
-fn turn(payload: &mut [u8]) {
-    for byte in payload {
-        *byte = !*byte;
-    }
+fn turn(payload: &[u8]) -> Bytes {
+    payload.iter().map(|byte| !byte).collect()
 }
 
 /// The payload of the stored bytes `record`, when they are what was stored under `key`.
 ///
 /// # Errors
-/// [`StoreError::Damaged`], or [`StoreError::NewerFormat`] when a later version wrote it.
-pub(super) fn unwrap(family: Family, key: &[u8], mut record: Bytes) -> Result<Bytes, StoreError> {
+/// [`StoreError::Damaged`], or [`StoreError::NewerFormat`] when a later version wrote it; [`StoreError::Io`] without its key.
+pub(super) fn unwrap(
+    keys: Option<&Keyring>,
+    family: Family,
+    key: &[u8],
+    mut record: Bytes,
+) -> Result<Bytes, StoreError> {
     let damaged = |what: String| {
         let key = Bytes::copy_from_slice(key);
         StoreError::Damaged(Damaged { family, key, what })
     };
-    let Some((&[format, ref sum @ ..], payload)) = record.split_first_chunk::<HEAD>() else {
+    let Some((&[first, ref sum @ ..], payload)) = record.split_first_chunk::<HEAD>() else {
         return Err(damaged(format!("{} bytes long", record.len())));
     };
-    let holds = u64::from_le_bytes(*sum) == checksum(family, format, key, payload);
+    let holds = u64::from_le_bytes(*sum) == checksum(family, first, key, payload);
     if !holds && !DiskRules::of_process().broken(DiskMutant::ChecksumIgnored) {
         return Err(damaged("the checksum does not hold".into()));
     }
+    let format = first & !ENCRYPTED;
     if !(FORMAT..=format::newest()).contains(&format) {
         return Err(StoreError::NewerFormat {
             what: format!("a record of family {}", family.name()),
@@ -72,12 +151,14 @@ pub(super) fn unwrap(family: Family, key: &[u8], mut record: Bytes) -> Result<By
         });
     }
     record.advance(HEAD);
-    if format > FORMAT {
-        let mut turned = BytesMut::from(&record[..]);
-        turn(&mut turned);
-        return Ok(turned.freeze());
+    if first & ENCRYPTED != 0 {
+        record = decrypt(keys, &place(format, family, key), &record)?;
     }
-    Ok(record)
+    Ok(if format > FORMAT {
+        turn(&record)
+    } else {
+        record
+    })
 }
 
 #[cfg(test)]
@@ -92,19 +173,19 @@ mod tests {
     fn what_was_wrapped_comes_back() {
         for size in [0, 1, 4095, 4096, 1 << 20] {
             let payload = vec![7; size];
-            let record = wrap(FORMAT, Family::Data, b"k", &payload);
+            let record = wrap(None, FORMAT, Family::Data, b"k", &payload);
             assert_eq!(record.len(), HEAD + size);
-            assert_eq!(unwrap(Family::Data, b"k", record).unwrap(), payload);
+            assert_eq!(unwrap(None, Family::Data, b"k", record).unwrap(), payload);
         }
     }
 
     #[test]
     fn every_flipped_bit_is_found() {
-        let record = wrap(FORMAT, Family::Data, b"key", b"some payload");
+        let record = wrap(None, FORMAT, Family::Data, b"key", b"some payload");
         for bit in 0..record.len() * 8 {
             let mut flipped = record.to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            let outcome = unwrap(Family::Data, b"key", flipped.into());
+            let outcome = unwrap(None, Family::Data, b"key", flipped.into());
             assert!(damaged(outcome), "bit {bit} was not found");
         }
     }
@@ -112,9 +193,9 @@ mod tests {
     #[cfg(feature = "mutants")]
     #[test]
     fn without_the_checksum_a_flipped_bit_is_served() {
-        let mut record = wrap(FORMAT, Family::Data, b"key", b"some payload").to_vec();
+        let mut record = wrap(None, FORMAT, Family::Data, b"key", b"some payload").to_vec();
         record[HEAD] ^= 1;
-        let read = || unwrap(Family::Data, b"key", record.clone().into());
+        let read = || unwrap(None, Family::Data, b"key", record.clone().into());
         assert!(damaged(read()));
         let served = crate::mutant::breaking(DiskMutant::ChecksumIgnored, read);
         assert_eq!(served.unwrap(), "rome payload");
@@ -122,24 +203,31 @@ mod tests {
 
     #[test]
     fn a_shortened_record_is_found() {
-        let record = wrap(FORMAT, Family::Data, b"key", b"some payload");
+        let record = wrap(None, FORMAT, Family::Data, b"key", b"some payload");
         for len in 0..record.len() {
-            assert!(damaged(unwrap(Family::Data, b"key", record.slice(..len))));
+            assert!(damaged(unwrap(
+                None,
+                Family::Data,
+                b"key",
+                record.slice(..len)
+            )));
         }
     }
 
     #[test]
     fn a_record_in_the_wrong_place_is_found() {
-        let record = wrap(FORMAT, Family::Data, b"key", b"x");
-        assert!(damaged(unwrap(Family::Data, b"kez", record.clone())));
-        let other = wrap(FORMAT, Family::Slot, b"key", b"x");
-        assert!(damaged(unwrap(Family::Data, b"key", other)));
+        let record = wrap(None, FORMAT, Family::Data, b"key", b"x");
+        assert!(damaged(unwrap(None, Family::Data, b"kez", record.clone())));
+        let other = wrap(None, FORMAT, Family::Slot, b"key", b"x");
+        assert!(damaged(unwrap(None, Family::Data, b"key", other)));
     }
 
     #[test]
     fn a_newer_format_is_refused_by_name() {
-        let record = wrap(FORMAT + 1, Family::Log, b"key", b"from tomorrow");
-        let text = unwrap(Family::Log, b"key", record).unwrap_err().to_string();
+        let record = wrap(None, FORMAT + 1, Family::Log, b"key", b"from tomorrow");
+        let text = unwrap(None, Family::Log, b"key", record)
+            .unwrap_err()
+            .to_string();
         assert!(text.starts_with("a record of family log has format 2, this version knows"));
     }
 }

@@ -16,6 +16,7 @@ use hansa_node::settings::Names;
 use hansa_node::store::Engine;
 use hansa_proto::v1::kv_client::KvClient;
 use hansa_proto::v1::peer_client::PeerClient;
+use hansa_proto::v1::security_client::SecurityClient;
 use hansa_proto::v1::{self, peer_frame, pipe_reply, pipe_request};
 use hansa_proto::{FILE_DESCRIPTOR_SET, KV_SERVICE};
 use prost_reflect::DescriptorPool;
@@ -127,11 +128,11 @@ async fn channel(folder: &Path, shown: &str, address: impl ToString) -> Result<C
     connected.map_err(|error| format!("{error:?}"))
 }
 
-/// Calls every method of both services with an empty request; what each was answered.
+/// Calls every method of all services with an empty request; what each was answered.
 async fn call_all(channel: &Channel) -> Vec<(String, Result<(), Status>)> {
     let pool = DescriptorPool::decode(FILE_DESCRIPTOR_SET).unwrap();
     let mut answers = Vec::new();
-    for service in [KV_SERVICE, ADMIN_SERVICE] {
+    for service in [KV_SERVICE, ADMIN_SERVICE, "hansa.v1.Security"] {
         for method in pool.get_service_by_name(service).unwrap().methods() {
             let path = format!("/{service}/{}", method.name());
             // Its greeting is for everybody, and its requests are tried beside this.
@@ -234,6 +235,44 @@ async fn every_call_is_refused_to_who_shows_no_certificate_of_the_cluster() {
             );
         }
     }
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_call_is_refused_to_who_has_no_grant() {
+    let authority = certificates();
+    let mut cluster = secured(1, authority.path().to_owned());
+    let user = channel(authority.path(), "user", cluster.settings(0).listen)
+        .await
+        .unwrap();
+    let rules = r#"{"format":1,"version":0,"users":{"ada":{}}}"#.to_owned();
+    SecurityClient::new(user.clone())
+        .set_access(v1::SetAccessRequest { rules })
+        .await
+        .unwrap();
+    for (call, answer) in call_all(&user).await {
+        let status = answer.unwrap_err();
+        assert_eq!(status.code(), Code::PermissionDenied, "{call}");
+        assert!(
+            status.message().contains("user `ada` has no grant"),
+            "{call}: {status}"
+        );
+    }
+    assert!(
+        matches!(ask_a_pipe(user).await, pipe_reply::Body::Error(it) if it.reason == "ACCESS_DENIED")
+    );
+    let root = channel(authority.path(), "node-0", cluster.settings(0).listen)
+        .await
+        .unwrap();
+    let (mut root, unlisted) = (
+        Grpc::new(root),
+        format!("/{ADMIN_SERVICE}/Later").parse().unwrap(),
+    );
+    root.ready().await.unwrap();
+    let answer = root
+        .unary(Request::new(()), unlisted, ProstCodec::<(), ()>::default())
+        .await;
+    assert!(answer.unwrap_err().message().contains("no such call"));
     cluster.stop_all().await;
 }
 

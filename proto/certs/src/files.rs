@@ -192,6 +192,8 @@ pub struct Described {
     pub days: u32,
     /// Whether a server may show it.
     pub is_server: bool,
+    /// The whole of it, in DER.
+    pub der: Vec<u8>,
 }
 
 /// Reads the first certificate of a file. Nothing is checked: it may have ended.
@@ -215,6 +217,7 @@ pub fn describe(path: &Path) -> Result<Described, CertsError> {
         names: names.map(Iterator::collect).unwrap_or_default(),
         ends_at: ends.timestamp(),
         ends: ends.to_string(),
+        der: found[0].to_vec(),
         days: u32::try_from((ends.timestamp() - began.timestamp()) / DAY - 1).unwrap_or(0),
         is_server: usage.is_some_and(|it| it.value.server_auth),
     })

@@ -5,6 +5,7 @@
 //! | [`names`] | the DNS names by which a node or a user is known |
 //! | [`files`] | a folder of certificates, read and checked |
 //! | [`tls`] | what rustls needs to dial and to answer |
+//! | [`signed`] | texts that a node signs |
 //! | [`dial`] | connections for `tonic`'s channels |
 //!
 //! Nodes and clients use the same: they have to agree on all of it.
@@ -13,6 +14,7 @@ pub mod dial;
 pub mod files;
 pub mod names;
 mod provider;
+pub mod signed;
 pub mod tls;
 
 pub use dial::Dialler;

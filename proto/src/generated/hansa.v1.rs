@@ -495,7 +495,7 @@ pub struct AtomicReply {
     pub etag: ::prost::bytes::Bytes,
 }
 /// Reads rows. With a key: its rows in order of sort keys (then elements). Without one: the whole keyspace,
-/// shard by shard; inside a shard in order of (key, sort key, element). Deleted rows are left out. A page
+/// shard by shard and then part by part; inside a shard in order of (key, sort key, element). Deleted rows are left out. A page
 /// shows each row as of some moment while the page was read; there is no snapshot over pages.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ScanRequest {
@@ -519,6 +519,9 @@ pub struct ScanRequest {
     /// Only rows whose sort key is `sort_prefix`: the fields of one map, or the elements of one set. Needs a key.
     #[prost(bool, tag = "7")]
     pub whole_sort: bool,
+    /// Only partition keys that start with this, at most 4096 bytes; not with a key.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub key_prefix: ::prost::bytes::Bytes,
 }
 /// A page of rows.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -755,7 +758,7 @@ pub mod pipe_reply {
     }
 }
 /// Who answers at the other end of a Pipe.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Hello {
     /// The cluster's textual id.
     #[prost(string, tag = "1")]
@@ -778,6 +781,21 @@ pub struct Hello {
     /// Requests that may be open on this stream at once; more wait unread: see Pipe.
     #[prost(uint32, tag = "7")]
     pub in_flight_max: u32,
+    /// The keys that do not answer everywhere, so that a client need not send them over a border to find out.
+    #[prost(message, repeated, tag = "10")]
+    pub homes: ::prost::alloc::vec::Vec<Home>,
+}
+/// Where some keys answer. Of those that fit a key the one with the longest prefix counts.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Home {
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// What the partition keys begin with; may be empty.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub prefix: ::prost::bytes::Bytes,
+    /// The names of the regions; none = all.
+    #[prost(string, repeated, tag = "3")]
+    pub regions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A refused request, as a Pipe says it. Unary calls say the same in the status and its details: ErrorInfo
 /// {reason, domain "hansa", metadata applied, field, etag (hex), session_token (hex), server_hlc (decimal)} and
@@ -811,6 +829,9 @@ pub struct Error {
     /// The server's hybrid clock, as in ReplyHeader; may be used as `issued_hlc`. 0 = not told.
     #[prost(fixed64, tag = "9")]
     pub server_hlc: u64,
+    /// RESIDENCY: the regions in which the keyspace answers. In the metadata of a unary call `regions`, separated by commas.
+    #[prost(string, repeated, tag = "10")]
+    pub regions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// How a strong operation was decided. Of several operations in one reply: the last in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -1871,7 +1892,7 @@ pub mod kv_server {
 /// One frame of a link.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PeerFrame {
-    #[prost(oneof = "peer_frame::Body", tags = "1, 2, 3")]
+    #[prost(oneof = "peer_frame::Body", tags = "1, 2, 3, 4")]
     pub body: ::core::option::Option<peer_frame::Body>,
 }
 /// Nested message and enum types in `PeerFrame`.
@@ -1887,7 +1908,25 @@ pub mod peer_frame {
         /// How far other regions are from the sender; said now and then.
         #[prost(message, tag = "3")]
         Trips(super::PeerTrips),
+        /// Said when a link stands, and now and then.
+        #[prost(message, tag = "4")]
+        Known(super::PeerKnown),
     }
+}
+/// What a node tells of its access rules and its audit log. One that does not say this knows no access rules.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerKnown {
+    /// The version of the access rules that it applies.
+    #[prost(uint64, tag = "1")]
+    pub access_version: u64,
+    /// Whether it speaks plain text with no other machine.
+    #[prost(bool, tag = "2")]
+    pub closed: bool,
+    /// Number and hash of the newest durable line of its audit log; 0 where it has none.
+    #[prost(uint64, tag = "3")]
+    pub audit_line: u64,
+    #[prost(string, tag = "4")]
+    pub audit_hash: ::prost::alloc::string::String,
 }
 /// Round trips from one node.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3695,7 +3734,7 @@ pub struct NodeInfo {
 pub struct KeyspaceInfo {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// "register", "counter", "quota", "set", "distinct", "multi", "map" or "bundle".
+    /// "register", "counter", "quota", "set", "distinct", "multi", "map", "bundle" or "keys".
     #[prost(string, tag = "2")]
     pub r#type: ::prost::alloc::string::String,
     /// The names of the regions that hold it.
@@ -3719,6 +3758,17 @@ pub struct KeyspaceInfo {
     /// The default level that the topology file names.
     #[prost(string, tag = "9")]
     pub topology_level: ::prost::alloc::string::String,
+    /// Whether nothing of it leaves its regions.
+    #[prost(bool, tag = "10")]
+    pub restricted: bool,
+    /// The keyspace whose keys that begin with `prefix` live here; empty when there is none.
+    #[prost(string, tag = "11")]
+    pub part_of: ::prost::alloc::string::String,
+    #[prost(string, tag = "12")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The keyspace of type "keys" under whose keys its values are encrypted; empty when they are not.
+    #[prost(string, tag = "13")]
+    pub encrypted_by: ::prost::alloc::string::String,
 }
 /// Asks for digests.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3792,6 +3842,10 @@ pub struct ReadShardRequest {
     /// a cluster that lost a majority of its regions: nobody else may know of them.
     #[prost(bool, tag = "3")]
     pub undecided: bool,
+    /// Whether a keyspace of type "keys" is meant, which needs the verb `erase`, too. Its pages are for MergePage of another cluster:
+    /// whoever stores them undoes every later erasure.
+    #[prost(bool, tag = "4")]
+    pub keys: bool,
 }
 /// Some of a shard's rows. The first page comes even when there are none.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5315,6 +5369,854 @@ pub mod admin_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "hansa.v1.Admin";
     impl<T> tonic::server::NamedService for AdminServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Asks for the access rules.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AccessRequest {
+    /// Whether the node is to ask a majority of regions for the newest ones first, and to apply them.
+    #[prost(bool, tag = "1")]
+    pub newest: bool,
+}
+/// Access rules.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AccessReply {
+    /// Rises with every change; 0 before the first.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// JSON: `format` (1), `version`, and `roles`, `users` and `denied` as in access.toml. A user's `tokens` each have an `id`, the
+    /// `sha256` of their text in hexadecimal digits, and `until`, unix time in seconds. At most 256 KiB.
+    #[prost(string, tag = "2")]
+    pub rules: ::prost::alloc::string::String,
+}
+/// Replaces the access rules.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetAccessRequest {
+    /// As in AccessReply, with the version of those that they replace; else CONDITION_FAILED.
+    #[prost(string, tag = "1")]
+    pub rules: ::prost::alloc::string::String,
+}
+/// Asks what a node holds and has sent.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResidencyRequest {
+    /// Stands in the statement, so that an old one can not pass for the answer.
+    #[prost(fixed64, tag = "1")]
+    pub challenge: u64,
+}
+/// What a node says.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResidencyReply {
+    /// JSON: docs/security.md has its fields.
+    #[prost(string, tag = "1")]
+    pub statement: ::prost::alloc::string::String,
+    /// The node's certificate, then those between it and the authority, in DER. None where it has none.
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub certificates: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Of the statement's bytes, as TLS 1.3 signs with that kind of key.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub signature: ::prost::bytes::Bytes,
+}
+/// Asks for lines of the audit log: both fields 0 at first, then those of the last reply.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuditRequest {
+    /// The number of a file.
+    #[prost(uint64, tag = "1")]
+    pub file: u64,
+    /// Where in it.
+    #[prost(uint64, tag = "2")]
+    pub offset_bytes: u64,
+}
+/// Lines of the audit log.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuditReply {
+    /// As they stand in the file; at most 1 MiB. Empty at the end.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub lines: ::prost::bytes::Bytes,
+    /// Where to go on.
+    #[prost(uint64, tag = "2")]
+    pub file: u64,
+    #[prost(uint64, tag = "3")]
+    pub offset_bytes: u64,
+}
+/// Asks for the data keys.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeysRequest {
+    #[prost(enumeration = "Rotate", tag = "1")]
+    pub rotate: i32,
+    /// With ROTATE_NEW: one keyspace's name, or empty for all.
+    #[prost(string, tag = "2")]
+    pub keyspace: ::prost::alloc::string::String,
+}
+/// A node's data keys, without their bytes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeysReply {
+    /// As in its settings; empty where it has none.
+    #[prost(string, tag = "1")]
+    pub provider: ::prost::alloc::string::String,
+    /// Whether new records are encrypted.
+    #[prost(bool, tag = "2")]
+    pub encrypts: bool,
+    /// Whether records have yet to be written again.
+    #[prost(bool, tag = "3")]
+    pub rewriting: bool,
+    /// Oldest first.
+    #[prost(message, repeated, tag = "4")]
+    pub keys: ::prost::alloc::vec::Vec<DataKey>,
+}
+/// A key of records.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DataKey {
+    #[prost(fixed32, tag = "1")]
+    pub id: u32,
+    /// Empty for the key of all other records.
+    #[prost(string, tag = "2")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// Unix time.
+    #[prost(uint64, tag = "3")]
+    pub made_at_s: u64,
+    /// Whether new records are written under it.
+    #[prost(bool, tag = "4")]
+    pub current: bool,
+}
+/// One step.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EraseRequest {
+    /// The name of a keyspace of type `keys`.
+    #[prost(string, tag = "1")]
+    pub keys: ::prost::alloc::string::String,
+    /// The partition key, 1 to 4096 bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub subject: ::prost::bytes::Bytes,
+    #[prost(enumeration = "EraseStep", tag = "3")]
+    pub step: i32,
+    /// The number of the receipt, the same in all steps: it stands in the audit logs, and the subject does not.
+    #[prost(fixed64, tag = "4")]
+    pub receipt: u64,
+    /// ERASE_STEP_DELETE_ROWS: in which keyspace, and the `next_page_token` of the reply before.
+    #[prost(string, tag = "5")]
+    pub keyspace: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "6")]
+    pub page_token: ::prost::bytes::Bytes,
+}
+/// The step is done.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EraseReply {
+    /// The keyspaces in which the subject's values are encrypted under this key.
+    #[prost(string, repeated, tag = "1")]
+    pub keyspaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For so long nodes remember a key that they have read.
+    #[prost(uint32, tag = "2")]
+    pub wait_ms: u32,
+    /// ERASE_STEP_DELETE_ROWS: how many, and where to go on; empty at the end.
+    #[prost(uint32, tag = "3")]
+    pub rows_deleted: u32,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub next_page_token: ::prost::bytes::Bytes,
+}
+/// What is to become of a node's data keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Rotate {
+    /// Nothing.
+    Unspecified = 0,
+    /// New ones, under which all records are written again.
+    New = 1,
+    /// All records are written again without encryption.
+    Plain = 2,
+}
+impl Rotate {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ROTATE_UNSPECIFIED",
+            Self::New => "ROTATE_NEW",
+            Self::Plain => "ROTATE_PLAIN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ROTATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "ROTATE_NEW" => Some(Self::New),
+            "ROTATE_PLAIN" => Some(Self::Plain),
+            _ => None,
+        }
+    }
+}
+/// The steps of an erasure, in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum EraseStep {
+    Unspecified = 0,
+    /// At one node: a majority of the home regions deletes the subject's key.
+    Destroy = 1,
+    /// At every node of the home regions: its own copy has that, durably. `wait_ms` after the last one nobody remembers the key.
+    Confirm = 2,
+    /// At one node, for each of the reply's `keyspaces`, page by page: the subject's rows are deleted, so that their names go, too.
+    DeleteRows = 3,
+}
+impl EraseStep {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ERASE_STEP_UNSPECIFIED",
+            Self::Destroy => "ERASE_STEP_DESTROY",
+            Self::Confirm => "ERASE_STEP_CONFIRM",
+            Self::DeleteRows => "ERASE_STEP_DELETE_ROWS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ERASE_STEP_UNSPECIFIED" => Some(Self::Unspecified),
+            "ERASE_STEP_DESTROY" => Some(Self::Destroy),
+            "ERASE_STEP_CONFIRM" => Some(Self::Confirm),
+            "ERASE_STEP_DELETE_ROWS" => Some(Self::DeleteRows),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod security_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Served on the port for clients. Each call needs the verb that its comment ends with.
+    #[derive(Debug, Clone)]
+    pub struct SecurityClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl SecurityClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> SecurityClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> SecurityClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            SecurityClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// The access rules that this node applies. `access`.
+        pub async fn access(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AccessRequest>,
+        ) -> std::result::Result<tonic::Response<super::AccessReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Security/Access");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Security", "Access"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Replaces them. Needs a majority of the first keyspace's regions; other nodes apply them about a second later. `access`.
+        pub async fn set_access(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetAccessRequest>,
+        ) -> std::result::Result<tonic::Response<super::AccessReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Security/SetAccess",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hansa.v1.Security", "SetAccess"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// What this node holds and has sent of restricted keyspaces, signed with its certificate's key. `audit`.
+        pub async fn residency(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ResidencyRequest>,
+        ) -> std::result::Result<tonic::Response<super::ResidencyReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Security/Residency",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hansa.v1.Security", "Residency"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// A page of this node's audit log, for callers of its own region. `audit`.
+        pub async fn audit(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AuditRequest>,
+        ) -> std::result::Result<tonic::Response<super::AuditReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Security/Audit");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Security", "Audit"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// The keys under which this node's store is encrypted; makes new ones before, if asked. `status`; for new ones `operate`.
+        pub async fn keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::KeysRequest>,
+        ) -> std::result::Result<tonic::Response<super::KeysReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Security/Keys");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Security", "Keys"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// One step of the erasure of a data subject, at a node of a home region. Each may be repeated. `erase`.
+        pub async fn erase(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EraseRequest>,
+        ) -> std::result::Result<tonic::Response<super::EraseReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Security/Erase");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Security", "Erase"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod security_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with SecurityServer.
+    #[async_trait]
+    pub trait Security: std::marker::Send + std::marker::Sync + 'static {
+        /// The access rules that this node applies. `access`.
+        async fn access(
+            &self,
+            request: tonic::Request<super::AccessRequest>,
+        ) -> std::result::Result<tonic::Response<super::AccessReply>, tonic::Status>;
+        /// Replaces them. Needs a majority of the first keyspace's regions; other nodes apply them about a second later. `access`.
+        async fn set_access(
+            &self,
+            request: tonic::Request<super::SetAccessRequest>,
+        ) -> std::result::Result<tonic::Response<super::AccessReply>, tonic::Status>;
+        /// What this node holds and has sent of restricted keyspaces, signed with its certificate's key. `audit`.
+        async fn residency(
+            &self,
+            request: tonic::Request<super::ResidencyRequest>,
+        ) -> std::result::Result<tonic::Response<super::ResidencyReply>, tonic::Status>;
+        /// A page of this node's audit log, for callers of its own region. `audit`.
+        async fn audit(
+            &self,
+            request: tonic::Request<super::AuditRequest>,
+        ) -> std::result::Result<tonic::Response<super::AuditReply>, tonic::Status>;
+        /// The keys under which this node's store is encrypted; makes new ones before, if asked. `status`; for new ones `operate`.
+        async fn keys(
+            &self,
+            request: tonic::Request<super::KeysRequest>,
+        ) -> std::result::Result<tonic::Response<super::KeysReply>, tonic::Status>;
+        /// One step of the erasure of a data subject, at a node of a home region. Each may be repeated. `erase`.
+        async fn erase(
+            &self,
+            request: tonic::Request<super::EraseRequest>,
+        ) -> std::result::Result<tonic::Response<super::EraseReply>, tonic::Status>;
+    }
+    /// Served on the port for clients. Each call needs the verb that its comment ends with.
+    #[derive(Debug)]
+    pub struct SecurityServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> SecurityServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for SecurityServer<T>
+    where
+        T: Security,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/hansa.v1.Security/Access" => {
+                    #[allow(non_camel_case_types)]
+                    struct AccessSvc<T: Security>(pub Arc<T>);
+                    impl<T: Security> tonic::server::UnaryService<super::AccessRequest>
+                    for AccessSvc<T> {
+                        type Response = super::AccessReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AccessRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::access(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AccessSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Security/SetAccess" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetAccessSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::SetAccessRequest>
+                    for SetAccessSvc<T> {
+                        type Response = super::AccessReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetAccessRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::set_access(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetAccessSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Security/Residency" => {
+                    #[allow(non_camel_case_types)]
+                    struct ResidencySvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::ResidencyRequest>
+                    for ResidencySvc<T> {
+                        type Response = super::ResidencyReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ResidencyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::residency(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ResidencySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Security/Audit" => {
+                    #[allow(non_camel_case_types)]
+                    struct AuditSvc<T: Security>(pub Arc<T>);
+                    impl<T: Security> tonic::server::UnaryService<super::AuditRequest>
+                    for AuditSvc<T> {
+                        type Response = super::AuditReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AuditRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::audit(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AuditSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Security/Keys" => {
+                    #[allow(non_camel_case_types)]
+                    struct KeysSvc<T: Security>(pub Arc<T>);
+                    impl<T: Security> tonic::server::UnaryService<super::KeysRequest>
+                    for KeysSvc<T> {
+                        type Response = super::KeysReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::KeysRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::keys(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = KeysSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Security/Erase" => {
+                    #[allow(non_camel_case_types)]
+                    struct EraseSvc<T: Security>(pub Arc<T>);
+                    impl<T: Security> tonic::server::UnaryService<super::EraseRequest>
+                    for EraseSvc<T> {
+                        type Response = super::EraseReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::EraseRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::erase(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = EraseSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for SecurityServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "hansa.v1.Security";
+    impl<T> tonic::server::NamedService for SecurityServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -117,15 +117,19 @@ pub(crate) const LAYERS: &[Layers] = &[
     (
         "hansa-node",
         &[
-            &["format", "limits", "mutant"],
+            &["cipher", "format", "limits", "mutant", "provider"],
             &["identity", "store"],
             &["driver", "maintenance", "settings"],
             &[
+                "access",
+                "audit",
                 "certs",
                 "defaults",
                 "greeting",
                 "metrics",
                 "open",
+                "residency",
+                "subjects",
                 "telemetry",
                 "traces",
             ],

@@ -74,6 +74,8 @@ pub(crate) struct RecoverArgs {
     #[arg(long = "as", value_name = "CLUSTER", requires = "go")]
     pub(crate) next: Option<String>,
     #[command(flatten)]
+    pub(crate) saving: super::backup::Saving,
+    #[command(flatten)]
     pub(crate) reach: Reach,
 }
 

@@ -39,6 +39,9 @@ A node needs ca.crt and its own two files. The authority's key lies beside the f
     /// Make new certificates, under the same authority, for all that are there; also for those that have ended
     #[command(after_help = "Example:\n  hansa certs renew certs")]
     Renew {
+        /// Replace the authority: run it three times, and hand the folder out after each
+        #[arg(long)]
+        ca: bool,
         /// The folder that `create` made
         #[arg(value_name = "DIR")]
         dir: PathBuf,

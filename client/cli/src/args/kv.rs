@@ -266,6 +266,9 @@ Backslashes, control and format characters and what is no UTF-8 are escaped, as 
         /// Only sort keys that start with this
         #[arg(long, requires = "key")]
         prefix: Option<String>,
+        /// Only partition keys that start with this
+        #[arg(long, conflicts_with = "key", value_name = "PREFIX")]
+        key_prefix: Option<String>,
         /// Only rows that hold several concurrent values
         #[arg(long)]
         conflicts: bool,

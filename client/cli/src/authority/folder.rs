@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use hansa_certs::Kind;
 use hansa_certs::files::{CA, Described, describe};
+use hansa_node::cipher::sha256;
 use rcgen::{Issuer, KeyPair};
 
 use super::made::{Names, authority};
@@ -14,6 +15,9 @@ use crate::exit::Failure;
 
 /// What a certificate's file ends with.
 const CERTIFICATE: &str = ".crt";
+
+/// What a certificate begins with in a file (RFC 7468).
+const BEGINS: &str = "-----BEGIN CERTIFICATE-----";
 
 /// The authority of a folder, with its key.
 pub(crate) struct Authority {
@@ -33,6 +37,8 @@ pub(crate) struct Held {
     pub(crate) ends: String,
     /// For how many days it was made.
     pub(crate) days: u32,
+    /// Its SHA-256.
+    pub(crate) fingerprint: String,
 }
 
 impl Authority {
@@ -49,21 +55,15 @@ impl Authority {
                 )),
             };
         }
-        let failed = |error: rcgen::Error| Failure::local(format!("no authority: {error}"));
-        let (params, key) = (
-            authority(cluster).map_err(failed)?,
-            KeyPair::generate().map_err(failed)?,
-        );
-        let certificate = params.self_signed(&key).map_err(failed)?;
+        let (key, certificate) = fresh(cluster)?;
         fs::create_dir_all(dir).map_err(|error| wrong(dir, error))?;
-        write(&key_place(dir)?, &key.serialize_pem(), 0o600)?;
-        write(&dir.join(CA), &certificate.pem(), 0o644)?;
+        write(&key_place(dir)?, &key, 0o600)?;
+        write(&dir.join(CA), &certificate, 0o644)?;
         Authority::read(dir)
     }
 
     /// That of the folder.
     pub(crate) fn read(dir: &Path) -> Result<Authority, Failure> {
-        let text = |path: &Path| fs::read_to_string(path).map_err(|error| wrong(path, error));
         let (certificate, place) = (dir.join(CA), key_place(dir)?);
         let key = KeyPair::from_pem(&text(&place)?).map_err(|error| wrong(&place, error))?;
         let issuer = Issuer::from_ca_cert_pem(&text(&certificate)?, key);
@@ -83,6 +83,54 @@ impl Authority {
         let path = self.dir.join(CA);
         let described = describe(&path).map_err(|error| Failure::local(error.to_string()))?;
         Ok(described.name)
+    }
+
+    /// Makes all certificates of the folder anew, and says whose.
+    pub(crate) fn renew(&self) -> Result<Vec<String>, Failure> {
+        let renew = |one: Held| {
+            self.make(&one.file, &one.names, one.days)
+                .map(|()| one.file)
+        };
+        held(&self.dir)?.into_iter().map(renew).collect()
+    }
+
+    /// Takes the next of three steps to a new authority; says whose certificates it made, and what to do. Who has the folder of one
+    /// step believes who has that of the next. A step that was cut short is taken again.
+    pub(crate) fn replace(&self) -> Result<(Vec<String>, &'static str), Failure> {
+        let (believed, key) = (self.dir.join(CA), key_place(&self.dir)?);
+        // Key and certificate of the next authority. The first one in `ca.crt` is the one that signs.
+        let (all, next) = (text(&believed)?, key.with_extension("next.key"));
+        if !next.exists() {
+            if let Some((second, _)) = all.match_indices(BEGINS).nth(1) {
+                write(&believed, &all[..second], 0o644)?;
+                return Ok((
+                    Vec::new(),
+                    "step 3 of 3: the old authority is not believed any more. Hand out ca.crt, and restart the nodes if a key was stolen",
+                ));
+            }
+            let (key, certificate) = fresh(&self.cluster()?)?;
+            write(&next, &(key + &certificate), 0o600)?;
+        }
+        let both = text(&next)?;
+        let (new_key, new) = both.split_at(
+            both.find(BEGINS)
+                .ok_or_else(|| wrong(&next, "holds no certificate"))?,
+        );
+        if !all.contains(new) {
+            write(&believed, &format!("{}\n{new}", all.trim_end()), 0o644)?;
+            return Ok((
+                Vec::new(),
+                "step 1 of 3: ca.crt has both authorities. Hand it to all nodes and clients, then run this again",
+            ));
+        }
+        write(&believed, &format!("{new}{}", all.replace(new, "")), 0o644)?;
+        write(&key, new_key, 0o600)?;
+        let made = Authority::read(&self.dir)?.renew()?;
+        fs::remove_file(&next).map_err(|error| wrong(&next, error))?;
+        Ok((
+            made,
+            "step 2 of 3: all certificates are the new authority's. Hand them out, then run this again",
+        ))
     }
 
     /// Makes a certificate with a new key.
@@ -105,6 +153,21 @@ impl Authority {
     }
 }
 
+/// Key and certificate of a new authority.
+fn fresh(cluster: &str) -> Result<(String, String), Failure> {
+    let made = KeyPair::generate().and_then(|key| {
+        Ok((
+            key.serialize_pem(),
+            authority(cluster)?.self_signed(&key)?.pem(),
+        ))
+    });
+    made.map_err(|error| Failure::local(format!("no authority: {error}")))
+}
+
+fn text(path: &Path) -> Result<String, Failure> {
+    fs::read_to_string(path).map_err(|error| wrong(path, error))
+}
+
 /// The certificates of nodes and users in a folder, by name.
 pub(crate) fn held(dir: &Path) -> Result<Vec<Held>, Failure> {
     let files = fs::read_dir(dir).map_err(|error| wrong(dir, error))?;
@@ -124,11 +187,13 @@ pub(crate) fn held(dir: &Path) -> Result<Vec<Held>, Failure> {
             ends,
             days,
             is_server,
+            der,
             ..
         } = describe(&path).map_err(|error| Failure::local(error.to_string()))?;
         let kind = if is_server { Kind::Node } else { Kind::User };
         held.push(Held {
             file: name.to_owned(),
+            fingerprint: sha256(&der),
             names: Names { all: names, kind },
             ends_at,
             ends,

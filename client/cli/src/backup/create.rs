@@ -1,6 +1,5 @@
 //! `hansa backup create`: every shard into a file of its own, then the manifest.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,14 +8,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use hansa_client::admin::ShardPage;
 use hansa_client::{Admin, Error};
+use hansa_node::provider::Provider;
+use hansa_node::settings::{KEYS_TYPE, is_name};
 use serde_json::json;
 use tokio::task::block_in_place;
 
+use super::encryption::{Key, wrapped};
 use super::files::{self, Keyspace, MANIFEST, Manifest, Note, PLAN, Plan, Reader, Shard, Writer};
 use super::nodes::{Cluster, Nodes};
-use super::shards::{Progress, each};
+use super::shards::{Accepted, Progress, each};
 use super::size;
-use crate::args::Reach;
+use crate::args::{CreateArgs, Reach};
 use crate::exit::{BACKUP, Code, Failure, told};
 use crate::output::Output;
 
@@ -27,23 +29,25 @@ struct Work {
     nodes: Nodes,
     directory: PathBuf,
     plan: Plan,
+    key: Key,
     progress: Arc<Progress>,
     /// Shards that an earlier run had finished.
     kept: AtomicU64,
     notes: Mutex<Vec<(usize, Note)>>,
 }
 
-pub(super) async fn run(
-    reach: &Reach,
-    output: Output,
-    directory: PathBuf,
-    keyspaces: Vec<String>,
-) -> Result<Code, Failure> {
+pub(super) async fn run(reach: &Reach, output: Output, args: &CreateArgs) -> Result<Code, Failure> {
     let (nodes, cluster) = Nodes::find(reach).await?;
-    let wanted = wanted(&cluster, &keyspaces)?;
-    let begun = begin(&directory, &cluster, wanted, false)?;
-    let (manifest, kept) = save_all(nodes, &directory, begun).await?;
-    let printed = print(output, &directory, &manifest, kept);
+    let wanted = wanted(&cluster, &args.keyspaces, &args.saving.without)?;
+    let begun = begin(
+        &args.directory,
+        &cluster,
+        wanted,
+        false,
+        args.saving.encrypt_with.as_ref(),
+    )?;
+    let (manifest, kept) = save_all(nodes, &args.directory, begun).await?;
+    let printed = print(output, &args.directory, &manifest, kept);
     told(printed.map_err(Failure::afterwards), Code::Ok)
 }
 
@@ -51,13 +55,14 @@ pub(super) async fn run(
 pub(super) async fn save_all(
     nodes: Nodes,
     directory: &Path,
-    (plan, _lock): (Plan, File),
+    (plan, key, _lock): (Plan, Key, File),
 ) -> Result<(Manifest, u64), Failure> {
     let shards = plan.shards();
     let work = Arc::new(Work {
         nodes,
         directory: directory.to_owned(),
         plan,
+        key,
         progress: Progress::new("saved", BACKUP, shards.len()),
         kept: AtomicU64::new(0),
         notes: Mutex::default(),
@@ -68,35 +73,57 @@ pub(super) async fn save_all(
     Ok((manifest, work.kept.load(Ordering::Relaxed)))
 }
 
-/// The keyspaces that were asked for, in the cluster's order; all when none was.
-pub(super) fn wanted(cluster: &Cluster, names: &[String]) -> Result<Vec<Keyspace>, Failure> {
-    let known = |name: &&String| cluster.keyspaces.iter().any(|it| it.name == **name);
-    if let Some(unknown) = names.iter().find(|name| !known(name)) {
-        let id = &cluster.id;
-        return Err(Failure::local(format!(
-            "cluster `{id}` has no keyspace `{unknown}`: see `hansa keyspace list`"
-        )));
+/// The keyspaces that were asked for with their parts, in the cluster's order; all when none was, but never subjects' keys.
+pub(super) fn wanted(
+    cluster: &Cluster,
+    names: &[String],
+    without: &[String],
+) -> Result<Vec<Keyspace>, Failure> {
+    for name in names.iter().chain(without) {
+        if cluster.keyspace(name)?.r#type == KEYS_TYPE && names.contains(name) {
+            return Err(Failure::local(format!(
+                "`{name}` holds the keys of data subjects: a backup of them would undo every later erasure"
+            )));
+        }
     }
     // They become names of files.
-    let plain = |letter: char| letter.is_ascii_alphanumeric() || "-_".contains(letter);
-    if let Some(odd) = cluster
-        .keyspaces
-        .iter()
-        .find(|it| !it.name.chars().all(plain))
-    {
+    if let Some(odd) = cluster.keyspaces.iter().find(|it| !is_name(&it.name)) {
         return Err(Failure::local(format!(
             "{:?} is no name of a keyspace",
             odd.name
         )));
     }
-    let all = cluster.keyspaces.iter();
-    let asked = all.filter(|it| names.is_empty() || names.contains(&it.name));
-    let keyspace = |it: &hansa_client::admin::KeyspaceInfo| Keyspace {
+    let all = cluster.keyspaces.iter().map(|it| Keyspace {
         name: it.name.clone(),
         value_type: it.r#type.clone(),
         shards: it.shards,
-    };
-    Ok(asked.map(keyspace).collect())
+        restricted_to: if it.restricted {
+            it.regions.clone()
+        } else {
+            Vec::new()
+        },
+        part_of: it.part_of.clone(),
+        encrypted_by: it.encrypted_by.clone(),
+    });
+    let is_left_out =
+        |it: &Keyspace| it.value_type == KEYS_TYPE || (!without.is_empty() && it.is_among(without));
+    all.filter(|it| it.is_among(names) && !is_left_out(it))
+        .map(|it| at_home(cluster, it))
+        .collect()
+}
+
+/// A job abroad would find a restricted keyspace's nodes by itself, and those take a user without a region for a neighbour.
+fn at_home(cluster: &Cluster, keyspace: Keyspace) -> Result<Keyspace, Failure> {
+    let (name, homes) = (&keyspace.name, &keyspace.restricted_to);
+    let is_reached = cluster.statuses.iter().any(|it| homes.contains(&it.region));
+    if is_reached && !cluster.near.iter().any(|it| homes.contains(it)) {
+        return Err(Failure::local(format!(
+            "keyspace `{name}` is restricted to {}: nothing was saved; run this there and name an endpoint there, or add \
+             --without {name}",
+            homes.join(", ")
+        )));
+    }
+    Ok(keyspace)
 }
 
 /// Begins a backup in the directory, or takes up the one that is half written there. Locked as long as the file
@@ -106,7 +133,8 @@ pub(super) fn begin(
     cluster: &Cluster,
     keyspaces: Vec<Keyspace>,
     recovered: bool,
-) -> Result<(Plan, File), Failure> {
+    provider: Option<&Provider>,
+) -> Result<(Plan, Key, File), Failure> {
     let refused = |why: String| Failure::local(format!("{}: {why}", directory.display()));
     let failed = |error: io::Error| refused(error.to_string());
     fs::create_dir_all(directory).map_err(failed)?;
@@ -129,12 +157,13 @@ pub(super) fn begin(
             }
             let plan = Plan {
                 id: rand::random(),
+                key: provider.map(wrapped).transpose().map_err(Failure::local)?,
                 cluster_id: cluster.id.clone(),
                 nodes: cluster.incarnations(),
                 keyspaces,
                 recovered,
             };
-            files::write_text(directory, PLAN, &plan).map_err(failed)?;
+            files::write_text(directory, PLAN, plan.format(), &plan).map_err(failed)?;
             plan
         }
     };
@@ -146,7 +175,8 @@ pub(super) fn begin(
         TryLockError::WouldBlock => refused(BUSY.to_owned()),
         TryLockError::Error(error) => failed(error),
     })?;
-    Ok((plan, lock))
+    let key = Key::of(&plan, provider, "--encrypt-with").map_err(refused)?;
+    Ok((plan, key, lock))
 }
 
 /// Whether a half-written backup is of this cluster and these keyspaces, and made in the same way.
@@ -205,7 +235,7 @@ async fn save(work: Arc<Work>, at: usize, shard: Shard) -> Result<(), Failure> {
 
 /// Reads a shard from whoever holds it. All of it comes from one node: another one begins anew.
 async fn fetch(work: &Work, shard: &Shard) -> Result<Note, Failure> {
-    let mut errand = work.nodes.errand();
+    let mut errand = work.nodes.errand(&shard.keyspace)?;
     loop {
         match copy(errand.node(), work, shard).await {
             Err(Failure::Call(error, _)) => {
@@ -221,9 +251,7 @@ async fn copy(node: &Admin, work: &Work, shard: &Shard) -> Result<Note, Failure>
     let mut pages = node.read_shard(&shard.keyspace, shard.index).await?;
     let mut writer = work.write(shard)?;
     while let Some(page) = pages.next().await? {
-        writer
-            .add(&page)
-            .map_err(|error| work.failed(shard, &error))?;
+        work.add(shard, &mut writer, &page)?;
     }
     work.finish(shard, writer)
 }
@@ -231,28 +259,22 @@ async fn copy(node: &Admin, work: &Work, shard: &Shard) -> Result<Note, Failure>
 /// Reads a shard from everybody who holds it. Pages merge: what several have in common does no harm.
 async fn gather(work: &Work, shard: &Shard) -> Result<Note, Failure> {
     let mut writer = work.write(shard)?;
-    let mut add = |page: &ShardPage| writer.add(page).map_err(|error| work.failed(shard, &error));
-    // Of what was accepted for a row, that of the highest ballot: only that one has seen all that was decided before.
-    let mut accepted: BTreeMap<Vec<u8>, (Vec<u8>, ShardPage)> = BTreeMap::new();
-    for node in work.nodes.all() {
+    let mut add = |page: &ShardPage| work.add(shard, &mut writer, page);
+    let mut accepted = Accepted::default();
+    for node in work.nodes.within(&shard.keyspace) {
         let reading = node.read_shard_undecided(&shard.keyspace, shard.index);
         let mut pages = match reading.await {
             Err(error) if error.reason() == "NOT_HERE" => continue,
             pages => pages.map_err(again)?,
         };
         while let Some(page) = pages.next().await.map_err(again)? {
-            let Some(undecided) = page.undecided.clone() else {
+            if let Some(page) = accepted.hold_back(page) {
                 add(&page)?;
-                continue;
-            };
-            let known = accepted.get(&undecided.row[..]);
-            if known.is_none_or(|(ballot, _)| ballot[..] < undecided.ballot[..]) {
-                accepted.insert(undecided.row.into(), (undecided.ballot.into(), page));
             }
         }
     }
-    for (_, page) in accepted.values() {
-        add(page)?;
+    for page in accepted.pages() {
+        add(&page)?;
     }
     work.finish(shard, writer)
 }
@@ -268,6 +290,12 @@ impl Work {
     fn write(&self, shard: &Shard) -> Result<Writer, Failure> {
         let writer = Writer::create(&self.directory, shard.file(), self.plan.id);
         writer.map_err(|error| self.failed(shard, &error))
+    }
+
+    fn add(&self, shard: &Shard, writer: &mut Writer, page: &ShardPage) -> Result<(), Failure> {
+        writer
+            .add(&self.key.encrypt(&shard.file(), page))
+            .map_err(|error| self.failed(shard, &error))
     }
 
     fn finish(&self, shard: &Shard, writer: Writer) -> Result<Note, Failure> {
@@ -294,7 +322,7 @@ fn finish(work: &Work) -> Result<Manifest, Failure> {
         plan: work.plan.clone(),
         files: notes.drain(..).map(|(_, note)| note).collect(),
     };
-    let written = files::write_text(&work.directory, MANIFEST, &manifest);
+    let written = files::write_text(&work.directory, MANIFEST, work.plan.format(), &manifest);
     written.map_err(|error| {
         let name = work.directory.display();
         Failure::local(format!(

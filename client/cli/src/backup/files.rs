@@ -30,6 +30,9 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 /// The version of everything in the directory.
 const FORMAT: u32 = 1;
 
+/// That of `plan` and `manifest` where anything is encrypted or restricted, which a version that reads the first alone would not heed.
+const FORMAT_PROTECTED: u32 = 2;
+
 /// The first words of `plan` and `manifest`.
 const HEAD: &str = "hansa backup, format ";
 
@@ -59,15 +62,26 @@ pub(super) struct Plan {
     /// Whether each shard is of all its replicas that are left, with what they had accepted. Else it is of one.
     #[serde(default)]
     pub(super) recovered: bool,
+    /// Where pages are encrypted: their key as the provider wrapped it, in base64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) key: Option<String>,
 }
 
 /// One keyspace of a backup.
-#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Keyspace {
     pub(super) name: String,
     #[serde(rename = "type")]
     pub(super) value_type: String,
     pub(super) shards: u32,
+    /// Its regions, if it is restricted.
+    #[serde(default)]
+    pub(super) restricted_to: Vec<String>,
+    /// These two as in the topology.
+    #[serde(default)]
+    pub(super) part_of: String,
+    #[serde(default)]
+    pub(super) encrypted_by: String,
 }
 
 /// A finished backup.
@@ -117,7 +131,26 @@ impl Shard {
     }
 }
 
+impl Keyspace {
+    pub(super) fn is_protected(&self) -> bool {
+        !self.restricted_to.is_empty() || !self.encrypted_by.is_empty()
+    }
+
+    /// Whether it is among these, itself or as a part; none stands for all.
+    pub(super) fn is_among(&self, names: &[String]) -> bool {
+        names.is_empty() || names.contains(&self.name) || names.contains(&self.part_of)
+    }
+}
+
 impl Plan {
+    /// The format in which it is written.
+    pub(super) fn format(&self) -> u32 {
+        match self.key.is_some() || self.keyspaces.iter().any(Keyspace::is_protected) {
+            true => FORMAT_PROTECTED,
+            false => FORMAT,
+        }
+    }
+
     /// All shards, in order.
     pub(super) fn shards(&self) -> Vec<Shard> {
         let of = |keyspace: &Keyspace| {
@@ -132,8 +165,13 @@ impl Plan {
 }
 
 /// Writes a file as a whole: after a crash it is there completely, or not at all.
-pub(super) fn write_text<T: Serialize>(dir: &Path, name: &str, value: &T) -> io::Result<()> {
-    let text = format!("{HEAD}{FORMAT}\n{}\n", serde_json::to_string(value)?);
+pub(super) fn write_text<T: Serialize>(
+    dir: &Path,
+    name: &str,
+    format: u32,
+    value: &T,
+) -> io::Result<()> {
+    let text = format!("{HEAD}{format}\n{}\n", serde_json::to_string(value)?);
     let text = format!("{text}{:016x}\n", xxh3_64(text.as_bytes()));
     let part = part_of(dir, name);
     let mut file = File::create(&part)?;
@@ -153,9 +191,9 @@ pub(super) fn read_text<T: DeserializeOwned>(dir: &Path, name: &str) -> Result<O
     let damaged = || format!("{name} is damaged");
     let format = text.strip_prefix(HEAD).and_then(|rest| rest.lines().next());
     let format: u32 = format.and_then(|it| it.parse().ok()).ok_or_else(damaged)?;
-    if format > FORMAT {
+    if format > FORMAT_PROTECTED {
         return Err(format!(
-            "{name} has format {format}, this version reads {FORMAT}: use the newer version"
+            "{name} has format {format}, this version reads {FORMAT_PROTECTED}: use the newer version"
         ));
     }
     let split = text.trim_end().rfind('\n').ok_or_else(damaged)? + 1;

@@ -1,4 +1,4 @@
-//! Who is asked for a backup, and who next when that one can not.
+//! All nodes of a cluster, found from some: who is asked, and who next when that one can not.
 //!
 //! Nodes hold different shards where a keyspace lives in some regions only, and where a region has several nodes. A node
 //! that does not hold a shard says so at once: asking around costs a round trip and needs no map.
@@ -8,11 +8,16 @@ use std::time::Duration;
 
 use hansa_client::admin::{KeyspaceInfo, RegionInfo, Standing, StatusReply, TopologyReply};
 use hansa_client::{Admin, Error, ErrorKind};
+use hansa_node::settings::{
+    KeyspaceSettings, Names, NodeSettings, Protection, Protections, RegionSettings,
+    TopologySettings,
+};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::args::Reach;
 use crate::exit::Failure;
+use crate::text::span;
 
 /// How often all nodes are asked for the same thing before it is given up.
 const ROUNDS_MAX: usize = 4;
@@ -21,17 +26,26 @@ const ROUNDS_MAX: usize = 4;
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// The nodes that answered, those of the command line first.
-pub(crate) struct Nodes(Vec<Admin>);
+pub(crate) struct Nodes {
+    found: Vec<Found>,
+    /// The regions of the restricted keyspaces.
+    homes: BTreeMap<String, Vec<String>>,
+}
+
+/// What each node answered, by name.
+pub(crate) type Answers<T> = BTreeMap<String, Result<T, Error>>;
 
 /// What they said of their cluster.
 pub(crate) struct Cluster {
-    pub(super) id: String,
+    pub(crate) id: String,
     /// What each node said that answered.
-    pub(super) statuses: Vec<StatusReply>,
-    pub(super) regions: Vec<RegionInfo>,
-    pub(super) keyspaces: Vec<KeyspaceInfo>,
+    pub(crate) statuses: Vec<StatusReply>,
+    pub(crate) regions: Vec<RegionInfo>,
+    pub(crate) keyspaces: Vec<KeyspaceInfo>,
     /// The nodes of the topology that did not answer, by name.
     pub(crate) silent: Vec<String>,
+    /// The regions of the endpoints that were named: all that is known of where the command runs.
+    pub(super) near: Vec<String>,
 }
 
 /// A node that answered.
@@ -57,6 +71,7 @@ impl Nodes {
                 other.cluster_id
             )));
         }
+        let near = found.iter().map(|(_, it)| it.region.clone()).collect();
         let others = others(reach, &topology, &found);
         // Seen from here, an address of the topology may be somebody else's.
         let ours = |(_, status): &Found| status.cluster_id == id;
@@ -65,6 +80,7 @@ impl Nodes {
         let silent = nodes.filter(|node| found.iter().all(|(_, it)| it.node != node.name));
         let cluster = Cluster {
             id,
+            near,
             statuses: found.iter().map(|(_, status)| status.clone()).collect(),
             silent: silent.map(|node| node.name.clone()).collect(),
             regions: topology.regions,
@@ -76,26 +92,137 @@ impl Nodes {
             behind || status.standing() != Standing::Voting
         };
         found.sort_by_key(|(_, status)| lacks(status));
-        let nodes = found.into_iter().map(|(admin, _)| admin).collect();
-        Ok((Nodes(nodes), cluster))
+        let restricted = cluster.keyspaces.iter().filter(|it| it.restricted);
+        let homes = restricted
+            .map(|it| (it.name.clone(), it.regions.clone()))
+            .collect();
+        Ok((Nodes { found, homes }, cluster))
     }
 
     /// All of them.
-    pub(crate) fn all(&self) -> &[Admin] {
-        &self.0
+    pub(crate) fn all(&self) -> Vec<&Admin> {
+        self.found.iter().map(|(admin, _)| admin).collect()
     }
 
-    /// Something that one of the nodes is to do.
-    pub(super) fn errand(&self) -> Errand<'_> {
-        Errand {
-            nodes: &self.0,
-            asked: 0,
-            last: None,
+    /// Those that may hear of a keyspace's rows.
+    pub(super) fn within(&self, keyspace: &str) -> Vec<&Admin> {
+        let may = |(_, status): &&Found| {
+            self.homes
+                .get(keyspace)
+                .is_none_or(|it| it.contains(&status.region))
+        };
+        self.found
+            .iter()
+            .filter(may)
+            .map(|(admin, _)| admin)
+            .collect()
+    }
+
+    /// Something that one of those is to do.
+    pub(crate) fn errand(&self, keyspace: &str) -> Result<Errand<'_>, Failure> {
+        let nodes = self.within(keyspace);
+        match self.homes.get(keyspace).filter(|_| nodes.is_empty()) {
+            Some(homes) => Err(Failure::Node(format!(
+                "keyspace `{keyspace}` is restricted to {}, where no node answers",
+                homes.join(", ")
+            ))),
+            None => Ok(Errand {
+                nodes,
+                asked: 0,
+                last: None,
+            }),
         }
+    }
+
+    /// Asks all nodes of some regions at once.
+    pub(crate) async fn ask<T, F>(
+        &self,
+        is_meant: impl Fn(&String) -> bool,
+        ask: impl Fn(Admin) -> F,
+    ) -> Answers<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        let mut asking = JoinSet::new();
+        for (admin, status) in self.found.iter().filter(|(_, it)| is_meant(&it.region)) {
+            let (node, answer) = (status.node.clone(), ask(admin.clone()));
+            asking.spawn(async { (node, answer.await) });
+        }
+        asking.join_all().await.into_iter().collect()
     }
 }
 
 impl Cluster {
+    /// Its topology file, but for the epoch.
+    pub(super) fn topology(&self) -> (TopologySettings, Protections) {
+        let named = |name: &String| Some(name.clone()).filter(|it| !it.is_empty());
+        let protection = |it: &KeyspaceInfo| Protection {
+            restricted: it.restricted,
+            part_of: named(&it.part_of),
+            prefix: it.prefix.clone(),
+            encrypted_by: named(&it.encrypted_by),
+        };
+        let protections = self
+            .keyspaces
+            .iter()
+            .map(|it| (it.name.clone(), protection(it)));
+        let topology = TopologySettings {
+            cluster_id: self.id.clone(),
+            epoch: 1,
+            regions: self.regions.iter().map(region_settings).collect(),
+            keyspaces: self.keyspaces.iter().map(keyspace_settings).collect(),
+        };
+        (
+            topology,
+            protections
+                .filter(|(_, it)| *it != Protection::default())
+                .collect(),
+        )
+    }
+
+    /// The same as nodes work with it.
+    pub(crate) fn names(&self) -> Result<Names, Failure> {
+        let (topology, protections) = self.topology();
+        Names::protected(&topology, &protections)
+            .map_err(|it| Failure::local(format!("the cluster's topology: {it}")))
+    }
+
+    /// One of its keyspaces.
+    pub(crate) fn keyspace(&self, name: &str) -> Result<&KeyspaceInfo, Failure> {
+        let unknown = || {
+            Failure::local(format!(
+                "cluster `{}` has no keyspace `{name}`: see `hansa keyspace list`",
+                self.id
+            ))
+        };
+        self.keyspaces
+            .iter()
+            .find(|it| it.name == name)
+            .ok_or_else(unknown)
+    }
+
+    /// The nodes of some regions that did not do what they were asked for, and why.
+    pub(crate) fn missing<T>(
+        &self,
+        is_meant: impl Fn(&String) -> bool,
+        answers: &Answers<T>,
+    ) -> BTreeMap<String, String> {
+        let nodes = self
+            .regions
+            .iter()
+            .filter(|it| is_meant(&it.name))
+            .flat_map(|it| &it.nodes);
+        let why = |node: &String| match answers.get(node) {
+            Some(Ok(_)) => None,
+            Some(Err(error)) => Some(format!("{}: {}", error.reason(), error.message())),
+            None => Some("it does not answer".to_owned()),
+        };
+        nodes
+            .filter_map(|it| Some((it.name.clone(), why(&it.name)?)))
+            .collect()
+    }
+
     /// Whether this is the cluster that had this id and these nodes: some node was there before. One that was built anew
     /// under an old id has none, since a node without its data takes a new incarnation.
     pub(super) fn is(&self, id: &str, nodes: &BTreeMap<String, u32>) -> bool {
@@ -108,6 +235,31 @@ impl Cluster {
         let statuses = self.statuses.iter();
         let incarnation = |status: &StatusReply| (status.node.clone(), status.incarnation);
         statuses.map(incarnation).collect()
+    }
+}
+
+pub(super) fn region_settings(region: &RegionInfo) -> RegionSettings {
+    let nodes = region.nodes.iter().map(|node| NodeSettings {
+        name: node.name.clone(),
+        peer_address: node.peer_address.clone(),
+        client_address: node.client_address.clone(),
+    });
+    RegionSettings {
+        name: region.name.clone(),
+        nodes: nodes.collect(),
+    }
+}
+
+pub(super) fn keyspace_settings(keyspace: &KeyspaceInfo) -> KeyspaceSettings {
+    KeyspaceSettings {
+        name: keyspace.name.clone(),
+        value_type: keyspace.r#type.clone(),
+        regions: keyspace.regions.clone(),
+        replicas: keyspace.replicas as u16,
+        shards: keyspace.shards as u16,
+        default_level: keyspace.topology_level.clone(),
+        mixing: keyspace.mixing.clone(),
+        ttl: (keyspace.ttl_ms > 0).then(|| span(keyspace.ttl_ms)),
     }
 }
 
@@ -145,8 +297,8 @@ fn others(reach: &Reach, topology: &TopologyReply, found: &[Found]) -> Vec<Strin
 }
 
 /// Something on its way from node to node until one has done it.
-pub(super) struct Errand<'a> {
-    nodes: &'a [Admin],
+pub(crate) struct Errand<'a> {
+    nodes: Vec<&'a Admin>,
     asked: usize,
     /// The last error that says more than that a node does not hold the data.
     last: Option<Error>,
@@ -154,8 +306,8 @@ pub(super) struct Errand<'a> {
 
 impl Errand<'_> {
     /// Who is to do it now.
-    pub(super) fn node(&self) -> &Admin {
-        &self.nodes[self.asked % self.nodes.len()]
+    pub(crate) fn node(&self) -> &Admin {
+        self.nodes[self.asked % self.nodes.len()]
     }
 
     /// That one did it: it is the first to be asked for the next thing.
@@ -165,7 +317,7 @@ impl Errand<'_> {
     }
 
     /// That one could not. Returns when the next one may be asked; gives the error back when that is of no use.
-    pub(super) async fn failed(&mut self, error: Error) -> Result<(), Error> {
+    pub(crate) async fn failed(&mut self, error: Error) -> Result<(), Error> {
         let passes = matches!(
             error.kind(),
             ErrorKind::Unavailable

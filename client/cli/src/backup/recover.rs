@@ -10,18 +10,18 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use hansa_client::admin::{KeyspaceInfo, NodeInfo, RegionInfo, StatusReply};
-use hansa_node::settings::{KeyspaceSettings, NodeSettings, RegionSettings, TopologySettings};
+use hansa_node::settings::{KeyspaceSettings, TopologySettings};
 use serde_json::{Value as Json, json};
 use tokio::time::sleep;
 
 use super::create::{begin, save_all, wanted};
 use super::files::Manifest;
-use super::nodes::{Cluster, Nodes};
+use super::nodes::{Cluster, Nodes, keyspace_settings, region_settings};
 use super::size;
 use crate::args::RecoverArgs;
 use crate::exit::{Code, Failure, told};
 use crate::output::Output;
-use crate::text::{about, span};
+use crate::text::about;
 
 /// The topology of the next cluster, beside the backup.
 const TOPOLOGY: &str = "topology.toml";
@@ -37,7 +37,7 @@ struct Loss {
     cluster_id: String,
     nodes: usize,
     silent: Vec<Silent>,
-    /// Keyspaces that none of the others holds.
+    /// Keyspaces that none of the others holds, or can decrypt.
     keyspaces: Vec<String>,
 }
 
@@ -56,12 +56,21 @@ pub(crate) async fn run(output: Output, args: RecoverArgs) -> Result<Code, Failu
         return told(loss.print(output), Code::Ok);
     };
     let next = next_topology(&cluster, args.next)?;
+    let mut keyspaces = wanted(&cluster, &[], &args.saving.without)?;
+    // A restore would ask for the keys and the regions of what is lost.
+    keyspaces.retain(|it| !(it.is_protected() && loss.keyspaces.contains(&it.name)));
     // Who reads the output reads the result there.
     let _ = io::stderr().write_all(loss.text().as_bytes());
     confirm(&cluster.id, args.confirm)?;
     wait_until_equal(&nodes).await?;
-    let begun = begin(&directory, &cluster, wanted(&cluster, &[])?, true)?;
-    write_topology(&directory, &next)?;
+    let begun = begin(
+        &directory,
+        &cluster,
+        keyspaces,
+        true,
+        args.saving.encrypt_with.as_ref(),
+    )?;
+    write_topology(&directory, &cluster, &next)?;
     let (manifest, _) = save_all(nodes, &directory, begun).await?;
     let printed = print(output, &directory, (&loss, &manifest, &next));
     told(printed.map_err(Failure::afterwards), Code::Ok)
@@ -94,7 +103,15 @@ impl Loss {
         let left = left(cluster);
         let is_lost =
             |it: &&KeyspaceInfo| left.iter().all(|region| !it.regions.contains(&region.name));
-        let keyspaces = cluster.keyspaces.iter().filter(is_lost);
+        let lacks_keys = |it: &KeyspaceInfo| {
+            cluster
+                .keyspace(&it.encrypted_by)
+                .is_ok_and(|keys| is_lost(&keys))
+        };
+        let keyspaces = cluster
+            .keyspaces
+            .iter()
+            .filter(|it| is_lost(it) || lacks_keys(it));
         Ok(Loss {
             cluster_id: id.clone(),
             nodes: cluster.regions.iter().map(|it| it.nodes.len()).sum(),
@@ -242,23 +259,14 @@ fn next_topology(cluster: &Cluster, name: Option<String>) -> Result<TopologySett
         )));
     }
     let left = left(cluster);
-    let node = |node: &NodeInfo| NodeSettings {
-        name: node.name.clone(),
-        peer_address: node.peer_address.clone(),
-        client_address: node.client_address.clone(),
-    };
-    let region = |region: &RegionInfo| RegionSettings {
-        name: region.name.clone(),
-        nodes: region.nodes.iter().map(node).collect(),
-    };
     let next = TopologySettings {
         cluster_id: name,
         epoch: 1,
-        regions: left.iter().map(region).collect(),
+        regions: left.iter().map(region_settings).collect(),
         keyspaces: cluster
             .keyspaces
             .iter()
-            .map(|it| next_keyspace(it, &left))
+            .map(|it| next_keyspace(it, cluster.keyspace(&it.part_of).unwrap_or(it), &left))
             .collect(),
     };
     match next.problems().first() {
@@ -267,7 +275,12 @@ fn next_topology(cluster: &Cluster, name: Option<String>) -> Result<TopologySett
     }
 }
 
-fn next_keyspace(keyspace: &KeyspaceInfo, left: &[RegionInfo]) -> KeyspaceSettings {
+/// `whole` is the keyspace of which it is a part, or itself.
+fn next_keyspace(
+    keyspace: &KeyspaceInfo,
+    whole: &KeyspaceInfo,
+    left: &[RegionInfo],
+) -> KeyspaceSettings {
     let held = |region: &&RegionInfo| keyspace.regions.contains(&region.name);
     let mut regions: Vec<&RegionInfo> = left.iter().filter(held).collect();
     if regions.is_empty() {
@@ -277,14 +290,10 @@ fn next_keyspace(keyspace: &KeyspaceInfo, left: &[RegionInfo]) -> KeyspaceSettin
     let smallest = regions.iter().map(|region| region.nodes.len()).min();
     let replicas = (keyspace.replicas as usize).min(smallest.unwrap_or(1));
     KeyspaceSettings {
-        name: keyspace.name.clone(),
-        value_type: keyspace.r#type.clone(),
         regions: regions.iter().map(|region| region.name.clone()).collect(),
         replicas: replicas as u16,
-        shards: keyspace.shards as u16,
-        default_level: keyspace.default_level.clone(),
-        mixing: keyspace.mixing.clone(),
-        ttl: (keyspace.ttl_ms > 0).then(|| span(keyspace.ttl_ms)),
+        default_level: whole.default_level.clone(),
+        ..keyspace_settings(keyspace)
     }
 }
 
@@ -298,10 +307,21 @@ fn next_name(id: &str) -> String {
     }
 }
 
-fn write_topology(directory: &Path, next: &TopologySettings) -> Result<(), Failure> {
+fn write_topology(directory: &Path, old: &Cluster, next: &TopologySettings) -> Result<(), Failure> {
     let path = directory.join(TOPOLOGY);
     let failed = |what: String| Failure::local(format!("{}: {what}", path.display()));
-    let text = next.to_text().map_err(|error| failed(error.to_string()))?;
+    let mut text = next
+        .to_text_with(&old.topology().1)
+        .map_err(|error| failed(error.to_string()))?;
+    for (was, is) in old.keyspaces.iter().zip(&next.keyspaces) {
+        if was.restricted && !is.regions.iter().all(|it| was.regions.contains(it)) {
+            // No comment: no node starts with this file before somebody has decided.
+            text += &format!(
+                "\n`{}` was restricted to lost regions: decide where it may be, and delete this line\n",
+                was.name
+            );
+        }
+    }
     fs::write(&path, text).map_err(|error| failed(error.to_string()))
 }
 
@@ -326,12 +346,22 @@ fn print(
         return output.json(&all);
     }
     let (old, size) = (&loss.cluster_id, size(bytes));
+    let stop =
+        format!("stop the nodes of {old}, and keep their data directories until all is checked");
+    let start = format!("start cluster {id} as {topology} says, on empty data directories");
+    let restore = format!("hansa backup restore {name}");
+    let mut left = manifest.plan.keyspaces.iter();
+    let [first, second, third] = match left.any(|it| !it.encrypted_by.is_empty()) {
+        true => [
+            format!("{start}, but at other addresses: only {old} has the keys of data subjects"),
+            format!("{restore} --keys-from URL, with a node of {old}"),
+            stop,
+        ],
+        false => [stop, start, restore],
+    };
     let text = format!(
         "saved what is left of {old} in {name}: {shards} shards, {rows} rows with copies, {size}\n\
-         next:\n\
-         1. stop the nodes of {old}, and keep their data directories until all is checked\n\
-         2. start cluster {id} as {topology} says, on empty data directories\n\
-         3. hansa backup restore {name}\n"
+         next:\n1. {first}\n2. {second}\n3. {third}\n"
     );
     output.value(text.as_bytes())
 }

@@ -5,13 +5,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use hansa_client::admin::KeyspaceInfo;
 use serde_json::json;
 
-use super::files::{Manifest, Page, Plan, Reader, Shard};
-use super::nodes::{Cluster, Errand, Nodes};
-use super::shards::{Progress, each};
+use super::encryption::Key;
+use super::files::{Keyspace, Manifest, Plan, Reader, Shard};
+use super::nodes::{Cluster, Nodes};
+use super::shards::{Progress, each, merge};
+use super::subjects::copy_keys;
 use super::{size, verify};
-use crate::args::Reach;
+use crate::args::{Reach, RestoreArgs};
 use crate::exit::{Code, Failure, RESTORE, told};
 use crate::output::Output;
 
@@ -23,25 +26,41 @@ struct Work {
     nodes: Nodes,
     directory: PathBuf,
     backup: u64,
+    key: Key,
     progress: Arc<Progress>,
 }
 
 pub(super) async fn run(
     reach: &Reach,
     output: Output,
-    directory: PathBuf,
-    keyspaces: Vec<String>,
+    args: &RestoreArgs,
 ) -> Result<Code, Failure> {
+    let directory = args.directory.clone();
     let manifest = verify::manifest(&directory)?;
-    let plan = &manifest.plan;
+    let mut plan = manifest.plan.clone();
+    let key = Key::of(&plan, args.decrypt_with.as_ref(), "--decrypt-with");
+    let key = key.map_err(|why| Failure::local(format!("{}: {why}", directory.display())))?;
+    plan.keyspaces.retain(|it| it.is_among(&args.keyspaces));
     let (nodes, cluster) = Nodes::find(reach).await?;
-    check(plan, &cluster, &keyspaces)?;
-    let wanted = |it: &Shard| keyspaces.is_empty() || keyspaces.contains(&it.keyspace);
-    let shards: Vec<Shard> = plan.shards().into_iter().filter(wanted).collect();
+    check(&plan, &cluster, &args.keyspaces)?;
+    for saved in &plan.keyspaces {
+        check_protection(saved, cluster.keyspace(&saved.name)?, args.other_regions)?;
+    }
+    let shards = plan.shards();
     check_files(&directory, &manifest, &shards)?;
+    let keys: BTreeSet<&str> = plan
+        .keyspaces
+        .iter()
+        .map(|it| it.encrypted_by.as_str())
+        .filter(|it| !it.is_empty())
+        .collect();
+    if !keys.is_empty() && plan.cluster_id != cluster.id {
+        copy_keys((reach, args), (&plan, &keys), (&nodes, &cluster)).await?;
+    }
     let work = Arc::new(Work {
         nodes,
         directory,
+        key,
         backup: plan.id,
         progress: Progress::new("restored", RESTORE, shards.len()),
     });
@@ -72,8 +91,7 @@ fn check(plan: &Plan, cluster: &Cluster, names: &[String]) -> Result<(), Failure
              data directories"
         )));
     }
-    let wanted = |name: &String| names.is_empty() || names.contains(name);
-    for keyspace in plan.keyspaces.iter().filter(|it| wanted(&it.name)) {
+    for keyspace in &plan.keyspaces {
         let (name, theirs) = (&keyspace.name, &keyspace.value_type);
         let there = cluster.keyspaces.iter().find(|it| it.name == *name);
         match there.map(|it| &it.r#type) {
@@ -93,6 +111,29 @@ fn check(plan: &Plan, cluster: &Cluster, names: &[String]) -> Result<(), Failure
         }
     }
     Ok(())
+}
+
+/// Rows are merged as they were stored: a restore neither encrypts nor decrypts, and takes none over a border unasked.
+fn check_protection(
+    saved: &Keyspace,
+    there: &KeyspaceInfo,
+    may_leave: bool,
+) -> Result<(), Failure> {
+    let (name, homes) = (&saved.name, &saved.restricted_to);
+    if saved.encrypted_by != there.encrypted_by {
+        return Err(Failure::local(format!(
+            "keyspace `{name}` has another `encrypted_by` than it had in the backup: nothing was restored; give it the same, and move \
+             rows with `kv export` and `import`"
+        )));
+    }
+    let stays = there.restricted && there.regions.iter().all(|it| homes.contains(it));
+    if homes.is_empty() || stays || may_leave {
+        return Ok(());
+    }
+    Err(Failure::local(format!(
+        "keyspace `{name}` was restricted to {}, and is not here: nothing was restored; if its rows may leave, add --other-regions",
+        homes.join(", ")
+    )))
 }
 
 /// Nothing is restored from a damaged backup: half of it would look like all.
@@ -127,31 +168,14 @@ async fn restore(work: Arc<Work>, shard: Shard) -> Result<(), Failure> {
         Failure::local(format!("{}: {what}", path.display()))
     };
     let mut pages = Reader::open(&work.directory, &file, work.backup).map_err(damaged)?;
-    let mut errand = work.nodes.errand();
+    let mut errand = work.nodes.errand(&shard.keyspace)?;
     while let Some(page) = pages.next().map_err(damaged)? {
         let (rows, bytes) = (u64::from(page.rows), page.page.len() as u64);
+        let page = work.key.decrypt(&file, page).map_err(damaged)?;
         merge(&mut errand, &shard.keyspace, page).await?;
         work.progress.add(rows, bytes);
     }
     Ok(())
-}
-
-/// Gives a page to the first node that takes it. Any may: it hands rows on that it does not hold.
-async fn merge(errand: &mut Errand<'_>, keyspace: &str, page: Page) -> Result<(), Failure> {
-    if page.rows == 0 {
-        return Ok(());
-    }
-    loop {
-        let merging = errand
-            .node()
-            .merge_page(keyspace, page.page.clone(), page.check);
-        let Err(error) = merging.await else {
-            errand.done();
-            return Ok(());
-        };
-        let again = errand.failed(error).await;
-        again.map_err(|error| Failure::Call(error, RESTORE.to_owned()))?;
-    }
 }
 
 fn print(output: Output, work: &Work, cluster: &str, shards: usize) -> Result<(), Failure> {

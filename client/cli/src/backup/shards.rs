@@ -1,14 +1,18 @@
 //! Several shards at once, and how far they are.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use hansa_client::Applied;
+use hansa_client::admin::ShardPage;
 use tokio::task::JoinSet;
 use tokio::time::interval;
 
+use super::files::Page;
+use super::nodes::Errand;
 use super::size;
-use crate::exit::Failure;
+use crate::exit::{Failure, RESTORE};
 use crate::interrupt::Interrupt;
 use crate::progress::{Bar, PERIOD};
 
@@ -28,7 +32,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// `what` is one of [`BACKUP`](crate::exit::BACKUP) and [`RESTORE`](crate::exit::RESTORE).
+    /// `what` is one of [`BACKUP`](crate::exit::BACKUP) and [`RESTORE`].
     pub(super) fn new(doing: &'static str, what: &'static str, all: usize) -> Arc<Progress> {
         Arc::new(Progress {
             doing,
@@ -83,5 +87,50 @@ where
             _ = ticks.tick() => progress.show(&bar),
             () = interrupt.heard() => return Err(Failure::Interrupted(Applied::No, progress.what)),
         }
+    }
+}
+
+/// Of what replicas have accepted for a row, that of the highest ballot: only that one has seen all that was decided before.
+#[derive(Default)]
+pub(super) struct Accepted(BTreeMap<Vec<u8>, (Vec<u8>, ShardPage)>);
+
+impl Accepted {
+    /// Takes a page of an undecided row, and gives any other back.
+    pub(super) fn hold_back(&mut self, page: ShardPage) -> Option<ShardPage> {
+        let Some(undecided) = page.undecided.clone() else {
+            return Some(page);
+        };
+        let known = self.0.get(&undecided.row[..]);
+        if known.is_none_or(|(ballot, _)| ballot[..] < undecided.ballot[..]) {
+            self.0
+                .insert(undecided.row.into(), (undecided.ballot.into(), page));
+        }
+        None
+    }
+
+    pub(super) fn pages(self) -> impl Iterator<Item = ShardPage> {
+        self.0.into_values().map(|(_, page)| page)
+    }
+}
+
+/// Gives a page to the first node that takes it. Any may: it hands rows on that it does not hold.
+pub(super) async fn merge(
+    errand: &mut Errand<'_>,
+    keyspace: &str,
+    page: Page,
+) -> Result<(), Failure> {
+    if page.rows == 0 {
+        return Ok(());
+    }
+    loop {
+        let merging = errand
+            .node()
+            .merge_page(keyspace, page.page.clone(), page.check);
+        let Err(error) = merging.await else {
+            errand.done();
+            return Ok(());
+        };
+        let again = errand.failed(error).await;
+        again.map_err(|error| Failure::Call(error, RESTORE.to_owned()))?;
     }
 }

@@ -15,6 +15,7 @@ use super::launcher::Launcher;
 use super::links::{self, Links};
 use super::ports::Ports;
 use super::ready::{self, Nodes};
+use super::secure;
 use super::shape::{REGIONS, Shape};
 
 /// Everything that runs.
@@ -46,20 +47,34 @@ impl Cluster {
         let ports = Ports::new(args.port_base, shape.nodes(), links::count(&shape))?;
         ports.check_free()?;
         let files = match &args.data_dir {
-            Some(path) => Files::kept(path, &shape, &args.engine)?,
+            Some(path) => Files::kept(
+                path,
+                &shape,
+                &[
+                    args.engine.as_str(),
+                    if args.secure { " --secure" } else { "" },
+                ]
+                .concat(),
+            )?,
             None => Files::temporary()?,
         };
         let plan = links::plan(&shape, ports);
         files.write_settings(&shape, ports, &plan, args)?;
         let nodes = Nodes {
             ports,
-            certs: args.secure.then(|| files.make_certs()).transpose()?,
+            certs: args
+                .secure
+                .then(|| secure::prepare(files.path()))
+                .transpose()?,
         };
         check_settings(&shape, &files)?;
         let links = Arc::new(Links::start(&shape, &plan).await?);
         let mut launcher = Launcher::start(&shape, &files)?;
         let started_up = async {
             ready::wait(&shape, &nodes, &files, &mut launcher).await?;
+            if let Some(root) = &nodes.certs {
+                secure::apply_rules((0..shape.nodes()).map(|it| nodes.url(it)), root).await?;
+            }
             clients(&shape, &nodes).await.map(Some)
         };
         let clients = tokio::select! {

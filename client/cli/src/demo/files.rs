@@ -4,15 +4,14 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, anyhow, bail};
-use hansa_client::Certs;
+use anyhow::{Context as _, Result, bail};
 use tempfile::TempDir;
 
 use super::DemoArgs;
 use super::links::Planned;
 use super::ports::Ports;
+use super::secure::{self, CERTS};
 use super::shape::{REGIONS, Shape};
-use crate::authority;
 
 /// The demo's keyspaces and their types.
 const KEYSPACES: [(&str, &str); 4] = [
@@ -27,9 +26,6 @@ const LOADED: &str = "dataset-loaded";
 
 /// Says for which options a kept directory was made.
 const MADE_FOR: &str = "demo.txt";
-
-/// The folder of certificates of a secured demo.
-const CERTS: &str = "certs";
 
 /// The directory of one demo.
 #[derive(Debug)]
@@ -56,7 +52,7 @@ impl Files {
     /// A directory that is kept and used again.
     ///
     /// # Errors
-    /// When it can not be made, or was made for another number of nodes or another engine.
+    /// When it can not be made, or was made for another number of nodes or another engine. `engine` has `--secure` behind it where that is given.
     pub(crate) fn kept(path: &Path, shape: &Shape, engine: &str) -> Result<Files> {
         let refused = || format!("--data-dir {} can not be used", path.display());
         fs::create_dir_all(path).with_context(refused)?;
@@ -149,10 +145,15 @@ impl Files {
             let failed = || format!("can not write {}", path.display());
             fs::write(&path, text).with_context(failed)
         };
-        write(
-            self.path.join("topology.toml"),
-            topology(shape, ports, &self.cluster()),
-        )?;
+        let mut topology = topology(shape, ports, &self.cluster());
+        for keyspace in secure::KEYSPACES.iter().filter(|_| args.secure) {
+            let _ = write!(
+                topology,
+                "\n[[keyspaces]]\n{keyspace}\nreplicas = {}\n",
+                shape.nodes_per_region
+            );
+        }
+        write(self.path.join("topology.toml"), topology)?;
         for node in 0..shape.nodes() {
             let text = settings(shape, ports, plan, args, node);
             write(self.settings(&shape.node_name(node)), text)?;
@@ -160,17 +161,7 @@ impl Files {
         Ok(())
     }
 
-    /// Makes certificates for the nodes of the topology and for `root`, as far as they are missing.
-    ///
-    /// # Errors
-    /// When the directory takes no file.
-    pub(crate) fn make_certs(&self) -> Result<Certs> {
-        let made = authority::create(&self.path.join("topology.toml"), &self.certs());
-        made.map_err(|error| anyhow!("no certificates: {error}"))?;
-        Ok(Certs::new(self.certs()).user(authority::ROOT))
-    }
-
-    /// Where they lie.
+    /// Where the certificates of a secured demo lie.
     pub(crate) fn certs(&self) -> PathBuf {
         self.path.join(CERTS)
     }
@@ -217,11 +208,18 @@ fn topology(shape: &Shape, ports: Ports, cluster: &str) -> String {
 fn settings(shape: &Shape, ports: Ports, plan: &[Planned], args: &DemoArgs, node: usize) -> String {
     let name = shape.node_name(node);
     let (client, peer, metrics) = (ports.client(node), ports.peer(node), ports.metrics(node));
-    let (engine, certs) = (&args.engine, if args.secure { CERTS } else { "off" });
+    let engine = &args.engine;
+    let (certs, keys) = match args.secure {
+        true => (
+            CERTS,
+            format!("file:{}.key", REGIONS[shape.region_of(node)]),
+        ),
+        false => ("off", "off".to_owned()),
+    };
     let mut text = format!(
         "# Written by `hansa demo`.\nnode = \"{name}\"\ntopology = \"topology.toml\"\n\
          data_dir = \"{name}\"\nlisten = \"{client}\"\npeer_listen = \"{peer}\"\n\
-         metrics_listen = \"{metrics}\"\nengine = \"{engine}\"\ncerts = \"{certs}\"\n\n[dial]\n"
+         metrics_listen = \"{metrics}\"\nengine = \"{engine}\"\ncerts = \"{certs}\"\nkeys = \"{keys}\"\n\n[dial]\n"
     );
     for link in plan.iter().filter(|link| link.from == node) {
         let _ = writeln!(text, "{} = \"{}\"", shape.node_name(link.to), link.listen);

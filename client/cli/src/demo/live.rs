@@ -20,6 +20,7 @@ use super::orders::Orders;
 use super::ports::BASE_DEFAULT;
 use super::ready::Nodes;
 use super::schedule::ScheduledCut;
+use super::secure;
 use super::shape::{REGIONS, Shape};
 use super::table::{LEGEND, Lag, Screen, View};
 use super::workload::Workload;
@@ -170,8 +171,7 @@ fn hints(shape: &Shape, nodes: &Nodes, session: &str, certs: Option<&Path>) -> S
         false => endpoints(shape, nodes),
     };
     let console = match certs {
-        // A browser would need a certificate, too.
-        Some(_) => String::new(),
+        Some(_) => secure::hints(&hansa),
         None => format!(
             "In a browser, the console of us-east: localhost:{}/ui\n",
             ports.metrics(0).port()

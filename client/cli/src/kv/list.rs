@@ -54,13 +54,16 @@ pub(super) async fn members(
 pub(super) async fn scan(
     work: &Work<'_>,
     keyspace: String,
-    (key, prefix): (Option<String>, Option<String>),
+    [key, prefix, key_prefix]: [Option<String>; 3],
     conflicts: bool,
     limit: Option<usize>,
 ) -> Result<Code, Failure> {
     let decode = |text: Option<String>| work.encoding.decode(&text.unwrap_or_default());
     let key = Key::from((decode(key)?, decode(prefix)?));
-    let call = call!(work, scan_key(keyspace, key));
+    let call = match key_prefix {
+        Some(_) => call!(work, scan_prefix(keyspace, decode(key_prefix)?)),
+        None => call!(work, scan_key(keyspace, key)),
+    };
     // Of a page as large as the limit perhaps nothing is wanted.
     let size = page_size(limit.filter(|_| !conflicts));
     let pages: Pages<Page> = call.page_size(size).pages();

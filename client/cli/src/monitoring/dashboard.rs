@@ -9,7 +9,7 @@ const PANEL_WIDTH: usize = 8;
 const PANEL_HEIGHT: usize = 8;
 
 /// Rows of panels, by how the names of their metrics begin; what fits none comes last.
-const ROWS: [(&str, &[&str]); 5] = [
+const ROWS: [(&str, &[&str]); 6] = [
     (
         "Requests",
         &[
@@ -33,6 +33,18 @@ const ROWS: [(&str, &[&str]); 5] = [
     ),
     ("Between nodes", &["hansa_peer", "hansa_repair"]),
     ("Disk", &["hansa_group", "hansa_sync", "hansa_sequence"]),
+    (
+        "Security",
+        &[
+            "hansa_access",
+            "hansa_audit",
+            "hansa_cert",
+            "hansa_handshakes",
+            "hansa_oldest",
+            "hansa_plain",
+            "hansa_residency",
+        ],
+    ),
     ("Everything else", &[""]),
 ];
 

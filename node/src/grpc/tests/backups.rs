@@ -7,6 +7,7 @@ use super::*;
 
 fn read(keyspace: &str, shard: u32) -> v1::ReadShardRequest {
     v1::ReadShardRequest {
+        keys: false,
         keyspace: keyspace.to_owned(),
         shard,
         undecided: false,

@@ -155,14 +155,14 @@ async fn what_was_chosen_outlives_its_register() {
         .with("stock", strong);
     node.edge.defaults.take(&known, || node.edge.hlc()).unwrap();
     let register = || async {
-        let read = node.edge.chosen(
+        let read = node.edge.document::<Chosen>(
             hansa_consistency::request::Level::Strong,
             Duration::from_secs(5),
         );
         read.await.unwrap().0
     };
     assert_eq!(register().await.version, 0);
-    node.edge.write_back().await.unwrap();
+    node.edge.write_back::<Chosen>().await.unwrap();
     assert_eq!(register().await, known);
     // The next change goes on from there.
     let chosen = admin(&node)

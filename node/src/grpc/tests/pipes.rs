@@ -10,7 +10,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::*;
-use crate::driver::Caller;
 
 async fn pipe(node: &Running) -> (mpsc::Sender<PipeRequest>, Streaming<PipeReply>) {
     let (ask, asked) = mpsc::channel(4096);
@@ -120,7 +119,7 @@ async fn a_client_that_breaks_the_rules_loses_the_stream() {
     // Two requests under one number: both are read before either is answered.
     let requests = [7, 7].map(|id| Ok(ask(id, Ask::Get(get("profiles", b"k")))));
     let requests = tokio_stream::iter(requests);
-    let mut replies = pipe::Replies::new(Arc::clone(&node.edge), Caller::NODE, requests);
+    let mut replies = pipe::Replies::new(Arc::clone(&node.edge), anybody(), requests);
     use futures_util::StreamExt as _;
     assert!(replies.next().await.unwrap().is_ok());
     let status = replies.next().await.unwrap().unwrap_err();

@@ -3,7 +3,6 @@
 use hansa_proto::v1::pipe_request::Body;
 
 use super::*;
-use crate::driver::Caller;
 use crate::grpc::serve::Asked;
 use crate::traces::tests::{attribute, collector, spans, traceparent};
 
@@ -26,11 +25,12 @@ async fn the_context_comes_in_a_header_in_the_options_or_beside_the_body() {
         traceparent: traceparent("01"),
         ..RequestOptions::default()
     });
-    let asked = Asked::alone(Caller::NODE, None);
+    let shown = anybody();
+    let asked = Asked::alone(&shown, None);
     node.edge.serve(Body::Get(named), asked).await.unwrap();
     let unknown = Body::Get(get("mars", b"key"));
     let beside = traceparent("01");
-    let asked = Asked::alone(Caller::NODE, Some(&beside));
+    let asked = Asked::alone(&shown, Some(&beside));
     node.edge.serve(unknown, asked).await.unwrap_err();
 
     node.edge.finish_traces().await;

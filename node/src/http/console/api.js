@@ -3,11 +3,19 @@
 /** A node that does not answer for so long is told to be away, milliseconds. */
 const PATIENCE = 10_000;
 
+/** The token lasts as long as the tab, and is no cookie: no other page can have a browser send it. */
+export const TOKEN = "hansa-token";
+
+function shown() {
+  const token = sessionStorage.getItem(TOKEN);
+  return token ? { authorization: `Bearer ${token}` } : {};
+}
+
 /** A call of hansa.v1. Throws an error whose `refusal` is what the node answered. */
 export async function call(service, name, request = {}) {
   const response = await fetch(`v1/${service}/${name}`, {
     method: "POST",
-    headers: { "content-type": "application/json" },
+    headers: { "content-type": "application/json", ...shown() },
     body: JSON.stringify(request),
     signal: AbortSignal.timeout(PATIENCE),
   });
@@ -20,7 +28,11 @@ export async function call(service, name, request = {}) {
 
 /** What /metrics says: a list of `{ name, labels, value }`. */
 export async function samples() {
-  const text = await (await fetch("metrics", { signal: AbortSignal.timeout(PATIENCE) })).text();
+  const response = await fetch("metrics", { headers: shown(), signal: AbortSignal.timeout(PATIENCE) });
+  const text = await response.text();
+  if (!response.ok) {
+    throw Object.assign(new Error(text), { refusal: { reason: text.split(":")[0] } });
+  }
   return [...text.matchAll(/^(\w+)(?:\{(.*)\})? (\S+)$/gm)].map(([, name, labels, value]) => ({
     name,
     labels: Object.fromEntries([...(labels ?? "").matchAll(/(\w+)="((?:[^"\\]|\\.)*)"/g)].map((it) => it.slice(1, 3))),

@@ -1,5 +1,5 @@
 // Shows how a node is, again and again.
-import { call, fill, row, samples, text, time } from "./api.js";
+import { TOKEN, call, fill, row, samples, text, time } from "./api.js";
 import { figures } from "./figures.js";
 import { map } from "./map.js";
 import { query } from "./query.js";
@@ -109,7 +109,36 @@ async function look(topology) {
   hot(hottest.keys);
 }
 
+/** Says why there is nothing to show, and asks for a token where one would help. */
+function trouble(error) {
+  const isRefused = ["UNAUTHENTICATED", "ACCESS_DENIED"].includes(error.refusal?.reason);
+  const why = sessionStorage.getItem(TOKEN) ? error.message : "sign in with the token of a user who has status and metrics";
+  say("health", isRefused ? why : `the node does not answer: ${error.message}`, "bad");
+  locked(isRefused);
+}
+
+function locked(isRefused) {
+  document.getElementById("sign-in").hidden = !isRefused;
+  document.querySelector("main").hidden = isRefused;
+}
+
+/** Another user begins with an empty page. */
+function signing() {
+  const out = document.getElementById("sign-out");
+  out.hidden = !sessionStorage.getItem(TOKEN);
+  out.onclick = () => {
+    sessionStorage.removeItem(TOKEN);
+    location.reload();
+  };
+  document.getElementById("sign-in").onsubmit = (event) => {
+    event.preventDefault();
+    sessionStorage.setItem(TOKEN, document.getElementById("token").value.trim());
+    location.reload();
+  };
+}
+
 async function begin() {
+  signing();
   let topology;
   for (;;) {
     try {
@@ -118,8 +147,9 @@ async function begin() {
         query(topology.keyspaces);
       }
       await look(topology);
+      locked(false);
     } catch (error) {
-      say("health", `the node does not answer: ${error.message}`, "bad");
+      trouble(error);
     }
     await new Promise((resolve) => setTimeout(resolve, EVERY));
   }

@@ -68,7 +68,13 @@ impl RawStore for Faulty {
 }
 
 fn store() -> Checked<Faulty> {
-    Checked::new(Faulty::default(), Engine::Memory, None, Options::default())
+    Checked::new(
+        Faulty::default(),
+        Engine::Memory,
+        None,
+        Options::default(),
+        None,
+    )
 }
 
 fn put(key: &'static [u8], value: &'static [u8]) -> Write {

@@ -80,6 +80,7 @@ fn a_shard_of_another_backup_is_told_apart() {
 fn plan_and_manifest_are_whole_or_refused() {
     let dir = tempfile::tempdir().unwrap();
     let plan = Plan {
+        key: None,
         id: u64::MAX,
         cluster_id: "home".to_owned(),
         nodes: [("only".to_owned(), 7)].into(),
@@ -87,6 +88,7 @@ fn plan_and_manifest_are_whole_or_refused() {
             name: "carts".to_owned(),
             value_type: "set".to_owned(),
             shards: 2,
+            ..Keyspace::default()
         }],
         recovered: false,
     };
@@ -98,7 +100,7 @@ fn plan_and_manifest_are_whole_or_refused() {
     };
     let read = || read_text::<Manifest>(dir.path(), MANIFEST);
     assert_eq!(read(), Ok(None));
-    write_text(dir.path(), MANIFEST, &manifest).unwrap();
+    write_text(dir.path(), MANIFEST, manifest.plan.format(), &manifest).unwrap();
     assert_eq!(read(), Ok(Some(manifest)));
     let path = dir.path().join(MANIFEST);
     let whole = fs::read(&path).unwrap();
@@ -112,7 +114,7 @@ fn plan_and_manifest_are_whole_or_refused() {
     }
     let newer = String::from_utf8(whole)
         .unwrap()
-        .replace("format 1", "format 2");
+        .replace("format 1", "format 3");
     fs::write(&path, newer).unwrap();
     assert!(read().unwrap_err().contains("use the newer version"));
 }

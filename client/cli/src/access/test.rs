@@ -1,0 +1,91 @@
+//! `hansa access test`: what a node would say, by the functions that it decides with.
+
+use hansa_node::access::{Need, ROOT, Rules, Verb};
+use hansa_node::residency::barred_by;
+use hansa_node::settings::Names;
+use serde_json::json;
+
+use crate::args::TestArgs;
+use crate::backup::nodes::Cluster;
+use crate::exit::{Code, Failure, told};
+use crate::output::Output;
+
+pub(super) fn run(
+    output: Output,
+    rules: &Rules,
+    cluster: &Cluster,
+    asked: &TestArgs,
+) -> Result<Code, Failure> {
+    let names = cluster.names()?;
+    let (need, user) = (need(&names, asked)?, rules.users.get(&asked.name));
+    let region = asked
+        .from
+        .as_ref()
+        .or(user.and_then(|it| it.region.as_ref()))
+        .or(cluster.statuses.first().map(|it| &it.region));
+    let here = region.and_then(|it| names.region(it));
+    let here = here.ok_or_else(|| {
+        Failure::local(format!(
+            "--from: the regions are {}",
+            names.regions().join(", ")
+        ))
+    })?;
+    let from = user.and_then(|it| it.region(&names)).unwrap_or(here);
+    let granted = match user {
+        _ if rules.version == 0 => Ok("there are no rules".to_owned()),
+        _ if asked.name == ROOT => Ok("root needs no grant".to_owned()),
+        None => Err("the rules have no such user".to_owned()),
+        Some(user) => match rules.granting(user, &names, from, need) {
+            Some(role) => Ok(format!("by role {role}")),
+            None => Err(format!(
+                "no grant of its roles covers that from {}",
+                names.region_name(from)
+            )),
+        },
+    };
+    let (allowed, why) = match (granted, barred_by(&names, need, [here, from])) {
+        (Err(why), _) => (false, why),
+        (Ok(_), _) if need.touches_keys(&names) => (
+            false,
+            "no client reads or writes the keys of data subjects".to_owned(),
+        ),
+        (Ok(_), Some(keyspace)) => (
+            false,
+            format!(
+                "it answers in {} only",
+                names.holder_names(keyspace).join(", ")
+            ),
+        ),
+        (Ok(why), None) => (true, why),
+    };
+    let (word, code) = if allowed {
+        ("yes", Code::Ok)
+    } else {
+        ("no", Code::No)
+    };
+    told(
+        output.either(
+            &json!({"allowed": allowed, "why": why}),
+            &format!("{word}: {why}\n"),
+        ),
+        code,
+    )
+}
+
+fn need<'a>(names: &Names, asked: &'a TestArgs) -> Result<Need<'a>, Failure> {
+    let need = Need {
+        level: asked.level,
+        ..Need::to(asked.verb)
+    };
+    let key = asked.key.as_deref().unwrap_or_default().as_bytes();
+    let keyspace = asked.keyspace.as_ref().and_then(|it| names.keyspace(it));
+    match (asked.verb, keyspace) {
+        (Verb::Read | Verb::Write, _) => Err(Failure::local(
+            "test one thing: get, scan, put, update or delete",
+        )),
+        (verb, _) if verb.is_global() => Ok(need),
+        (_, Some((id, ..))) if key.is_empty() => Ok(need.of(id, key)),
+        (_, Some((id, ..))) => Ok(need.of(names.part_for(id, key), key)),
+        (_, None) => Err(Failure::local("name a keyspace: see `hansa keyspace list`")),
+    }
+}

@@ -1,0 +1,75 @@
+//! `hansa audit`: the nodes' audit logs, read and checked.
+
+use std::path::PathBuf;
+
+use hansa_client::admin::AuditRequest;
+use hansa_node::audit::{Summary, verify};
+use serde_json::json;
+
+use crate::args::{Asking, AuditCommand, Reach};
+use crate::exit::{Code, Failure, told};
+use crate::output::{Output, bytes};
+
+/// Runs one command.
+pub(crate) async fn run(args: &Asking<AuditCommand>) -> Result<Code, Failure> {
+    match &args.command {
+        AuditCommand::Read => read(&args.reach).await,
+        AuditCommand::Verify { dirs, replaced } => {
+            check(Output::new(args.printing.format), dirs, replaced)
+        }
+    }
+}
+
+/// Prints the logs of all endpoints that give theirs, and then fails as the first did that does not.
+async fn read(reach: &Reach) -> Result<Code, Failure> {
+    let mut ended = Ok(());
+    for endpoint in &reach.endpoints {
+        ended = ended.and(read_at(reach, endpoint).await);
+    }
+    ended.map(|()| Code::Ok)
+}
+
+async fn read_at(reach: &Reach, endpoint: &str) -> Result<(), Failure> {
+    let node = reach.admin(&reach.endpoint(endpoint).1).await?;
+    let mut page = node.audit(AuditRequest::default()).await?;
+    while !page.lines.is_empty() {
+        bytes(&page.lines)?;
+        page = node
+            .audit(AuditRequest {
+                file: page.file,
+                offset_bytes: page.offset_bytes,
+            })
+            .await?;
+    }
+    Ok(())
+}
+
+fn check(output: Output, dirs: &[PathBuf], replaced: &[String]) -> Result<Code, Failure> {
+    let verdict = verify(dirs, replaced).map_err(|error| Failure::local(error.to_string()))?;
+    let summary = |log: &Summary| {
+        let witnessed = match log.witnessed {
+            0 => "none of these logs vouches for it".to_owned(),
+            line => format!("witnessed up to line {line}"),
+        };
+        format!(
+            "{}: lines {} to {}, {witnessed}\n",
+            log.node.escape_debug(),
+            log.first,
+            log.last
+        )
+    };
+    let (last, code) = match verdict.findings.is_empty() {
+        true => ("whole".to_owned(), Code::Ok),
+        false => (verdict.findings.join("\n"), Code::Usage),
+    };
+    let logs: String = verdict
+        .logs
+        .iter()
+        .filter(|it| it.first > 0)
+        .map(summary)
+        .collect();
+    told(
+        output.either(&json!(verdict), &format!("{logs}{last}\n")),
+        code,
+    )
+}

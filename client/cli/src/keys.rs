@@ -1,0 +1,111 @@
+//! `hansa keys`: the data keys of all nodes.
+
+use hansa_client::Admin;
+use hansa_client::admin::{KeysReply, Rotate};
+use hansa_node::audit::timestamp;
+use serde_json::{Value as Json, json};
+
+use crate::args::{Asking, KeysCommand};
+use crate::backup::nodes::Nodes;
+use crate::connect::answered;
+use crate::exit::{Code, Failure, told};
+use crate::output::Output;
+
+/// Runs one command.
+pub(crate) async fn run(args: &Asking<KeysCommand>) -> Result<Code, Failure> {
+    let output = Output::new(args.printing.format);
+    let (nodes, cluster) = Nodes::find(&args.reach).await?;
+    let (rotate, region) = match &args.command {
+        KeysCommand::Show => (None, None),
+        KeysCommand::Rotate {
+            keyspace,
+            plain,
+            region,
+        } => {
+            let how = if *plain { Rotate::Plain } else { Rotate::New };
+            (
+                Some((how, keyspace.clone().unwrap_or_default())),
+                region.as_ref(),
+            )
+        }
+    };
+    let is_meant = |name: &String| region.is_none_or(|it| it == name);
+    if !cluster.statuses.iter().any(|it| is_meant(&it.region)) {
+        return Err(Failure::local(
+            "no node of such a region answers: see `hansa region list`",
+        ));
+    }
+    let ask = |node: Admin| {
+        let rotate = rotate.clone();
+        async move {
+            match rotate {
+                Some((how, keyspace)) => node.rotate_keys(how, &keyspace).await,
+                None => node.keys().await,
+            }
+        }
+    };
+    let answers = nodes.ask(is_meant, ask).await;
+    let missing = cluster.missing(is_meant, &answers);
+    let named = answers
+        .into_iter()
+        .map(|(node, it)| (node.clone(), it.map(|it| (node, it))));
+    let replies = answered(named.collect())?;
+    let printed = match output.is_json() {
+        true => output.json(
+            &json!({"nodes": replies.iter().map(object).collect::<Vec<_>>(), "missing": missing}),
+        ),
+        false => {
+            let silent = missing
+                .iter()
+                .map(|(node, why)| [node, why, "-", "-", "-"].map(str::to_owned).to_vec());
+            let rows: Vec<_> = replies.iter().map(row).chain(silent).collect();
+            output.report(
+                &["node", "store", "old keys", "oldest key", "provider"],
+                &rows,
+            )
+        }
+    };
+    match (missing.is_empty(), rotate) {
+        (true, _) => told(printed, Code::Ok),
+        (false, None) => told(printed, Code::Unreachable),
+        (false, Some(_)) => told(printed, Code::Applied),
+    }
+}
+
+fn state(reply: &KeysReply) -> &'static str {
+    match (reply.rewriting, reply.encrypts) {
+        (true, _) => "rewriting",
+        (false, true) => "encrypted",
+        (false, false) => "plain",
+    }
+}
+
+fn row((node, reply): &(String, KeysReply)) -> Vec<String> {
+    vec![
+        node.clone(),
+        state(reply).to_owned(),
+        reply
+            .keys
+            .iter()
+            .filter(|it| !it.current)
+            .count()
+            .to_string(),
+        reply
+            .keys
+            .first()
+            .map_or_else(|| "-".to_owned(), |it| timestamp(it.made_at_s)),
+        if reply.provider.is_empty() {
+            "off".to_owned()
+        } else {
+            reply.provider.clone()
+        },
+    ]
+}
+
+fn object((node, reply): &(String, KeysReply)) -> Json {
+    let keys = reply.keys.iter().map(|it| {
+        let (id, made_at) = (format!("{:08x}", it.id), timestamp(it.made_at_s));
+        json!({"id": id, "keyspace": it.keyspace, "made_at": made_at, "current": it.current})
+    });
+    json!({"node": node, "store": state(reply), "provider": reply.provider, "keys": keys.collect::<Vec<_>>()})
+}

@@ -1,0 +1,347 @@
+//! Three regions with a node each, as processes in a folder: `de` and `fr` are at home, `us` is abroad.
+
+use std::fs::{self, File};
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde_json::Value as Json;
+use tempfile::TempDir;
+
+/// Of regions and of their nodes.
+pub(crate) const NAMES: [&str; 3] = ["de", "fr", "us"];
+pub(crate) const DE: usize = 0;
+pub(crate) const FR: usize = 1;
+pub(crate) const US: usize = 2;
+
+/// How long anything may take on a machine that is busy with other tests.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+const KEYSPACES: &str = r#"keyspaces = [
+  { name = "profiles", type = "register", shards = 2 },
+  { name = "profiles-de", type = "register", shards = 2, regions = ["de", "fr"], residency = "restricted", part_of = "profiles", prefix = "de/" },
+  { name = "stock", type = "counter", shards = 2 },
+  { name = "people", type = "keys", shards = 2, regions = ["de", "fr"] },
+  { name = "patients", type = "register", shards = 2, encrypted_by = "people" },
+  { name = "drafts", type = "multi", shards = 2, encrypted_by = "people" },
+  { name = "accounts", type = "bundle", shards = 2, encrypted_by = "people" },
+]"#;
+
+/// Runs until it is dropped. The nodes at home encrypt their stores.
+pub(crate) struct Bank {
+    dir: TempDir,
+    /// A loopback address of its own, so that its ports are free, also for a restart.
+    host: String,
+    nodes: [Option<Child>; 3],
+    /// All that was sent to `us` by peers and clients, and by it to its collector of traces.
+    pub(crate) sent_abroad: Arc<Mutex<Vec<u8>>>,
+}
+
+impl Bank {
+    /// With certificates, also of the users `shop` and `auditor`.
+    pub(crate) fn secured() -> Bank {
+        let mut bank = Bank::planned("bank", "certs");
+        bank.ok("certs create certs");
+        bank.ok("certs user certs shop");
+        bank.ok("certs user certs auditor");
+        bank.start_all();
+        bank
+    }
+
+    /// Without, so that packets can be read.
+    pub(crate) fn plain(id: &str) -> Bank {
+        let mut bank = Bank::planned(id, "off");
+        bank.start_all();
+        bank
+    }
+
+    /// With its files written, and no node started.
+    pub(crate) fn planned(id: &str, certs: &str) -> Bank {
+        let [a, b, c] = [(); 3].map(|()| rand::random_range(2..250));
+        let bank = Bank {
+            dir: tempfile::tempdir().unwrap(),
+            host: format!("127.{a}.{b}.{c}"),
+            nodes: Default::default(),
+            sent_abroad: Arc::default(),
+        };
+        let (host, mut topology) = (
+            &bank.host,
+            format!("cluster_id = \"{id}\"\nepoch = 1\n{KEYSPACES}\n"),
+        );
+        for (node, name) in NAMES.iter().enumerate() {
+            topology += &format!(
+                "[[regions]]\nname = \"{name}\"\n\
+                 nodes = [{{ name = \"{name}\", peer_address = \"{host}:1720{node}\", client_address = \"{host}:1710{node}\" }}]\n"
+            );
+            bank.new_key(&format!("{name}.key"));
+            let (port, more) = match node {
+                US => (9, format!("traces = \"http://{host}:17400\"")),
+                _ => (node, format!("keys = \"file:{name}.key\"")),
+            };
+            let settings = format!(
+                "node = \"{name}\"\ndata_dir = \"{name}\"\ncerts = \"{certs}\"\nlog_level = \"hansa_node=trace\"\n{more}\n\
+                 listen = \"{host}:1710{port}\"\npeer_listen = \"{host}:1720{port}\"\nmetrics_listen = \"{host}:1730{node}\"\n"
+            );
+            bank.write(&format!("{name}.toml"), &settings);
+        }
+        bank.write("topology.toml", &topology);
+        bank.collect(17400);
+        bank.tap(17102, 17109);
+        bank.tap(17202, 17209);
+        bank
+    }
+
+    /// Keeps what connections bring until they pause, and answers nothing.
+    fn collect(&self, port: u16) {
+        let (listener, kept) = (
+            TcpListener::bind((&*self.host, port)).unwrap(),
+            Arc::clone(&self.sent_abroad),
+        );
+        thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let mut bytes = Vec::new();
+                stream
+                    .set_read_timeout(Some(Duration::from_secs(1)))
+                    .unwrap();
+                let _paused = stream.read_to_end(&mut bytes);
+                kept.lock().unwrap().extend(bytes);
+            }
+        });
+    }
+
+    /// Hands connections on to another port, and keeps what they bring.
+    fn tap(&self, from: u16, to: u16) {
+        let listener = TcpListener::bind((&*self.host, from)).unwrap();
+        let (host, kept) = (self.host.clone(), Arc::clone(&self.sent_abroad));
+        thread::spawn(move || {
+            for near in listener.incoming().flatten() {
+                if let Ok(far) = TcpStream::connect((&*host, to)) {
+                    pump(
+                        far.try_clone().unwrap(),
+                        near.try_clone().unwrap(),
+                        Arc::default(),
+                    );
+                    pump(near, far, Arc::clone(&kept));
+                }
+            }
+        });
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    pub(crate) fn write(&self, name: &str, text: &str) {
+        fs::write(self.path(name), text).unwrap();
+    }
+
+    pub(crate) fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    pub(crate) fn new_key(&self, name: &str) {
+        fs::write(self.path(name), rand::random::<[u8; 32]>()).unwrap();
+        fs::set_permissions(self.path(name), fs::Permissions::from_mode(0o600)).unwrap();
+    }
+
+    pub(crate) fn endpoint(&self, node: usize) -> String {
+        format!("{}:1710{node}", self.host)
+    }
+
+    fn hansa(&self) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_hansa"));
+        command.env_clear().current_dir(self.dir.path());
+        command
+    }
+
+    /// Returns when the node answers.
+    pub(crate) fn start(&mut self, node: usize) {
+        let name = NAMES[node];
+        let log = File::options()
+            .append(true)
+            .create(true)
+            .open(self.path(&format!("{name}.log")));
+        let mut serve = self.hansa();
+        serve.args([
+            "serve",
+            "--parent-pipe",
+            "--config",
+            &format!("{name}.toml"),
+        ]);
+        self.nodes[node] = Some(
+            serve
+                .stdin(Stdio::piped())
+                .stderr(log.unwrap())
+                .spawn()
+                .unwrap(),
+        );
+        self.until(&format!("status @{name}"), 0, "");
+    }
+
+    /// Starts those that do not run, and returns when all vote and reach each other.
+    pub(crate) fn start_all(&mut self) {
+        for node in [DE, FR, US] {
+            if self.nodes[node].is_none() {
+                self.start(node);
+            }
+        }
+        self.until("check", 0, "");
+    }
+
+    pub(crate) fn stop(&mut self, node: usize) {
+        // Waiting closes its standard input first, which tells it to stop.
+        assert!(self.nodes[node].take().unwrap().wait().unwrap().success());
+    }
+
+    pub(crate) fn kill(&mut self, node: usize) {
+        if let Some(mut child) = self.nodes[node].take() {
+            child.kill().unwrap();
+            child.wait().unwrap();
+        }
+    }
+
+    /// Exit code and all output of a command line. `HANSA_X=y` sets a variable, `@de` asks that node alone.
+    pub(crate) fn run(&self, line: &str) -> (i32, String) {
+        let mut command = self.hansa();
+        command.env(
+            "HANSA_ENDPOINTS",
+            [US, DE, FR].map(|it| self.endpoint(it)).join(","),
+        );
+        command.env("HANSA_TIMEOUT", "20s");
+        command.env(
+            "TRACEPARENT",
+            "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01",
+        );
+        command.envs(
+            self.path("certs")
+                .exists()
+                .then_some(("HANSA_CERTS", "certs")),
+        );
+        for word in line.split(' ') {
+            let node = NAMES
+                .iter()
+                .position(|it| word.strip_prefix('@') == Some(it));
+            match (
+                word.split_once('=').filter(|_| word.starts_with("HANSA_")),
+                node,
+            ) {
+                (Some((name, value)), _) => command.env(name, value),
+                (_, Some(node)) => command.env("HANSA_ENDPOINTS", self.endpoint(node)),
+                _ => command.arg(word),
+            };
+        }
+        let output = command.output().unwrap();
+        (
+            output.status.code().unwrap(),
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+        )
+    }
+
+    /// A command ends with this code, and says that.
+    #[track_caller]
+    pub(crate) fn ends(&self, line: &str, code: i32, says: &str) -> String {
+        let (ended, said) = self.run(line);
+        assert!(
+            ended == code && said.contains(says),
+            "{line}: {ended}: {said}"
+        );
+        said
+    }
+
+    #[track_caller]
+    pub(crate) fn ok(&self, line: &str) -> String {
+        self.ends(line, 0, "")
+    }
+
+    /// Repeats a command until it does so.
+    #[track_caller]
+    pub(crate) fn until(&self, line: &str, code: i32, says: &str) {
+        let begun = Instant::now();
+        loop {
+            let (ended, said) = self.run(line);
+            if ended == code && said.contains(says) {
+                return;
+            }
+            assert!(begun.elapsed() < PATIENCE, "{line}: {ended}: {said}");
+            thread::sleep(Duration::from_millis(50));
+        }
+    }
+
+    /// What a command prints as JSON, which is as the schema's definition of this name says.
+    #[track_caller]
+    pub(crate) fn json(&self, definition: &str, line: &str) -> Json {
+        let shown = serde_json::from_str(&self.ok(&format!("{line} -o json"))).unwrap();
+        let mut schema: Json = serde_json::from_str(&self.ok("config schema")).unwrap();
+        schema["$ref"] = format!("#/$defs/{}", definition.replace(' ', "%20")).into();
+        jsonschema::validate(&schema, &shown).unwrap();
+        shown
+    }
+
+    pub(crate) fn apply(&self, rules: &str) {
+        self.write("access.toml", rules);
+        self.json("access apply", "access apply access.toml --yes");
+    }
+
+    pub(crate) fn token(&self, user: &str) -> String {
+        self.ok(&format!("access token {user}")).trim().to_owned()
+    }
+
+    /// The whole answer to a request over HTTP.
+    pub(crate) fn http(&self, node: usize, asked: &str, token: Option<&str>, body: &str) -> String {
+        let mut stream = TcpStream::connect(format!("{}:1730{node}", self.host)).unwrap();
+        let token = token
+            .map(|it| format!("Authorization: Bearer {it}\r\n"))
+            .unwrap_or_default();
+        let head =
+            format!("Host: node\r\nConnection: close\r\n{token}Content-Type: application/json");
+        let request = format!(
+            "{asked} HTTP/1.1\r\n{head}\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        stream.write_all(request.as_bytes()).unwrap();
+        std::io::read_to_string(stream).unwrap()
+    }
+}
+
+impl Drop for Bank {
+    fn drop(&mut self) {
+        for node in [DE, FR, US] {
+            self.kill(node);
+        }
+    }
+}
+
+fn pump(mut from: TcpStream, mut to: TcpStream, kept: Arc<Mutex<Vec<u8>>>) {
+    thread::spawn(move || {
+        let (_, mut bytes) = (to.set_nodelay(true), vec![0; 1 << 16]);
+        while let Ok(length @ 1..) = from.read(&mut bytes) {
+            kept.lock().unwrap().extend(&bytes[..length]);
+            if to.write_all(&bytes[..length]).is_err() {
+                break;
+            }
+        }
+        let _ = to.shutdown(Shutdown::Both);
+    });
+}
+
+/// All that a file or a folder holds, as far as it is text. Journals are made long ahead, with nothing behind their first megabytes.
+pub(crate) fn contents(path: &Path) -> String {
+    if path.is_dir() {
+        return fs::read_dir(path)
+            .unwrap()
+            .map(|it| contents(&it.unwrap().path()))
+            .collect();
+    }
+    let mut bytes = Vec::new();
+    File::open(path)
+        .unwrap()
+        .take(4 << 20)
+        .read_to_end(&mut bytes)
+        .unwrap();
+    String::from_utf8_lossy(&bytes).into_owned()
+}

@@ -1,0 +1,59 @@
+//! Requests are not sent to a region that may not have their rows. A node there would refuse them, but key and value would have
+//! crossed the border by then, as when the home region fails. Each node's greeting says what answers where.
+
+use hansa_proto::v1::Hello;
+use hansa_proto::v1::pipe_request::Body;
+
+use crate::error::{Applied, Error, ErrorKind};
+
+/// Whether a request may go to the node that greeted so.
+pub(crate) fn check(hello: &Hello, body: &Body) -> Result<(), Error> {
+    match body {
+        Body::Get(it) => of_key(hello, &it.keyspace, &it.key),
+        Body::Put(it) => of_key(hello, &it.keyspace, &it.key),
+        Body::Delete(it) => of_key(hello, &it.keyspace, &it.key),
+        Body::CompareAndSet(it) => of_key(hello, &it.keyspace, &it.key),
+        Body::Update(it) => of_key(hello, &it.keyspace, &it.key),
+        Body::Atomic(it) => of_key(hello, &it.keyspace, &it.key),
+        Body::Members(it) => of_key(hello, &it.keyspace, &it.key),
+        Body::BatchGet(batch) => batch
+            .keys
+            .iter()
+            .try_for_each(|it| of_key(hello, &batch.keyspace, &it.key)),
+        Body::Scan(it) if !it.key.is_empty() => of_key(hello, &it.keyspace, &it.key),
+        Body::Scan(it) => {
+            let mut parts = hello
+                .homes
+                .iter()
+                .filter(|home| home.keyspace == it.keyspace && home.prefix != it.key_prefix);
+            // Of which part a later page is, only nodes know.
+            match !it.page_token.is_empty()
+                && parts.any(|home| home.prefix.starts_with(&it.key_prefix))
+            {
+                true => Ok(()),
+                false => of_key(hello, &it.keyspace, &it.key_prefix),
+            }
+        }
+    }
+}
+
+fn of_key(hello: &Hello, keyspace: &str, key: &[u8]) -> Result<(), Error> {
+    let fitting = hello
+        .homes
+        .iter()
+        .filter(|it| it.keyspace == keyspace && key.starts_with(&it.prefix));
+    let regions = fitting
+        .max_by_key(|it| it.prefix.len())
+        .map_or(&[][..], |it| &it.regions);
+    if regions.is_empty() || regions.contains(&hello.region) {
+        return Ok(());
+    }
+    let message = format!(
+        "these keys of `{keyspace}` answer in {} only: ask a node there",
+        regions.join(", ")
+    );
+    Err(
+        Error::new(ErrorKind::Denied, Applied::No, "RESIDENCY", message)
+            .with_regions(regions.to_vec()),
+    )
+}

@@ -1,0 +1,108 @@
+//! Of which keyspaces a message tells: what a node needs to know to keep rows within their regions.
+//!
+//! No match here has a wildcard, so that a new message does not compile before somebody has decided.
+
+use super::{Message, Repair};
+use crate::key::{KeyspaceId, Row};
+use crate::request::{Answer, Command, Reply};
+use crate::roster::Decree;
+
+type Each<'a> = dyn FnMut(KeyspaceId) + 'a;
+
+impl Message {
+    /// Names each keyspace, perhaps several times, of which the message holds or asks for values or names of rows.
+    ///
+    /// Two kinds of answers do not say what they are of. That to a forwarded read of one row is made only for who got its request
+    /// through, and symbols are made only of shards that both nodes hold.
+    pub fn keyspaces(&self, each: &mut dyn FnMut(KeyspaceId)) {
+        match self {
+            Message::Append(it) => each(it.shard.keyspace),
+            Message::Snapshot(it) => each(it.shard.keyspace),
+            Message::Collect(it) => each(it.shard.keyspace),
+            Message::Collected(it) => each(it.shard.keyspace),
+            Message::Readmit(it) => each(it.shard.keyspace),
+            Message::Handover(it) => each(it.shard.keyspace),
+            Message::Pull { shard, .. } | Message::Entries { shard, .. } => each(shard.keyspace),
+            Message::Prepare { vote, .. }
+            | Message::Promised { vote, .. }
+            | Message::Accept { vote, .. }
+            | Message::Accepted { vote, .. }
+            | Message::Combine { vote, .. }
+            | Message::Combined { vote, .. }
+            | Message::Nack { vote, .. }
+            | Message::Read { vote, .. }
+            | Message::ReadAnswer { vote, .. }
+            | Message::StaleEpoch { vote, .. } => of_rows([&vote.row], each),
+            Message::Delegate(it) => of_rows([&it.vote.row], each),
+            Message::Delegated(it) => of_rows([&it.vote.row], each),
+            Message::AskShare { row, .. } => of_rows([row], each),
+            Message::Repair(repair) => of_repair(repair, each),
+            Message::Forward { request, .. } => of_command(&request.command, each),
+            Message::Forwarded { result, .. } => {
+                if let Ok(Reply {
+                    answer: Answer::Page { rows, next },
+                    ..
+                }) = result
+                {
+                    of_rows(rows.iter().map(|it| &it.row), each);
+                    if let Some(number) = next.as_ref().and_then(|it| it.first_chunk()) {
+                        each(KeyspaceId(u16::from_be_bytes(*number)));
+                    }
+                }
+            }
+            Message::Roster(decree) => of_decree(decree, each),
+            Message::Relayed(envelope) => envelope.message.keyspaces(each),
+            // Clocks, positions in logs, and who is there.
+            Message::Heartbeat(_)
+            | Message::Committed { .. }
+            | Message::Acknowledge { .. }
+            | Message::ExchangeRequest { .. }
+            | Message::ExchangeReply { .. }
+            | Message::StartAsk
+            | Message::StartAnswer { .. }
+            | Message::ClockRefused { .. } => {}
+        }
+    }
+}
+
+fn of_rows<'a>(rows: impl IntoIterator<Item = &'a Row>, each: &mut Each<'_>) {
+    for row in rows {
+        each(row.shard().keyspace);
+    }
+}
+
+fn of_repair(repair: &Repair, each: &mut Each<'_>) {
+    match repair {
+        Repair::Rows { rows, .. } => of_rows(rows.iter().map(|(row, _)| row), each),
+        Repair::Fetch { rows } => of_rows(rows, each),
+        Repair::Fetched { rows, .. } => of_rows(rows.iter().map(|(row, _)| row), each),
+        Repair::Compare { .. }
+        | Repair::Later { .. }
+        | Repair::Symbols { .. }
+        | Repair::More { .. }
+        | Repair::Send { .. } => {}
+    }
+}
+
+fn of_decree(decree: &Decree, each: &mut Each<'_>) {
+    match decree {
+        Decree::Tails { tails } => tails.iter().for_each(|it| each(it.shard.keyspace)),
+        Decree::Prepare { .. }
+        | Decree::Promised { .. }
+        | Decree::Accept { .. }
+        | Decree::Accepted { .. }
+        | Decree::Refused { .. }
+        | Decree::Lacks { .. }
+        | Decree::Fenced { .. } => {}
+    }
+}
+
+fn of_command(command: &Command, each: &mut Each<'_>) {
+    of_rows(command.row(), each);
+    if let Command::Scan(scan) = command {
+        each(scan.keyspace);
+    }
+    if let Command::Atomic(_, changes) = command {
+        of_rows(changes.iter().filter_map(Command::row), each);
+    }
+}

@@ -1,0 +1,41 @@
+//! `hansa-jepsen bench security`: what certificates, access rules and encryption cost.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::Args;
+
+use super::bench::{command, run_measurement, say, three_regions};
+use crate::bench::Database;
+use crate::bench::document::Facts;
+use crate::bench::security::compare;
+
+/// How long it is measured.
+#[derive(Args, Clone, Debug)]
+pub struct SecurityArgs {
+    /// How often each load is put on each cluster, in turn.
+    #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    rounds: u64,
+    /// Seconds of each load.
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=600))]
+    time: u64,
+    /// The `hansa` to start; else the one beside this program.
+    #[arg(long)]
+    bin: Option<PathBuf>,
+    /// One JSON object on standard output.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Measures, prints, and says whether no bar was missed.
+///
+/// # Errors
+/// When a cluster can not be started, or refuses an operation.
+pub fn security(args: &SecurityArgs) -> Result<bool> {
+    let setup = three_regions(args.bin.clone());
+    let facts = Facts::gather(command(), &[Database::Hansa], &setup);
+    let document =
+        run_measurement(|_| compare(&setup, facts, args.rounds, Duration::from_secs(args.time)))?;
+    say(args.json, &document, &document.text(), &document.bars)
+}

@@ -1,0 +1,184 @@
+//! Who may do what.
+//!
+//! | file | what |
+//! | --- | --- |
+//! | `rules` | users, roles and tokens, as operators write them and as they are stored |
+//! | `grant` | what one grant covers |
+//! | `credentials` | what came with a connection and a request |
+//! | `asker` | who that is under the rules, and the one function that decides |
+//!
+//! Here: the rules as this node applies them now. They are a strong register, of which every node keeps a copy in its data
+//! directory: no request waits for another node to be allowed, also not after a start in a region that is cut off.
+
+mod asker;
+mod credentials;
+mod grant;
+mod rules;
+#[cfg(test)]
+mod tests;
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::Duration;
+use std::{fs, io};
+
+use hansa_consistency::key::NodeId;
+use tokio::sync::watch;
+
+use self::asker::Users;
+pub(crate) use self::asker::{Asker, Denial};
+pub(crate) use self::credentials::{Credentials, Who};
+pub use self::grant::{Grant, GrantLevel, Need, Verb};
+pub use self::rules::{ANONYMOUS, ROOT, Rules, Token, User};
+use crate::limits::CONFIRM_EVERY;
+use crate::settings::Names;
+use crate::store::directory::replace_file;
+
+/// The access rules of one node.
+pub(crate) struct Access {
+    names: Arc<Names>,
+    node: NodeId,
+    path: PathBuf,
+    known: watch::Sender<Known>,
+    /// When the last read began in which a majority confirmed them, on the driver's monotonic clock.
+    confirmed: RwLock<Option<Duration>>,
+    /// The version that the file holds. Held while rules are taken.
+    on_disk: Mutex<Option<u64>>,
+}
+
+/// What a node knows of the rules.
+enum Known {
+    /// Its data directory is new, or it never had to know.
+    Nothing,
+    /// There are some: its copy can not be read, or it has none and a peer has.
+    Missed,
+    /// Version 0 where it knows that there are none.
+    Rules(Arc<Users>),
+}
+
+impl Access {
+    /// With the rules that the file at `path` holds.
+    pub(crate) fn open(names: Arc<Names>, node: NodeId, path: PathBuf) -> Access {
+        let read = match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            read => Some(
+                read.map_err(|it| it.to_string())
+                    .and_then(|it| Rules::from_json(&it)),
+            ),
+        };
+        let (on_disk, known) = match read {
+            None => (None, Known::Nothing),
+            Some(Ok(rules)) => (
+                Some(rules.version),
+                Known::Rules(Arc::new(Users::of(rules, &names))),
+            ),
+            Some(Err(why)) => {
+                tracing::warn!(file = %path.display(), why, "the access rules are not known: users are refused until a majority tells them");
+                (None, Known::Missed)
+            }
+        };
+        Access {
+            names,
+            node,
+            path,
+            known: watch::Sender::new(known),
+            confirmed: RwLock::default(),
+            on_disk: Mutex::new(on_disk),
+        }
+    }
+
+    fn users(&self) -> Option<Arc<Users>> {
+        match &*self.known.borrow() {
+            Known::Rules(users) => Some(Arc::clone(users)),
+            Known::Nothing | Known::Missed => None,
+        }
+    }
+
+    /// The rules, unless they are not known.
+    pub(crate) fn rules(&self) -> Option<Rules> {
+        self.users().map(|it| it.rules.clone())
+    }
+
+    /// Their version, unless they are not known.
+    pub(crate) fn version(&self) -> Option<u64> {
+        self.users().map(|it| it.rules.version)
+    }
+
+    /// Whether somebody is refused until the rules are known. Without certificates nobody is, on a new disk.
+    pub(crate) fn are_missed(&self, has_certs: bool) -> bool {
+        match *self.known.borrow() {
+            Known::Nothing => has_certs,
+            Known::Missed => true,
+            Known::Rules(_) => false,
+        }
+    }
+
+    /// A peer applies rules: having none here does not let anybody in any more.
+    pub(crate) fn note_that_there_are_some(&self) {
+        self.known.send_if_modified(|known| {
+            let is_news = matches!(known, Known::Nothing);
+            if is_news {
+                *known = Known::Missed;
+            }
+            is_news
+        });
+    }
+
+    /// Returns when they are known.
+    pub(crate) async fn learned(&self) {
+        // The sender is this one.
+        let _ = self
+            .known
+            .subscribe()
+            .wait_for(|it| matches!(it, Known::Rules(_)))
+            .await;
+    }
+
+    /// Whether the rules deny the certificate that was shown.
+    pub(crate) fn denies(&self, shown: &Credentials) -> bool {
+        matches!(&*self.known.borrow(), Known::Rules(users) if users.deny(shown))
+    }
+
+    /// For how long no majority has confirmed them; `None` when none did since the start.
+    pub(crate) fn age(&self, now: Duration) -> Option<Duration> {
+        let confirmed = *self
+            .confirmed
+            .read()
+            .unwrap_or_else(PoisonError::into_inner);
+        confirmed.map(|at| now.saturating_sub(at))
+    }
+
+    /// Whether it is time to ask a majority, for the sake of users with `offline`.
+    pub(crate) fn want_confirmation(&self, now: Duration) -> bool {
+        let every = self.users().and_then(|it| it.shortest_offline);
+        let every = every.map(|offline| CONFIRM_EVERY.min(offline / 10));
+        every.is_some_and(|every| self.age(now).is_none_or(|age| age > every))
+    }
+
+    /// No rules were newer than these at this moment.
+    pub(crate) fn confirm(&self, at: Duration) {
+        let mut confirmed = self
+            .confirmed
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        *confirmed = (*confirmed).max(Some(at));
+    }
+
+    /// Applies rules, unless they are older than those that are known, and writes them to the disk.
+    ///
+    /// # Errors
+    /// When they can not be written: they count, and the next call tries again.
+    pub(crate) fn take(&self, rules: &Rules) -> io::Result<()> {
+        // A panic elsewhere leaves a whole number.
+        let mut on_disk = self.on_disk.lock().unwrap_or_else(PoisonError::into_inner);
+        if Some(rules.version) > self.version() {
+            let users = Users::of(rules.clone(), &self.names);
+            self.known.send_replace(Known::Rules(Arc::new(users)));
+        }
+        if let Some(users) = self.users().filter(|it| Some(it.rules.version) > *on_disk) {
+            replace_file(&self.path, users.rules.to_json().as_bytes())?;
+            *on_disk = Some(users.rules.version);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,257 @@
+//! Who somebody is under the rules, and [`Asker::check`]: the one function that decides what they may do.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use hansa_certs::names::label;
+use hansa_consistency::clock::Now;
+use hansa_consistency::key::RegionId;
+
+use super::credentials::{Credentials, Who};
+use super::grant::Need;
+use super::rules::{ANONYMOUS, ROOT, Rules, User};
+use super::{Access, Known};
+use crate::driver::Caller;
+use crate::limits::RATE_BURST;
+use crate::settings::Names;
+
+static NAMELESS: LazyLock<Arc<str>> = LazyLock::new(|| ANONYMOUS.into());
+
+const SHOW_SOMETHING: &str = "show a certificate or a token of this cluster: `hansa certs user` and `hansa access token` make them; \
+                              HANSA_CERTS with HANSA_USER, or HANSA_TOKEN, name them";
+
+/// Why somebody is refused.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Denial {
+    /// Nobody knows who it is; what to do.
+    Unauthenticated(&'static str),
+    /// No grant covers it; who may not do what.
+    NotGranted(String),
+    /// This node does not know the rules.
+    Unknown,
+    /// It could not confirm them for as long as the user's `offline` says.
+    Unconfirmed,
+    /// Above the user's rate; how long to wait.
+    Limited(Duration),
+}
+
+/// The rules, with what finds a user quickly.
+pub(super) struct Users {
+    pub(super) rules: Rules,
+    pub(super) shortest_offline: Option<Duration>,
+    accounts: Vec<Account>,
+    by_label: HashMap<String, usize>,
+    /// By the token's SHA-256, with its end.
+    by_token: HashMap<String, (usize, u64)>,
+}
+
+/// One user at this node.
+struct Account {
+    name: Arc<str>,
+    user: User,
+    region: Option<RegionId>,
+    offline: Option<Duration>,
+    /// All its connections share one queue.
+    caller: Caller,
+    /// Up to when its requests have used up its rate, nanoseconds on the monotonic clock (the generic cell rate algorithm).
+    used_until: AtomicU64,
+}
+
+impl Users {
+    pub(super) fn of(rules: Rules, names: &Names) -> Users {
+        let (mut accounts, mut by_label, mut by_token) =
+            (Vec::new(), HashMap::new(), HashMap::new());
+        for (at, (name, user)) in rules.users.iter().enumerate() {
+            by_label.insert(label(name), at);
+            by_token.extend(
+                user.tokens
+                    .iter()
+                    .map(|it| (it.sha256.clone(), (at, it.until))),
+            );
+            accounts.push(Account {
+                name: name.as_str().into(),
+                user: user.clone(),
+                region: user.region(names),
+                offline: user.offline(),
+                caller: Caller::fresh(),
+                used_until: AtomicU64::new(0),
+            });
+        }
+        let shortest_offline = accounts.iter().filter_map(|it| it.offline).min();
+        Users {
+            rules,
+            shortest_offline,
+            accounts,
+            by_label,
+            by_token,
+        }
+    }
+
+    pub(super) fn deny(&self, shown: &Credentials) -> bool {
+        shown
+            .fingerprint
+            .as_deref()
+            .is_some_and(|it| self.rules.denied.contains(it))
+    }
+
+    /// The rights of who has shown this. A token counts before a certificate.
+    fn rights(self: &Arc<Users>, shown: &Credentials, now: Now) -> Rights {
+        let unknown = |advice| Rights::Refused(Denial::Unauthenticated(advice));
+        let named = |label: &str| {
+            self.by_label
+                .get(label)
+                .map_or(Rights::None, |at| Rights::Of(Arc::clone(self), *at))
+        };
+        match (shown.token.as_deref(), &shown.who) {
+            _ if self.deny(shown) => {
+                unknown("the access rules deny this certificate: get another one")
+            }
+            (Some(_), _) if shown.is_overheard => unknown(
+                "the token came in plain text from another machine: revoke it, make a new one, and use https",
+            ),
+            (Some(token), _) => match self.by_token.get(token) {
+                Some((at, until)) if now.wall_ms / 1000 < *until => {
+                    Rights::Of(Arc::clone(self), *at)
+                }
+                Some(_) => unknown("the token has ended: `hansa access token` makes a new one"),
+                None => unknown(
+                    "the token is not known here, or was revoked: `hansa access token` makes one",
+                ),
+            },
+            (None, who) if is_root(who) => Rights::All,
+            (None, Who::User(label)) => named(label),
+            (None, _) => named(ANONYMOUS),
+        }
+    }
+}
+
+/// A node counts as root: who has its key can forge its messages anyway.
+fn is_root(who: &Who) -> bool {
+    matches!(who, Who::Node(_)) || matches!(who, Who::User(name) if **name == *ROOT)
+}
+
+#[derive(Clone)]
+enum Rights {
+    All,
+    /// Those of the account at this place.
+    Of(Arc<Users>, usize),
+    None,
+    Refused(Denial),
+}
+
+/// Who asks, for one request.
+#[derive(Clone)]
+pub(crate) struct Asker {
+    /// For the audit log.
+    pub(crate) name: Arc<str>,
+    /// Where it counts as being.
+    pub(crate) region: RegionId,
+    /// Whose queue its requests wait in.
+    pub(crate) caller: Caller,
+    rights: Rights,
+}
+
+impl Access {
+    /// Who has shown this, under the rules as they are now.
+    pub(crate) fn identify(&self, shown: &Credentials, now: Now) -> Asker {
+        let rights = match (&*self.known.borrow(), &shown.who) {
+            (Known::Rules(users), _) if users.rules.version > 0 => users.rights(shown, now),
+            (Known::Rules(_), Who::Nobody) => Rights::None,
+            (Known::Rules(_), _) | (Known::Nothing, Who::Anybody) => Rights::All,
+            (_, who) if is_root(who) && shown.token.is_none() => Rights::All,
+            _ => Rights::Refused(Denial::Unknown),
+        };
+        let (name, beside) = match &shown.who {
+            Who::Anybody | Who::Nobody => (Arc::clone(&NAMELESS), self.node),
+            Who::User(label) => (Arc::clone(label), self.node),
+            Who::Node(node) => (
+                format!("node:{}", self.names.node_name(*node)).into(),
+                *node,
+            ),
+        };
+        let mut asker = Asker {
+            name,
+            region: self.names.region_of(beside),
+            caller: shown.connection,
+            rights,
+        };
+        if let Rights::Of(users, at) = &asker.rights {
+            let account = &users.accounts[*at];
+            asker.name = Arc::clone(&account.name);
+            asker.region = account.region.unwrap_or(asker.region);
+            if *account.name != *ANONYMOUS {
+                asker.caller = account.caller;
+            }
+            if account
+                .offline
+                .is_some_and(|most| self.age(now.monotonic).is_none_or(|age| age > most))
+            {
+                asker.rights = Rights::Refused(Denial::Unconfirmed);
+            }
+        }
+        asker
+    }
+}
+
+impl Asker {
+    /// Whether it may do this.
+    pub(crate) fn check(&self, names: &Names, need: Need<'_>) -> Result<(), Denial> {
+        match &self.rights {
+            Rights::All => Ok(()),
+            Rights::Of(users, at)
+                if users
+                    .rules
+                    .granting(&users.accounts[*at].user, names, self.region, need)
+                    .is_some() =>
+            {
+                Ok(())
+            }
+            Rights::Refused(denial) => Err(denial.clone()),
+            _ if *self.name == *ANONYMOUS => Err(Denial::Unauthenticated(SHOW_SOMETHING)),
+            _ => {
+                let (name, verb, from) = (&self.name, need.verb, names.region_name(self.region));
+                let rows = need
+                    .rows
+                    .map(|(id, _)| format!(" these keys of `{}`", names.keyspace_name(id)));
+                let level = need.level.map(|level| format!(" at level {level}"));
+                let (rows, level) = (rows.unwrap_or_default(), level.unwrap_or_default());
+                Err(Denial::NotGranted(format!(
+                    "user `{name}` has no grant to `{verb}`{rows}{level} from {from}"
+                )))
+            }
+        }
+    }
+
+    /// Whether it is refused only because this node does not know the rules.
+    pub(crate) fn is_unknown(&self) -> bool {
+        matches!(self.rights, Rights::Refused(Denial::Unknown))
+    }
+
+    /// Counts a request against its rate, at this time of the monotonic clock.
+    pub(crate) fn spend(&self, now: Duration) -> Result<(), Denial> {
+        let Rights::Of(users, at) = &self.rights else {
+            return Ok(());
+        };
+        let account = &users.accounts[*at];
+        let Some(cost) = account
+            .user
+            .rate
+            .and_then(|rate| Duration::from_secs(1).checked_div(rate))
+        else {
+            return Ok(());
+        };
+        let after = |used| Duration::from_nanos(used).max(now) + cost;
+        let spend = |used| (after(used) <= now + RATE_BURST).then(|| after(used).as_nanos() as u64);
+        match account
+            .used_until
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend)
+        {
+            Ok(_) => Ok(()),
+            Err(used) => Err(Denial::Limited(
+                after(used).saturating_sub(now + RATE_BURST),
+            )),
+        }
+    }
+}

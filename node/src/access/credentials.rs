@@ -1,0 +1,81 @@
+//! What somebody has shown: a certificate with the connection, a token with the request.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::extract::ConnectInfo;
+use axum::http::header::AUTHORIZATION;
+use axum::http::{Extensions, HeaderMap};
+use hansa_consistency::key::NodeId;
+
+use crate::cipher::sha256;
+use crate::driver::Caller;
+
+/// Who the other end of a connection has proved to be.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Who {
+    /// It has shown nothing, and nobody has to here.
+    Anybody,
+    /// It has shown nothing that this cluster believes.
+    Nobody,
+    /// A user of the cluster, by the label in its certificate (`hansa_certs::names::label`).
+    User(Arc<str>),
+    /// A node of it.
+    Node(NodeId),
+}
+
+/// All that somebody has shown. What it is worth the rules say, at each request.
+#[derive(Clone, Debug)]
+pub(crate) struct Credentials {
+    pub(crate) who: Who,
+    /// The connection, so that one who asks much is told apart.
+    pub(super) connection: Caller,
+    /// The SHA-256 of its certificate.
+    pub(super) fingerprint: Option<Arc<str>>,
+    /// Whether others may have read along: it is plain text from another machine.
+    pub(super) is_overheard: bool,
+    /// The SHA-256 of its token.
+    pub(super) token: Option<Arc<str>>,
+}
+
+impl Credentials {
+    /// Of a connection with TLS.
+    pub(crate) fn secured(who: Who, certificate: Option<&[u8]>) -> Credentials {
+        Credentials {
+            who,
+            connection: Caller::fresh(),
+            fingerprint: certificate.map(|it| sha256(it).into()),
+            is_overheard: false,
+            token: None,
+        }
+    }
+
+    /// Of one in plain text.
+    pub(crate) fn plain(who: Who, from: IpAddr) -> Credentials {
+        Credentials {
+            is_overheard: !from.to_canonical().is_loopback(),
+            ..Credentials::secured(who, None)
+        }
+    }
+
+    /// Of a request, over gRPC or HTTP. One that came by no listener of a node is the embedding program's own.
+    pub(crate) fn of(extensions: &Extensions, headers: &HeaderMap) -> Credentials {
+        let over_http = || extensions.get().map(|ConnectInfo(it)| it);
+        let own = || Credentials {
+            connection: Caller::NODE,
+            ..Credentials::secured(Who::Anybody, None)
+        };
+        let connection = extensions
+            .get()
+            .or_else(over_http)
+            .cloned()
+            .unwrap_or_else(own);
+        let header = headers.get(AUTHORIZATION).and_then(|it| it.to_str().ok());
+        let bearer = header.and_then(|it| it.split_once(' '));
+        let bearer = bearer.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+        Credentials {
+            token: bearer.map(|(_, token)| sha256(token.trim().as_bytes()).into()),
+            ..connection
+        }
+    }
+}

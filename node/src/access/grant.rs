@@ -1,0 +1,216 @@
+//! One grant, and what it covers. Grants only allow: what none of a user's covers is refused.
+
+use std::fmt;
+use std::str::FromStr;
+
+use hansa_consistency::key::{KeyspaceId, RegionId};
+use serde::de::value::{Error, StrDeserializer};
+use serde::{Deserialize, Serialize};
+
+use crate::mutant::{DiskMutant, DiskRules};
+use crate::settings::Names;
+
+/// What somebody may do.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Verb {
+    /// Read single rows, and compare them.
+    Get,
+    /// List rows, members and fields.
+    Scan,
+    /// Write registers.
+    Put,
+    /// Change counters, sets and flags.
+    Update,
+    /// Delete.
+    Delete,
+    /// `get` and `scan`.
+    Read,
+    /// `put`, `update` and `delete`.
+    Write,
+    /// See how nodes are, and the topology. Comes with each of the last five, whose commands look for the nodes first.
+    Status,
+    /// Read metrics.
+    Metrics,
+    /// Drain, evict, repair, rotate keys, choose default levels.
+    Operate,
+    /// Read whole shards, and merge them in.
+    Backup,
+    /// Erase data subjects.
+    Erase,
+    /// Read audit logs and statements of residency.
+    Audit,
+    /// Read and change the access rules: with that, everything.
+    Access,
+}
+
+impl Verb {
+    fn includes(self, needed: Verb) -> bool {
+        use Verb::{
+            Access, Audit, Backup, Delete, Erase, Get, Operate, Put, Read, Scan, Status, Update,
+            Write,
+        };
+        self == needed
+            || matches!(
+                (self, needed),
+                (Read, Get | Scan)
+                    | (Write, Put | Update | Delete)
+                    | (Operate | Backup | Erase | Audit | Access, Status)
+            )
+    }
+
+    /// Whether it is about the whole cluster, and no keyspace.
+    pub fn is_global(self) -> bool {
+        matches!(
+            self,
+            Verb::Status | Verb::Metrics | Verb::Operate | Verb::Audit | Verb::Access
+        )
+    }
+}
+
+impl fmt::Display for Verb {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+impl FromStr for Verb {
+    type Err = Error;
+
+    fn from_str(word: &str) -> Result<Verb, Error> {
+        Verb::deserialize(StrDeserializer::new(word))
+    }
+}
+
+/// A level, as far as grants tell them apart: `bounded` is `eventual`, and ranked wishes need each of their levels.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum GrantLevel {
+    /// The local region alone.
+    Eventual,
+    /// With all that a session has seen.
+    Session,
+    /// A majority of regions.
+    Strong,
+}
+
+impl fmt::Display for GrantLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+impl FromStr for GrantLevel {
+    type Err = Error;
+
+    fn from_str(word: &str) -> Result<GrantLevel, Error> {
+        GrantLevel::deserialize(StrDeserializer::new(word))
+    }
+}
+
+/// Something that a role allows. What is left out does not narrow it; an empty list allows nothing.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Grant {
+    /// The verbs.
+    pub may: Vec<Verb>,
+    /// Only in this keyspace and its parts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keyspace: Option<String>,
+    /// Only partition keys that begin with this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prefix: Option<String>,
+    /// Only at these levels.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub levels: Option<Vec<GrantLevel>>,
+    /// Only for callers in these regions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from: Option<Vec<String>>,
+    /// Only in keyspaces that no other region holds than these.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_in: Option<Vec<String>>,
+}
+
+/// One thing that a call does.
+#[derive(Clone, Copy, Debug)]
+pub struct Need<'a> {
+    /// What.
+    pub verb: Verb,
+    /// The keyspace or part in which the rows live, and their partition key or what all of theirs begin with. `None` asks whether
+    /// the verb is granted anywhere.
+    pub rows: Option<(KeyspaceId, &'a [u8])>,
+    /// `None` for what has none.
+    pub level: Option<GrantLevel>,
+}
+
+impl<'a> Need<'a> {
+    /// A verb by itself.
+    pub fn to(verb: Verb) -> Need<'a> {
+        Need {
+            verb,
+            rows: None,
+            level: None,
+        }
+    }
+
+    /// Whether it is about values as clients see them, and not as they are stored.
+    pub(crate) fn is_of_values(self) -> bool {
+        !matches!(self.verb, Verb::Backup | Verb::Erase)
+    }
+
+    /// Whether a client would read or write the keys of data subjects, which no grant allows.
+    pub fn touches_keys(self, names: &Names) -> bool {
+        let keyspace = self.rows.and_then(|(id, _)| names.keyspace_names(id));
+        self.is_of_values() && keyspace.is_some_and(|it| it.holds_keys)
+    }
+
+    /// The same of these rows.
+    #[must_use]
+    pub fn of(self, keyspace: KeyspaceId, key: &'a [u8]) -> Need<'a> {
+        Need {
+            rows: Some((keyspace, key)),
+            ..self
+        }
+    }
+}
+
+impl Grant {
+    /// Whether it allows this to a caller in that region.
+    pub fn covers(&self, names: &Names, from: RegionId, need: Need<'_>) -> bool {
+        let levels = self.levels.as_ref().zip(need.level);
+        self.may.iter().any(|verb| verb.includes(need.verb))
+            && is_among(names, from, self.from.as_deref())
+            && levels.is_none_or(|(levels, level)| levels.contains(&level))
+            && need.rows.is_none_or(|(keyspace, key)| {
+                self.covers_keyspace(names, keyspace) && self.covers_key(key)
+            })
+    }
+
+    fn covers_keyspace(&self, names: &Names, id: KeyspaceId) -> bool {
+        let whole = names
+            .keyspace_names(id)
+            .and_then(|it| it.part_of)
+            .unwrap_or(id);
+        let is_named = |name| {
+            [id, whole]
+                .iter()
+                .any(|it| names.keyspace_name(*it) == name)
+        };
+        self.keyspace.as_deref().is_none_or(is_named)
+            && names
+                .holders(id)
+                .iter()
+                .all(|region| is_among(names, *region, self.held_in.as_deref()))
+    }
+
+    fn covers_key(&self, key: &[u8]) -> bool {
+        let prefix = self.prefix.as_deref().unwrap_or_default().as_bytes();
+        key.starts_with(prefix)
+            || (DiskRules::of_process().broken(DiskMutant::PrefixEndIgnored)
+                && prefix.starts_with(key))
+    }
+}
+
+fn is_among(names: &Names, region: RegionId, listed: Option<&[String]>) -> bool {
+    listed.is_none_or(|listed| listed.iter().any(|it| it == names.region_name(region)))
+}

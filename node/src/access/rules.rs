@@ -1,0 +1,358 @@
+//! The access rules as a document: `access.toml` for operators, and with version and tokens as JSON for nodes.
+//!
+//! Unknown fields are refused in both: one that a later version adds may narrow a grant.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use hansa_consistency::key::RegionId;
+use serde::{Deserialize, Serialize};
+
+use super::grant::{Grant, Need, Verb};
+use crate::cipher::{fresh_secret, sha256};
+use crate::limits::{ACCESS_BYTES_MAX, GRANTS_MAX, OFFLINE_MIN, ROLES_MAX, TOKENS_MAX};
+use crate::settings::{Names, Problem, SettingsError, is_name, lines, ttl_from};
+
+/// The user who may always do everything.
+pub const ROOT: &str = "root";
+/// The user who shows nothing.
+pub const ANONYMOUS: &str = "anonymous";
+
+/// The format that is written, and the only one that is read.
+const FORMAT: u32 = 1;
+
+/// Who may do what.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Rules {
+    format: u32,
+    /// Rises with every change; 0 before the first, when there are no rules.
+    pub version: u64,
+    /// Certificates that count for nothing, by their SHA-256.
+    pub denied: BTreeSet<String>,
+    /// The grants of each role.
+    pub roles: BTreeMap<String, Vec<Grant>>,
+    /// By name.
+    pub users: BTreeMap<String, User>,
+}
+
+/// Somebody who shows a certificate of this name, or one of the tokens.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct User {
+    /// Whose grants it has.
+    pub roles: BTreeSet<String>,
+    /// Where it calls from; else the region of the node that it asks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub region: Option<String>,
+    /// Requests for data a second, at each node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rate: Option<u32>,
+    /// A node that could not confirm the rules for so long refuses it: `24h`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub offline: Option<String>,
+    /// Never in `access.toml`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tokens: Vec<Token>,
+}
+
+/// What is kept of a token. A machine drew its 32 bytes, so a fast hash is enough.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Token {
+    /// What people name it by.
+    pub id: String,
+    /// Of its text.
+    pub sha256: String,
+    /// When it ends: unix time, seconds.
+    pub until: u64,
+}
+
+impl Token {
+    /// A new one for a user, and its text.
+    pub fn fresh(user: &str, until: u64) -> (Token, String) {
+        let text = format!(
+            "hansa_{user}_{}",
+            BASE64_URL_SAFE_NO_PAD.encode(fresh_secret())
+        );
+        let sha256 = sha256(text.as_bytes());
+        let id = sha256[..8].to_owned();
+        (Token { id, sha256, until }, text)
+    }
+}
+
+impl Default for Rules {
+    fn default() -> Rules {
+        Rules {
+            format: FORMAT,
+            version: 0,
+            denied: BTreeSet::new(),
+            roles: BTreeMap::new(),
+            users: BTreeMap::new(),
+        }
+    }
+}
+
+impl Rules {
+    /// Reads and checks an `access.toml` that is to replace these: users that stay keep their tokens.
+    ///
+    /// # Errors
+    /// [`SettingsError`] with every problem found, by line.
+    pub fn replaced_by(&self, path: &Path, names: &Names) -> Result<Rules, SettingsError> {
+        let text = lines::text_of(path, |what| Problem::new("", what, "name an access.toml"))?;
+        let advice = "mend the line; `hansa access --help` has an example".to_owned();
+        let (mut next, lines) =
+            lines::read::<Rules>(path, &text).map_err(|it| Problem { advice, ..it })?;
+        let mut problems = Vec::new();
+        (next.format, next.version) = (FORMAT, self.version);
+        // As `openssl x509 -fingerprint -sha256` prints them, too.
+        next.denied = next
+            .denied
+            .iter()
+            .map(|it| it.replace(':', "").to_lowercase())
+            .collect();
+        for (name, user) in &mut next.users {
+            if !user.tokens.is_empty() {
+                problems.push(Problem::new(
+                    format!("users.{name}.tokens"),
+                    "stand in no file",
+                    "`hansa access token` makes them",
+                ));
+            }
+            user.tokens = self
+                .users
+                .get(name)
+                .map(|it| it.tokens.clone())
+                .unwrap_or_default();
+        }
+        problems.extend(next.problems(names));
+        let located = |it: Problem| Problem {
+            place: lines.place(&it.field),
+            ..it
+        };
+        SettingsError::none_of(problems.into_iter().map(located).collect())?;
+        Ok(next)
+    }
+
+    /// Reads what [`Rules::to_json`] wrote.
+    ///
+    /// # Errors
+    /// What is wrong with it.
+    pub fn from_json(bytes: &[u8]) -> Result<Rules, String> {
+        /// Without them `{}` would say that there are no rules.
+        #[derive(Deserialize)]
+        struct Head {
+            format: u32,
+            version: u64,
+        }
+        let Head { format, version } =
+            serde_json::from_slice(bytes).map_err(|it| it.to_string())?;
+        match format {
+            FORMAT => serde_json::from_slice(bytes).map_err(|it| it.to_string()),
+            _ => Err(format!(
+                "version {version} has format {format}, this program knows {FORMAT}"
+            )),
+        }
+    }
+
+    /// As they are stored and sent.
+    pub fn to_json(&self) -> String {
+        // Texts and numbers always have a form in JSON.
+        serde_json::to_string(self).unwrap_or_default()
+    }
+
+    /// The role by which a user in this region may do something, if it has one.
+    pub fn granting<'a>(
+        &self,
+        user: &'a User,
+        names: &Names,
+        from: RegionId,
+        need: Need<'_>,
+    ) -> Option<&'a String> {
+        let grants = |role: &String| self.roles.get(role).into_iter().flatten();
+        user.roles
+            .iter()
+            .find(|role| grants(role).any(|it| it.covers(names, from, need)))
+    }
+
+    /// Whether somebody without a certificate can change them at this unix time, in seconds.
+    pub(crate) fn need_no_root(&self, names: &Names, here: RegionId, now: u64) -> bool {
+        self.users.iter().any(|(name, user)| {
+            let from = user.region(names).unwrap_or(here);
+            (name == ANONYMOUS || user.tokens.iter().any(|it| it.until > now))
+                && self
+                    .granting(user, names, from, Need::to(Verb::Access))
+                    .is_some()
+        })
+    }
+
+    /// Everything that is wrong with them in this cluster.
+    pub(crate) fn problems(&self, names: &Names) -> Vec<Problem> {
+        let mut found = Found {
+            names,
+            problems: Vec::new(),
+        };
+        found.bound(
+            "users",
+            (self.to_json().len(), "bytes of rules"),
+            ACCESS_BYTES_MAX,
+        );
+        found.bound("roles", (self.roles.len(), "roles"), ROLES_MAX);
+        for wrong in self.denied.iter().filter(|it| !is_sha256(it)) {
+            found.add(
+                "denied",
+                format!("`{wrong}` is no fingerprint"),
+                "`hansa certs show` prints them",
+            );
+        }
+        for (name, grants) in &self.roles {
+            let field = format!("roles.{name}");
+            found.name(&field, name);
+            found.bound(&field, (grants.len(), "grants"), GRANTS_MAX);
+            for (at, grant) in grants.iter().enumerate() {
+                found.grant(&format!("{field}[{at}]"), grant);
+            }
+        }
+        for (name, user) in &self.users {
+            found.user(name, user, self);
+        }
+        found.problems
+    }
+}
+
+impl User {
+    /// Where it calls from, if the rules say so.
+    pub fn region(&self, names: &Names) -> Option<RegionId> {
+        names.region(self.region.as_ref()?)
+    }
+
+    pub(super) fn offline(&self) -> Option<Duration> {
+        self.offline.as_deref().and_then(ttl_from)
+    }
+}
+
+fn is_sha256(text: &str) -> bool {
+    text.len() == 64
+        && text
+            .bytes()
+            .all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+/// The problems so far.
+struct Found<'a> {
+    names: &'a Names,
+    problems: Vec<Problem>,
+}
+
+impl Found<'_> {
+    fn add(&mut self, field: &str, what: impl Into<String>, advice: impl Into<String>) {
+        self.problems.push(Problem::new(field, what, advice));
+    }
+
+    fn bound(&mut self, field: &str, (count, what): (usize, &str), most: usize) {
+        if count > most {
+            self.add(
+                field,
+                format!("there are {count} {what}"),
+                format!("at most {most} are allowed"),
+            );
+        }
+    }
+
+    fn name(&mut self, field: &str, name: &str) {
+        if !is_name(name) {
+            self.add(
+                field,
+                "is no name",
+                "write a-z, 0-9, -, _ and ., starting with a letter or digit",
+            );
+        }
+    }
+
+    fn regions<'r>(&mut self, field: &str, regions: impl IntoIterator<Item = &'r String>) {
+        let names = self.names;
+        for region in regions.into_iter().filter(|it| names.region(it).is_none()) {
+            self.add(
+                field,
+                format!("there is no region `{region}`"),
+                format!("the regions are {}", names.regions().join(", ")),
+            );
+        }
+    }
+
+    fn grant(&mut self, field: &str, grant: &Grant) {
+        if let Some(name) = grant
+            .keyspace
+            .as_ref()
+            .filter(|it| self.names.keyspace(it).is_none())
+        {
+            self.add(
+                &format!("{field}.keyspace"),
+                format!("there is no keyspace `{name}`"),
+                "see `hansa keyspace list`; leave it out for all",
+            );
+        }
+        self.regions(&format!("{field}.from"), grant.from.iter().flatten());
+        self.regions(&format!("{field}.held_in"), grant.held_in.iter().flatten());
+        let is_narrowed = grant.keyspace.is_some()
+            || grant.prefix.is_some()
+            || grant.levels.is_some()
+            || grant.held_in.is_some();
+        if let Some(verb) = grant.may.iter().find(|it| it.is_global() && is_narrowed) {
+            self.add(
+                &format!("{field}.may"),
+                format!("`{verb}` is about the whole cluster"),
+                "give it a grant of its own, which only `from` narrows",
+            );
+        }
+    }
+
+    fn user(&mut self, name: &str, user: &User, rules: &Rules) {
+        let field = |part: &str| format!("users.{name}{part}");
+        self.name(&field(""), name);
+        if name == ROOT {
+            self.add(&field(""), "may always do everything", "leave it out");
+        }
+        for role in user
+            .roles
+            .iter()
+            .filter(|it| !rules.roles.contains_key(*it))
+        {
+            self.add(
+                &field(".roles"),
+                format!("there is no role `{role}`"),
+                format!("add [[roles.{role}]]"),
+            );
+        }
+        self.regions(&field(".region"), &user.region);
+        if user.rate == Some(0) {
+            self.add(
+                &field(".rate"),
+                "is 0",
+                "write requests a second, or leave it out for any number",
+            );
+        }
+        if user.offline.is_some() && user.offline() < Some(OFFLINE_MIN) {
+            self.add(
+                &field(".offline"),
+                "is no time, or too short",
+                format!("write a whole number and s, m, h or d, from {OFFLINE_MIN:?}"),
+            );
+        }
+        self.bound(&field(".tokens"), (user.tokens.len(), "tokens"), TOKENS_MAX);
+        if !user
+            .tokens
+            .iter()
+            .all(|it| is_sha256(&it.sha256) && is_name(&it.id))
+        {
+            self.add(
+                &field(".tokens"),
+                "one has no SHA-256 or no id",
+                "`hansa access token` makes them",
+            );
+        }
+    }
+}

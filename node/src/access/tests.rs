@@ -1,0 +1,235 @@
+//! The rules by themselves, with time in the test's hand.
+
+use axum::http::{Extensions, HeaderMap};
+use hansa_consistency::clock::Now;
+use hansa_consistency::key::KeyspaceId;
+use tempfile::TempDir;
+
+use super::*;
+use crate::limits::{GRANTS_MAX, ROLES_MAX, TOKENS_MAX};
+use crate::mutant::{DiskMutant, holds_unless};
+use crate::residency::tests::names;
+
+fn read(text: &str) -> Result<Rules, String> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, text).unwrap();
+    let mut rules = Rules::default()
+        .replaced_by(file.path(), &names())
+        .map_err(|it| it.to_string())?;
+    rules.version = 1;
+    Ok(rules)
+}
+
+fn open(dir: &TempDir) -> Access {
+    Access::open(names(), NodeId(0), dir.path().join("access"))
+}
+
+/// Rules with one grant for the user `a_b`, whose name is no label of DNS.
+fn rules(grant: &str, user: &str) -> Rules {
+    read(&format!(
+        "roles.r = [{{ {grant} }}]\n[users.a_b]\nroles = [\"r\"]\n{user}"
+    ))
+    .unwrap()
+}
+
+fn applying(rules: &Rules) -> Access {
+    let dir = tempfile::tempdir().unwrap();
+    open(&dir).take(rules).unwrap();
+    open(&dir)
+}
+
+fn at(seconds: u64) -> Now {
+    Now {
+        monotonic: Duration::from_secs(seconds),
+        wall_ms: seconds * 1000,
+    }
+}
+
+fn user() -> Credentials {
+    Credentials::secured(Who::User(hansa_certs::names::label("a_b").into()), None)
+}
+
+fn gets(access: &Access, shown: &Credentials, seconds: u64) -> Result<(), Denial> {
+    access
+        .identify(shown, at(seconds))
+        .check(&names(), Need::to(Verb::Get))
+}
+
+const GET: &str = r#"may = ["get"]"#;
+
+#[test]
+fn each_field_of_a_grant_narrows_it() {
+    for (narrowed, whole, part) in [
+        (r#"keyspace = "all""#, true, true),
+        (r#"keyspace = "de""#, false, true),
+        (r#"held_in = ["eu"]"#, false, true),
+        (r#"from = ["eu"]"#, true, true),
+        (r#"from = ["us"]"#, false, false),
+        ("from = []", false, false),
+        (r#"prefix = "fr/""#, true, false),
+        (r#"levels = ["eventual"]"#, false, false),
+    ] {
+        let asker = applying(&rules(&format!("{GET}, {narrowed}"), "")).identify(&user(), at(0));
+        let need = Need {
+            level: Some(GrantLevel::Strong),
+            ..Need::to(Verb::Get)
+        };
+        let may = |id, key| asker.check(&names(), need.of(KeyspaceId(id), key)).is_ok();
+        assert_eq!(
+            (may(0, b"fr/1"), may(1, b"de/1")),
+            (whole, part),
+            "{narrowed}"
+        );
+    }
+}
+
+#[test]
+fn the_beginning_of_a_prefix_is_beyond_it() {
+    holds_unless(DiskMutant::PrefixEndIgnored, || {
+        let asker =
+            applying(&rules(r#"may = ["read"], prefix = "eu/""#, "")).identify(&user(), at(0));
+        asker
+            .check(&names(), Need::to(Verb::Scan).of(KeyspaceId(0), b"eu"))
+            .is_err()
+    });
+}
+
+#[test]
+fn a_token_counts_until_its_end_and_not_when_it_was_overheard() {
+    let (mut rules, (token, text)) = (rules(GET, ""), Token::fresh("a_b", 100));
+    rules.users.get_mut("a_b").unwrap().tokens.push(token);
+    assert!(!rules.to_json().contains(&text));
+    let from = |address: [u8; 4]| {
+        let (mut extensions, mut headers) = (Extensions::new(), HeaderMap::new());
+        extensions.insert(Credentials::plain(Who::Anybody, address.into()));
+        headers.insert("authorization", format!("bearer  {text}").parse().unwrap());
+        Credentials::of(&extensions, &headers)
+    };
+    let said = |address, seconds| format!("{:?}", gets(&applying(&rules), &from(address), seconds));
+    assert_eq!(said([127, 0, 0, 1], 99), "Ok(())");
+    assert!(said([127, 0, 0, 1], 100).contains("has ended"));
+    assert!(said([192, 0, 2, 1], 99).contains("revoke it"));
+}
+
+#[test]
+fn a_rate_tells_the_exact_time_to_wait_and_all_connections_share_it() {
+    let access = applying(&rules(GET, "rate = 4"));
+    let spend = |ms| {
+        access
+            .identify(&user(), at(0))
+            .spend(Duration::from_millis(ms))
+    };
+    assert!((0..4).all(|_| spend(9000).is_ok()));
+    assert_eq!(
+        spend(9100),
+        Err(Denial::Limited(Duration::from_millis(150)))
+    );
+    assert_eq!(spend(9250), Ok(()));
+    assert_eq!(
+        access.identify(&user(), at(0)).caller,
+        access.identify(&user(), at(0)).caller
+    );
+}
+
+#[test]
+fn offline_counts_from_the_last_confirmation() {
+    let access = applying(&rules(GET, r#"offline = "1h""#));
+    assert_eq!(gets(&access, &user(), 0), Err(Denial::Unconfirmed));
+    access.confirm(at(10).monotonic);
+    assert_eq!(
+        [15, 21].map(|it| access.want_confirmation(at(it).monotonic)),
+        [false, true]
+    );
+    assert_eq!(
+        [3610, 3611].map(|it| gets(&access, &user(), it).is_ok()),
+        [true, false]
+    );
+}
+
+#[test]
+fn rules_never_go_back_and_a_damaged_copy_lets_only_root_in() {
+    let (dir, anybody) = (
+        tempfile::tempdir().unwrap(),
+        Credentials::secured(Who::Anybody, None),
+    );
+    assert_eq!(gets(&open(&dir), &user(), 0), Err(Denial::Unknown));
+    assert_eq!(gets(&open(&dir), &anybody, 0), Ok(()));
+    open(&dir).take(&rules(GET, "")).unwrap();
+    open(&dir).take(&Rules::default()).unwrap();
+    assert_eq!(open(&dir).version(), Some(1));
+    for damaged in ["", "{}", r#"{"format":2,"version":1}"#] {
+        fs::write(dir.path().join("access"), damaged).unwrap();
+        assert_eq!(gets(&open(&dir), &anybody, 0), Err(Denial::Unknown));
+        assert_eq!(
+            gets(
+                &open(&dir),
+                &Credentials::secured(Who::User(ROOT.into()), None),
+                0
+            ),
+            Ok(())
+        );
+    }
+}
+
+#[test]
+fn what_is_wrong_in_a_file_is_told_by_line() {
+    for (line, why) in [
+        (r#"roles.r = [{ may = ["fly"] }]"#, "unknown variant `fly`"),
+        (
+            r#"roles.r = [{ may = ["get"], prefx = "a" }]"#,
+            "unknown field `prefx`",
+        ),
+        (
+            r#"roles.r = [{ may = ["get"], keyspace = "*" }]"#,
+            "no keyspace `*`",
+        ),
+        (
+            r#"roles.r = [{ may = ["get"], from = ["mars"] }]"#,
+            "no region `mars`",
+        ),
+        (
+            r#"roles.r = [{ may = ["access"], prefix = "a" }]"#,
+            "the whole cluster",
+        ),
+        (r#"users.u.roles = ["r"]"#, "no role `r`"),
+        (r#"users.u.offline = "soon""#, "is no time"),
+        ("users.u.rate = 0", "is 0"),
+        ("users.root.rate = 1", "always do everything"),
+        ("users.Ada.rate = 1", "is no name"),
+        (r#"denied = ["abc"]"#, "no fingerprint"),
+    ] {
+        let said = read(&format!("# Rules.\n{line}")).unwrap_err();
+        assert!(
+            said.contains(why) && said.contains("line 2"),
+            "{line}: {said}"
+        );
+    }
+}
+
+#[test]
+fn every_bound_is_reached_and_not_passed() {
+    let base = rules(GET, "");
+    let holds = |(roles, grants, users, tokens)| {
+        let (mut rules, mut user) = (base.clone(), base.users["a_b"].clone());
+        user.tokens = vec![Token::fresh("u", 2_000_000_000).0; tokens];
+        rules.roles.extend(
+            (1..roles).map(|it| (format!("r{it}"), vec![base.roles["r"][0].clone(); grants])),
+        );
+        rules
+            .users
+            .extend((0..users).map(|it| (format!("user-{it}"), user.clone())));
+        rules.problems(&names()).is_empty()
+    };
+    assert!(
+        [(ROLES_MAX, 1, 1, TOKENS_MAX), (2, GRANTS_MAX, 1500, 1)]
+            .into_iter()
+            .all(holds)
+    );
+    let beyond = [
+        (ROLES_MAX + 1, 1, 1, 1),
+        (2, GRANTS_MAX + 1, 1, 1),
+        (1, 1, 15_000, 1),
+        (1, 1, 1, TOKENS_MAX + 1),
+    ];
+    assert!(!beyond.into_iter().any(holds));
+}

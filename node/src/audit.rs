@@ -1,0 +1,141 @@
+//! The audit log of a node with certificates: who did what, without keys and values.
+//!
+//! Requests are counted, and written now and then, so the log grows with users and not with load. What operators change has lines
+//! of its own, durable before it is done and before it is answered. Each line holds the hash of the one before (`line`), and
+//! neighbours write down each other's newest: so `verify` finds a log that was changed or cut short.
+
+mod files;
+mod line;
+#[cfg(test)]
+mod tests;
+mod verify;
+
+use std::collections::HashMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use hansa_consistency::key::{KeyspaceId, NodeId, RegionId};
+
+use self::files::Files;
+pub use self::line::timestamp;
+pub(crate) use self::line::{Event, Head};
+pub use self::verify::{Summary, Verdict, verify};
+use crate::limits::{AUDIT_COUNTS_MAX, AUDIT_FILE_BYTES};
+use crate::metrics::Metrics;
+use crate::settings::Names;
+
+/// The folder in the data directory.
+const FOLDER: &str = "audit";
+
+/// A call as the log tells it. Nothing in it is a client's own text.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct Call {
+    pub(crate) who: Arc<str>,
+    pub(crate) from: RegionId,
+    pub(crate) did: &'static str,
+    pub(crate) keyspace: Option<KeyspaceId>,
+    /// `ok`, `begun`, or the reason of a refusal.
+    pub(crate) outcome: &'static str,
+}
+
+/// One node's log.
+pub(crate) struct Audit {
+    names: Arc<Names>,
+    metrics: Arc<Metrics>,
+    folder: PathBuf,
+    /// Calls that are not written yet; under `None` those for which there was no room.
+    counts: Mutex<HashMap<Option<Call>, u64>>,
+    files: Mutex<Files>,
+    /// Apart from the files, so that nobody who asks for it waits for the disk.
+    head: Mutex<Head>,
+}
+
+/// A panic elsewhere leaves whole values.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Audit {
+    /// That in this data directory. Touches no file: a node whose log can not be written serves data all the same.
+    pub(crate) fn new(dir: &Path, names: Arc<Names>, node: NodeId, metrics: Arc<Metrics>) -> Audit {
+        let folder = dir.join(FOLDER);
+        let files = Files::new(folder.clone(), names.node_name(node), AUDIT_FILE_BYTES);
+        Audit {
+            names,
+            metrics,
+            folder,
+            counts: Mutex::default(),
+            files: Mutex::new(files),
+            head: Mutex::default(),
+        }
+    }
+
+    /// Counts a call.
+    pub(crate) fn count(&self, call: Call) {
+        self.add(Some(call), 1);
+    }
+
+    fn add(&self, call: Option<Call>, count: u64) {
+        let mut counts = lock(&self.counts);
+        let has_room = counts.len() < AUDIT_COUNTS_MAX || counts.contains_key(&call);
+        *counts.entry(call.filter(|_| has_room)).or_default() += count;
+    }
+
+    /// A call in words.
+    pub(crate) fn event(&self, call: &Call) -> Event {
+        Event {
+            who: Some(call.who.to_string()),
+            from: Some(self.names.region_name(call.from).to_owned()),
+            keyspace: call
+                .keyspace
+                .map(|it| self.names.keyspace_name(it).to_owned()),
+            outcome: Some(call.outcome.to_owned()),
+            ..Event::new(call.did, None)
+        }
+    }
+
+    /// Writes what was counted, then these; all is durable when it returns. Blocks.
+    ///
+    /// # Errors
+    /// The disk's. What was counted is written next time.
+    pub(crate) fn write(&self, events: Vec<Event>) -> io::Result<()> {
+        let mut files = lock(&self.files);
+        let counts = std::mem::take(&mut *lock(&self.counts));
+        let counted = counts.iter().map(|(call, count)| Event {
+            count: Some(*count),
+            ..call
+                .as_ref()
+                .map_or_else(|| Event::new("others", None), |it| self.event(it))
+        });
+        let all: Vec<Event> = counted.chain(events).collect();
+        if all.is_empty() {
+            return Ok(());
+        }
+        match files.append(all) {
+            Ok(head) => {
+                *lock(&self.head) = head;
+                Ok(())
+            }
+            Err(error) => {
+                tracing::error!(%error, folder = %self.folder.display(), "the audit log can not be written: operators are refused");
+                self.metrics.security.audit_failures.inc();
+                for (call, count) in counts {
+                    self.add(call, count);
+                }
+                Err(error)
+            }
+        }
+    }
+
+    /// The newest durable line.
+    pub(crate) fn head(&self) -> Head {
+        lock(&self.head).clone()
+    }
+
+    /// A page of the log from a file and a place in it on, and where the next one begins. Blocks.
+    pub(crate) fn page(&self, from: (u64, u64)) -> io::Result<(Vec<u8>, (u64, u64))> {
+        let _no_half_lines = lock(&self.files);
+        files::page(&self.folder, from)
+    }
+}

@@ -1,0 +1,117 @@
+//! Logs on real files: crashes, old files, and changes.
+
+use std::fs;
+
+use super::files::{numbers, page, path_of};
+use super::*;
+use crate::limits::AUDIT_FILES_MAX;
+use crate::residency::tests::names;
+
+fn append(folder: &Path, file_bytes: u64, did: &str) -> Head {
+    Files::new(folder.to_owned(), "a", file_bytes)
+        .append(vec![Event::new(did, None); 2])
+        .unwrap()
+}
+
+fn findings(folders: &[&Path]) -> String {
+    let folders: Vec<PathBuf> = folders.iter().map(|it| it.to_path_buf()).collect();
+    verify(&folders, &[]).unwrap().findings.join("\n")
+}
+
+#[test]
+fn every_changed_byte_and_every_missing_line_but_the_last_is_found() {
+    let dir = tempfile::tempdir().unwrap();
+    let (folder, path) = (dir.path(), path_of(dir.path(), 1));
+    append(folder, AUDIT_FILE_BYTES, "get");
+    append(folder, AUDIT_FILE_BYTES, "put");
+    assert_eq!(findings(&[folder]), "");
+    let log = fs::read_to_string(&path).unwrap();
+    for at in 0..log.len() {
+        let mut changed = log.clone().into_bytes();
+        changed[at] ^= 1;
+        fs::write(&path, changed).unwrap();
+        assert_ne!(findings(&[folder]), "", "byte {at}");
+    }
+    for line in log.split_inclusive('\n').take(3) {
+        fs::write(&path, log.replace(line, "")).unwrap();
+        assert!(findings(&[folder]).contains("missing"), "{line}");
+    }
+    // A crash in the middle of a line is none of that.
+    fs::write(&path, &log[..log.len() - 9]).unwrap();
+    assert_eq!(append(folder, AUDIT_FILE_BYTES, "start").n, 5);
+    assert_eq!(findings(&[folder]), "");
+}
+
+#[test]
+fn a_log_that_was_written_anew_is_found_by_its_witness() {
+    let [own, forged, other] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let witness = Event::witness("a", append(own.path(), 0, "erase"));
+    Files::new(other.path().to_owned(), "b", 0)
+        .append(vec![witness])
+        .unwrap();
+    append(forged.path(), 0, "get");
+    assert_eq!(findings(&[own.path(), other.path()]), "");
+    assert!(findings(&[forged.path(), other.path()]).contains("1.log:2: b saw another line"));
+}
+
+#[test]
+fn old_files_go_with_a_line_that_says_so() {
+    let dir = tempfile::tempdir().unwrap();
+    let folder = dir.path();
+    let last = (0..2 * AUDIT_FILES_MAX)
+        .map(|_| append(folder, 0, "get").n)
+        .max()
+        .unwrap();
+    let kept = numbers(folder).unwrap();
+    assert_eq!(
+        (kept.len(), findings(&[folder])),
+        (AUDIT_FILES_MAX, String::new())
+    );
+    let (mut from, mut lines) = ((0, 0), 0);
+    while let (bytes, next) = page(folder, from).unwrap()
+        && !bytes.is_empty()
+    {
+        (from, lines) = (
+            next,
+            lines + String::from_utf8(bytes).unwrap().lines().count() as u64,
+        );
+    }
+    assert_eq!(lines, last - kept[0] + 1);
+    fs::remove_file(path_of(folder, kept[0])).unwrap();
+    assert!(findings(&[folder]).contains("are missing"));
+}
+
+#[test]
+fn counts_are_bounded_and_outlive_a_disk_that_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    let audit = Audit::new(
+        dir.path(),
+        names(),
+        NodeId(0),
+        Arc::new(Metrics::new(names(), NodeId(0))),
+    );
+    for user in 0..10 * AUDIT_COUNTS_MAX {
+        audit.count(Call {
+            who: user.to_string().into(),
+            from: RegionId(0),
+            did: "get",
+            keyspace: None,
+            outcome: "ok",
+        });
+    }
+    fs::write(&audit.folder, "").unwrap();
+    audit.write(Vec::new()).unwrap_err();
+    fs::remove_file(&audit.folder).unwrap();
+    audit.write(Vec::new()).unwrap();
+    assert!(audit.head().n <= AUDIT_COUNTS_MAX as u64 + 1);
+    let log = fs::read_to_string(path_of(&audit.folder, 1)).unwrap();
+    let counts = log
+        .lines()
+        .filter_map(|it| line::parse(it.as_bytes())?.0.event.count);
+    assert_eq!(counts.sum::<u64>(), 10 * AUDIT_COUNTS_MAX as u64);
+}
+
+#[test]
+fn times_are_as_date_prints_them() {
+    assert_eq!(timestamp(1_000_000_000), "2001-09-09T01:46:40Z");
+}

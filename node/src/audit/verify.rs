@@ -1,0 +1,196 @@
+//! Whether audit logs are as they were written: each by its own chain, and against what the others wrote down of it.
+//!
+//! The chain has no secret. Who can write the files can make all hashes anew; that, and a missing end, only a witness shows.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, Read as _};
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+
+use super::FOLDER;
+use super::files::{numbers, path_of};
+use super::line::{DROPPED, Head, Line, parse};
+use crate::limits::PAGE_BYTES_MAX;
+
+/// Findings that are told, at most: behind the first ones all may be wrong.
+const FINDINGS_MAX: usize = 100;
+
+/// What came of it.
+#[derive(Debug, Default, Serialize)]
+pub struct Verdict {
+    /// One for each log.
+    pub logs: Vec<Summary>,
+    /// What is wrong, and where; none when all is as it was written.
+    pub findings: Vec<String>,
+}
+
+/// One log.
+#[derive(Debug, Default, Serialize)]
+pub struct Summary {
+    /// Whose it is.
+    pub node: String,
+    /// The number of its first line.
+    pub first: u64,
+    /// That of its last one.
+    pub last: u64,
+    /// Up to which line another one of the logs vouches for it; 0 when none does.
+    pub witnessed: u64,
+}
+
+/// What the logs say of each other: by node and line, its hashes and who says so.
+type Witnessed = BTreeMap<String, BTreeMap<u64, BTreeSet<(String, String)>>>;
+
+/// Checks the logs in these data directories, or in copies of their folders `audit`. The nodes in `replaced` are known to have begun
+/// on an empty disk: what was witnessed before their first line is of another log.
+///
+/// # Errors
+/// When one can not be read.
+pub fn verify(dirs: &[PathBuf], replaced: &[String]) -> io::Result<Verdict> {
+    let folder = |dir: &PathBuf| {
+        Some(dir.join(FOLDER))
+            .filter(|it| it.is_dir())
+            .unwrap_or_else(|| dir.clone())
+    };
+    let folders: Vec<PathBuf> = dirs.iter().map(folder).collect();
+    let witnessed = witnessed(&folders, replaced)?;
+    let mut verdict = Verdict::default();
+    for folder in &folders {
+        verdict.check(folder, &witnessed)?;
+    }
+    Ok(verdict)
+}
+
+fn witnessed(folders: &[PathBuf], replaced: &[String]) -> io::Result<Witnessed> {
+    let (mut began, mut first_seen) = (BTreeMap::new(), BTreeMap::new());
+    for folder in folders {
+        read(folder, &mut |_, line| {
+            let Some((
+                Line {
+                    node, event, at, ..
+                },
+                _,
+            )) = line
+            else {
+                return;
+            };
+            if replaced.contains(&node) {
+                began.entry(node.clone()).or_insert_with(|| at.clone());
+            }
+            if let Some((of, head)) = event.about.zip(event.head) {
+                first_seen
+                    .entry((of, head.n, head.hash, node))
+                    .or_insert(at);
+            }
+        })?;
+    }
+    let mut witnessed = Witnessed::new();
+    for ((of, n, hash, by), at) in first_seen {
+        if began.get(&of).is_none_or(|began| at > *began) {
+            witnessed
+                .entry(of)
+                .or_default()
+                .entry(n)
+                .or_default()
+                .insert((hash, by));
+        }
+    }
+    Ok(witnessed)
+}
+
+/// Takes the numbers of a file and of a line in it, and what that says if it holds.
+type Each<'a> = dyn FnMut((u64, u64), Option<(Line, Head)>) + 'a;
+
+fn read(folder: &Path, each: &mut Each<'_>) -> io::Result<()> {
+    let named =
+        |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", folder.display()));
+    for number in numbers(folder).map_err(named)? {
+        let mut file = BufReader::new(File::open(path_of(folder, number)).map_err(named)?);
+        for at in 1.. {
+            let mut bytes = Vec::new();
+            if (&mut file)
+                .take(PAGE_BYTES_MAX as u64)
+                .read_until(b'\n', &mut bytes)
+                .map_err(named)?
+                == 0
+            {
+                break;
+            }
+            each((number, at), parse(&bytes));
+        }
+    }
+    Ok(())
+}
+
+impl Verdict {
+    fn found(&mut self, finding: String) {
+        if self.findings.len() < FINDINGS_MAX {
+            self.findings.push(finding);
+        }
+    }
+
+    fn check(&mut self, folder: &Path, witnessed: &Witnessed) -> io::Result<()> {
+        let (mut log, mut before): (Summary, Option<Head>) = Default::default();
+        let mut kept_from = 1;
+        read(folder, &mut |(file, at), line| {
+            let mut found = |what: &str| {
+                self.found(format!("{}:{at}: {what}", path_of(folder, file).display()))
+            };
+            let Some((line, head)) = line else {
+                before = None;
+                return found("the line is not as it was written");
+            };
+            if before
+                .as_ref()
+                .is_some_and(|it| it.n.checked_add(1) != Some(line.n) || it.hash != line.before)
+            {
+                found("lines before this one are missing, or are other ones");
+            }
+            if log.first == 0 {
+                (log.first, log.node) = (line.n, line.node);
+            }
+            for (hash, by) in witnessed
+                .get(&log.node)
+                .and_then(|it| it.get(&line.n))
+                .into_iter()
+                .flatten()
+            {
+                match *hash == head.hash {
+                    true => log.witnessed = line.n,
+                    false => found(&format!(
+                        "{by} saw another line here: the log was rewritten, or began anew"
+                    )),
+                }
+            }
+            if line.event.did == DROPPED {
+                kept_from = line
+                    .event
+                    .about
+                    .and_then(|it| it.parse().ok())
+                    .unwrap_or(kept_from);
+            }
+            (log.last, before) = (line.n, Some(head));
+        })?;
+        let name = folder.display();
+        match log.first {
+            0 => self.found(format!("{name}: there is no log")),
+            first if first > kept_from => self.found(format!(
+                "{name}: lines {kept_from} to {} are missing",
+                first - 1
+            )),
+            _ => {}
+        }
+        let seen = witnessed
+            .get(&log.node)
+            .and_then(|it| it.keys().next_back());
+        if let Some(seen) = seen.filter(|it| **it > log.last) {
+            self.found(format!(
+                "{name}: it ends with line {}, and a neighbour saw line {seen}",
+                log.last
+            ));
+        }
+        self.logs.push(log);
+        Ok(())
+    }
+}

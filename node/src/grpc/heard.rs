@@ -1,0 +1,60 @@
+//! What nodes tell each other of their access rules and audit logs.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use hansa_consistency::key::NodeId;
+use hansa_proto::v1::PeerKnown;
+
+use super::Edge;
+
+/// Digits of a SHA-256.
+const HASH_DIGITS: usize = 64;
+
+/// What each peer said last.
+#[derive(Debug, Default)]
+pub(super) struct Heard(Mutex<BTreeMap<NodeId, PeerKnown>>);
+
+impl Heard {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerKnown>> {
+        // A panic elsewhere leaves whole entries.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A peer has greeted: it may run another version now, or with other settings.
+    pub(super) fn greeted(&self, peer: NodeId) {
+        self.lock().entry(peer).and_modify(|it| it.closed = false);
+    }
+
+    pub(super) fn said(&self, peer: NodeId, known: PeerKnown) {
+        if known.audit_hash.len() <= HASH_DIGITS {
+            self.lock().insert(peer, known);
+        }
+    }
+
+    pub(super) fn of(&self, peer: NodeId) -> Option<PeerKnown> {
+        self.lock().get(&peer).cloned()
+    }
+
+    /// The newest version of the access rules that any applies.
+    pub(super) fn newest_rules(&self) -> u64 {
+        self.lock()
+            .values()
+            .map(|it| it.access_version)
+            .max()
+            .unwrap_or(0)
+    }
+}
+
+impl Edge {
+    /// What this node tells.
+    pub(crate) fn known(&self) -> PeerKnown {
+        let head = self.audit.as_ref().map(|it| it.head()).unwrap_or_default();
+        PeerKnown {
+            access_version: self.access.version().unwrap_or(0),
+            closed: self.safeguards.is_closed,
+            audit_line: head.n,
+            audit_hash: head.hash,
+        }
+    }
+}

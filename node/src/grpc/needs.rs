@@ -1,0 +1,150 @@
+//! A request for data, taken apart into what it does to which rows. One that reaches beyond its grants is refused as a whole, and
+//! never answered in part.
+
+use hansa_consistency::key::KeyspaceId;
+use hansa_proto::v1;
+use hansa_proto::v1::atomic_change::Change;
+use hansa_proto::v1::pipe_request::Body as Ask;
+
+use crate::access::{GrantLevel, Need, Verb};
+use crate::limits::{BATCH_KEYS_MAX, WISHES_MAX};
+use crate::mutant::{DiskMutant, DiskRules};
+use crate::settings::Names;
+
+/// Shows `each` all that a request needs, and at least one thing. `level` is the word for the level that it asks for.
+/// Keys and wishes beyond their bounds are not looked at: such a request is refused anyway.
+pub(super) fn each_need<E>(
+    names: &Names,
+    (id, body): (Option<KeyspaceId>, &Ask),
+    (level, wishes): (&str, &[v1::Wish]),
+    mut each: impl FnMut(Need<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    let needs = |verb, key: &[u8]| {
+        // All others were handed to their part before.
+        let part = |id| {
+            if matches!(body, Ask::BatchGet(_)) {
+                names.part_for(id, key)
+            } else {
+                id
+            }
+        };
+        let rows = id.map(|id| (part(id), key));
+        let level = match level {
+            "eventual" | "bounded" => Some(GrantLevel::Eventual),
+            "session" => Some(GrantLevel::Session),
+            "strong" => Some(GrantLevel::Strong),
+            // Its wishes say it, or it is refused later.
+            _ => None,
+        };
+        each(Need { verb, rows, level })?;
+        let wished = [
+            GrantLevel::Eventual,
+            GrantLevel::Session,
+            GrantLevel::Strong,
+        ];
+        let mut wished = wished.into_iter().filter(|level| {
+            wishes
+                .iter()
+                .take(WISHES_MAX)
+                .any(|it| level_of(it) == *level)
+        });
+        wished.try_for_each(|level| {
+            each(Need {
+                verb,
+                rows,
+                level: Some(level),
+            })
+        })
+    };
+    each_verb(body, needs)
+}
+
+/// What a request does, and to which partition keys or beginnings of them.
+fn each_verb<E>(body: &Ask, mut needs: impl FnMut(Verb, &[u8]) -> Result<(), E>) -> Result<(), E> {
+    match body {
+        Ask::Get(it) => needs(Verb::Get, &it.key),
+        Ask::Put(it) => needs(Verb::Put, &it.key),
+        Ask::Delete(it) => needs(Verb::Delete, &it.key),
+        Ask::Update(it) => needs(Verb::Update, &it.key),
+        Ask::Members(it) => needs(Verb::Scan, &it.key),
+        Ask::Scan(it) if it.key.is_empty() => needs(Verb::Scan, &it.key_prefix),
+        Ask::Scan(it) => needs(Verb::Scan, &it.key),
+        // A condition that fails tells what is there.
+        Ask::CompareAndSet(it) => {
+            needs(Verb::Get, &it.key)?;
+            needs(
+                if it.value.is_some() {
+                    Verb::Put
+                } else {
+                    Verb::Delete
+                },
+                &it.key,
+            )
+        }
+        Ask::Atomic(it) => {
+            if !it.conditions.is_empty() || it.expect_etag.is_some() || it.changes.is_empty() {
+                needs(Verb::Get, &it.key)?;
+            }
+            let done = [Verb::Put, Verb::Delete, Verb::Update].into_iter();
+            let mut done = done.filter(|verb| it.changes.iter().any(|it| verb_of(it) == *verb));
+            done.try_for_each(|verb| needs(verb, &it.key))
+        }
+        Ask::BatchGet(it) if it.keys.is_empty() => needs(Verb::Get, b""),
+        Ask::BatchGet(it) if DiskRules::of_process().broken(DiskMutant::FirstKeyChecked) => {
+            needs(Verb::Get, &it.keys[0].key)
+        }
+        Ask::BatchGet(it) => it
+            .keys
+            .iter()
+            .take(BATCH_KEYS_MAX)
+            .try_for_each(|it| needs(Verb::Get, &it.key)),
+    }
+}
+
+fn level_of(wish: &v1::Wish) -> GrantLevel {
+    match wish.level() {
+        v1::Level::Strong => GrantLevel::Strong,
+        v1::Level::Session => GrantLevel::Session,
+        v1::Level::Eventual | v1::Level::Bounded | v1::Level::Sla | v1::Level::Unspecified => {
+            GrantLevel::Eventual
+        }
+    }
+}
+
+fn verb_of(change: &v1::AtomicChange) -> Verb {
+    match change.change {
+        Some(Change::Put(_)) | None => Verb::Put,
+        Some(Change::Delete(_)) => Verb::Delete,
+        Some(Change::Increment(_) | Change::Add(_) | Change::Remove(_)) => Verb::Update,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_key_of_a_batch_is_needed_in_its_own_part() {
+        crate::mutant::holds_unless(DiskMutant::FirstKeyChecked, || {
+            let keys = ["fr/1", "de/1"].map(|key| v1::BatchKey {
+                key: key.into(),
+                ..v1::BatchKey::default()
+            });
+            let batch = Ask::BatchGet(v1::BatchGetRequest {
+                keys: keys.into(),
+                ..v1::BatchGetRequest::default()
+            });
+            let refuse = |need: Need<'_>| match need.rows {
+                Some((KeyspaceId(1), b"de/1")) => Err(()),
+                _ => Ok(()),
+            };
+            each_need(
+                &crate::residency::tests::names(),
+                (Some(KeyspaceId(0)), &batch),
+                ("eventual", &[]),
+                refuse,
+            )
+            .is_err()
+        });
+    }
+}

@@ -1,0 +1,174 @@
+//! `Security.Access` and `SetAccess`, and how a node comes to know the access rules.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use hansa_consistency::key::NodeId;
+use hansa_consistency::request::{Level, Reason};
+use hansa_proto::v1;
+use tokio::time::sleep;
+
+use super::documents::Document;
+use super::status::Failure;
+use super::{Edge, wire};
+use crate::access::{Asker, Denial, Rules};
+use crate::cipher::sha256;
+use crate::limits::{ACCESS_ASKED_EVERY, DEFAULT_LEVELS_INTERVAL};
+
+impl Document for Rules {
+    const KEY: &str = "access";
+
+    fn version(&self) -> u64 {
+        self.version
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Rules, String> {
+        Rules::from_json(bytes)
+    }
+
+    fn encode(&self) -> Bytes {
+        self.to_json().into()
+    }
+
+    fn applied(edge: &Edge) -> u64 {
+        edge.access.version().unwrap_or(0)
+    }
+
+    fn known(edge: &Edge) -> Rules {
+        edge.access.rules().unwrap_or_default()
+    }
+
+    fn take(&self, edge: &Edge) -> io::Result<()> {
+        edge.access.take(self)
+    }
+
+    /// A replica on a new disk may hold none, or old ones: who has nothing to compare them with asks a majority.
+    fn is_believed(&self, edge: &Edge) -> bool {
+        self.version > 0 && !edge.misses_rules()
+    }
+}
+
+fn reply(rules: &Rules) -> v1::AccessReply {
+    v1::AccessReply {
+        version: rules.version,
+        rules: rules.to_json(),
+    }
+}
+
+impl Edge {
+    /// Whether users are refused because the rules are not known.
+    pub(super) fn misses_rules(&self) -> bool {
+        self.access.are_missed(self.safeguards.certs.is_some())
+    }
+
+    /// Asks a majority whenever users depend on that, until the future is dropped.
+    pub(super) async fn keep_rules_confirmed(self: Arc<Edge>) {
+        loop {
+            let is_wanted =
+                self.misses_rules() || self.access.want_confirmation(self.driver.now().monotonic);
+            let failed = is_wanted && self.confirm_rules().await.is_err();
+            sleep(if failed {
+                ACCESS_ASKED_EVERY
+            } else {
+                DEFAULT_LEVELS_INTERVAL
+            })
+            .await;
+        }
+    }
+
+    /// Applies the newest rules that there are, durably. The staleness of a read here would not do: it grows while any one region
+    /// is away.
+    async fn confirm_rules(self: &Arc<Edge>) -> Result<(), Failure> {
+        let began = self.driver.now().monotonic;
+        let (found, _) = self
+            .document::<Rules>(Level::Strong, wire::budget(0, None)?)
+            .await?;
+        // The register may have gone with the disks of all that held it. Who knows better writes it back.
+        if self.misses_rules() && found.version < self.heard.newest_rules() {
+            return Err(Denial::Unknown.into());
+        }
+        let is_durable = self.take_over(found).await;
+        self.access.confirm(began);
+        let message = "this node applies the rules, but its disk did not take them: a restart may bring older ones back";
+        is_durable
+            .then_some(())
+            .ok_or_else(|| Failure::refused(Reason::StoreFailed, message))
+    }
+
+    pub(super) async fn access_rules(
+        self: &Arc<Edge>,
+        request: v1::AccessRequest,
+    ) -> Result<v1::AccessReply, Failure> {
+        if request.newest || self.misses_rules() {
+            self.confirm_rules().await?;
+        }
+        Ok(reply(&Rules::known(self)))
+    }
+
+    pub(super) async fn set_access(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        request: v1::SetAccessRequest,
+    ) -> Result<v1::AccessReply, Failure> {
+        let wrong = |why: String| Failure::invalid("rules", why);
+        let mut next = Rules::from_json(request.rules.as_bytes()).map_err(wrong)?;
+        let replaced = next.version;
+        next.version = replaced.saturating_add(1);
+        if let Some(problem) = next.problems(&self.names).first() {
+            return Err(wrong(problem.to_string()));
+        }
+        let now = self.driver.now().wall_ms / 1000;
+        if self.safeguards.certs.is_none() && !next.need_no_root(&self.names, self.region(), now) {
+            let why = "without certificates there is no root, and nobody could change them again: grant `access` to `anonymous` \
+                       until a user with a token has it";
+            return Err(wrong(why.to_owned()));
+        }
+        let change = |newest: Rules| match newest.version {
+            now if now != replaced => {
+                let message = format!(
+                    "the access rules were changed meanwhile, they have version {now} now: look at them, then decide"
+                );
+                Err(Failure::refused(Reason::ConditionFailed, message))
+            }
+            0 => self.all_closed().map(|()| next.clone()),
+            _ => Ok(next.clone()),
+        };
+        let about = format!(
+            "version {}, sha256 {}",
+            next.version,
+            sha256(next.to_json().as_bytes())
+        );
+        let changed = self.recorded(
+            asker,
+            ("set_access", None, about),
+            self.change_document(change),
+        );
+        Ok(reply(&changed.await?))
+    }
+
+    /// The first rules need the word of every node that it knows rules and speaks no plain text with other machines: any other
+    /// would be an open door.
+    fn all_closed(&self) -> Result<(), Failure> {
+        let is_closed = |node| match node == self.node {
+            true => self.safeguards.is_closed,
+            false => self.heard.of(node).is_some_and(|it| it.closed),
+        };
+        let nodes = (0..).map(NodeId).zip(self.names.nodes());
+        let open: Vec<&str> = nodes
+            .filter(|(id, _)| !is_closed(*id))
+            .map(|(_, it)| it.name.as_str())
+            .collect();
+        if open.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::invalid(
+            "rules",
+            format!(
+                "{} did not say that rules would hold there: before the first ones every node has to run this version, with \
+             certificates and without `plain = \"accept\"`",
+                open.join(", ")
+            ),
+        ))
+    }
+}

@@ -1,0 +1,236 @@
+//! Key providers: who keeps the key under which the keys of a store or a backup lie. Asked at a start and at a rotation, never for
+//! a request.
+
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::str::FromStr;
+use std::time::{Duration, Instant};
+use std::{fmt, thread};
+
+use crate::cipher::{Cipher, Secret};
+use crate::limits::{PROVIDER_WITHIN, WRAPPED_BYTES_MAX};
+
+/// What the tag of a key covers that a file's key wraps.
+const PLACE: &[u8] = b"hansa key";
+
+/// How often a command is looked at: the standard library can not wait for one with a time limit.
+const LOOK_EVERY: Duration = Duration::from_millis(5);
+
+/// Who wraps and unwraps keys.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Provider {
+    /// A file of 32 bytes.
+    File(PathBuf),
+    /// A program that gets the argument `wrap` or `unwrap` and bytes on its standard input, and prints bytes.
+    Command(PathBuf),
+}
+
+/// A provider did not do what it was asked for.
+#[derive(Debug, thiserror::Error)]
+#[error("the key provider {provider}: {why}")]
+pub struct ProviderError {
+    provider: Provider,
+    why: io::Error,
+}
+
+impl FromStr for Provider {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Provider, Self::Err> {
+        match text.split_once(':').filter(|(_, path)| !path.is_empty()) {
+            Some(("file", path)) => Ok(Provider::File(path.into())),
+            Some(("command", path)) => Ok(Provider::Command(path.into())),
+            _ => Err("neither file:PATH nor command:PATH"),
+        }
+    }
+}
+
+impl fmt::Display for Provider {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Provider::File(path) => write!(f, "file:{}", path.display()),
+            Provider::Command(path) => write!(f, "command:{}", path.display()),
+        }
+    }
+}
+
+impl Provider {
+    /// The same, where a relative path is one in this folder.
+    pub(crate) fn within(self, folder: &Path) -> Provider {
+        match self {
+            Provider::File(path) => Provider::File(folder.join(path)),
+            Provider::Command(path) => Provider::Command(folder.join(path)),
+        }
+    }
+
+    /// Wraps a key, and unwraps it again at once: a provider that can not do both must not be found out when the data is needed.
+    ///
+    /// # Errors
+    /// When it is away, or does not give the key back.
+    pub fn wrap(&self, secret: &Secret) -> Result<Vec<u8>, ProviderError> {
+        let wrapped = match self {
+            Provider::File(path) => read(path).map(|key| key.wrap(PLACE, secret)),
+            Provider::Command(path) => run(path, "wrap", secret, PROVIDER_WITHIN),
+        };
+        let wrapped = wrapped.map_err(|why| self.error(why))?;
+        match self.unwrap(&wrapped)? == *secret {
+            true => Ok(wrapped),
+            false => Err(self.error(io::Error::other(
+                "`unwrap` does not give back what `wrap` got",
+            ))),
+        }
+    }
+
+    /// The key that [`Provider::wrap`] got.
+    ///
+    /// # Errors
+    /// When it is away, or has another key.
+    pub fn unwrap(&self, wrapped: &[u8]) -> Result<Secret, ProviderError> {
+        let secret = match self {
+            Provider::File(path) => read(path).and_then(|key| {
+                let other = || io::Error::other("it is another key than the one that was used");
+                key.unwrap(PLACE, wrapped).ok_or_else(other)
+            }),
+            Provider::Command(path) => run(path, "unwrap", wrapped, PROVIDER_WITHIN),
+        };
+        let secret = secret.map_err(|why| self.error(why))?;
+        Secret::try_from(&secret[..]).map_err(|_| {
+            let why = format!(
+                "`unwrap` gave {} bytes, not the 32 that `wrap` got",
+                secret.len()
+            );
+            self.error(io::Error::other(why))
+        })
+    }
+
+    fn error(&self, why: io::Error) -> ProviderError {
+        ProviderError {
+            provider: self.clone(),
+            why,
+        }
+    }
+}
+
+/// The key in a file. Its group may read it, since Kubernetes mounts secrets so.
+fn read(path: &Path) -> io::Result<Cipher> {
+    let file = File::open(path)?;
+    if file.metadata()?.mode() & 0o004 != 0 {
+        return Err(io::Error::other(
+            "everybody on this machine may read it: chmod o= it",
+        ));
+    }
+    let mut bytes = Vec::new();
+    file.take(WRAPPED_BYTES_MAX).read_to_end(&mut bytes)?;
+    let secret = Secret::try_from(&bytes[..]).map_err(|_| {
+        io::Error::other(format!(
+            "it has {} bytes, a key has 32: `head -c 32 /dev/urandom` makes one",
+            bytes.len()
+        ))
+    })?;
+    Ok(Cipher::new(&secret))
+}
+
+/// What a command prints. What it says on its standard error goes to ours.
+fn run(path: &Path, verb: &str, input: &[u8], within: Duration) -> io::Result<Vec<u8>> {
+    // A bare name is a file here, as every other path, and none on the search path.
+    let mut command = Command::new(Path::new(".").join(path));
+    let mut child = command
+        .arg(verb)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let answer = answer(&mut child, input.to_vec(), within);
+    // Neither does anything to one that has ended.
+    let _ = (child.kill(), child.wait());
+    answer.map_err(|why| io::Error::other(format!("`{verb}` {why}")))
+}
+
+fn answer(child: &mut Child, input: Vec<u8>, within: Duration) -> io::Result<Vec<u8>> {
+    let pipes = child.stdin.take().zip(child.stdout.take());
+    let (mut to, from) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
+    let talk = thread::Builder::new().spawn(move || {
+        // A command that does not read says by its exit code what is wrong.
+        let _ = to.write_all(&input);
+        drop(to);
+        let mut output = Vec::new();
+        from.take(WRAPPED_BYTES_MAX)
+            .read_to_end(&mut output)
+            .map(|_| output)
+    })?;
+    let began = Instant::now();
+    loop {
+        match child.try_wait()? {
+            Some(status) if !status.success() => {
+                return Err(io::Error::other(format!("failed ({status})")));
+            }
+            Some(_) if talk.is_finished() => {
+                return talk.join().map_err(|_| io::ErrorKind::BrokenPipe)?;
+            }
+            _ if began.elapsed() > within => {
+                return Err(io::Error::other(format!("did not end within {within:?}")));
+            }
+            _ => thread::sleep(LOOK_EVERY),
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+    use crate::cipher::fresh_secret;
+
+    /// A provider with a new key in this file.
+    pub(crate) fn in_file(path: &Path) -> Provider {
+        fs::write(path, fresh_secret()).unwrap();
+        fs::set_permissions(path, Permissions::from_mode(0o600)).unwrap();
+        Provider::File(path.to_owned())
+    }
+
+    #[test]
+    fn a_file_is_refused_that_is_no_key_another_one_or_everybodys() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("key");
+        let provider = in_file(&path);
+        let wrapped = provider.wrap(&[7; 32]).unwrap();
+        assert_eq!(provider.unwrap(&wrapped).unwrap(), [7; 32]);
+        let why = || provider.unwrap(&wrapped).unwrap_err().to_string();
+        in_file(&path);
+        assert!(why().contains("another key"), "{}", why());
+        fs::write(&path, "secret\n").unwrap();
+        assert!(why().contains("it has 7 bytes"), "{}", why());
+        fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
+        assert!(why().contains("chmod"), "{}", why());
+    }
+
+    #[test]
+    fn a_command_that_fails_hangs_or_babbles_is_an_error() {
+        let long = PROVIDER_WITHIN;
+        let said = |program: &str, verb, within| {
+            run(program.as_ref(), verb, b"in", within).map_err(|it| it.to_string())
+        };
+        assert_eq!(said("/bin/cat", "-", long).unwrap(), b"in");
+        assert!(
+            said("/bin/false", "wrap", long)
+                .unwrap_err()
+                .contains("exit status: 1")
+        );
+        assert!(
+            said("/bin/cat", "/dev/zero", long)
+                .unwrap_err()
+                .contains("failed")
+        );
+        assert!(
+            said("/bin/sleep", "60", LOOK_EVERY)
+                .unwrap_err()
+                .contains("did not end")
+        );
+        let mute = Provider::Command("/bin/true".into()).wrap(&[7; 32]);
+        assert!(mute.unwrap_err().to_string().contains("gave 0 bytes"));
+    }
+}

@@ -1,0 +1,211 @@
+//! Where the rows of a restricted keyspace may be: [`permits`] decides, at every way by which rows leave a node.
+//!
+//! | way | asked in |
+//! | --- | --- |
+//! | messages to peers, and from them | `Border`, here |
+//! | replies to clients and operators | [`barred_by`], which `grpc/gate.rs` asks |
+//!
+//! The rule stands in each node's own topology file, so that no call and no other region can lift it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::conflict::Conflict;
+use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, prefix_end};
+use hansa_consistency::layout;
+use hansa_consistency::message::Message;
+use hansa_consistency::port::Family;
+use serde::{Deserialize, Serialize};
+
+use crate::access::Need;
+use crate::limits::FOREIGN_RECORDS_COUNTED;
+use crate::metrics::{Crossing, Metrics};
+use crate::mutant::{DiskMutant, DiskRules};
+use crate::settings::Names;
+use crate::store::{StoreError, View};
+
+/// Whether values and names of a keyspace's rows may be in a region.
+pub fn permits(names: &Names, keyspace: KeyspaceId, region: RegionId) -> bool {
+    let is_restricted = names
+        .keyspace_names(keyspace)
+        .is_some_and(|it| it.restricted);
+    !is_restricted || names.holders(keyspace).contains(&region)
+}
+
+/// The keyspace that keeps a call from being answered, where node and caller are in these regions. Encrypted values are read and
+/// written where their keys are.
+pub fn barred_by(names: &Names, need: Need<'_>, regions: [RegionId; 2]) -> Option<KeyspaceId> {
+    let (id, _) = need.rows?;
+    let mut needed = names
+        .keys_of(id)
+        .filter(|_| need.is_of_values())
+        .into_iter()
+        .chain([id]);
+    needed.find(|it| !regions.iter().all(|region| permits(names, *it, *region)))
+}
+
+/// What a node says, and signs, of the restricted keyspaces.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Statement {
+    /// The cluster's id.
+    pub cluster: String,
+    /// Who says it.
+    pub node: String,
+    /// Its region.
+    pub region: String,
+    /// All nodes of the cluster, so that a report can leave none out.
+    pub nodes: Vec<String>,
+    /// When it was made: unix time, seconds.
+    pub at: u64,
+    /// Since when the node runs, and counts.
+    pub since: u64,
+    /// What the asker wanted to stand here.
+    pub challenge: String,
+    /// By name.
+    pub keyspaces: BTreeMap<String, Whereabouts>,
+}
+
+/// One restricted keyspace, as one node sees it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Whereabouts {
+    /// Where it may be.
+    pub regions: Vec<String>,
+    /// Records of it at this node though it may not be there; of many only the first are counted.
+    pub foreign_records: u64,
+    /// What this node sent of it to the nodes of each region.
+    pub sent_bytes: BTreeMap<String, u64>,
+    /// Messages that it dropped at the border.
+    pub refused: u64,
+}
+
+/// Between a node and its peers. As long as all have the same file, and none lies, nothing is ever stopped here.
+pub(crate) struct Border {
+    names: Arc<Names>,
+    here: RegionId,
+    /// Of the restricted keyspaces, by region.
+    crossings: BTreeMap<KeyspaceId, Vec<Crossing>>,
+}
+
+impl Border {
+    pub(crate) fn new(names: Arc<Names>, me: NodeId, metrics: &Metrics) -> Border {
+        let restricted = (0..)
+            .map(KeyspaceId)
+            .zip(names.keyspaces())
+            .filter(|(_, it)| it.restricted);
+        let to_all = |keyspace| {
+            names
+                .regions()
+                .iter()
+                .map(|it| metrics.security.crossing(keyspace, it))
+                .collect()
+        };
+        let crossings = restricted.map(|(id, it)| (id, to_all(&it.name))).collect();
+        Border {
+            here: names.region_of(me),
+            crossings,
+            names,
+        }
+    }
+
+    /// Where the bytes of a message are counted that may pass between here and a peer; `None` for one that may not.
+    pub(crate) fn pass(&self, peer: NodeId, message: &Message) -> Option<Vec<&Crossing>> {
+        let is_skipped = DiskRules::of_process().broken(DiskMutant::RelayedUnchecked)
+            && matches!(message, Message::Relayed(_));
+        if self.crossings.is_empty() || is_skipped {
+            return Some(Vec::new());
+        }
+        let (there, mut told) = (self.names.region_of(peer), BTreeSet::new());
+        message.keyspaces(&mut |id| told.extend(self.crossings.contains_key(&id).then_some(id)));
+        let crossing = |id| {
+            let crossing = self.crossings.get(&id)?.get(usize::from(there.0))?;
+            let may = permits(&self.names, id, there) && permits(&self.names, id, self.here);
+            crossing.refused.inc_by(u64::from(!may));
+            may.then_some(crossing)
+        };
+        told.into_iter().map(crossing).collect()
+    }
+
+    /// Messages that were dropped since the start.
+    pub(crate) fn refused(&self) -> u64 {
+        self.crossings
+            .values()
+            .flatten()
+            .map(|it| it.refused.get())
+            .sum()
+    }
+
+    /// What this node has and had to do with each restricted keyspace. Blocks.
+    pub(crate) fn whereabouts(
+        &self,
+        view: &dyn View,
+    ) -> Result<BTreeMap<String, Whereabouts>, StoreError> {
+        let (names, lost, mut all) = (&self.names, in_ledger(view)?, BTreeMap::new());
+        for (id, crossings) in &self.crossings {
+            let sent = crossings.iter().map(|it| it.sent_bytes.get());
+            let whereabouts = Whereabouts {
+                regions: names.holder_names(*id),
+                foreign_records: match permits(names, *id, self.here) {
+                    true => 0,
+                    false => records(view, *id)? + lost.get(id).unwrap_or(&0),
+                },
+                sent_bytes: names.regions().iter().cloned().zip(sent).collect(),
+                refused: crossings.iter().map(|it| it.refused.get()).sum(),
+            };
+            all.insert(names.keyspace_name(*id).to_owned(), whereabouts);
+        }
+        Ok(all)
+    }
+}
+
+/// Records whose names say that they are of a keyspace: a seek for each place.
+fn records(view: &dyn View, keyspace: KeyspaceId) -> Result<u64, StoreError> {
+    let rows = [Family::Data, Family::Slot, Family::Log].map(|it| (it, &b""[..]));
+    let notes = [
+        layout::EPOCH,
+        layout::SNAPSHOT,
+        layout::FORGOTTEN,
+        layout::LOGS,
+    ]
+    .map(|it| (Family::Meta, it));
+    let mut all = 0;
+    for (family, head) in rows.into_iter().chain(notes) {
+        let (from, enough) = (
+            [head, &keyspace.0.to_be_bytes()].concat(),
+            all + FOREIGN_RECORDS_COUNTED,
+        );
+        view.scan_each(family, &from, prefix_end(&from).as_deref(), &mut |_, _| {
+            all += 1;
+            if all < enough {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        })?;
+    }
+    Ok(all)
+}
+
+/// Lost values of each keyspace. The ledger is small, and ordered by time.
+fn in_ledger(view: &dyn View) -> Result<BTreeMap<KeyspaceId, u64>, StoreError> {
+    let mut counts = BTreeMap::new();
+    view.scan_each(
+        Family::Ledger,
+        &layout::conflict(0),
+        None,
+        &mut |key, record| {
+            if layout::conflict_number(key).is_none() {
+                return ControlFlow::Break(());
+            }
+            if let Some(conflict) = record.ok().and_then(|it| Conflict::from_record(&it).ok()) {
+                *counts.entry(conflict.row.shard().keyspace).or_default() += 1;
+            }
+            ControlFlow::Continue(())
+        },
+    )?;
+    Ok(counts)
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,128 @@
+//! The border, with messages that no honest peer sends.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::key::{ClusterId, Row};
+use hansa_consistency::message::{Envelope, Repair};
+use hansa_consistency::port::Write;
+use hansa_consistency::request::{Command, Level};
+
+use super::*;
+use crate::driver::plain;
+use crate::mutant::holds_unless;
+use crate::settings::TopologySettings;
+use crate::store::{Engine, Options, open};
+
+const HOME: NodeId = NodeId(0);
+const NEIGHBOUR: NodeId = NodeId(1);
+const ABROAD: NodeId = NodeId(2);
+
+/// Keyspace 0 is everywhere, its part 1 stays in `eu`.
+pub(crate) fn names() -> Arc<Names> {
+    let text = r#"cluster_id = "c"
+        epoch = 1
+        regions = [
+          { name = "eu", nodes = [{ name = "a", peer_address = "a:1", client_address = "a:2" }, { name = "b", peer_address = "b:1", client_address = "b:2" }] },
+          { name = "us", nodes = [{ name = "c", peer_address = "c:1", client_address = "c:2" }] },
+        ]
+        keyspaces = [
+          { name = "all", type = "register" },
+          { name = "de", type = "register", regions = ["eu"], residency = "restricted", part_of = "all", prefix = "de/" },
+        ]"#;
+    assert!(TopologySettings::from_text("t".as_ref(), text).is_err());
+    let (topology, protections) = TopologySettings::with_protections("t".as_ref(), text).unwrap();
+    Arc::new(Names::protected(&topology, &protections).unwrap())
+}
+
+fn border(node: NodeId) -> Border {
+    Border::new(names(), node, &Metrics::new(names(), node))
+}
+
+fn row(keyspace: u16) -> Row {
+    Row::new(KeyspaceId(keyspace), 64, b"de/ada", b"", None).unwrap()
+}
+
+fn messages(keyspace: u16) -> Vec<Message> {
+    let (own, shard) = (row(keyspace), row(keyspace).shard());
+    let forward = |command| Message::Forward {
+        id: 1,
+        start: 1,
+        request: plain(command, Level::Eventual, 0, Duration::ZERO),
+    };
+    vec![
+        Message::Pull {
+            shard,
+            have: Vec::new(),
+            after: None,
+            retired: None,
+        },
+        Message::Entries {
+            shard,
+            runs: Vec::new(),
+            statements: Vec::new(),
+            more: false,
+        },
+        Message::Repair(Repair::Fetch {
+            rows: vec![row(0), own.clone()],
+        }),
+        forward(Command::Get(own.clone())),
+        forward(Command::Atomic(row(0), vec![Command::Delete(own)])),
+    ]
+}
+
+#[test]
+fn restricted_rows_pass_between_their_regions_only() {
+    let (home, abroad) = (border(HOME), border(ABROAD));
+    for (open, restricted) in messages(0).iter().zip(&messages(1)) {
+        assert!(home.pass(ABROAD, open).unwrap().is_empty());
+        assert_eq!(home.pass(NEIGHBOUR, restricted).unwrap().len(), 1);
+        assert!(home.pass(ABROAD, restricted).is_none() && abroad.pass(HOME, restricted).is_none());
+    }
+    assert_eq!(home.refused(), 5);
+}
+
+#[test]
+fn nor_do_they_pass_inside_another_message() {
+    let relayed = |message| {
+        Message::Relayed(Box::new(Envelope {
+            cluster: ClusterId(0),
+            from: NEIGHBOUR,
+            start: 1,
+            incarnation: 1,
+            store_sequence: 0,
+            hlc: Hlc::ZERO,
+            also: Vec::new(),
+            message,
+        }))
+    };
+    holds_unless(DiskMutant::RelayedUnchecked, || {
+        messages(1)
+            .into_iter()
+            .all(|it| border(HOME).pass(ABROAD, &relayed(it)).is_none())
+    });
+}
+
+#[test]
+fn records_that_must_not_be_here_are_found() {
+    let store = open(Engine::Memory, "".as_ref(), Options::default()).unwrap();
+    for row in [row(0), row(1)] {
+        let write = |family, key| Write {
+            family,
+            key,
+            value: Some(Bytes::new()),
+        };
+        store
+            .apply(
+                &[Family::Data, Family::Slot, Family::Log]
+                    .map(|it| write(it, row.as_bytes().clone())),
+            )
+            .unwrap();
+        store
+            .apply(&[write(Family::Meta, layout::snapshot(row.shard()))])
+            .unwrap();
+    }
+    let found = |node| border(node).whereabouts(&*store).unwrap()["de"].foreign_records;
+    assert_eq!([HOME, ABROAD].map(found), [0, 4]);
+}

@@ -1,0 +1,312 @@
+//! A node's data keys: one for each keyspace, one for all other records, and older ones as long as records may be under them.
+//!
+//! A key is durable in its file before a record is encrypted with it. After a rotation the engine writes all its tables again,
+//! under the new keys. Old ones are dropped by a start only, which reads every record: until then the engine's journal may bring
+//! old records back.
+
+mod file;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::time::UNIX_EPOCH;
+
+use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::port::Family;
+
+pub(crate) use self::file::is_key_file;
+use self::file::{DataKey, FileKey, Listed};
+use super::{Store, StoreError};
+use crate::cipher::{Cipher, NONCE_BYTES, fresh_secret};
+use crate::limits::DATA_KEYS_MAX;
+use crate::mutant::{DiskMutant, DiskRules};
+use crate::provider::Provider;
+
+/// The name of the file in the data directory.
+pub(crate) const FILE: &str = "keys";
+
+/// The data keys of a node that encrypts its store.
+pub(crate) struct Keyring {
+    path: PathBuf,
+    provider: Provider,
+    /// How many the topology has.
+    keyspaces: u16,
+    /// Held while the file is written, which no record waits for.
+    kept: Mutex<Kept>,
+    ready: RwLock<Ready>,
+    /// What the nonces of this start begin with, and what is counted behind that: random bytes cost more than the encryption.
+    nonce: (u32, AtomicU64),
+}
+
+struct Kept {
+    key: FileKey,
+    listed: Listed,
+    /// Of this start.
+    rotations: u64,
+}
+
+/// The keys as records need them.
+#[derive(Default)]
+pub(super) struct Ready {
+    /// By id, with whether a record was read under it.
+    all: BTreeMap<u32, (Cipher, AtomicBool)>,
+    /// The id under which each keyspace is written; empty while records are written plain.
+    current: BTreeMap<Option<u16>, u32>,
+    /// When the oldest was made: unix time, seconds.
+    oldest: Option<u64>,
+}
+
+/// Which keys are to be new.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Rotation {
+    All,
+    /// That of a keyspace, and that of all other records: the ledger holds its values, too.
+    Keyspace(KeyspaceId),
+    /// None: records are written plain.
+    Plain,
+}
+
+/// What may be told of the keys.
+#[derive(Debug)]
+pub(crate) struct Overview {
+    pub(crate) plain: bool,
+    pub(crate) rewrite_due: bool,
+    pub(crate) keys: Vec<KeyInfo>,
+}
+
+/// What may be told of one.
+#[derive(Debug)]
+pub(crate) struct KeyInfo {
+    pub(crate) id: u32,
+    pub(crate) keyspace: Option<KeyspaceId>,
+    /// Unix time, seconds.
+    pub(crate) made_at: u64,
+    pub(crate) is_current: bool,
+}
+
+impl Ready {
+    fn of(listed: &Listed) -> Ready {
+        let cipher = |key: &DataKey| (key.id, (Cipher::new(&key.secret), AtomicBool::new(false)));
+        let used = listed.keys.iter().filter(|_| !listed.plain);
+        Ready {
+            all: listed.keys.iter().map(cipher).collect(),
+            oldest: listed.keys.first().map(|it| it.made_at),
+            current: used.map(|key| (key.keyspace, key.id)).collect(),
+        }
+    }
+
+    /// The key under which a record is written now; `None` when it is written plain.
+    pub(super) fn writing(&self, family: Family, name: &[u8]) -> Option<(u32, &Cipher)> {
+        let keyspace = match family {
+            Family::Data | Family::Slot | Family::Log => {
+                name.first_chunk().copied().map(u16::from_be_bytes)
+            }
+            Family::Meta | Family::Ledger => None,
+        };
+        let id = self
+            .current
+            .get(&keyspace)
+            .or_else(|| self.current.get(&None))?;
+        self.all.get(id).map(|(cipher, _)| (*id, cipher))
+    }
+
+    /// The key that a record names, which is needed then.
+    pub(super) fn reading(&self, id: u32) -> Option<&Cipher> {
+        let (cipher, is_named) = self.all.get(&id)?;
+        is_named.store(true, Ordering::Relaxed);
+        Some(cipher)
+    }
+
+    fn is_current(&self, key: &DataKey) -> bool {
+        self.current.get(&key.keyspace) == Some(&key.id)
+    }
+}
+
+impl Keyring {
+    /// Reads the keys of a data directory. Changes nothing: [`Keyring::complete`] makes those that are missing.
+    pub(crate) fn open(
+        dir: &Path,
+        provider: &Provider,
+        keyspaces: usize,
+    ) -> Result<Arc<Keyring>, StoreError> {
+        let path = dir.join(FILE);
+        let (key, listed) = match file::read(&path, provider)? {
+            Some(found) => found,
+            None => (FileKey::fresh(provider)?, Listed::default()),
+        };
+        if listed.plain {
+            tracing::warn!(
+                "records are written without encryption, as `hansa keys rotate --plain` asked for"
+            );
+        }
+        Ok(Arc::new(Keyring {
+            path,
+            provider: provider.clone(),
+            keyspaces: keyspaces as u16,
+            ready: RwLock::new(Ready::of(&listed)),
+            kept: Mutex::new(Kept {
+                key,
+                listed,
+                rotations: 0,
+            }),
+            nonce: (rand::random(), AtomicU64::new(rand::random())),
+        }))
+    }
+
+    /// Makes the keys that are missing, before anything is written. `has_records`: the store is one of an earlier start.
+    pub(crate) fn complete(&self, has_records: bool) -> Result<(), StoreError> {
+        let mut kept = self.kept();
+        let mut next = kept.listed.clone();
+        let lacks = |keyspace: &Option<u16>| next.keys.iter().all(|it| it.keyspace != *keyspace);
+        let missing: Vec<_> = self.owners().filter(lacks).collect();
+        if missing.is_empty() || next.plain {
+            return Ok(());
+        }
+        next.rewrite_due |= has_records && next.keys.is_empty();
+        add(&mut next, missing);
+        self.take(&mut kept, next, None)
+    }
+
+    /// Drops old keys under which no record was read. Only right after all records were.
+    pub(crate) fn drop_unused(&self) -> Result<(), StoreError> {
+        let mut kept = self.kept();
+        // Until the tables were written again, an older record of a forgotten log may come to light.
+        if kept.listed.rewrite_due {
+            return Ok(());
+        }
+        let (mut next, ready) = (kept.listed.clone(), self.ready());
+        let is_named = |id| {
+            ready
+                .all
+                .get(&id)
+                .is_some_and(|(_, it)| it.load(Ordering::Relaxed))
+        };
+        next.keys
+            .retain(|key| ready.is_current(key) || is_named(key.id));
+        drop(ready);
+        match next.keys.len() < kept.listed.keys.len() {
+            true => self.take(&mut kept, next, None),
+            false => Ok(()),
+        }
+    }
+
+    /// Writes records under new keys from now on, and has the provider wrap all keys anew: under its present key. Blocks.
+    pub(crate) fn rotate(&self, rotation: Rotation) -> Result<(), StoreError> {
+        let key = FileKey::fresh(&self.provider)?;
+        let mut kept = self.kept();
+        let mut next = kept.listed.clone();
+        if DiskRules::of_process().broken(DiskMutant::KeyDroppedAtRotation) {
+            next.keys.clear();
+        }
+        match rotation {
+            Rotation::Keyspace(id) if !next.plain => add(&mut next, [None, Some(id.0)]),
+            Rotation::Keyspace(_) | Rotation::All => add(&mut next, self.owners()),
+            Rotation::Plain => {}
+        }
+        if next.keys.len() > DATA_KEYS_MAX {
+            return Err(StoreError::no_key(format!(
+                "the node would have more than {DATA_KEYS_MAX} data keys: restart it, which drops old ones"
+            )));
+        }
+        (next.plain, next.rewrite_due) = (rotation == Rotation::Plain, true);
+        kept.rotations += 1;
+        self.take(&mut kept, next, Some(key))
+    }
+
+    /// Whether records wait to be put under the present keys.
+    pub(crate) fn is_rewrite_due(&self) -> bool {
+        self.kept().listed.rewrite_due
+    }
+
+    /// Has the engine write all its tables again, and notes that. Takes long.
+    pub(crate) fn rewrite(&self, store: &dyn Store) -> Result<(), StoreError> {
+        let rotations = self.kept().rotations;
+        store.maintain()?;
+        let mut kept = self.kept();
+        let next = Listed {
+            rewrite_due: kept.rotations != rotations,
+            ..kept.listed.clone()
+        };
+        self.take(&mut kept, next, None)
+    }
+
+    pub(crate) fn provider(&self) -> &Provider {
+        &self.provider
+    }
+
+    /// When the oldest key was made: unix time, seconds.
+    pub(crate) fn oldest(&self) -> Option<u64> {
+        self.ready().oldest
+    }
+
+    /// May wait for the disk.
+    pub(crate) fn overview(&self) -> Overview {
+        let (kept, ready) = (self.kept(), self.ready());
+        let info = |key: &DataKey| KeyInfo {
+            id: key.id,
+            keyspace: key.keyspace.map(KeyspaceId),
+            made_at: key.made_at,
+            is_current: ready.is_current(key),
+        };
+        Overview {
+            plain: kept.listed.plain,
+            rewrite_due: kept.listed.rewrite_due,
+            keys: kept.listed.keys.iter().map(info).collect(),
+        }
+    }
+
+    pub(super) fn ready(&self) -> RwLockReadGuard<'_, Ready> {
+        // It is only ever replaced as a whole.
+        self.ready.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn nonce(&self) -> [u8; NONCE_BYTES] {
+        let mut nonce = [0; NONCE_BYTES];
+        nonce[..4].copy_from_slice(&self.nonce.0.to_le_bytes());
+        nonce[4..].copy_from_slice(&self.nonce.1.fetch_add(1, Ordering::Relaxed).to_le_bytes());
+        nonce
+    }
+
+    /// Everything that has a key of its own.
+    fn owners(&self) -> impl Iterator<Item = Option<u16>> + use<> {
+        std::iter::once(None).chain((0..self.keyspaces).map(Some))
+    }
+
+    /// Makes the next list durable, perhaps under another key, and then uses it.
+    fn take(&self, kept: &mut Kept, next: Listed, key: Option<FileKey>) -> Result<(), StoreError> {
+        key.as_ref().unwrap_or(&kept.key).write(&self.path, &next)?;
+        let ready = Ready::of(&next);
+        *self.ready.write().unwrap_or_else(PoisonError::into_inner) = ready;
+        kept.listed = next;
+        if let Some(key) = key {
+            kept.key = key;
+        }
+        Ok(())
+    }
+
+    fn kept(&self) -> MutexGuard<'_, Kept> {
+        // A panic elsewhere leaves what the file says.
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Makes a key for each of these.
+fn add(listed: &mut Listed, owners: impl IntoIterator<Item = Option<u16>>) {
+    for keyspace in owners {
+        let mut id = rand::random();
+        while listed.keys.iter().any(|key| key.id == id) {
+            id = rand::random();
+        }
+        let made_at = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        listed.keys.push(DataKey {
+            id,
+            keyspace,
+            made_at,
+            secret: fresh_secret(),
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests;

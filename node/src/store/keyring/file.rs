@@ -1,0 +1,134 @@
+//! The file `DATA/keys`: a node's data keys, encrypted under one key that the provider has wrapped. So a start asks the provider
+//! once, and for 32 bytes, however many keys there are.
+//!
+//! ```text
+//! hansa keys
+//! format = 1
+//! wrapped = BASE64     the file's own key, as the provider wrapped it
+//! keys = BASE64        nonce | `Listed` as JSON, encrypted | tag
+//! sum = XXH3           of the lines before it: damage is told from a wrong key
+//! ```
+
+use std::path::Path;
+use std::{fs, io};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD as BASE64;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::cipher::{Cipher, Secret, fresh_secret};
+use crate::provider::Provider;
+use crate::store::StoreError;
+use crate::store::directory::replace_file;
+
+const TITLE: &str = "hansa keys";
+const FORMAT: u32 = 1;
+
+/// What the file says.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Listed {
+    /// Oldest first: the last one of a keyspace is the one that it is written under.
+    pub(super) keys: Vec<DataKey>,
+    /// Whether records are written without any, on the way back to no encryption.
+    pub(super) plain: bool,
+    /// Whether the engine's tables may hold records that are not as they would be written now.
+    pub(super) rewrite_due: bool,
+}
+
+/// A key of records.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct DataKey {
+    /// What records name it by. Random, so that another node's file is no file of wrong keys but of missing ones.
+    pub(super) id: u32,
+    /// Whose records it is for; `None` for those that are of no keyspace.
+    pub(super) keyspace: Option<u16>,
+    /// Unix time, seconds.
+    pub(super) made_at: u64,
+    pub(super) secret: Secret,
+}
+
+/// The key of the file itself.
+pub(super) struct FileKey {
+    cipher: Cipher,
+    wrapped: Vec<u8>,
+}
+
+impl FileKey {
+    pub(super) fn fresh(provider: &Provider) -> Result<FileKey, StoreError> {
+        let secret = fresh_secret();
+        let wrapped = provider.wrap(&secret);
+        Ok(FileKey {
+            cipher: Cipher::new(&secret),
+            wrapped: wrapped.map_err(|error| StoreError::no_key(error.to_string()))?,
+        })
+    }
+
+    /// Replaces the file, durably.
+    pub(super) fn write(&self, path: &Path, listed: &Listed) -> Result<(), StoreError> {
+        let written = serde_json::to_vec(listed)
+            .map_err(io::Error::from)
+            .and_then(|json| {
+                let wrapped = BASE64.encode(&self.wrapped);
+                let keys = BASE64.encode(self.cipher.wrap(TITLE.as_bytes(), &json));
+                let body =
+                    format!("{TITLE}\nformat = {FORMAT}\nwrapped = {wrapped}\nkeys = {keys}\n");
+                replace_file(path, format!("{body}{}", sum(&body)).as_bytes())
+            });
+        written.map_err(StoreError::io("writing the data keys"))
+    }
+}
+
+/// Whether a file is one of these, and nobody else's of that name.
+pub(crate) fn is_key_file(path: &Path) -> bool {
+    fs::read(path).is_ok_and(|it| it.starts_with(TITLE.as_bytes()))
+}
+
+fn sum(body: &str) -> String {
+    format!("sum = {:016x}\n", xxh3_64(body.as_bytes()))
+}
+
+/// The file's key and what it says; `None` where there is none.
+pub(super) fn read(
+    path: &Path,
+    provider: &Provider,
+) -> Result<Option<(FileKey, Listed)>, StoreError> {
+    let bytes = match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read.map_err(StoreError::io("reading the data keys"))?,
+    };
+    let text = String::from_utf8_lossy(&bytes);
+    let refused = |why: String| {
+        StoreError::no_key(format!(
+            "{} can not be opened: {why}. If its key is lost, start with an empty data directory, which is refilled from the peers",
+            path.display()
+        ))
+    };
+    let damaged = || refused("it is damaged".to_owned());
+    let (body, last) = text.split_at(text.rfind("sum = ").ok_or_else(damaged)?);
+    let field = |name: &str| {
+        body.lines()
+            .find_map(|it| it.strip_prefix(name)?.strip_prefix(" = "))
+    };
+    let found = field("format").and_then(|it| it.parse().ok());
+    let found: u32 = found.filter(|_| last == sum(body)).ok_or_else(damaged)?;
+    if found > FORMAT {
+        let (what, known) = (path.display().to_string(), FORMAT);
+        return Err(StoreError::NewerFormat { what, found, known });
+    }
+    let bytes = |name| {
+        field(name)
+            .and_then(|it| BASE64.decode(it).ok())
+            .ok_or_else(damaged)
+    };
+    let wrapped = bytes("wrapped")?;
+    let secret = provider
+        .unwrap(&wrapped)
+        .map_err(|error| refused(error.to_string()))?;
+    let cipher = Cipher::new(&secret);
+    let json = cipher.unwrap(TITLE.as_bytes(), &bytes("keys")?);
+    let json =
+        json.ok_or_else(|| refused(format!("the key provider {provider} gave another key")))?;
+    let listed = serde_json::from_slice(&json).map_err(|_| damaged())?;
+    Ok(Some((FileKey { cipher, wrapped }, listed)))
+}

@@ -1,0 +1,167 @@
+//! The keys of data subjects, and values under them.
+//!
+//! ```text
+//! a key's row:  id 8 | key 32
+//! a value:      0x01 | id 8 | ciphertext | tag 16       the tag covers keyspace and sort key
+//! ```
+//!
+//! Equal values of one row stay equal, so that conditions, siblings and retries work on ciphertext: the nonce is fixed, and
+//! GCM-SIV makes its own of the text and its place. A key is random: who comes back after an erasure gets another one.
+
+use std::collections::HashMap;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hansa_consistency::key::Row;
+
+use crate::cipher::{Cipher, NONCE_BYTES, TAG_BYTES, fresh_secret};
+use crate::limits::{SUBJECT_KEY_LEASE, SUBJECT_KEYS_MAX};
+use crate::mutant::{DiskMutant, DiskRules};
+
+const FORMAT: u8 = 1;
+const ID_BYTES: usize = 8;
+
+/// By so many bytes an encrypted value is longer.
+pub(crate) const ADDED_BYTES: usize = 1 + ID_BYTES + TAG_BYTES;
+
+/// One subject's key.
+#[derive(Debug)]
+pub(crate) struct SubjectKey {
+    id: [u8; ID_BYTES],
+    cipher: Cipher,
+}
+
+/// Where a value of a subject is: its keyspace by name, which a restore keeps, and its sort key.
+pub(crate) type Place<'a> = (&'a str, &'a [u8]);
+
+fn covered((keyspace, sort): Place<'_>) -> Vec<u8> {
+    [keyspace.as_bytes(), &[0], sort].concat()
+}
+
+impl SubjectKey {
+    /// What the row of a new one holds.
+    pub(crate) fn fresh() -> Bytes {
+        [&rand::random::<[u8; ID_BYTES]>()[..], &fresh_secret()]
+            .concat()
+            .into()
+    }
+
+    /// That of a row; `None` when it holds something else.
+    pub(crate) fn of(row: &[u8]) -> Option<SubjectKey> {
+        let (id, secret) = row.split_first_chunk()?;
+        Some(SubjectKey {
+            id: *id,
+            cipher: Cipher::new(secret.try_into().ok()?),
+        })
+    }
+
+    /// Whether a row holds this one.
+    pub(crate) fn is_in(&self, row: &[u8]) -> bool {
+        row.starts_with(&self.id)
+    }
+
+    pub(crate) fn encrypt(&self, place: Place<'_>, value: &[u8]) -> Bytes {
+        let mut out = [&[FORMAT][..], &self.id].concat();
+        self.cipher
+            .encrypt([0; NONCE_BYTES], &covered(place), value, &mut out);
+        out.into()
+    }
+
+    /// Whether a stored value names this key.
+    pub(crate) fn is_of(&self, stored: &[u8]) -> bool {
+        stored.get(1..=ID_BYTES) == Some(&self.id)
+    }
+
+    /// `None` for what was not encrypted under this key, in this place.
+    pub(crate) fn decrypt(&self, place: Place<'_>, stored: &[u8]) -> Option<Bytes> {
+        let encrypted = stored.strip_prefix(&[FORMAT])?.strip_prefix(&self.id)?;
+        self.cipher
+            .decrypt([0; NONCE_BYTES], &covered(place), encrypted)
+            .map(Bytes::from)
+    }
+}
+
+/// Whether stored bytes have the form of an encrypted value.
+pub(crate) fn is_encrypted(stored: &[u8]) -> bool {
+    stored.len() >= ADDED_BYTES && stored[0] == FORMAT
+}
+
+/// The keys that a node has read lately, by their rows, each with when that read began on the monotonic clock.
+#[derive(Default)]
+pub(crate) struct Remembered(RwLock<HashMap<Row, (Arc<SubjectKey>, Duration)>>);
+
+impl Remembered {
+    pub(crate) fn get(&self, row: &Row, now: Duration) -> Option<Arc<SubjectKey>> {
+        // A panic elsewhere leaves whole entries, here and below.
+        let keys = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let (key, read_at) = keys.get(row)?;
+        let holds = now < *read_at + SUBJECT_KEY_LEASE;
+        (holds || DiskRules::of_process().broken(DiskMutant::LeaseIgnored)).then(|| Arc::clone(key))
+    }
+
+    /// Notes what a read found that began at this time. Without room the key is read again next time.
+    pub(crate) fn note(&self, row: &Row, key: Option<&Arc<SubjectKey>>, began: Duration) {
+        let mut keys = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        keys.remove(row);
+        if let Some(key) = key.filter(|_| keys.len() < SUBJECT_KEYS_MAX) {
+            keys.insert(row.clone(), (Arc::clone(key), began));
+        }
+    }
+
+    /// Drops those whose time is over.
+    pub(crate) fn sweep(&self, now: Duration) {
+        let mut keys = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        keys.retain(|_, (_, read_at)| now < *read_at + SUBJECT_KEY_LEASE);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hansa_consistency::key::KeyspaceId;
+
+    use super::*;
+
+    fn key() -> Arc<SubjectKey> {
+        Arc::new(SubjectKey::of(&SubjectKey::fresh()).unwrap())
+    }
+
+    fn row(number: usize) -> Row {
+        Row::new(KeyspaceId(0), 1, &number.to_be_bytes(), b"", None).unwrap()
+    }
+
+    #[test]
+    fn equal_values_are_equal_in_one_row_and_nowhere_else() {
+        let (own, here) = (key(), ("profiles", &b"town"[..]));
+        let stored = own.encrypt(here, b"Lyon");
+        assert_eq!(stored.len(), 4 + ADDED_BYTES);
+        assert_eq!(stored, own.encrypt(here, b"Lyon"));
+        assert_eq!(own.decrypt(here, &stored).unwrap(), "Lyon");
+        assert!(own.is_of(&stored) && !key().is_of(&stored));
+        for there in [("carts", &b"town"[..]), ("profiles", b"born")] {
+            assert_ne!(own.encrypt(there, b"Lyon")[..13], stored[..13]);
+            assert_eq!(own.decrypt(there, &stored), None);
+        }
+    }
+
+    #[test]
+    fn no_key_is_remembered_for_longer_than_an_erasure_waits() {
+        crate::mutant::holds_unless(DiskMutant::LeaseIgnored, || {
+            let remembered = Remembered::default();
+            remembered.note(&row(0), Some(&key()), Duration::ZERO);
+            assert!(remembered.get(&row(0), SUBJECT_KEY_LEASE / 2).is_some());
+            remembered.get(&row(0), SUBJECT_KEY_LEASE).is_none()
+        });
+    }
+
+    #[test]
+    fn so_many_are_remembered_and_room_comes_back() {
+        let (remembered, key, now) = (Remembered::default(), key(), Duration::ZERO);
+        for number in 0..=SUBJECT_KEYS_MAX {
+            remembered.note(&row(number), Some(&key), now);
+        }
+        assert_eq!(remembered.0.read().unwrap().len(), SUBJECT_KEYS_MAX);
+        remembered.sweep(SUBJECT_KEY_LEASE);
+        assert!(remembered.0.read().unwrap().is_empty());
+    }
+}

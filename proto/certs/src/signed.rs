@@ -1,0 +1,91 @@
+//! Texts that a node signs with its certificate's key, for somebody who has nothing but `ca.crt`.
+//!
+//! What a key signs in a TLS 1.3 handshake begins with 64 blanks (RFC 8446, 4.4.3). Texts that do not can not be taken for that.
+
+use std::time::Duration;
+
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use webpki::{EndEntityCert, KeyUsage};
+
+use crate::files::{Folder, Identity};
+use crate::provider::provider;
+
+/// Who signed a text, and the proof.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Signature {
+    /// The signer's certificate, then those between it and the authority, in DER.
+    pub certificates: Vec<Vec<u8>>,
+    /// As TLS signs with that kind of key.
+    pub bytes: Vec<u8>,
+}
+
+impl Identity {
+    /// Its certificate, in DER.
+    #[must_use]
+    pub fn certificate(&self) -> &[u8] {
+        self.key.cert.first().map_or(&[], |it| it)
+    }
+
+    /// Signs a text.
+    ///
+    /// # Errors
+    /// When the key is of a kind with which no handshake could be signed either.
+    pub fn sign(&self, text: &str) -> Result<Signature, rustls::Error> {
+        let schemes = provider()
+            .signature_verification_algorithms
+            .supported_schemes();
+        let signer = self.key.key.choose_scheme(&schemes);
+        let signer =
+            signer.ok_or_else(|| rustls::Error::General("the key signs nothing".into()))?;
+        Ok(Signature {
+            certificates: self.key.cert.iter().map(|it| it.to_vec()).collect(),
+            bytes: signer.sign(text.as_bytes())?,
+        })
+    }
+}
+
+impl Signature {
+    /// Whether this is the signature of the text, by the node of this DNS name, whose certificate an authority of the folder
+    /// vouched for at that unix time.
+    ///
+    /// # Errors
+    /// What does not hold, for people.
+    pub fn verify(
+        &self,
+        text: &str,
+        node: &str,
+        at: Duration,
+        folder: &Folder,
+    ) -> Result<(), String> {
+        let chain: Vec<CertificateDer<'_>> =
+            self.certificates.iter().map(|it| it[..].into()).collect();
+        let (own, between) = chain.split_first().ok_or("it is not signed")?;
+        let unbelieved = |error: webpki::Error| format!("its certificate is not believed: {error}");
+        let own = EndEntityCert::try_from(own).map_err(unbelieved)?;
+        let (kinds, roots) = (
+            provider().signature_verification_algorithms.all,
+            &folder.authorities.roots,
+        );
+        let at = UnixTime::since_unix_epoch(at);
+        own.verify_for_usage(
+            kinds,
+            roots,
+            between,
+            at,
+            KeyUsage::server_auth(),
+            None,
+            None,
+        )
+        .map_err(unbelieved)?;
+        let node = ServerName::try_from(node).map_err(|error| error.to_string())?;
+        own.verify_is_valid_for_subject_name(&node)
+            .map_err(unbelieved)?;
+        match kinds.iter().any(|kind| {
+            own.verify_signature(*kind, text.as_bytes(), &self.bytes)
+                .is_ok()
+        }) {
+            true => Ok(()),
+            false => Err("it is not what the node signed".to_owned()),
+        }
+    }
+}
