@@ -22,8 +22,8 @@ pub struct AgeArgs {
     /// Keys that are written and deleted.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(..=100_000_000))]
     deletions: u64,
-    /// How long the cluster is left alone then, seconds: what deleted keys take is given back after a while.
-    #[arg(long, default_value_t = 1800, value_parser = clap::value_parser!(u64).range(..=86_400))]
+    /// How long the cluster is left alone then, seconds: across oceans, forgetting a million deleted keys takes over half an hour.
+    #[arg(long, default_value_t = 2700, value_parser = clap::value_parser!(u64).range(..=86_400))]
     rest: u64,
     /// The `hansa` to start; else the one beside this program.
     #[arg(long)]
