@@ -32,12 +32,12 @@ use crate::record::Record;
 use crate::rules::Mutant;
 use crate::version::{Origin, Seq};
 
-use super::Replica;
 use super::deleted::ends;
 use super::peer::Purpose;
 use super::shard::{LogState, Shard};
 use super::start::read_named;
 use super::turn::Turn;
+use super::{Replica, Standing};
 
 /// How far a snapshot of a shard came.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -299,11 +299,15 @@ impl Replica {
 
     /// Entries came. If they brought all that a snapshot under way was to bring, the rest of it is not needed.
     pub(super) fn end_needless_snapshot(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+        // A node that lost data also has to learn what the sender has retired, which no entry tells: else it is never readmitted.
+        let awaits_pages = self.standing == Standing::Lost
+            && self.page_wanted(turn, shard, self.me.node).is_none();
         let needless = self.shards.get(&shard).is_some_and(|held| {
             let reached = |(origin, (seq, _)): (&Origin, &(Seq, Hlc))| held.has(*origin, *seq);
-            held.snapshot
-                .as_ref()
-                .is_some_and(|it| it.ends.iter().all(reached))
+            held.snapshot.as_ref().is_some_and(|it| {
+                it.ends.iter().all(reached)
+                    && !(awaits_pages && it.retired > held.forgotten.retired)
+            })
         });
         if needless {
             self.forget_snapshot(turn, shard);
