@@ -3,7 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use hansa_client::admin::ShardPage;
 use hansa_node::grpc::backup::joined;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::files::{Page, Plan};
 use super::nodes::{Cluster, Errand, Nodes};
@@ -98,7 +100,7 @@ async fn copy(
         return Err(lacking("no node answers that holds it".to_owned()));
     }
     all.extend(accepted.pages());
-    for it in joined(&all).map_err(|it| lacking(it.to_string()))? {
+    for it in joined_if_whole(&all).map_err(lacking)? {
         merge(
             taker,
             keyspace,
@@ -111,4 +113,25 @@ async fn copy(
         .await?;
     }
     Ok(())
+}
+
+/// Joined pages have new checksums: the node that takes them could not tell that one was damaged before.
+fn joined_if_whole(pages: &[ShardPage]) -> Result<Vec<ShardPage>, String> {
+    if pages.iter().any(|it| xxh3_64(&it.page) != it.check) {
+        return Err("a page was damaged on its way: run the command again".to_owned());
+    }
+    joined(pages).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_page_gets_no_new_checksum() {
+        let mut pages = joined(&[]).unwrap();
+        assert_eq!(joined_if_whole(&pages).unwrap(), pages);
+        pages[0].check ^= 1;
+        assert!(joined_if_whole(&pages).unwrap_err().contains("damaged"));
+    }
 }
