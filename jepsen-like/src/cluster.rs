@@ -193,6 +193,14 @@ impl Cluster {
         self.nodes.get(node)?.process.as_ref().map(Process::id)
     }
 
+    /// Those of all nodes.
+    #[must_use]
+    pub fn process_ids(&self) -> Vec<u32> {
+        (0..self.nodes.len())
+            .filter_map(|node| self.process_id(node))
+            .collect()
+    }
+
     /// Whether a node's process runs and is not paused.
     #[must_use]
     pub fn is_running(&self, node: NodeIndex) -> bool {

@@ -76,17 +76,9 @@ fn now() -> u64 {
 /// The newest rules, and the node that told them: it reaches a majority.
 async fn newest(nodes: &Nodes) -> Result<(Rules, Admin), Failure> {
     let mut errand = nodes.errand("")?;
-    loop {
-        match errand.node().access(true).await {
-            Ok(reply) => {
-                return Ok((
-                    Rules::from_json(reply.rules.as_bytes()).map_err(Failure::local)?,
-                    errand.node().clone(),
-                ));
-            }
-            Err(error) => errand.failed(error).await.map_err(failed)?,
-        }
-    }
+    let reply = errand.run(|node| node.access(true)).await.map_err(failed)?;
+    let rules = Rules::from_json(reply.rules.as_bytes()).map_err(Failure::local)?;
+    Ok((rules, errand.node().clone()))
 }
 
 /// A cluster and its rules.
@@ -172,20 +164,15 @@ impl Found {
         next.version = replaced.unwrap_or(next.version);
         let (changes, mut version) = (plan::changes(&self.rules, &next), self.rules.version);
         let applied = yes && !changes.is_empty();
-        let before = self.before().await;
-        if applied {
-            version = self
-                .teller
-                .set_access(next.to_json())
-                .await
-                .map_err(failed)?
-                .version;
+        let mut pending = Pending(BTreeMap::new());
+        if yes {
+            let before = self.before().await;
+            if applied {
+                let reply = self.teller.set_access(next.to_json()).await;
+                version = reply.map_err(failed)?.version;
+            }
+            pending = self.spread(&before).await;
         }
-        let pending = if yes {
-            self.spread(&before).await
-        } else {
-            Pending(BTreeMap::new())
-        };
         let end = match (applied, changes.is_empty()) {
             (true, _) => format!("The rules have version {version} now."),
             (false, true) => "The rules are as the file has them.".to_owned(),

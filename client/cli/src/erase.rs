@@ -96,15 +96,8 @@ fn print(args: &EraseArgs, receipt: &Json, is_complete: bool) -> Result<Code, Fa
 /// A step at the first node of a home region that can take it.
 async fn at_any(nodes: &Nodes, step: &EraseRequest) -> Result<EraseReply, Failure> {
     let mut errand = nodes.errand(&step.keys)?;
-    loop {
-        match errand.node().erase(step.clone()).await {
-            Ok(reply) => return Ok(reply),
-            Err(error) => errand
-                .failed(error)
-                .await
-                .map_err(|it| Failure::Call(it, ERASURE.to_owned()))?,
-        }
-    }
+    let reply = errand.run(|node| node.erase(step.clone())).await;
+    reply.map_err(|error| Failure::Call(error, ERASURE.to_owned()))
 }
 
 async fn delete_rows(

@@ -218,10 +218,7 @@ impl Cluster {
             let got = client.get(REGISTERS, "age").level(Consistency::Eventual);
             etags.push(got.await?.found.etag.to_string().len() / 2);
         }
-        let nodes = 0..self.clients.len();
-        let processes: Vec<u32> = nodes
-            .filter_map(|node| self.target.cluster().process_id(node))
-            .collect();
+        let processes = self.target.cluster().process_ids();
         let (cpu, bytes) = (machine::cpu_of(&processes), self.sent().await?);
         sleep(IDLE).await;
         let usage = self.target.usage().await;

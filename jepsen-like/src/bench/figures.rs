@@ -222,6 +222,13 @@ fn curve(latency: &Histogram<u64>) -> Vec<(f64, f64)> {
     points
 }
 
+/// The middle one; of an even number the upper one.
+pub(super) fn median(values: impl Iterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -262,11 +262,7 @@ impl Peer {
     /// The process ids of all nodes.
     pub(super) fn processes(&self) -> Vec<u32> {
         match self {
-            Peer::Hansa(target) => {
-                let nodes = 0..target.layout().nodes();
-                let ids = nodes.filter_map(|node| target.cluster().process_id(node));
-                ids.collect()
-            }
+            Peer::Hansa(target) => target.cluster().process_ids(),
             Peer::Etcd(target) => target.process_ids(),
             Peer::Redis(servers) => servers.process_ids(),
         }

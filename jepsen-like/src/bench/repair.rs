@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use super::bars::Bar;
 use super::document::{Facts, VERSION};
+use super::figures::median;
 use super::machine::cpu_of_thread;
 
 mod merkle;
@@ -159,7 +160,7 @@ impl Point {
             sketches.push(by_sketch(&replicas)?);
             trees.push(merkle::compare(&replicas)?);
         }
-        let symbols = median(&sketches, |it| it.symbols.into());
+        let symbols = median(sketches.iter().map(|it| it.symbols.into()));
         Ok(Point {
             differences,
             runs: sketches.len(),
@@ -174,19 +175,13 @@ impl Cost {
     fn of(runs: &[Spent], differences: usize) -> Cost {
         let ms = |time: Duration| time.as_secs_f64() * 1000.0;
         Cost {
-            bytes_per_difference: median(runs, |it| it.bytes as f64) / differences as f64,
-            rounds: median(runs, |it| it.rounds as f64),
-            encode_ms: median(runs, |it| ms(it.encode)),
-            decode_ms: median(runs, |it| ms(it.decode)),
+            bytes_per_difference: median(runs.iter().map(|it| it.bytes as f64))
+                / differences as f64,
+            rounds: median(runs.iter().map(|it| it.rounds as f64)),
+            encode_ms: median(runs.iter().map(|it| ms(it.encode))),
+            decode_ms: median(runs.iter().map(|it| ms(it.decode))),
         }
     }
-}
-
-/// The middle one of an odd number of runs.
-fn median(runs: &[Spent], figure: impl Fn(&Spent) -> f64) -> f64 {
-    let mut figures: Vec<f64> = runs.iter().map(figure).collect();
-    figures.sort_by(f64::total_cmp);
-    figures[figures.len() / 2]
 }
 
 /// As replicas do it that keep no symbols: each pass over all items makes the stream four times as long. What follows the

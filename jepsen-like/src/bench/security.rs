@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::bars::Bar;
 use super::document::{Facts, VERSION};
+use super::figures::median;
 use super::machine;
 use super::peer::Setup;
 use crate::cluster::Spec;
@@ -72,12 +73,6 @@ pub struct Document {
     pub rounds: Rounds,
     /// What was to come of it.
     pub bars: Vec<Bar>,
-}
-
-fn median(values: impl Iterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
 impl Document {
@@ -203,10 +198,7 @@ impl Cluster {
         writes: bool,
         time: Duration,
     ) -> Result<Figures> {
-        let nodes = 0..self.clients.len();
-        let processes: Vec<u32> = nodes
-            .filter_map(|it| self.target.cluster().process_id(it))
-            .collect();
+        let processes = self.target.cluster().process_ids();
         let (cpu, began) = (machine::cpu_of(&processes), Instant::now());
         let clients = self
             .clients

@@ -160,8 +160,7 @@ impl<'a> Need<'a> {
 
     /// Whether a client would read or write the keys of data subjects, which no grant allows.
     pub fn touches_keys(self, names: &Names) -> bool {
-        let keyspace = self.rows.and_then(|(id, _)| names.keyspace_names(id));
-        self.is_of_values() && keyspace.is_some_and(|it| it.holds_keys)
+        self.is_of_values() && self.rows.is_some_and(|(id, _)| names.holds_keys(id))
     }
 
     /// The same of these rows.
@@ -187,10 +186,7 @@ impl Grant {
     }
 
     fn covers_keyspace(&self, names: &Names, id: KeyspaceId) -> bool {
-        let whole = names
-            .keyspace_names(id)
-            .and_then(|it| it.part_of)
-            .unwrap_or(id);
+        let whole = names.whole_of(id);
         let is_named = |name| {
             [id, whole]
                 .iter()

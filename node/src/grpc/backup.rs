@@ -175,7 +175,7 @@ impl Edge {
     ) -> Result<KeyspaceId, Failure> {
         let id = self.target(keyspace)?.id;
         self.require(asker, did, Need::to(Verb::Backup).of(id, b""))?;
-        if self.holds_keys(id) {
+        if self.names.holds_keys(id) {
             self.require(asker, did, Need::to(Verb::Erase).of(id, b""))?;
         }
         Ok(id)
@@ -187,7 +187,7 @@ impl Edge {
         request: v1::ReadShardRequest,
     ) -> Result<Pages, Failure> {
         let target = self.target(&request.keyspace)?;
-        if self.holds_keys(target.id) && !request.keys {
+        if self.names.holds_keys(target.id) && !request.keys {
             return Err(Failure::invalid(
                 "keyspace",
                 "holds the keys of data subjects, which belong into no backup",
@@ -301,7 +301,7 @@ impl Edge {
         deadline: Duration,
         (row, cluster, state): (Row, ClusterId, State),
     ) -> Result<(), Failure> {
-        if self.holds_keys(row.shard().keyspace)
+        if self.names.holds_keys(row.shard().keyspace)
             && !self.takes_key(&row, state.bytes(), deadline).await?
         {
             return Ok(());

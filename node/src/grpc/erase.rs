@@ -25,7 +25,7 @@ impl Edge {
         within: Option<Duration>,
     ) -> Result<v1::EraseReply, Failure> {
         let keys = self.target(&request.keys).map_err(|it| it.at("keys"))?.id;
-        if !self.holds_keys(keys) {
+        if !self.names.holds_keys(keys) {
             return Err(Failure::invalid(
                 "keys",
                 "name a keyspace of type keys: see `hansa keyspace list`",

@@ -139,12 +139,6 @@ impl Edge {
         let known = self.names.keyspace(keyspace);
         known.is_some_and(|(id, ..)| self.permit(asker, Need::to(Verb::Get).of(id, key)).is_ok())
     }
-
-    pub(super) fn holds_keys(&self, keyspace: KeyspaceId) -> bool {
-        self.names
-            .keyspace_names(keyspace)
-            .is_some_and(|it| it.holds_keys)
-    }
 }
 
 #[cfg(test)]

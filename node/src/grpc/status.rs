@@ -87,23 +87,21 @@ impl Failure {
 
     /// The topology names no such keyspace.
     pub fn unknown_keyspace() -> Failure {
-        let refusal = Refusal::not_applied(
+        Failure::refused(
             Reason::UnknownKeyspace,
             "the topology names no such keyspace: see Admin.Topology for those it does",
-        );
-        Failure::of(ClusterId(0), refusal).at("keyspace")
+        )
+        .at("keyspace")
     }
 
     /// The keyspace's type does not know the call.
     pub fn wrong_type(field: &'static str, message: impl Into<String>) -> Failure {
-        let refusal = Refusal::not_applied(Reason::WrongType, message);
-        Failure::of(ClusterId(0), refusal).at(field)
+        Failure::refused(Reason::WrongType, message).at(field)
     }
 
     /// The call is not offered at this level.
     pub fn level_not_supported(message: impl Into<String>) -> Failure {
-        let refusal = Refusal::not_applied(Reason::LevelNotSupported, message);
-        Failure::of(ClusterId(0), refusal).at("options.level")
+        Failure::refused(Reason::LevelNotSupported, message).at("options.level")
     }
 
     /// No majority of regions answers as soon as a wish wants it.
@@ -212,18 +210,17 @@ impl Failure {
     /// The deadline passed without the core's word: the driver is stuck.
     pub fn late(applied: Applied) -> Failure {
         let message = "the deadline passed; this node is very slow: ask another one";
-        let refusal = Refusal::not_applied(Reason::DeadlineExceeded, message);
+
         Failure {
             applied,
-            ..Failure::of(ClusterId(0), refusal)
+            ..Failure::refused(Reason::DeadlineExceeded, message)
         }
     }
 
     /// The node is kept free of clients, or is about to stop.
     pub fn closed(why: &'static str) -> Failure {
         let message = format!("the node is {why}: ask another one");
-        let refusal = Refusal::not_applied(Reason::ShuttingDown, message);
-        Failure::of(ClusterId(0), refusal)
+        Failure::refused(Reason::ShuttingDown, message)
     }
 
     /// The node is kept free of clients.

@@ -224,6 +224,18 @@ impl Names {
             .collect()
     }
 
+    /// The keyspace of which this is a part, or itself.
+    pub(crate) fn whole_of(&self, id: KeyspaceId) -> KeyspaceId {
+        self.keyspace_names(id)
+            .and_then(|it| it.part_of)
+            .unwrap_or(id)
+    }
+
+    /// Whether a keyspace is of type `keys`.
+    pub(crate) fn holds_keys(&self, id: KeyspaceId) -> bool {
+        self.keyspace_names(id).is_some_and(|it| it.holds_keys)
+    }
+
     /// Whether a region holds keys of data subjects.
     pub(crate) fn is_home(&self, region: RegionId) -> bool {
         let mut all = self.keyspaces().iter().zip(&self.topology().keyspaces);
@@ -245,10 +257,7 @@ impl Names {
 
     /// Where a key of a keyspace, or of one of its parts, lives: in the part with the longest prefix of it, else in the keyspace.
     pub fn part_for(&self, id: KeyspaceId, key: &[u8]) -> KeyspaceId {
-        let whole = self
-            .keyspace_names(id)
-            .and_then(|it| it.part_of)
-            .unwrap_or(id);
+        let whole = self.whole_of(id);
         let fitting = self
             .parts(whole)
             .filter(|(_, prefix)| key.starts_with(prefix));

@@ -304,20 +304,31 @@ pub(crate) struct Errand<'a> {
     last: Option<Error>,
 }
 
-impl Errand<'_> {
+impl<'a> Errand<'a> {
     /// Who is to do it now.
-    pub(crate) fn node(&self) -> &Admin {
+    pub(crate) fn node(&self) -> &'a Admin {
         self.nodes[self.asked % self.nodes.len()]
     }
 
-    /// That one did it: it is the first to be asked for the next thing.
-    pub(super) fn done(&mut self) {
-        self.asked %= self.nodes.len();
-        self.last = None;
+    /// Asks one node after the other until one has done it. That one is the first to be asked for the next thing.
+    pub(crate) async fn run<T, F>(&mut self, ask: impl Fn(&'a Admin) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        loop {
+            match ask(self.node()).await {
+                Ok(answer) => {
+                    self.asked %= self.nodes.len();
+                    self.last = None;
+                    return Ok(answer);
+                }
+                Err(error) => self.failed(error).await?,
+            }
+        }
     }
 
     /// That one could not. Returns when the next one may be asked; gives the error back when that is of no use.
-    pub(crate) async fn failed(&mut self, error: Error) -> Result<(), Error> {
+    pub(super) async fn failed(&mut self, error: Error) -> Result<(), Error> {
         let passes = matches!(
             error.kind(),
             ErrorKind::Unavailable

@@ -122,15 +122,10 @@ pub(super) async fn merge(
     if page.rows == 0 {
         return Ok(());
     }
-    loop {
-        let merging = errand
-            .node()
-            .merge_page(keyspace, page.page.clone(), page.check);
-        let Err(error) = merging.await else {
-            errand.done();
-            return Ok(());
-        };
-        let again = errand.failed(error).await;
-        again.map_err(|error| Failure::Call(error, RESTORE.to_owned()))?;
-    }
+    let merged = errand
+        .run(|node| node.merge_page(keyspace, page.page.clone(), page.check))
+        .await;
+    merged
+        .map(drop)
+        .map_err(|error| Failure::Call(error, RESTORE.to_owned()))
 }
