@@ -138,7 +138,7 @@ pub const COLLECT_SHARDS_LOOKED: usize = 64;
 /// Rows looked at each time, in bytes; each counts for [`COLLECT_ROW_BYTES`] more.
 pub const COLLECT_BYTES_SEEN: usize = 1 << 16;
 
-/// What looking at a row costs beside its bytes.
+/// What looking at a row costs beside its bytes, and at a shard beside its rows.
 pub const COLLECT_ROW_BYTES: usize = 256;
 
 /// Rows that one collection forgets.

@@ -3,6 +3,7 @@
 
 #[cfg(test)]
 mod alone {
+    use std::cell::Cell;
     use std::collections::{BTreeMap, BTreeSet, VecDeque};
     use std::ops::{Bound, ControlFlow};
     use std::sync::Arc;
@@ -14,7 +15,9 @@ mod alone {
     use hansa_consistency::effect::{Effect, Note};
     use hansa_consistency::event::Event;
     use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, OpId, RegionId, Row};
-    use hansa_consistency::limits::{ROW_QUEUE_MAX, SETTLE_ROWS_PER_TICK};
+    use hansa_consistency::limits::{
+        COLLECT_BYTES_SEEN, COLLECT_LOOK_MS, COLLECT_ROW_BYTES, ROW_QUEUE_MAX, SETTLE_ROWS_PER_TICK,
+    };
     use hansa_consistency::message::{Envelope, Message, Vote};
     use hansa_consistency::port::{Damaged, Family, Reader};
     use hansa_consistency::register::StrongValue;
@@ -34,12 +37,16 @@ mod alone {
     const WIDE_REGISTERS: u16 = 0;
     const REGISTERS: u16 = 1;
     const COUNTERS: u16 = 2;
+    /// Registers in [`MANY`] shards.
+    const SPREAD: u16 = 3;
+    const MANY: u16 = 512;
 
     /// A disk on which every write is durable at once, and on which rows can be damaged.
     #[derive(Default)]
     struct Disk {
         stored: BTreeMap<(Family, Bytes), Bytes>,
         damaged: BTreeSet<(Family, Bytes)>,
+        scans_of_rows: Cell<usize>,
     }
 
     impl Reader for Disk {
@@ -62,6 +69,8 @@ mod alone {
             to: Option<&[u8]>,
             visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
         ) -> Result<(), Damaged> {
+            self.scans_of_rows
+                .update(|it| it + usize::from(family == Family::Data));
             let start = Bound::Included((family, Bytes::copy_from_slice(from)));
             for ((_, key), value) in self
                 .stored
@@ -106,6 +115,10 @@ mod alone {
                 keyspace(ValueType::Register, &[here, there]),
                 keyspace(ValueType::Register, &[here]),
                 keyspace(ValueType::Counter, &[here]),
+                Keyspace {
+                    shards: MANY,
+                    ..keyspace(ValueType::Register, &[here])
+                },
             ],
         };
         let config = Config {
@@ -280,6 +293,30 @@ mod alone {
         assert!(matches!(reply.answer, Answer::Read { found: f, .. } if f == found));
         assert!(reply.receipt.absorbed);
         assert_eq!(reply.receipt.wan_round_trips, 0);
+    }
+
+    #[test]
+    fn a_start_searches_shards_that_are_empty_again_in_small_steps() {
+        let mut alone = Alone::new();
+        for key in 0..2 * MANY {
+            let row = Row::new(KeyspaceId(SPREAD), MANY, &key.to_be_bytes(), b"", None);
+            alone.ask(Level::Eventual, Command::Delete(row.unwrap()));
+        }
+        alone
+            .disk
+            .stored
+            .retain(|(family, _), _| *family != Family::Data);
+        alone.restart();
+        let scans = [(); 3].map(|()| {
+            alone.now.monotonic += Duration::from_millis(COLLECT_LOOK_MS);
+            alone.feed(Event::Tick);
+            alone.disk.scans_of_rows.take()
+        });
+        let most = COLLECT_BYTES_SEEN / COLLECT_ROW_BYTES;
+        assert!(
+            scans[0] == most && scans[1] > 0 && scans[2] == 0,
+            "{scans:?}"
+        );
     }
 
     /// A message of this node to itself, with a vote on a row.

@@ -242,7 +242,7 @@ pub const DRAIN_WITHIN: Duration = Duration::from_secs(5);
 pub const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// They are merged when at least so much was written since the last time: a start reads what was deleted until then.
-pub const MAINTAIN_FROM_BYTES: u64 = 4 << 20;
+pub const MAINTAIN_FROM_BYTES: u64 = 256 << 10;
 
 /// And when less than this was written since the last look: a merge then takes little away from clients.
 pub const QUIET_BYTES: u64 = 16 << 20;

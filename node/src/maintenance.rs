@@ -2,7 +2,7 @@
 //! merged, and replaced files until the engine looks at them again.
 //!
 //! Done while hardly anything is written, and only when enough was written since the last time: so that all merging together
-//! costs no more than a few times what clients write. How much that is outlives the process, in the file `DATA/unmerged`.
+//! costs no more than a few times what is written. How much that is outlives the process, in the file `DATA/unmerged`.
 //! After a rotation of data keys it is done at once, however much is written.
 
 use std::fs;
@@ -45,13 +45,14 @@ impl Maintenance {
             while pause(&stopped, &*store, keys.as_deref()) {
                 let stats = store.stats();
                 // Merging writes everything once more before it gives anything back.
-                if due.look(stats) && store.room_for(stats.disk_bytes).is_ok() {
+                if due.look(stats, store.table_bytes()) && store.room_for(stats.disk_bytes).is_ok()
+                {
                     due.unmerged = 0;
                     maintain(&*store);
                 }
                 note.write(due.unmerged);
             }
-            due.look(store.stats());
+            due.look(store.stats(), store.table_bytes());
             note.write(due.unmerged);
             drop(store);
             drop(ends);
@@ -140,13 +141,13 @@ impl Due {
         }
     }
 
-    /// Whether little is written now, and since the last time more than [`MAINTAIN_FROM_BYTES`] and a quarter of what the
-    /// store takes.
-    fn look(&mut self, stats: Stats) -> bool {
+    /// Whether little is written now, and since the last time more than [`MAINTAIN_FROM_BYTES`] and a quarter of what a
+    /// merge goes through. The journal does not count: beside a long one half a million deletions would never be due.
+    fn look(&mut self, stats: Stats, table_bytes: u64) -> bool {
         let lately = stats.written_bytes - self.looked;
         self.looked = stats.written_bytes;
         self.unmerged = self.unmerged.saturating_add(lately);
-        let due = self.unmerged >= MAINTAIN_FROM_BYTES.max(stats.disk_bytes / 4);
+        let due = self.unmerged >= MAINTAIN_FROM_BYTES.max(table_bytes / 4);
         due && lately < QUIET_BYTES && !stats.poisoned
     }
 }
@@ -164,11 +165,11 @@ mod tests {
         let mut due = Due::new(unmerged * MB);
         let look = |(written, disk): &(u64, u64)| {
             let written_bytes = written * MB;
-            let now = due.look(Stats {
+            let stats = Stats {
                 written_bytes,
-                disk_bytes: disk * MB,
                 ..Stats::default()
-            });
+            };
+            let now = due.look(stats, disk * MB);
             if now {
                 due.unmerged = 0;
             }
@@ -181,10 +182,39 @@ mod tests {
     fn files_are_merged_when_much_was_written_and_little_is_now() {
         let busy_then_quiet = [(100, 200), (300, 500), (300, 500), (300, 200)];
         assert_eq!(looks(0, &busy_then_quiet), [false, false, true, false]);
-        let little = [(3, 10), (3, 10), (3, 10)];
+        let little = [(2, 10), (2, 10), (2, 10)];
         assert_eq!(looks(0, &little), [false; 3]);
         let little_of_much = [(100, 1000), (100, 1000), (251, 1000), (251, 1000)];
         assert_eq!(looks(0, &little_of_much), [false, false, false, true]);
+    }
+
+    #[test]
+    fn the_last_deletions_are_merged_away_beside_a_long_journal() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = crate::store::open(Engine::Fjall, dir.path(), Options::default()).unwrap();
+        let write = |rows: u32, value: Option<bytes::Bytes>| {
+            let write = |row| Write {
+                family: Family::Data,
+                key: format!("{row:032}").into(),
+                value: value.clone(),
+            };
+            store
+                .apply(&(0..rows).map(write).collect::<Vec<_>>())
+                .unwrap();
+        };
+        for _ in 0..8 {
+            write(1, Some(vec![0; 1 << 19].into()));
+        }
+        store.maintain().unwrap();
+        let mut due = Due {
+            looked: store.stats().written_bytes,
+            unmerged: 0,
+        };
+        for (deletions, is_due) in [(1000, false), (10_000, true)] {
+            write(deletions, None);
+            assert_eq!(due.look(store.stats(), store.table_bytes()), is_due);
+        }
+        assert!(due.unmerged < store.stats().disk_bytes / 4);
     }
 
     #[test]

@@ -175,6 +175,11 @@ pub trait Store: View + 'static {
     /// [`StoreError::Poisoned`] and errors of the engine. No data is lost by a failure.
     fn maintain(&self) -> Result<(), StoreError>;
 
+    /// About how many bytes [`Store::maintain`] would go through: the engine's files without its journal.
+    fn table_bytes(&self) -> u64 {
+        self.stats().disk_bytes
+    }
+
     /// What the store costs at the moment.
     fn stats(&self) -> Stats;
 }

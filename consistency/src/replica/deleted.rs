@@ -71,6 +71,8 @@ impl Replica {
                 break;
             };
             let (rows, last) = self.find_in(turn, (shard, after.clone()), &mut room)?;
+            // Also a shard without rows takes a search of the store, and after a start all that were ever written are due.
+            room = room.saturating_sub(COLLECT_ROW_BYTES);
             self.collection.search.seen = last.map(|last| (shard, last));
             if !rows.is_empty() {
                 self.collection.search.batch.0 = Some((shard, after));

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
-use hansa_consistency::key::KeyspaceId;
 use tokio::time::timeout;
 
 use super::Edge;

@@ -311,6 +311,12 @@ impl<R: RawStore> Store for Checked<R> {
         self.raw.maintain()
     }
 
+    fn table_bytes(&self) -> u64 {
+        self.raw
+            .table_bytes()
+            .unwrap_or_else(|| self.stats().disk_bytes)
+    }
+
     fn stats(&self) -> Stats {
         let disk = |directory: &Arc<Directory>| directory.disk_bytes();
         Stats {

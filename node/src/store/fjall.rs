@@ -294,6 +294,10 @@ impl RawStore for FjallStore {
         })
     }
 
+    fn table_bytes(&self) -> Option<u64> {
+        Some(self.families.iter().map(Keyspace::disk_space).sum())
+    }
+
     fn memory_bytes(&self) -> Option<u64> {
         Some(self.db.cache_size() + self.db.write_buffer_size())
     }

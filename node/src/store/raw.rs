@@ -56,6 +56,11 @@ pub(super) trait RawStore: RawView + 'static {
     /// Compacts.
     fn maintain(&self) -> Result<(), StoreError>;
 
+    /// Bytes of the files that compaction reads, where these are not all.
+    fn table_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Bytes of caches and buffers, where known.
     fn memory_bytes(&self) -> Option<u64>;
 }

@@ -29,7 +29,7 @@ const ITEM_HEAD: usize = 10;
 const SECTOR: usize = 512;
 
 /// A journal that takes more than this on the disk is long: a start reads some 50 MB of it in a second.
-const LONG_BYTES: u64 = 4 << 20;
+const LONG_BYTES: u64 = 1 << 20;
 
 /// The journal of this number.
 fn path_of(db: &Path, number: u64) -> PathBuf {
