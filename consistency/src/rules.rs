@@ -300,6 +300,14 @@ rules! {
     LogEachStart: Simulator;
     /// A start does not look for accepted values that nobody finished.
     AcceptedForgotten: Script("an_accepted_value_is_settled_by_who_was_restarted");
+    /// A node that lost its data gives up a snapshot that alone tells what was retired.
+    RetiredNotAwaited: Script("a_lost_node_learns_what_only_one_peer_has_retired");
+    /// A start waits for the word of a peer that lost its data, and waits for this node.
+    LostPeerAwaited: Script("of_two_homes_one_restarts_and_the_other_loses_its_disk");
+    /// A peer that lost its data vouches that this node lost none.
+    LostPeerVouches: Script("a_home_on_an_old_disk_is_found_out_by_a_third_region");
+    /// What only heartbeats told of a peer's store is forgotten at a restart.
+    WitnessForgets: Script("a_home_on_an_old_disk_is_found_out_by_a_third_region");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

@@ -49,7 +49,7 @@ pub struct Seeds {
 }
 
 /// Shapes that are only asked for: one of how many seeds is run once more in each.
-const AGAIN: [(Shape, u64); 2] = [(Shape::Types, 3), (Shape::Old, 30)];
+const AGAIN: [(Shape, u64); 3] = [(Shape::Types, 3), (Shape::Homes, 10), (Shape::Old, 30)];
 
 /// Runs seeds of the simulator on all cores and reports; `true` when nothing was violated.
 ///

@@ -75,6 +75,10 @@ impl Replica {
             return;
         }
         self.safe_times.due = now + Duration::from_millis(SAFE_TIMES_STORE_MS);
+        // A peer may write only to shards that are not held here, and this node be its last witness (`start`).
+        if !self.rules.broken(Mutant::WitnessForgets) {
+            self.store_all_seen(turn);
+        }
         let known = |(node, peer): (&NodeId, &Peer)| {
             let before = self.safe_times.known.get(node).copied();
             let hlc = before.unwrap_or(Hlc::ZERO).max(peer.known_everywhere());

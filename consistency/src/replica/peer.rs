@@ -141,6 +141,8 @@ pub(super) struct Peer {
     pub(super) told: bool,
     pub(super) votes: bool,
     pub(super) lost: bool,
+    /// It saw no more of this node than its store holds, but had lost data itself when it said so.
+    pub(super) answered_lost: bool,
     /// Though it lost data, what its region decided about logs it knows.
     pub(super) remembers: bool,
     /// Whether it has merged in what it had written before its region's last eviction was known there.
@@ -213,6 +215,7 @@ impl Peer {
             told: false,
             votes: false,
             lost: false,
+            answered_lost: false,
             remembers: false,
             merged: false,
             last_ping: None,

@@ -301,6 +301,7 @@ impl Replica {
     pub(super) fn end_needless_snapshot(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         // A node that lost data also has to learn what the sender has retired, which no entry tells: else it is never readmitted.
         let awaits_pages = self.standing == Standing::Lost
+            && !self.rules.broken(Mutant::RetiredNotAwaited)
             && self.page_wanted(turn, shard, self.me.node).is_none();
         let needless = self.shards.get(&shard).is_some_and(|held| {
             let reached = |(origin, (seq, _)): (&Origin, &(Seq, Hlc))| held.has(*origin, *seq);

@@ -7,6 +7,10 @@
 //! and a quorum answered, it votes as before. Otherwise it has lost data: it refills from
 //! its peers, serves eventual reads, and does not vote.
 //!
+//! A peer that lost data itself is no witness. Where no quorum of a shard is left without it, as in a keyspace of two regions, it
+//! would wait for this node's votes and this node for its word. Then the quorum of a shard in more regions vouches instead: the
+//! store sequence is one for all shards.
+//!
 //! Until the answers are in it is not sure where the own log ends, and no log position may ever be
 //! used twice. So writes wait for them, and the log goes on. Where nobody answers soon they go to a
 //! fresh origin: every replica keeps the end of each log it ever saw.
@@ -518,11 +522,14 @@ impl Replica {
         // An answer to an earlier start does not know what that start voted since. An answer to this one
         // names it: the question brought its number along.
         if let Standing::Asking { answered } = &mut self.standing
-            && !lost
             && seen_start == self.me.start
         {
-            answered.insert(from);
-            self.acknowledge_region(turn);
+            if !lost || self.rules.broken(Mutant::LostPeerVouches) {
+                answered.insert(from);
+                self.acknowledge_region(turn);
+            } else if let Some(peer) = self.peers.get_mut(&from) {
+                peer.answered_lost = true;
+            }
             self.settle_standing(turn);
         }
     }
@@ -549,14 +556,28 @@ impl Replica {
         }
     }
 
-    /// Votes from now on, if a quorum of every shard answered.
+    /// Votes from now on, if a quorum of every shard answered, or all that is left of one.
     fn settle_standing(&mut self, turn: &mut Turn<'_>) {
         let Standing::Asking { answered } = &self.standing else {
             return;
         };
         let me = self.me.node;
         let sure = |n| n == me || answered.contains(&n);
-        if !self.all_voters().all(|voters| voters.reached(sure)) {
+        let has_told = |n| sure(n) || self.peers.get(&n).is_some_and(|it| it.answered_lost);
+        let is_vouched_for = |voters: &Voters| {
+            let mut wider = self
+                .all_voters()
+                .filter(|it| it.regions().len() > voters.regions().len());
+            // An empty store has nothing to be vouched for: then all that the shard held is gone.
+            self.opened_sequence > 1
+                && voters.nodes().all(has_told)
+                && wider.any(|it| it.reached(sure))
+                && !self.rules.broken(Mutant::LostPeerAwaited)
+        };
+        if !self
+            .all_voters()
+            .all(|voters| voters.reached(sure) || is_vouched_for(voters))
+        {
             return;
         }
         if !self.opened_sure {

@@ -110,7 +110,7 @@ const LATENCY_US: [[u64; 5]; 5] = [
     [38_000, 12_000, 105_000, 65_000, 500],
 ];
 
-fn topology(regions: u8, nodes_per_region: u16) -> Topology {
+pub(crate) fn topology(regions: u8, nodes_per_region: u16) -> Topology {
     let nodes = |r: u16| (0..nodes_per_region).map(move |n| NodeId(r * nodes_per_region + n));
     let keyspace = |value_type, mixing| Keyspace {
         value_type,
@@ -148,17 +148,16 @@ fn topology(regions: u8, nodes_per_region: u16) -> Topology {
 impl Cluster {
     /// A cluster of up to five regions whose nodes have started, met and may vote.
     pub(crate) fn new(rules: Rules, regions: u8, nodes_per_region: u16) -> Cluster {
-        Cluster::keeping(Retention::default(), rules, regions, nodes_per_region)
+        Cluster::keeping(
+            Retention::default(),
+            rules,
+            topology(regions, nodes_per_region),
+        )
     }
 
     /// The same, whose logs keep so much.
-    pub(crate) fn keeping(
-        retention: Retention,
-        rules: Rules,
-        regions: u8,
-        nodes_per_region: u16,
-    ) -> Cluster {
-        let topology = Arc::new(topology(regions, nodes_per_region));
+    pub(crate) fn keeping(retention: Retention, rules: Rules, topology: Topology) -> Cluster {
+        let topology = Arc::new(topology);
         let nodes: Vec<NodeId> = topology.regions.values().flatten().copied().collect();
         let machine = |node: &NodeId| Machine {
             replica: None,

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! cluster nodes=3                      start over with three nodes per region (a1 .. c3); one is the default
+//! cluster homes=2                      only the first two regions hold `registers`
 //! cluster keep=4                       logs keep four entries for who lacks them; snapshots go row by row
 //! cluster bytes=900 age=1m             logs keep so many bytes, for so long
 //! cluster deleted=1s                   deletions are forgotten after that long
@@ -152,7 +153,7 @@ impl Play {
 
     fn start_over(&mut self, words: &Words<'_>) -> Vec<String> {
         words.allow(&[
-            "nodes", "regions", "keep", "bytes", "age", "page", "deleted",
+            "nodes", "regions", "keep", "bytes", "age", "page", "deleted", "homes",
         ]);
         let nodes = words.named("nodes").unwrap_or("1");
         let nodes = nodes.parse().expect("a number of nodes");
@@ -164,7 +165,7 @@ impl Play {
             ..Play::of((regions, nodes), self.rules)
         };
         let number = |name| words.named(name).map(|it| it.parse().expect("a number"));
-        if ["keep", "bytes", "age", "deleted"]
+        if ["keep", "bytes", "age", "deleted", "homes"]
             .iter()
             .any(|name| words.named(name).is_some())
         {
@@ -179,7 +180,11 @@ impl Play {
                     .map_or(usual.deleted, words::duration),
                 heartbeat_logs: number("stated").map_or(usual.heartbeat_logs, |it| it as usize),
             };
-            self.cluster = Cluster::keeping(retention, self.rules, regions, nodes);
+            let mut topology = super::cluster::topology(regions, nodes);
+            if let Some(homes) = number("homes") {
+                topology.keyspaces[0].regions.truncate(homes as usize);
+            }
+            self.cluster = Cluster::keeping(retention, self.rules, topology);
         }
         Vec::new()
     }

@@ -51,6 +51,8 @@ pub struct Profile {
     pub compare_us: u64,
     /// Shards of a keyspace that nobody uses; 0 for none.
     pub idle_shards: u16,
+    /// So many regions at most hold that keyspace.
+    pub idle_regions: usize,
     /// Whether nobody is cut off and no disk loses anything: who starts hears from its peers.
     pub stays_connected: bool,
     /// Syncs do nothing. Only a mutant's disks are like that.
@@ -149,6 +151,7 @@ impl Profile {
             retention: Retention::default(),
             compare_us: 0,
             idle_shards: 0,
+            idle_regions: usize::MAX,
             stays_connected: false,
             lying_sync: false,
             sequence_late: false,
@@ -212,6 +215,8 @@ pub enum Shape {
     Types,
     /// Hundreds of restarts, thousands of shards, and most of what is written is deleted.
     Old,
+    /// Nodes lose power often, and one its disk, while some keyspace lies in two regions only.
+    Homes,
 }
 
 /// Seeds draw among so many shapes, the first ones. One that comes later is only asked for, so that a seed goes on to stand for
@@ -350,6 +355,12 @@ impl Shape {
         };
     }
 
+    fn keep_at_home(profile: &mut Profile) {
+        (profile.replicas, profile.idle_shards, profile.idle_regions) = (1, 1, 2);
+        (profile.faults.crash, profile.faults.wiped) = (8, 4);
+        profile.fault_every_us = 700_000;
+    }
+
     fn stray(profile: &mut Profile) {
         profile.fault_every_us = 700_000;
         // Who starts with a wrong clock has to hear the others before it writes: nobody is cut off, and who is away is back soon.
@@ -408,6 +419,7 @@ impl Shape {
             // Which type, the seed says: see `Profile::of`.
             Shape::Types => {}
             Shape::Old => Shape::age(profile),
+            Shape::Homes => Shape::keep_at_home(profile),
             Shape::Wandering => {
                 profile.hop = 500;
                 profile.mix = Mix {

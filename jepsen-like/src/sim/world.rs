@@ -188,6 +188,7 @@ fn topology(profile: &Profile) -> Topology {
     if profile.idle_shards > 0 {
         keyspaces.push(Keyspace {
             shards: profile.idle_shards,
+            regions: regions.iter().copied().take(profile.idle_regions).collect(),
             ..keyspace(ValueType::Register)
         });
     }

@@ -32,9 +32,6 @@ fn a_canary_is_in_no_file_packet_log_metric_trace_or_backup_abroad() {
     bank.ends("backup create abroad", 3, "`profiles-de` is restricted");
     fs::remove_dir_all(bank.path("abroad")).unwrap();
     bank.ok("backup create abroad --without profiles-de");
-    // Of two homes, the one that keeps its disk has to vote when the other loses it.
-    bank.start_all();
-    bank.kill(DE);
     fs::remove_dir_all(bank.path("de")).unwrap();
     bank.start_all();
     bank.kill(US);
