@@ -26,6 +26,9 @@ pub const PAGE_TOKEN_BYTES_MAX: usize = 16 << 10;
 /// Requests open on one `Pipe` at once; more stay unread, so that the client's flow control holds them.
 pub const PIPE_IN_FLIGHT_MAX: usize = 1024;
 
+/// Requests that a Pipe begins before other connections, and peers, get the thread.
+pub(crate) const PIPE_TURN_MAX: usize = 64;
+
 /// Keys in one `BatchGet`: each is a request of its own inside the node.
 pub const BATCH_KEYS_MAX: usize = 100;
 

@@ -53,6 +53,10 @@ pub(crate) enum DiskMutant {
     AuditNotAwaited,
     /// A subject's key is remembered for longer than an erasure waits.
     LeaseIgnored,
+    /// The name in a peer's hello is not compared with that in its certificate.
+    HelloBelieved,
+    /// Who could open a Pipe may do everything on it.
+    PipeTrusted,
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.
@@ -224,7 +228,7 @@ mod chosen {
 
     impl DiskMutant {
         /// All of them, in the order of the declaration.
-        const ALL: [DiskMutant; 22] = [
+        const ALL: [DiskMutant; 24] = [
             DiskMutant::SyncSkipped,
             DiskMutant::SyncSkippedAtTimes,
             DiskMutant::RepliedBeforeSync,
@@ -247,6 +251,8 @@ mod chosen {
             DiskMutant::RelayedUnchecked,
             DiskMutant::AuditNotAwaited,
             DiskMutant::LeaseIgnored,
+            DiskMutant::HelloBelieved,
+            DiskMutant::PipeTrusted,
         ];
     }
 

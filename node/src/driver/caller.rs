@@ -22,8 +22,8 @@ impl Caller {
     }
 
     /// Whatever is asked in `work` is asked by this caller.
-    pub async fn asks<T>(self, work: impl Future<Output = T>) -> T {
-        CALLER.scope(self, work).await
+    pub fn asks<T>(self, work: impl Future<Output = T>) -> impl Future<Output = T> {
+        CALLER.scope(self, work)
     }
 
     /// Who asks now.

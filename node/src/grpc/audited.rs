@@ -238,6 +238,15 @@ mod tests {
     use crate::traces::Traces;
 
     #[test]
+    fn a_request_is_counted_once_also_when_its_caller_hangs_up() {
+        let told = std::cell::RefCell::new(Vec::new());
+        let ending = || Ending::of(|outcome| told.borrow_mut().push(outcome));
+        ending().with(&Ok(()));
+        drop(ending());
+        assert_eq!(*told.borrow(), ["ok", "abandoned"]);
+    }
+
+    #[test]
     fn nothing_is_done_that_the_log_does_not_have() {
         let is_left_undone = async || {
             let (node, no_folder) = (run(ALONE).await, tempfile::NamedTempFile::new().unwrap());

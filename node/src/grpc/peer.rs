@@ -26,6 +26,7 @@ use crate::format;
 use crate::greeting::Greeting;
 use crate::limits::{HELLO_WITHIN, REFUSED_PEER_LOG_INTERVAL};
 use crate::metrics::{Direction, Traffic};
+use crate::mutant::{DiskMutant, DiskRules};
 use crate::settings::Names;
 
 /// Why a peer is none of ours. Said to both sides.
@@ -113,6 +114,17 @@ pub fn check_hello(names: &Names, me: NodeId, hello: &PeerHello) -> Result<NodeI
             node: hello.node.clone(),
             region: hello.region.clone(),
         }),
+    }
+}
+
+/// Whether the other end of a connection may be the node that its hello names.
+fn may_speak_as(who: &Who, peer: NodeId) -> bool {
+    match who {
+        Who::Anybody => true,
+        Who::Node(node) => {
+            *node == peer || DiskRules::of_process().broken(DiskMutant::HelloBelieved)
+        }
+        Who::User(_) | Who::Nobody => false,
     }
 }
 
@@ -265,13 +277,14 @@ impl Peer for PeerService {
             return Err(refused_peer("the first frame is no hello"));
         };
         let (names, me) = (&self.edge.names, self.edge.node);
-        let peer = check_hello(names, me, &hello).and_then(|peer| match shown.who {
-            _ if self.edge.access.denies(&shown) => Err(HelloError::Denied(hello.node.clone())),
-            Who::Anybody => Ok(peer),
-            Who::Node(node) if node == peer => Ok(peer),
-            Who::Node(_) | Who::User(_) | Who::Nobody => {
-                Err(HelloError::Unproved(hello.node.clone()))
+        let peer = check_hello(names, me, &hello).and_then(|peer| {
+            if self.edge.access.denies(&shown) {
+                return Err(HelloError::Denied(hello.node.clone()));
             }
+            let unproved = || HelloError::Unproved(hello.node.clone());
+            may_speak_as(&shown.who, peer)
+                .then_some(peer)
+                .ok_or_else(unproved)
         });
         let peer = peer.map_err(|error| self.refuse(&hello, &error))?;
         self.refusals.accepted(peer);
@@ -302,6 +315,13 @@ impl Peer for PeerService {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_speaks_in_its_own_name_only() {
+        crate::mutant::holds_unless(DiskMutant::HelloBelieved, || {
+            [1, 2].map(|peer| may_speak_as(&Who::Node(NodeId(1)), NodeId(peer))) == [true, false]
+        });
+    }
 
     #[test]
     fn a_peer_refused_again_and_again_is_logged_at_first_and_then_with_a_count() {

@@ -23,8 +23,9 @@ use super::kv::BatchRoom;
 use super::parts::homes;
 use super::serve::Asked;
 use super::status::{Failure, broken_stream, unreadable};
-use crate::access::Credentials;
-use crate::limits::PIPE_IN_FLIGHT_MAX;
+use crate::access::{Credentials, Who};
+use crate::limits::{PIPE_IN_FLIGHT_MAX, PIPE_TURN_MAX};
+use crate::mutant::{DiskMutant, DiskRules};
 
 type Open = Pin<Box<dyn Future<Output = v1::PipeReply> + Send>>;
 
@@ -39,6 +40,8 @@ pub(super) struct Replies<S> {
     greeted: bool,
     open: FuturesUnordered<Open>,
     numbers: HashSet<u64>,
+    /// Requests that were read since other tasks had their turn.
+    begun: usize,
     /// Of its own: a client that reads no replies holds up its own batches only.
     batch_room: Arc<BatchRoom>,
     /// Why the stream can not go on: said when everything open is answered.
@@ -46,7 +49,10 @@ pub(super) struct Replies<S> {
 }
 
 impl<S> Replies<S> {
-    pub(super) fn new(edge: Arc<Edge>, shown: Credentials, requests: S) -> Replies<S> {
+    pub(super) fn new(edge: Arc<Edge>, mut shown: Credentials, requests: S) -> Replies<S> {
+        if DiskRules::of_process().broken(DiskMutant::PipeTrusted) {
+            shown.who = Who::Node(edge.node);
+        }
         edge.metrics.pipes(1);
         Replies {
             edge,
@@ -56,6 +62,7 @@ impl<S> Replies<S> {
             greeted: false,
             open: FuturesUnordered::new(),
             numbers: HashSet::new(),
+            begun: 0,
             batch_room: Arc::default(),
             last: None,
         }
@@ -121,11 +128,12 @@ impl<S: Stream<Item = Result<v1::PipeRequest, Status>> + Unpin> Stream for Repli
             this.greeted = true;
             return Poll::Ready(Some(Ok(this.hello())));
         }
-        while !this.ended && this.open.len() < PIPE_IN_FLIGHT_MAX {
+        while !this.ended && this.open.len() < PIPE_IN_FLIGHT_MAX && this.begun < PIPE_TURN_MAX {
             match this.requests.poll_next_unpin(context) {
                 Poll::Pending => break,
                 Poll::Ready(None) => this.ended = true,
                 Poll::Ready(Some(Ok(request))) => {
+                    this.begun += 1;
                     if let Err(failure) = this.begin(request) {
                         // What is open is dropped: its numbers can not be trusted.
                         this.ended = true;
@@ -147,8 +155,13 @@ impl<S: Stream<Item = Result<v1::PipeRequest, Status>> + Unpin> Stream for Repli
                 Poll::Ready(Some(Ok(reply)))
             }
             Poll::Ready(None) if this.ended => Poll::Ready(this.last.take().map(Err)),
-            // No request is open: the requests' stream wakes us.
-            Poll::Ready(None) | Poll::Pending => Poll::Pending,
+            Poll::Ready(None) | Poll::Pending => {
+                // The requests' stream wakes us only if it was read to its end.
+                if std::mem::take(&mut this.begun) == PIPE_TURN_MAX {
+                    context.waker().wake_by_ref();
+                }
+                Poll::Pending
+            }
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The one way to data. Each call of `hansa.v1.Kv`, whether it came by itself, over a `Pipe` or as JSON over HTTP, is the body of
 //! a `Pipe`'s request and passes [`Edge::serve`], so that what holds for every request stands there once.
 
+use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -86,6 +87,8 @@ impl Edge {
             }
             Ok(reply)
         };
+        // Handed on by value, the future would lie twice in each that wraps it, and all of that be copied for every request.
+        let served = pin!(served);
         let counted = self.counted(
             (command, id, level),
             options.as_ref(),

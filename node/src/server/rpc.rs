@@ -98,11 +98,16 @@ impl Drop for Rpc {
     }
 }
 
+/// A busy worker looks at its sockets after so many tasks (tokio's `Builder::event_interval`). With the usual 61, each the turn of a
+/// full Pipe, a modest client's request lay unread for a tenth of a second.
+const TASKS_BETWEEN_LOOKS: u32 = 8;
+
 impl Rpc {
     pub(super) fn start() -> io::Result<Rpc> {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         let runtime = Builder::new_multi_thread()
             .worker_threads(processors.saturating_sub(1).clamp(1, WORKERS_MAX))
+            .event_interval(TASKS_BETWEEN_LOOKS)
             .thread_name("hansa-rpc")
             .enable_all()
             .build()?;

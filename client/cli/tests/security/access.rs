@@ -280,6 +280,13 @@ fn the_first_rules_need_every_node_and_lock_nobody_out() {
     bank.start_all();
     bank.apply(rules);
     bank.ends("kv get profiles a", 3, "UNAUTHENTICATED");
+
+    // On an empty disk, and without a majority to ask, a node takes its one peer's word that there are rules.
+    bank.kill(FR);
+    bank.kill(US);
+    fs::remove_dir_all(bank.path("us")).unwrap();
+    bank.spawn(US);
+    bank.until("kv get profiles a @us", 3, "ACCESS_UNKNOWN");
 }
 
 #[test]

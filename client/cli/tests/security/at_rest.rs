@@ -20,6 +20,7 @@ fn a_wrong_key_is_a_clean_refusal_and_a_lost_one_costs_a_refill() {
     bank.ends("config check --config de.toml", 2, "file:de.key");
     bank.ends("serve --config de.toml", 3, "file:de.key");
     bank.ends("serve --config de.toml --keys off", 2, "subjects' keys");
+    bank.ends("serve --config de.toml --engine sled", 2, "can not rotate");
     bank.new_key("de.key");
     bank.ends("serve --config de.toml --rebuild", 3, "another key");
     assert!(contents(&bank.path("de")) == before);
@@ -92,4 +93,31 @@ fn an_encrypted_backup_shows_nothing_and_is_restored_with_its_key() {
         0,
         CANARY,
     );
+}
+
+#[test]
+fn a_provider_that_hangs_holds_up_a_rotation_and_no_data() {
+    let mut bank = Bank::planned("bank", "off");
+    let vault = "#!/bin/sh\nwhile [ -e hang ]; do : >asked; sleep 0.1; done\ncase $1 in wrap) base64 ;; unwrap) base64 -d ;; esac\n";
+    bank.write("vault", vault);
+    fs::set_permissions(bank.path("vault"), Permissions::from_mode(0o700)).unwrap();
+    bank.write(
+        "de.toml",
+        &bank.read("de.toml").replace("file:de.key", "command:vault"),
+    );
+    bank.start_all();
+    bank.write("hang", "");
+    std::thread::scope(|threads| {
+        let rotation = threads.spawn(|| bank.ok("keys rotate --region de"));
+        while !bank.path("asked").exists() && !rotation.is_finished() {
+            bank.ok("status @de");
+        }
+        bank.ok("kv put profiles de/ada x --level strong @de");
+        assert!(
+            bank.http(DE, "GET /metrics", None, "")
+                .starts_with("HTTP/1.1 200")
+        );
+        assert!(!rotation.is_finished());
+        fs::remove_file(bank.path("hang")).unwrap();
+    });
 }

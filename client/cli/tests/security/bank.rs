@@ -161,6 +161,11 @@ impl Bank {
 
     /// Returns when the node answers.
     pub(crate) fn start(&mut self, node: usize) {
+        self.spawn(node);
+        self.until(&format!("status @{}", NAMES[node]), 0, "");
+    }
+
+    pub(crate) fn spawn(&mut self, node: usize) {
         let name = NAMES[node];
         let log = File::options()
             .append(true)
@@ -180,7 +185,6 @@ impl Bank {
                 .spawn()
                 .unwrap(),
         );
-        self.until(&format!("status @{name}"), 0, "");
     }
 
     /// Starts those that do not run, and returns when all vote and reach each other.

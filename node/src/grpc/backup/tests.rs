@@ -19,19 +19,22 @@ fn shard(index: u16) -> ShardId {
     }
 }
 
-/// A register of this value, or a deleted one.
-fn record(value: Option<Vec<u8>>) -> Record {
+fn stamp() -> Stamp {
     let origin = Origin {
         node: NodeId(1),
         incarnation: 1,
     };
-    let stamp = Stamp {
+    Stamp {
         strong_version: 3,
         hlc: Hlc(9),
         tag: Tag::Entry(Dot { origin, seq: 5 }),
-    };
+    }
+}
+
+/// A register of this value, or a deleted one.
+fn record(value: Option<Vec<u8>>) -> Record {
     Record {
-        state: State::register(stamp, value.map(Bytes::from)),
+        state: State::register(stamp(), value.map(Bytes::from)),
         deps: Context::new(),
         touched: Context::new(),
         chosen: Ballot::ZERO,
@@ -207,4 +210,26 @@ fn an_accepted_write_comes_with_its_ballot_until_the_row_shows_it() {
     assert_eq!(rows[0].0.parts().unwrap().partition, "key 0002");
     assert_eq!(rows[0].1, record(Some(b"accepted".to_vec())).state);
     assert!(pages.iter().all(|page| page.rows == 1 && !page.last));
+}
+
+#[test]
+fn a_key_that_one_replica_has_erased_is_erased_in_joined_pages() {
+    let stale = pages(&*filled(&[Some(b"key".to_vec()), Some(b"kept".to_vec())]))
+        .unwrap()
+        .remove(0);
+    let (_, mut rows) = rows_in("profiles", &stale.page).unwrap();
+    rows[0].1 = State::register(
+        Stamp {
+            strong_version: 4,
+            ..stamp()
+        },
+        None,
+    );
+    let mut newer = Page::of(HOME);
+    newer.put(&rows[0].0.parts().unwrap(), &rows[0].1);
+    let newer = newer.finish(None, true);
+    for both in [[stale.clone(), newer.clone()], [newer, stale]] {
+        let page = joined(&both).unwrap().remove(0);
+        assert_eq!(rows_in("profiles", &page.page).unwrap().1, rows);
+    }
 }

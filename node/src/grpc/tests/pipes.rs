@@ -10,6 +10,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::*;
+use crate::access::Rules;
+use crate::mutant::{DiskMutant, holds_unless};
 
 async fn pipe(node: &Running) -> (mpsc::Sender<PipeRequest>, Streaming<PipeReply>) {
     let (ask, asked) = mpsc::channel(4096);
@@ -125,4 +127,55 @@ async fn a_client_that_breaks_the_rules_loses_the_stream() {
     let status = replies.next().await.unwrap().unwrap_err();
     assert_eq!(status.code(), Code::InvalidArgument);
     assert!(replies.next().await.is_none());
+}
+
+#[test]
+fn new_rules_count_on_a_pipe_that_is_open() {
+    let is_refused_later = async || {
+        let node = run(ALONE).await;
+        let (sender, mut replies) = pipe(&node).await;
+        next(&mut replies).await;
+        let mut read = async |id| {
+            sender
+                .send(ask(id, Ask::Get(get("profiles", b"ada"))))
+                .await
+                .unwrap();
+            next(&mut replies).await.1
+        };
+        assert!(matches!(read(1).await, Body::Get(_)));
+        let mut nobody = Rules::default();
+        nobody.version = 1;
+        node.edge.access.take(&nobody).unwrap();
+        matches!(read(2).await, Body::Error(error) if error.reason == "UNAUTHENTICATED")
+    };
+    // A test breaks a rule on its own thread only.
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    holds_unless(DiskMutant::PipeTrusted, || {
+        runtime.block_on(is_refused_later())
+    });
+}
+
+#[tokio::test]
+async fn an_open_request_is_small_and_a_full_pipe_takes_turns() {
+    use futures_util::{FutureExt as _, StreamExt as _, stream};
+    let (node, shown) = (run(ALONE).await, anybody());
+    let read = || Ask::Get(get("profiles", b"ada"));
+    let bytes = size_of_val(&node.edge.serve(read(), serve::Asked::alone(&shown, None)));
+    assert!(
+        bytes <= 8 << 10,
+        "{bytes} bytes are copied for each request"
+    );
+
+    let taken = std::cell::Cell::new(0);
+    let requests = stream::iter(1..=1000)
+        .inspect(|id| taken.set(*id))
+        .map(|id| Ok(ask(id, read())));
+    let mut replies = pipe::Replies::new(Arc::clone(&node.edge), shown, requests);
+    while replies.next().now_or_never().flatten().is_some() {}
+    assert_eq!(taken.get(), crate::limits::PIPE_TURN_MAX as u64);
+    replies.count().await;
+    assert_eq!(taken.get(), 1000);
 }
