@@ -1,4 +1,5 @@
-//! What age costs: an idle cluster on its first day, and the same after many restarts of its nodes and many deleted keys.
+//! What age costs: an idle cluster after many restarts of its nodes and many deleted keys, beside one on its first day. Both are
+//! looked at in the same minute: what an idle process uses depends on what else the machine does, by a factor of five.
 
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,7 @@ use tokio::time::sleep;
 
 use super::bars::Bar;
 use super::document::{Facts, VERSION};
+use super::figures::median;
 use super::machine;
 use super::peer::Setup;
 use crate::cluster::Spec;
@@ -24,6 +26,8 @@ const TIMES_MAX: f64 = 1.5;
 const FLOORS: [f64; 3] = [0.25, 0.05, 1000.0];
 /// How long idle nodes are looked at.
 const IDLE: Duration = Duration::from_secs(10);
+/// Starts of each cluster that are timed: each waits for peers that dial again after a pause of random length.
+const STARTS: usize = 15;
 /// A started node is asked this often whether it takes a write.
 const ASK_EVERY: Duration = Duration::from_millis(20);
 /// A node takes a write this soon after its start, or the run ends.
@@ -49,8 +53,10 @@ pub struct Age {
 /// An idle cluster.
 #[derive(Clone, Debug, Serialize)]
 pub struct State {
-    /// From the start of a node to its first durable write, the median of all nodes, seconds.
+    /// From the start of a node to its first durable write, the median, seconds.
     pub start_seconds: f64,
+    /// The same of only the first start of each node, which no earlier one has tidied up for.
+    pub first_start_seconds: f64,
     /// Processor time of all nodes in ten seconds.
     pub idle_cpu_seconds: f64,
     /// What nodes sent each other in ten seconds.
@@ -81,9 +87,10 @@ pub struct Document {
 impl State {
     fn text(&self) -> String {
         format!(
-            "a node takes writes {:.2} s after its start; idle nodes use {:.2} s of processor time and send {:.0} KB in 10 s; \
+            "a node takes writes {:.2} s after its start ({:.2} the first time); idle nodes use {:.2} s of processor time and send {:.0} KB in 10 s; \
              an etag has {} bytes; a node uses {} MB",
             self.start_seconds,
+            self.first_start_seconds,
             self.idle_cpu_seconds,
             self.idle_bytes / 1e3,
             self.etag_bytes,
@@ -110,7 +117,7 @@ impl Document {
     }
 }
 
-/// Starts a cluster, lets it grow old, and looks at it before and after.
+/// Starts a cluster, lets it grow old, and looks at it beside a new one.
 ///
 /// # Errors
 /// When it does not start, does not take a write in time, or does not settle.
@@ -119,9 +126,17 @@ pub async fn grow_old(setup: &Setup, facts: Facts, age: Age) -> Result<Document>
         shards: Some(age.shards),
         ..setup.spec()
     };
-    let mut cluster = Cluster::start(spec).await?;
-    let seen = cluster.live(age).await;
-    let wrong = cluster.target.stop().await;
+    let mut old = Cluster::start(spec.clone()).await?;
+    let mut wrong = Vec::new();
+    let seen = async {
+        old.live(age).await?;
+        let mut new = Cluster::start(spec).await?;
+        let seen = look(&mut new, &mut old).await;
+        wrong = new.target.stop().await;
+        seen
+    };
+    let seen = seen.await;
+    wrong.extend(old.target.stop().await);
     let (new, old) = seen?;
     ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
     let times = |of: fn(&State) -> f64, floor: f64| of(&old).max(floor) / of(&new).max(floor);
@@ -150,6 +165,18 @@ pub async fn grow_old(setup: &Setup, facts: Facts, age: Age) -> Result<Document>
     })
 }
 
+/// Restarts the nodes of two clusters in turn, and then leaves both alone.
+async fn look(new: &mut Cluster, old: &mut Cluster) -> Result<(State, State)> {
+    let (mut of_new, mut of_old) = (Vec::new(), Vec::new());
+    for node in (0..new.clients.len()).cycle().take(STARTS) {
+        of_new.push(new.restart(node, false).await?);
+        new.settle().await?;
+        of_old.push(old.restart(node, false).await?);
+        old.settle().await?;
+    }
+    tokio::try_join!(new.idle(&of_new), old.idle(&of_old))
+}
+
 /// The cluster, and a client for each of its nodes.
 struct Cluster {
     target: HansaTarget,
@@ -163,8 +190,7 @@ impl Cluster {
         Ok(Cluster { target, clients })
     }
 
-    async fn live(&mut self, age: Age) -> Result<(State, State)> {
-        let new = self.look().await?;
+    async fn live(&mut self, age: Age) -> Result<()> {
         for restart in 0..age.restarts {
             self.restart(restart % self.clients.len(), restart % 2 == 1)
                 .await?;
@@ -175,7 +201,7 @@ impl Cluster {
         try_join_all(each.map(|(client, node)| write_and_delete(client, node, share))).await?;
         self.settle().await?;
         sleep(Duration::from_secs(age.rest)).await;
-        Ok((new, self.look().await?))
+        Ok(())
     }
 
     async fn settle(&mut self) -> Result<()> {
@@ -206,13 +232,7 @@ impl Cluster {
     }
 
     /// Looks at the cluster while nobody asks it for anything.
-    async fn look(&mut self) -> Result<State> {
-        let mut starts = Vec::new();
-        for node in 0..self.clients.len() {
-            starts.push(self.restart(node, false).await?);
-        }
-        starts.sort_unstable();
-        self.settle().await?;
+    async fn idle(&mut self, starts: &[Duration]) -> Result<State> {
         let mut etags = Vec::new();
         for client in &self.clients {
             let got = client.get(REGISTERS, "age").level(Consistency::Eventual);
@@ -223,7 +243,12 @@ impl Cluster {
         sleep(IDLE).await;
         let usage = self.target.usage().await;
         Ok(State {
-            start_seconds: starts[starts.len() / 2].as_secs_f64(),
+            start_seconds: median(starts.iter().map(Duration::as_secs_f64)),
+            first_start_seconds: median(
+                starts[..self.clients.len()]
+                    .iter()
+                    .map(Duration::as_secs_f64),
+            ),
             idle_cpu_seconds: machine::cpu_of(&processes) - cpu,
             idle_bytes: self.sent().await? - bytes,
             etag_bytes: etags.into_iter().max().unwrap_or(0),

@@ -24,6 +24,10 @@ use crate::workload::REGISTERS;
 const CLIENTS: usize = 64;
 const KEYS: usize = 16;
 const VALUE_BYTES: usize = 100;
+/// The Pipes of a user who asks too much, and what is open on each: as much as a node allows.
+const FULL_PIPES: [usize; 2] = [16, 1024];
+/// The gets of one client of another user, without that one and beside it.
+const MODEST: [&str; 2] = ["get, one client", "get, crowded"];
 /// For rules to be applied, and for all nodes to hold the same.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// The token of the user who asks, and what `sha256sum` makes of it.
@@ -37,16 +41,28 @@ const PLAIN: usize = 0;
 const SECURED: usize = 1;
 const ENCRYPTED: usize = 2;
 
-/// Name, cluster and keyspace of each load; one whose name begins with `put` writes.
-const LOADS: [(&str, usize, &str); 7] = [
-    ("put, secured", SECURED, REGISTERS),
-    ("put", PLAIN, REGISTERS),
-    ("put, encrypted", ENCRYPTED, REGISTERS),
-    ("get, secured", SECURED, REGISTERS),
-    ("get", PLAIN, REGISTERS),
-    ("get, encrypted", ENCRYPTED, REGISTERS),
-    ("get, a subject's", ENCRYPTED, Spec::PERSONAL),
+/// Name, cluster and keyspace; one whose name begins with `put` writes.
+type Load = (&'static str, usize, &'static str);
+
+/// The loads, in groups of those that are compared with each other.
+const LOADS: [&[Load]; 3] = [
+    &[
+        ("put, secured", SECURED, REGISTERS),
+        ("put", PLAIN, REGISTERS),
+        ("put, encrypted", ENCRYPTED, REGISTERS),
+    ],
+    &[
+        ("get, secured", SECURED, REGISTERS),
+        ("get", PLAIN, REGISTERS),
+    ],
+    &[
+        ("get, encrypted", ENCRYPTED, REGISTERS),
+        ("get, a subject's", ENCRYPTED, Spec::PERSONAL),
+    ],
 ];
+
+/// The loads of a group take so many turns in a round: a shared machine's speed changes by a fifth from one second to the next.
+const TURNS: u32 = 10;
 
 /// What came of one load.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -55,8 +71,24 @@ pub struct Figures {
     pub per_second: f64,
     /// Their median latency.
     pub p50_ms: f64,
-    /// Processor time of all nodes for each.
+    /// The latency that one in a hundred exceeds.
+    pub p99_ms: f64,
+    /// Processor time of all nodes for each, with what a crowd beside it costs.
     pub cpu_us: f64,
+}
+
+impl Figures {
+    /// Of operations that took so many milliseconds each, and so many seconds of the nodes' processors together.
+    fn of(mut times: Vec<f64>, took: Duration, cpu: f64) -> Figures {
+        times.sort_by(f64::total_cmp);
+        let count = times.len() as f64;
+        Figures {
+            per_second: count / took.as_secs_f64(),
+            p50_ms: times[times.len() / 2],
+            p99_ms: times[times.len() * 99 / 100],
+            cpu_us: cpu * 1e6 / count,
+        }
+    }
 }
 
 /// Those of all rounds, by load.
@@ -86,7 +118,10 @@ impl Document {
                 of(|it| it.p50_ms),
                 of(|it| it.cpu_us),
             );
-            format!("{load:18}{rate:8.0}/s  p50 {p50:6.2} ms  {cpu:6.1} us of server CPU\n")
+            let p99 = of(|it| it.p99_ms);
+            format!(
+                "{load:18}{rate:8.0}/s  p50 {p50:6.2} ms  p99 {p99:6.2} ms  {cpu:6.1} us of server CPU\n"
+            )
         };
         self.rounds.iter().map(line).collect()
     }
@@ -121,6 +156,7 @@ fn bars(rounds: &Rounds) -> Vec<Bar> {
         ["get, a subject's", "get, encrypted"],
         1.2,
     ));
+    bars.push(bar(("p99", |it| it.p99_ms), [MODEST[1], MODEST[0]], 1.1));
     bars
 }
 
@@ -138,21 +174,23 @@ pub async fn compare(setup: &Setup, facts: Facts, count: u64, time: Duration) ->
         };
         clusters.push(Cluster::start(spec).await?);
     }
-    let (mut rounds, mut loads) = (Rounds::new(), LOADS);
-    for (_, cluster, keyspace) in loads {
-        clusters[cluster]
-            .load(keyspace, true, Duration::ZERO)
-            .await?;
+    let mut rounds = Rounds::new();
+    for (_, cluster, keyspace) in LOADS.concat() {
+        clusters[cluster].load(keyspace, true, None).await?;
+    }
+    for group in LOADS {
+        for _ in 0..count {
+            for ((name, ..), figures) in group.iter().zip(round(&mut clusters, group, time).await?)
+            {
+                rounds.entry(name).or_default().push(figures);
+            }
+        }
     }
     for _ in 0..count {
-        for (name, cluster, keyspace) in loads {
-            let figures = clusters[cluster]
-                .load(keyspace, name.starts_with("put"), time)
-                .await?;
+        for (name, pipes) in MODEST.into_iter().zip([0, FULL_PIPES[0]]) {
+            let figures = clusters[SECURED].beside(pipes, time).await?;
             rounds.entry(name).or_default().push(figures);
         }
-        // What a load leaves to be done slows the next one: each side gets that equally often.
-        loads.reverse();
     }
     for cluster in clusters {
         let wrong = cluster.target.stop().await;
@@ -164,6 +202,40 @@ pub async fn compare(setup: &Setup, facts: Facts, count: u64, time: Duration) ->
         bars: bars(&rounds),
         rounds,
     })
+}
+
+/// One round of a group. All that a cluster's nodes spend in it counts, also between their turns, until they all hold the same.
+async fn round(clusters: &mut [Cluster], group: &[Load], time: Duration) -> Result<Vec<Figures>> {
+    let mut sums = vec![(Vec::new(), Duration::ZERO, 0.0); group.len()];
+    let mut spent: Vec<f64> = clusters.iter().map(Cluster::cpu).collect();
+    let mut order: Vec<_> = group.iter().zip(&mut sums).collect();
+    for turn in 1..=TURNS {
+        for ((name, at, keyspace), (times, took, cpu)) in &mut order {
+            let (cluster, writes, began) =
+                (&mut clusters[*at], name.starts_with("put"), Instant::now());
+            times.extend(
+                cluster
+                    .load(keyspace, writes, Some(began + time / TURNS))
+                    .await?,
+            );
+            *took += began.elapsed();
+            if writes && turn == TURNS {
+                cluster
+                    .target
+                    .catch_up(PATIENCE)
+                    .await
+                    .map_err(anyhow::Error::msg)?;
+            }
+            let before = std::mem::replace(&mut spent[*at], cluster.cpu());
+            *cpu += spent[*at] - before;
+        }
+        // What a load leaves to be done slows the next one: each side gets that equally often.
+        order.reverse();
+    }
+    Ok(sums
+        .into_iter()
+        .map(|(times, took, cpu)| Figures::of(times, took, cpu))
+        .collect())
 }
 
 /// A cluster, and a client for each of its nodes.
@@ -191,15 +263,18 @@ impl Cluster {
         Ok(Cluster { target, clients })
     }
 
-    /// Eventual puts or gets, of every key once at least. The processor time runs until all nodes have all of it.
+    /// What its nodes have used so far, seconds.
+    fn cpu(&self) -> f64 {
+        machine::cpu_of(&self.target.cluster().process_ids())
+    }
+
+    /// Eventual puts or gets of all clients, as [`ask`] makes them.
     async fn load(
-        &mut self,
+        &self,
         keyspace: &'static str,
         writes: bool,
-        time: Duration,
-    ) -> Result<Figures> {
-        let processes = self.target.cluster().process_ids();
-        let (cpu, began) = (machine::cpu_of(&processes), Instant::now());
+        until: Option<Instant>,
+    ) -> Result<Vec<f64>> {
         let clients = self
             .clients
             .iter()
@@ -207,34 +282,71 @@ impl Cluster {
             .take(CLIENTS * self.clients.len())
             .cloned()
             .enumerate();
-        let tasks = clients.map(|client| tokio::spawn(ask(client, keyspace, writes, began + time)));
+        let tasks = clients.map(|client| tokio::spawn(ask(client, keyspace, writes, until)));
         let times: Vec<Vec<f64>> = try_join_all(tasks)
             .await?
             .into_iter()
             .collect::<Result<_>>()?;
-        let (times, took) = (times.concat(), began.elapsed());
-        self.target
-            .catch_up(PATIENCE)
-            .await
-            .map_err(anyhow::Error::msg)?;
-        let count = times.len() as f64;
-        Ok(Figures {
-            per_second: count / took.as_secs_f64(),
-            cpu_us: (machine::cpu_of(&processes) - cpu) * 1e6 / count,
-            p50_ms: median(times.into_iter()),
-        })
+        Ok(times.concat())
+    }
+
+    /// The gets of one client, while another user keeps so many Pipes to its node full.
+    async fn beside(&self, pipes: usize, time: Duration) -> Result<Figures> {
+        let cluster = self.target.cluster();
+        let root = cluster.certs().context("the cluster has no certificates")?;
+        let url = cluster.url(0);
+        // Tasks of their own runtime: else the one client would wait behind them here, not in the node.
+        let crowd = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()?;
+        let measured = async {
+            let mut tasks = Vec::new();
+            for _ in 0..pipes {
+                let builder = Client::builder()
+                    .endpoint_anywhere(&url)
+                    .certs(root.clone())
+                    .deadline(PATIENCE);
+                let client = crowd.spawn(builder.build()).await??;
+                let greedy = |_| {
+                    crowd.spawn(ask(
+                        (0, client.clone()),
+                        REGISTERS,
+                        false,
+                        Some(Instant::now() + PATIENCE + time),
+                    ))
+                };
+                tasks.extend((0..FULL_PIPES[1]).map(greedy));
+            }
+            let (cpu, began) = (self.cpu(), Instant::now());
+            let times = ask(
+                (0, self.clients[0].clone()),
+                REGISTERS,
+                false,
+                Some(began + time),
+            )
+            .await?;
+            ensure!(
+                tasks.iter().all(|it| !it.is_finished()),
+                "the Pipes were not kept full"
+            );
+            Ok(Figures::of(times, began.elapsed(), self.cpu() - cpu))
+        };
+        let measured = measured.await;
+        tokio::task::spawn_blocking(|| drop(crowd)).await?;
+        measured
     }
 }
 
-/// One client, one operation after the other; how long each took, milliseconds.
+/// One client, one operation after the other, until a moment or else once for each key; how long each took, milliseconds.
 async fn ask(
     (number, client): (usize, Client),
     keyspace: &str,
     writes: bool,
-    until: Instant,
+    until: Option<Instant>,
 ) -> Result<Vec<f64>> {
     let mut times = Vec::new();
-    while times.len() < KEYS || Instant::now() < until {
+    while times.is_empty() || until.map_or(times.len() < KEYS, |it| Instant::now() < it) {
         let (key, began) = (
             format!("bench/{number}/{}", times.len() % KEYS),
             Instant::now(),
