@@ -7,6 +7,7 @@
 //! Unknown fields are refused. Every [`Problem`] names the file and line (or flag, or variable), the field and
 //! what to do. Relative paths in a file are relative to that file's folder; elsewhere to the working directory.
 
+mod change;
 mod example;
 mod filter;
 pub(crate) mod lines;
@@ -27,6 +28,7 @@ use std::time::Duration;
 use crate::provider::Provider;
 use crate::store::Engine;
 
+pub use self::change::{Change, Described, Procedure};
 pub use self::example::{NODE_EXAMPLE, TOPOLOGY_EXAMPLE};
 pub(crate) use self::filter::{FILTER_ADVICE, parse_filter};
 pub use self::names::{KeyspaceNames, Names, NodeNames};
@@ -37,7 +39,8 @@ pub use self::topology::{
     KeyspaceSettings, NodeSettings, RegionSettings, TopologySettings, is_name, level_from,
     level_name, mixing_name, ttl_from, value_type_name,
 };
-use self::units::{Size, Span};
+use self::units::Size;
+pub use self::units::Span;
 
 /// One setting of a node: its names, its default, and what it means.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -31,7 +31,9 @@ pub(crate) use import::{Cells, ImportArgs, TableArgs};
 pub(crate) use kv::{
     Again, AtomicArgs, ElementArgs, FieldKind, KeyArgs, KvCommand, Switch, ValueArgs,
 };
-pub(crate) use places::{ContextCommand, KeyspaceCommand, NodeCommand, RegionCommand};
+pub(crate) use places::{
+    ContextCommand, KeyspaceCommand, NodeCommand, RegionCommand, TopologyArgs, TopologyCommand,
+};
 pub(crate) use security::{
     AccessCommand, Asking, AuditCommand, EraseArgs, KeysCommand, ResidencyCommand, TestArgs,
 };
@@ -243,6 +245,9 @@ Examples:
         #[command(subcommand)]
         command: Option<TuneCommand>,
     },
+    /// Show the topology that runs, and how a file differs from it
+    #[command(after_help = "Example:\n  hansa topology plan topology.toml")]
+    Topology(TopologyArgs),
     /// The keyspaces of a cluster
     #[command(after_help = "Example:\n  hansa keyspace list")]
     Keyspace {
@@ -366,6 +371,7 @@ impl Command {
             | Command::Audit(Asking { printing, .. })
             | Command::Keys(Asking { printing, .. })
             | Command::Erase(EraseArgs { printing, .. })
+            | Command::Topology(TopologyArgs { printing, .. })
             | Command::Backup { printing, .. }
             | Command::Conflicts { printing, .. }
             | Command::Repair { printing, .. }
@@ -401,6 +407,7 @@ impl Command {
             | Command::Audit(Asking { reach, .. })
             | Command::Keys(Asking { reach, .. })
             | Command::Erase(EraseArgs { reach, .. })
+            | Command::Topology(TopologyArgs { reach, .. })
             | Command::Backup { reach, .. }
             | Command::Conflicts { reach, .. }
             | Command::Repair { reach, .. }

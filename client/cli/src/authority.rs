@@ -10,11 +10,10 @@
 mod folder;
 mod made;
 
-use std::fs;
 use std::path::Path;
 
 use hansa_certs::Kind;
-use hansa_node::settings::TopologySettings;
+use hansa_node::settings::Described;
 
 pub(crate) use self::folder::{Authority, Held, held};
 pub(crate) use self::made::{Names, USER_DAYS};
@@ -25,11 +24,8 @@ use crate::exit::Failure;
 
 /// Makes what is missing, and says for whom.
 pub(crate) fn create(topology: &Path, dir: &Path) -> Result<Vec<String>, Failure> {
-    let wrong = |error: String| Failure::local(error);
-    let text = fs::read_to_string(topology);
-    let text = text.map_err(|error| wrong(format!("{}: {error}", topology.display())))?;
-    let read = TopologySettings::with_protections(topology, &text);
-    let (topology, _) = read.map_err(|error| wrong(error.to_string()))?;
+    let Described { topology, .. } =
+        Described::read(topology).map_err(|error| Failure::local(error.to_string()))?;
     let cluster = &topology.cluster_id;
     let authority = Authority::open(dir, cluster)?;
     let (there, mut made) = (held(dir)?, Vec::new());
@@ -39,7 +35,7 @@ pub(crate) fn create(topology: &Path, dir: &Path) -> Result<Vec<String>, Failure
         match there.iter().find(|it| it.file == node.name) {
             Some(one) if one.names == names => continue,
             Some(one) if one.names.kind == Kind::User => {
-                return Err(wrong(format!(
+                return Err(Failure::local(format!(
                     "{} is a user: name the node otherwise",
                     node.name
                 )));

@@ -34,7 +34,7 @@ impl Code {
     pub(crate) const WARNING: Code = Code::No;
     /// Of `check`: as a monitoring plugin says that clients are refused.
     pub(crate) const CRITICAL: Code = Code::Usage;
-    /// Of `check`: as a monitoring plugin says that it could not find out.
+    /// Of `check` and `topology drift`: as a monitoring plugin says that it could not find out.
     pub(crate) const UNCHECKED: Code = Code::Refused;
 }
 

@@ -17,6 +17,7 @@ mod connect;
 mod context;
 mod debug;
 mod demo;
+mod described;
 mod erase;
 mod exit;
 mod health;
@@ -39,6 +40,7 @@ mod serve;
 mod status;
 mod text;
 mod top;
+mod topology;
 mod tune;
 mod usage;
 mod wan;
@@ -119,6 +121,7 @@ async fn dispatch(command: Command) -> Result<Code, Failure> {
         Command::Latency(args) => latency::run(&args).await,
         Command::Top(args) => top::run(&args).await,
         Command::Tune { args, command } => tune::run(&args, command.as_ref()).await,
+        Command::Topology(args) => topology::run(&args).await,
         Command::Keyspace {
             reach,
             printing,

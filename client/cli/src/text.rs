@@ -95,17 +95,7 @@ pub(crate) fn from_base64(text: &str) -> Option<Vec<u8>> {
 
 /// A time in the largest unit that it is a whole number of.
 pub(crate) fn span(ms: u64) -> String {
-    let units = [
-        ("d", 86_400_000),
-        ("h", 3_600_000),
-        ("m", 60_000),
-        ("s", 1000),
-    ];
-    let whole = units.iter().find(|(_, unit)| ms.is_multiple_of(*unit));
-    match whole {
-        Some((name, unit)) => format!("{}{name}", ms / unit),
-        None => format!("{ms}ms"),
-    }
+    hansa_node::settings::Span(Duration::from_millis(ms)).to_string()
 }
 
 /// A time in milliseconds, in the largest unit that says enough.

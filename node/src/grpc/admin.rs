@@ -193,7 +193,7 @@ impl NodeAdmin {
                     part_of: name_of(keyspace.part_of),
                     prefix: keyspace.prefix.clone(),
                     encrypted_by: name_of(keyspace.encrypted_by),
-                    regions: names.holder_names(id),
+                    regions: names.listed_holders(id),
                     replicas: u32::from(policy.replicas),
                     shards: u32::from(policy.shards),
                     default_level: self.edge.defaults.of(id).name().to_owned(),

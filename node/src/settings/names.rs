@@ -58,6 +58,8 @@ pub struct Names {
     nodes: Vec<NodeNames>,
     keyspaces: Vec<KeyspaceNames>,
     keyspace_ids: BTreeMap<String, KeyspaceId>,
+    /// The regions of each keyspace in the order of the file, on which digest and layout depend.
+    listed: Vec<Vec<String>>,
 }
 
 impl Names {
@@ -113,6 +115,11 @@ impl Names {
             }),
             regions: settings.regions.iter().map(|r| r.name.clone()).collect(),
             nodes,
+            listed: settings
+                .keyspaces
+                .iter()
+                .map(|it| it.regions.clone())
+                .collect(),
             keyspace_ids: keyspaces.iter().map(|k| k.name.clone()).zip(ids).collect(),
             keyspaces,
         })
@@ -222,6 +229,14 @@ impl Names {
             .iter()
             .map(|it| self.region_name(*it).to_owned())
             .collect()
+    }
+
+    /// The same as the file lists them.
+    pub(crate) fn listed_holders(&self, id: KeyspaceId) -> Vec<String> {
+        self.listed
+            .get(usize::from(id.0))
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// The keyspace of which this is a part, or itself.

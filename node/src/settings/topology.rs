@@ -115,7 +115,8 @@ enum Residency {
 impl KeyspaceFile {
     fn protection(&self) -> Option<(String, Protection)> {
         let protection = Protection {
-            restricted: self.residency.is_some(),
+            // Keys are restricted anyway: saying so must not make a file another one.
+            restricted: self.residency.is_some() && self.value_type != KEYS_TYPE,
             part_of: self.part_of.clone(),
             prefix: self.prefix.clone().unwrap_or_default(),
             encrypted_by: self.encrypted_by.clone(),

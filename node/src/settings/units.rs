@@ -1,5 +1,6 @@
 //! Sizes and times as people write them: a number and its unit.
 
+use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -9,7 +10,16 @@ pub(super) struct Size(pub(super) u64);
 
 /// A time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Span(pub(super) Duration);
+pub struct Span(pub Duration);
+
+/// The units of a time, in milliseconds.
+const TIMES: [(&str, u64); 5] = [
+    ("ms", 1),
+    ("s", 1000),
+    ("m", 60_000),
+    ("h", 3_600_000),
+    ("d", 86_400_000),
+];
 
 /// A number with one of these units behind it, in the smallest one.
 fn parse(text: &str, units: &[(&str, u64)]) -> Result<u64, String> {
@@ -50,14 +60,19 @@ impl FromStr for Span {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Span, String> {
-        let units = [
-            ("ms", 1),
-            ("s", 1000),
-            ("m", 60_000),
-            ("h", 3_600_000),
-            ("d", 86_400_000),
-        ];
-        parse(text, &units).map(|ms| Span(Duration::from_millis(ms)))
+        parse(text, &TIMES).map(|ms| Span(Duration::from_millis(ms)))
+    }
+}
+
+/// In the largest unit of which it is a whole number.
+impl fmt::Display for Span {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ms = self.0.as_millis() as u64;
+        let whole = TIMES
+            .into_iter()
+            .rfind(|(_, unit)| ms.is_multiple_of(*unit));
+        let (name, unit) = whole.unwrap_or(TIMES[0]);
+        write!(f, "{}{name}", ms / unit)
     }
 }
 

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
-use super::{ttl, word};
+use super::{Printing, Reach, ttl, word};
 
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum ContextCommand {
@@ -55,6 +55,43 @@ Example:
         /// Its name
         #[arg(value_name = "CONTEXT")]
         name: String,
+    },
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct TopologyArgs {
+    #[command(flatten)]
+    pub(crate) reach: Reach,
+    #[command(flatten)]
+    pub(crate) printing: Printing,
+    #[command(subcommand)]
+    pub(crate) command: TopologyCommand,
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum TopologyCommand {
+    /// Print the topology that runs, as a file to edit and to keep
+    #[command(after_help = "\
+Default levels are those of the nodes' files, not those that `hansa tune apply` chose; addresses are those of one node.
+
+Example:
+  hansa topology show > running.toml")]
+    Show,
+    /// Say what a file would change, and what it takes to get there; changes nothing
+    #[command(after_help = "Example:\n  hansa topology plan topology.toml")]
+    Plan {
+        /// The topology that is wanted
+        file: PathBuf,
+    },
+    /// Check that every node runs as a file says
+    #[command(after_help = "\
+Ends with 1 when a node differs, if only in an address, else with 3 when one does not answer.
+
+Example:
+  hansa topology drift topology.toml")]
+    Drift {
+        /// The topology that is wanted
+        file: PathBuf,
     },
 }
 

@@ -8,16 +8,13 @@ use std::time::Duration;
 
 use hansa_client::admin::{KeyspaceInfo, RegionInfo, Standing, StatusReply, TopologyReply};
 use hansa_client::{Admin, Error, ErrorKind};
-use hansa_node::settings::{
-    KeyspaceSettings, Names, NodeSettings, Protection, Protections, RegionSettings,
-    TopologySettings,
-};
+use hansa_node::settings::{Described, Names};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::args::Reach;
+use crate::described::described;
 use crate::exit::Failure;
-use crate::text::span;
 
 /// How often all nodes are asked for the same thing before it is given up.
 const ROUNDS_MAX: usize = 4;
@@ -42,6 +39,8 @@ pub(crate) struct Cluster {
     pub(crate) statuses: Vec<StatusReply>,
     pub(crate) regions: Vec<RegionInfo>,
     pub(crate) keyspaces: Vec<KeyspaceInfo>,
+    /// The same as a file says it.
+    pub(super) described: Described,
     /// The nodes of the topology that did not answer, by name.
     pub(crate) silent: Vec<String>,
     /// The regions of the endpoints that were named: all that is known of where the command runs.
@@ -83,6 +82,7 @@ impl Nodes {
             near,
             statuses: found.iter().map(|(_, status)| status.clone()).collect(),
             silent: silent.map(|node| node.name.clone()).collect(),
+            described: described(&topology),
             regions: topology.regions,
             keyspaces: topology.keyspaces,
         };
@@ -154,37 +154,10 @@ impl Nodes {
 }
 
 impl Cluster {
-    /// Its topology file, but for the epoch.
-    pub(super) fn topology(&self) -> (TopologySettings, Protections) {
-        let named = |name: &String| Some(name.clone()).filter(|it| !it.is_empty());
-        let protection = |it: &KeyspaceInfo| Protection {
-            restricted: it.restricted,
-            part_of: named(&it.part_of),
-            prefix: it.prefix.clone(),
-            encrypted_by: named(&it.encrypted_by),
-        };
-        let protections = self
-            .keyspaces
-            .iter()
-            .map(|it| (it.name.clone(), protection(it)));
-        let topology = TopologySettings {
-            cluster_id: self.id.clone(),
-            epoch: 1,
-            regions: self.regions.iter().map(region_settings).collect(),
-            keyspaces: self.keyspaces.iter().map(keyspace_settings).collect(),
-        };
-        (
-            topology,
-            protections
-                .filter(|(_, it)| *it != Protection::default())
-                .collect(),
-        )
-    }
-
-    /// The same as nodes work with it.
+    /// Its topology as nodes work with it.
     pub(crate) fn names(&self) -> Result<Names, Failure> {
-        let (topology, protections) = self.topology();
-        Names::protected(&topology, &protections)
+        self.described
+            .names()
             .map_err(|it| Failure::local(format!("the cluster's topology: {it}")))
     }
 
@@ -235,31 +208,6 @@ impl Cluster {
         let statuses = self.statuses.iter();
         let incarnation = |status: &StatusReply| (status.node.clone(), status.incarnation);
         statuses.map(incarnation).collect()
-    }
-}
-
-pub(super) fn region_settings(region: &RegionInfo) -> RegionSettings {
-    let nodes = region.nodes.iter().map(|node| NodeSettings {
-        name: node.name.clone(),
-        peer_address: node.peer_address.clone(),
-        client_address: node.client_address.clone(),
-    });
-    RegionSettings {
-        name: region.name.clone(),
-        nodes: nodes.collect(),
-    }
-}
-
-pub(super) fn keyspace_settings(keyspace: &KeyspaceInfo) -> KeyspaceSettings {
-    KeyspaceSettings {
-        name: keyspace.name.clone(),
-        value_type: keyspace.r#type.clone(),
-        regions: keyspace.regions.clone(),
-        replicas: keyspace.replicas as u16,
-        shards: keyspace.shards as u16,
-        default_level: keyspace.topology_level.clone(),
-        mixing: keyspace.mixing.clone(),
-        ttl: (keyspace.ttl_ms > 0).then(|| span(keyspace.ttl_ms)),
     }
 }
 

@@ -16,9 +16,10 @@ use tokio::time::sleep;
 
 use super::create::{begin, save_all, wanted};
 use super::files::Manifest;
-use super::nodes::{Cluster, Nodes, keyspace_settings, region_settings};
+use super::nodes::{Cluster, Nodes};
 use super::size;
 use crate::args::RecoverArgs;
+use crate::described::{keyspace_settings, region_settings};
 use crate::exit::{Code, Failure, told};
 use crate::output::Output;
 use crate::text::about;
@@ -311,7 +312,7 @@ fn write_topology(directory: &Path, old: &Cluster, next: &TopologySettings) -> R
     let path = directory.join(TOPOLOGY);
     let failed = |what: String| Failure::local(format!("{}: {what}", path.display()));
     let mut text = next
-        .to_text_with(&old.topology().1)
+        .to_text_with(&old.described.protections)
         .map_err(|error| failed(error.to_string()))?;
     for (was, is) in old.keyspaces.iter().zip(&next.keyspaces) {
         if was.restricted && !is.regions.iter().all(|it| was.regions.contains(it)) {

@@ -9,3 +9,4 @@ mod bank;
 mod erasure;
 mod residency;
 mod stored;
+mod topology;
