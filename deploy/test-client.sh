@@ -7,7 +7,8 @@
 #   a browser   opens the console of a node, headless, and finds what was written
 #   Prometheus  scrapes the nodes, and answers all that the dashboard and the alerts ask
 #
-# Then the nodes start again, with certificates: who shows one is answered over TLS, who shows none is refused.
+# Then the nodes start again, with certificates: who shows one is answered over TLS, who shows none is refused, and openssl gets
+# TLS 1.3 only. Under access rules the same clients show a token, which console.mts types into the console.
 #
 #   deploy/test-client.sh --binary target/release/hansa [--python FILE] [--shot FILE] [--require]
 #
@@ -29,7 +30,7 @@ set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 regions=(us-east eu-central ap-northeast)
 binary='' python='' shot='' require=no missing=no work='' step=arguments
-prometheus='' fetching='' nodes=() clients=() peers=() pages=()
+browser='' prometheus='' fetching='' nodes=() clients=() peers=() pages=()
 # What the binary, and curl, are told of certificates: nothing at first.
 secured=() shown=()
 
@@ -186,7 +187,7 @@ run_python() {
 # What the TypeScript client needs comes while the others begin.
 fetch_typescript() {
     command -v node >/dev/null && command -v npm >/dev/null || return 0
-    npm install --prefix "$work/npm" --silent --no-fund --no-audit typescript @types/node >"$work/npm.out" 2>&1 &
+    npm install --prefix "$work/npm" --silent --no-fund --no-audit typescript @types/node playwright-core >"$work/npm.out" 2>&1 &
     fetching=$!
 }
 
@@ -195,9 +196,9 @@ run_typescript() {
     [[ -n $fetching ]] || not_run "Node.js with npm is missing" || return 0
     wait "$fetching" || not_run "npm: $(tail -n 1 "$work/npm.out")" || return 0
     fetching=''
-    cp "$here/client.mts" "$work/npm/"
+    cp "$here/client.mts" "$here/console.mts" "$work/npm/"
     (cd "$work/npm" && node_modules/.bin/tsc --strict --target es2022 --module nodenext \
-        --lib es2022,dom --types node client.mts) || fail "it does not compile"
+        --lib esnext,dom --types node client.mts console.mts) || fail "it does not compile"
     local urls=("${pages[@]/#/http://}")
     client_from_each client.mts urls node "$work/npm/client.mjs"
 }
@@ -220,7 +221,7 @@ run_curl() {
 # The console shows every region, and a row that its address names at every level.
 run_browser() {
     step="console in a browser"
-    local browser page words
+    local page words
     browser=$(command -v chromium || command -v google-chrome) || not_run "chromium is missing" || return 0
     env -i "$binary" kv put profiles console/shown "from a console" --level strong --endpoint "${clients[0]}" >"$work/put.out" 2>&1 ||
         fail "$(cat "$work/put.out")"
@@ -293,6 +294,25 @@ run_secured() {
     ! command -v curl >/dev/null ||
         refused curl --silent --fail-with-body --cacert "$certs/ca.crt" --json '{}' "${urls[0]}/v1/admin/status"
     say "without a certificate: refused"
+    run_openssl "$certs"
+}
+
+# run_openssl CERTS: every port proves the node's name over TLS 1.3, and speaks no older TLS. The fingerprint is as the manual says.
+run_openssl() {
+    step=openssl
+    command -v openssl >/dev/null || not_run "openssl is missing" || return 0
+    local certs=$1 address fingerprint
+    shake() {
+        openssl s_client -connect "$address" "$@" -CAfile "$certs/ca.crt" -cert "$certs/root.crt" -key "$certs/root.key" \
+            -verify_hostname "${regions[0]}-1.node.test-client.hansa.internal" -verify_return_error </dev/null >"$work/openssl.out" 2>&1
+    }
+    for address in "${clients[0]}" "${peers[0]}" "${pages[0]}"; do
+        shake -tls1_3 || fail "$address: $(cat "$work/openssl.out")"
+        ! shake -tls1_2 || fail "$address speaks TLS 1.2"
+    done
+    fingerprint=$(openssl x509 -in "$certs/root.crt" -noout -pubkey | openssl pkey -pubin -outform der | sha256sum)
+    [[ $(env -i "$binary" certs show "$certs") == *"${fingerprint%% *}"* ]] || fail "root's fingerprint is not $fingerprint"
+    say "openssl: ok"
 }
 
 # The same with access rules, and a token in the place of a certificate.
@@ -300,7 +320,7 @@ run_tokens() {
     step="tokens"
     local certs=$work/certs urls=("${pages[@]/#/https://}") token
     local access=(env -i "${secured[@]}" "$binary" access --endpoint "${clients[0]}")
-    printf 'roles.app = [{ may = ["read", "write", "status"] }]\nusers.app.roles = ["app"]\n' >"$work/access.toml"
+    printf 'roles.app = [{ may = ["read", "write", "status", "metrics"] }]\nusers.app.roles = ["app"]\n' >"$work/access.toml"
     "${access[@]}" apply "$work/access.toml" --yes >"$work/access.out" 2>&1 || fail "$(cat "$work/access.out")"
     token=$("${access[@]}" token app) || fail "no token"
     with_token() {
@@ -309,6 +329,9 @@ run_tokens() {
     }
     ! has_grpc || with_token "$python" "$here/client.py" --certs "$certs" --user nobody "${clients[@]:0:2}"
     [[ ! -f $work/npm/client.mjs ]] || with_token node "$work/npm/client.mjs" "${urls[@]:0:2}"
+    if [[ -n $browser && -f $work/npm/console.mjs ]]; then
+        with_token node "$work/npm/console.mjs" "$browser" "${urls[0]}"
+    fi
     shown=(--cacert "$certs/ca.crt" --oauth2-bearer "$token")
     run_curl "${urls[0]}"
 }

@@ -116,9 +116,8 @@ impl Address {
                 (format!("http://{rest}"), Some(certs.clone()))
             }
             (Some(_), None) => {
-                return Err(invalid(format!(
-                    "`{url}` speaks TLS: name the certificates to use"
-                )));
+                let why = format!("`{url}` speaks TLS: name the certificates to use");
+                return Err(Error::invalid(why).with_field("certs"));
             }
             (None, _) => (url.to_owned(), None),
         };

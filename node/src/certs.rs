@@ -16,7 +16,6 @@ use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ServerConfig};
 
 use crate::access::Who;
-use crate::cipher::sha256;
 use crate::limits::CERTS_LOOKED_AT;
 use crate::metrics::Metrics;
 use crate::settings::{Names, Plain, Settings};
@@ -101,11 +100,6 @@ impl Certs {
         self.ready().identity
     }
 
-    /// Its SHA-256.
-    pub(crate) fn fingerprint(&self) -> Option<String> {
-        self.identity().map(|it| sha256(it.certificate()))
-    }
-
     /// What answers on a port for nodes, or for clients.
     pub(crate) fn answering(&self, shown: Shown) -> Arc<ServerConfig> {
         match shown {
@@ -127,12 +121,7 @@ impl Certs {
 
     /// Who speaks plain text from this address; `None` if nobody may.
     pub(crate) fn plain(&self, from: IpAddr, shown: Shown) -> Option<Who> {
-        match self.plain {
-            Plain::Accept => Some(Who::Anybody),
-            Plain::Local => {
-                (shown == Shown::IfAny && from.to_canonical().is_loopback()).then_some(Who::Nobody)
-            }
-        }
+        in_plain_text(self.plain, from, shown)
     }
 
     /// Who showed this certificate.
@@ -172,9 +161,38 @@ impl Ready {
     }
 }
 
+fn in_plain_text(plain: Plain, from: IpAddr, shown: Shown) -> Option<Who> {
+    match plain {
+        Plain::Accept => Some(Who::Anybody),
+        Plain::Local => {
+            (shown == Shown::IfAny && from.to_canonical().is_loopback()).then_some(Who::Nobody)
+        }
+    }
+}
+
 /// When the files of a node were written. Kubernetes replaces them by links: what counts is where those lead.
 fn written(dir: &Path, node: &str) -> Vec<Option<SystemTime>> {
     let files = [CA.to_owned(), format!("{node}.crt"), format!("{node}.key")];
     let time = |file| dir.join(file).metadata().and_then(|it| it.modified()).ok();
     files.iter().map(time).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plain_text_is_for_clients_on_this_machine_unless_all_are_accepted() {
+        for (from, shown, who) in [
+            ("127.0.0.1", Shown::IfAny, Some(Who::Nobody)),
+            ("::ffff:127.0.0.1", Shown::IfAny, Some(Who::Nobody)),
+            ("127.0.0.1", Shown::Always, None),
+            ("192.0.2.7", Shown::IfAny, None),
+            ("2001:db8::7", Shown::IfAny, None),
+        ] {
+            let asks = |plain| in_plain_text(plain, from.parse().unwrap(), shown);
+            assert_eq!(asks(Plain::Local), who, "{from}");
+            assert_eq!(asks(Plain::Accept), Some(Who::Anybody), "{from}");
+        }
+    }
 }

@@ -90,6 +90,11 @@ pub fn sha256(bytes: &[u8]) -> String {
     hex(digest(&SHA256, bytes).as_ref())
 }
 
+/// The SHA-256 of a certificate's public key: what `denied` in the access rules names.
+pub fn fingerprint(certificate: &[u8]) -> Option<String> {
+    hansa_certs::tls::public_key_in(certificate).map(|key| sha256(&key))
+}
+
 /// Lower-case hexadecimal digits.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {

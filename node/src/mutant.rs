@@ -57,6 +57,10 @@ pub(crate) enum DiskMutant {
     HelloBelieved,
     /// Who could open a Pipe may do everything on it.
     PipeTrusted,
+    /// The answer to a forwarded request passes the border unchecked.
+    ForwardedUnchecked,
+    /// A line of the audit log counts as written before it is synced.
+    AuditNotSynced,
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.
@@ -228,7 +232,7 @@ mod chosen {
 
     impl DiskMutant {
         /// All of them, in the order of the declaration.
-        const ALL: [DiskMutant; 24] = [
+        const ALL: [DiskMutant; 26] = [
             DiskMutant::SyncSkipped,
             DiskMutant::SyncSkippedAtTimes,
             DiskMutant::RepliedBeforeSync,
@@ -253,6 +257,8 @@ mod chosen {
             DiskMutant::LeaseIgnored,
             DiskMutant::HelloBelieved,
             DiskMutant::PipeTrusted,
+            DiskMutant::ForwardedUnchecked,
+            DiskMutant::AuditNotSynced,
         ];
     }
 

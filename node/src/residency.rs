@@ -111,8 +111,13 @@ impl Border {
 
     /// Where the bytes of a message are counted that may pass between here and a peer; `None` for one that may not.
     pub(crate) fn pass(&self, peer: NodeId, message: &Message) -> Option<Vec<&Crossing>> {
-        let is_skipped = DiskRules::of_process().broken(DiskMutant::RelayedUnchecked)
-            && matches!(message, Message::Relayed(_));
+        let is_skipped = match message {
+            Message::Relayed(_) => DiskRules::of_process().broken(DiskMutant::RelayedUnchecked),
+            Message::Forwarded { .. } => {
+                DiskRules::of_process().broken(DiskMutant::ForwardedUnchecked)
+            }
+            _ => false,
+        };
         if self.crossings.is_empty() || is_skipped {
             return Some(Vec::new());
         }

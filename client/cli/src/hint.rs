@@ -276,6 +276,7 @@ fn option_of(field: &str, doing: &str) -> Option<&'static str> {
         "options.session_token" => "--session",
         "endpoint" if doing == LINKS => "--admin, or HANSA_DEMO_ADMIN",
         "endpoint" => "--endpoint, or HANSA_ENDPOINTS",
+        "certs" => "--certs and --user, or HANSA_CERTS and HANSA_USER",
         "region" if doing == LINKS => "the argument NAME, a region",
         "region" => "--region, or HANSA_REGION",
         _ => return None,

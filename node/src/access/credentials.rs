@@ -8,7 +8,7 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::{Extensions, HeaderMap};
 use hansa_consistency::key::NodeId;
 
-use crate::cipher::sha256;
+use crate::cipher::{fingerprint, sha256};
 use crate::driver::Caller;
 
 /// Who the other end of a connection has proved to be.
@@ -30,7 +30,7 @@ pub(crate) struct Credentials {
     pub(crate) who: Who,
     /// The connection, so that one who asks much is told apart.
     pub(super) connection: Caller,
-    /// The SHA-256 of its certificate.
+    /// The SHA-256 of its certificate's public key.
     pub(super) fingerprint: Option<Arc<str>>,
     /// Whether others may have read along: it is plain text from another machine.
     pub(super) is_overheard: bool,
@@ -44,7 +44,7 @@ impl Credentials {
         Credentials {
             who,
             connection: Caller::fresh(),
-            fingerprint: certificate.map(|it| sha256(it).into()),
+            fingerprint: certificate.and_then(fingerprint).map(Arc::from),
             is_overheard: false,
             token: None,
         }

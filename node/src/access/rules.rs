@@ -108,12 +108,7 @@ impl Rules {
             lines::read::<Rules>(path, &text).map_err(|it| Problem { advice, ..it })?;
         let mut problems = Vec::new();
         (next.format, next.version) = (FORMAT, self.version);
-        // As `openssl x509 -fingerprint -sha256` prints them, too.
-        next.denied = next
-            .denied
-            .iter()
-            .map(|it| it.replace(':', "").to_lowercase())
-            .collect();
+        next.denied = next.denied.iter().map(|it| it.to_lowercase()).collect();
         for (name, user) in &mut next.users {
             if !user.tokens.is_empty() {
                 problems.push(Problem::new(
@@ -205,7 +200,7 @@ impl Rules {
             found.add(
                 "denied",
                 format!("`{wrong}` is no fingerprint"),
-                "`hansa certs show` prints them",
+                "`hansa certs show` prints them: they are of a key, those of `openssl x509 -fingerprint` of a certificate",
             );
         }
         for (name, grants) in &self.roles {

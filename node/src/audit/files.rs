@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::line::{DROPPED, Event, Head, parse};
 use crate::limits::{AUDIT_FILES_MAX, PAGE_BYTES_MAX};
+use crate::mutant::{DiskMutant, DiskRules};
 use crate::store::directory::{make_durable, sync_names};
 
 /// A log that is written.
@@ -109,10 +110,9 @@ impl Files {
         if length == 0 {
             sync_names(&self.folder)?;
         }
-        if let Err(error) = file
-            .write_all(text.as_bytes())
-            .and_then(|()| file.sync_data())
-        {
+        let skips = DiskRules::of_process().broken(DiskMutant::AuditNotSynced);
+        let written = file.write_all(text.as_bytes());
+        if let Err(error) = written.and_then(|()| if skips { Ok(()) } else { file.sync_data() }) {
             // Else what is counted would stand twice. If this fails, too, `recover` goes on behind what is whole.
             let _ = file.set_len(length);
             return Err(error);

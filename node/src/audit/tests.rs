@@ -5,6 +5,7 @@ use std::fs;
 use super::files::{numbers, page, path_of};
 use super::*;
 use crate::limits::AUDIT_FILES_MAX;
+use crate::mutant::{DiskMutant, holds_unless};
 use crate::residency::tests::names;
 
 fn append(folder: &Path, file_bytes: u64, did: &str) -> Head {
@@ -109,6 +110,17 @@ fn counts_are_bounded_and_outlive_a_disk_that_fails() {
         .lines()
         .filter_map(|it| line::parse(it.as_bytes())?.0.event.count);
     assert_eq!(counts.sum::<u64>(), 10 * AUDIT_COUNTS_MAX as u64);
+}
+
+#[test]
+fn a_line_that_is_not_synced_is_not_written() {
+    let dir = tempfile::tempdir().unwrap();
+    // It takes every write, and no sync: fsync(2) fails with EINVAL on a special file.
+    std::os::unix::fs::symlink("/dev/null", path_of(dir.path(), 1)).unwrap();
+    holds_unless(DiskMutant::AuditNotSynced, || {
+        let mut files = Files::new(dir.path().to_owned(), "a", AUDIT_FILE_BYTES);
+        files.append(vec![Event::new("erase", None)]).is_err()
+    });
 }
 
 #[test]

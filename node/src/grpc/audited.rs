@@ -11,7 +11,8 @@ use tokio::time::sleep;
 use super::Edge;
 use super::status::Failure;
 use crate::access::Asker;
-use crate::audit::{Call, Event, Head};
+use crate::audit::{Call, Event, Head, timestamp};
+use crate::cipher::fingerprint;
 use crate::limits::{AUDIT_INTERVAL, WITNESS_INTERVAL};
 use crate::mutant::{DiskMutant, DiskRules};
 
@@ -147,18 +148,17 @@ impl Edge {
     /// What has a line whenever it changes.
     fn facts(&self) -> Vec<(&'static str, String)> {
         let refused = Some(self.border.refused()).filter(|it| *it > 0);
+        let identity = self.safeguards.certs.as_ref().and_then(|it| it.identity());
+        let certificate = identity.and_then(|it| {
+            let until = timestamp(it.ends_at.unsigned_abs());
+            Some(format!("{}, until {until}", fingerprint(it.certificate())?))
+        });
         let facts = [
             (
                 "start",
                 Some(format!("version {}", env!("CARGO_PKG_VERSION"))),
             ),
-            (
-                "use_certificate",
-                self.safeguards
-                    .certs
-                    .as_ref()
-                    .and_then(|it| it.fingerprint()),
-            ),
+            ("use_certificate", certificate),
             (
                 "use_access",
                 self.access.version().map(|it| format!("version {it}")),

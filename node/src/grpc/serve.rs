@@ -61,6 +61,11 @@ impl Edge {
         let id = self.names.keyspace(keyspace).map(|(id, ..)| id);
         let default = id.map(|id| match &body {
             Ask::BatchGet(batch) => self.default_of_batch(id, batch),
+            Ask::Put(_) | Ask::Delete(_) | Ask::Atomic(_)
+                if let Ok(target) = self.target(keyspace) =>
+            {
+                target.write_level()
+            }
             _ => self.defaults.of(id),
         });
         let level = level_name(command, default, options.as_ref());

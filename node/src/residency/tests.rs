@@ -7,7 +7,8 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{ClusterId, Row};
 use hansa_consistency::message::{Envelope, Repair};
 use hansa_consistency::port::Write;
-use hansa_consistency::request::{Command, Level};
+use hansa_consistency::request::{Answer, Command, Level, Receipt, Reply};
+use hansa_consistency::session::Context;
 
 use super::*;
 use crate::driver::plain;
@@ -101,6 +102,27 @@ fn nor_do_they_pass_inside_another_message() {
         messages(1)
             .into_iter()
             .all(|it| border(HOME).pass(ABROAD, &relayed(it)).is_none())
+    });
+}
+
+#[test]
+fn nor_in_the_answer_to_a_forwarded_scan() {
+    let page = |keyspace| Message::Forwarded {
+        id: 1,
+        result: Ok(Reply {
+            answer: Answer::Page {
+                rows: Vec::new(),
+                next: Some(row(keyspace).as_bytes().clone()),
+            },
+            level: Level::Eventual,
+            context: Context::new(),
+            hlc: Hlc::ZERO,
+            receipt: Receipt::default(),
+        }),
+    };
+    assert!(border(HOME).pass(ABROAD, &page(0)).is_some());
+    holds_unless(DiskMutant::ForwardedUnchecked, || {
+        border(HOME).pass(ABROAD, &page(1)).is_none()
     });
 }
 

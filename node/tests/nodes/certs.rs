@@ -11,6 +11,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use hansa_certs::files::Folder;
 use hansa_certs::{Dialler, Kind, dns_name, tls};
+use hansa_node::cipher::sha256;
 use hansa_node::limits::CERTS_LOOKED_AT;
 use hansa_node::settings::Names;
 use hansa_node::store::Engine;
@@ -22,7 +23,7 @@ use hansa_proto::{FILE_DESCRIPTOR_SET, KV_SERVICE};
 use prost_reflect::DescriptorPool;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    date_time_ymd,
+    PublicKeyData as _, date_time_ymd,
 };
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -72,7 +73,17 @@ impl Authority {
     }
 
     /// Makes a certificate for a node or user, good until so many days from now, in the folder.
-    fn make(&self, file: &str, (kind, name, cluster): (Kind, &str, &str), days: i32) {
+    fn make(&self, file: &str, whose: (Kind, &str, &str), days: i32) {
+        self.make_for(&KeyPair::generate().unwrap(), file, whose, days);
+    }
+
+    fn make_for(
+        &self,
+        key: &KeyPair,
+        file: &str,
+        (kind, name, cluster): (Kind, &str, &str),
+        days: i32,
+    ) {
         let names = [
             dns_name(kind, name, cluster),
             "localhost".into(),
@@ -87,8 +98,7 @@ impl Authority {
         let began = date_time_ymd(1970, 1, 1) + now - BEGAN_BEFORE * DAY;
         params.not_before = began;
         params.not_after = began + (BEGAN_BEFORE.saturating_add_signed(days)) * DAY;
-        let key = KeyPair::generate().unwrap();
-        let certificate = params.signed_by(&key, &self.issuer).unwrap();
+        let certificate = params.signed_by(key, &self.issuer).unwrap();
         let place = |ending| self.path().join(format!("{file}.{ending}"));
         fs::write(place("key"), key.serialize_pem()).unwrap();
         fs::set_permissions(place("key"), fs::Permissions::from_mode(0o600)).unwrap();
@@ -273,6 +283,72 @@ async fn every_call_is_refused_to_who_has_no_grant() {
         .unary(Request::new(()), unlisted, ProstCodec::<(), ()>::default())
         .await;
     assert!(answer.unwrap_err().message().contains("no such call"));
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_denied_key_gets_in_with_no_certificate_of_it() {
+    let (authority, key) = (certificates(), KeyPair::generate().unwrap());
+    for file in ["stolen", "twin"] {
+        authority.make_for(&key, file, (Kind::User, "root", CLUSTER), 30);
+    }
+    let mut cluster = secured(1, authority.path().to_owned());
+    let address = cluster.settings(0).listen;
+    let client =
+        async |shown| SecurityClient::new(channel(authority.path(), shown, address).await.unwrap());
+    let denied = sha256(&key.subject_public_key_info());
+    let rules = format!(r#"{{"format":1,"version":0,"denied":["{denied}"]}}"#);
+    let mut admin = client("node-0").await;
+    admin
+        .set_access(v1::SetAccessRequest { rules })
+        .await
+        .unwrap();
+    for shown in ["stolen", "twin"] {
+        let answer = client(shown)
+            .await
+            .access(v1::AccessRequest::default())
+            .await;
+        assert!(answer.unwrap_err().message().contains("deny"), "{shown}");
+    }
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_dials_a_node_believes_no_other_certificate_and_a_renewed_one_at_once() {
+    let authority = certificates();
+    authority.make("node-0", (Kind::Node, "node-0", CLUSTER), -1);
+    let mut cluster = secured(1, authority.path().to_owned());
+    let address = format!("http://{}", cluster.settings(0).peer_listen);
+    let dial = async |kind, name, cluster| {
+        let folder = Folder::read(authority.path(), Some("node-1")).unwrap();
+        let dialler = Dialler::expecting(
+            tls::dialling(&folder).unwrap(),
+            dns_name(kind, name, cluster),
+        );
+        let endpoint = Endpoint::from_shared(address.clone()).unwrap();
+        let connected = endpoint.connect_with_connector(dialler.unwrap()).await;
+        connected.map(drop).map_err(|error| format!("{error:?}"))
+    };
+    let why = dial(Kind::Node, "node-0", CLUSTER).await.unwrap_err();
+    assert!(why.to_lowercase().contains("expired"), "{why}");
+
+    authority.make("node-0", (Kind::Node, "node-0", CLUSTER), 30);
+    let begun = Instant::now();
+    while let Err(why) = dial(Kind::Node, "node-0", CLUSTER).await {
+        assert!(begun.elapsed() < PATIENCE, "{why}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    for (kind, name, cluster) in [
+        (Kind::Node, "node-2", CLUSTER),
+        (Kind::User, "node-0", CLUSTER),
+        (Kind::Node, "node-0", "other"),
+    ] {
+        let why = dial(kind, name, cluster).await.unwrap_err();
+        assert!(
+            why.contains("NotValidForName") || why.contains("not valid for name"),
+            "{why}"
+        );
+    }
     cluster.stop_all().await;
 }
 

@@ -86,3 +86,14 @@ pub fn names_in(shown: &CertificateDer<'_>) -> Vec<String> {
         |it| it.valid_dns_names().map(str::to_owned).collect(),
     )
 }
+
+/// The public key of a certificate, as `SubjectPublicKeyInfo` in DER; `None` for what no handshake would take.
+///
+/// It tells whether two certificates open the same doors, which their bytes do not: without any key one can make a second valid
+/// ECDSA signature (r, n - s) of a first one (r, s), and so a second certificate.
+#[must_use]
+pub fn public_key_in(certificate: &[u8]) -> Option<Vec<u8>> {
+    let certificate = CertificateDer::from(certificate);
+    let parsed = EndEntityCert::try_from(&certificate).ok()?;
+    Some(parsed.subject_public_key_info().to_vec())
+}

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use hansa_certs::Kind;
 use hansa_certs::files::{CA, Described, describe};
-use hansa_node::cipher::sha256;
+use hansa_node::cipher::fingerprint;
 use rcgen::{Issuer, KeyPair};
 
 use super::made::{Names, authority};
@@ -37,7 +37,7 @@ pub(crate) struct Held {
     pub(crate) ends: String,
     /// For how many days it was made.
     pub(crate) days: u32,
-    /// Its SHA-256.
+    /// The SHA-256 of its public key.
     pub(crate) fingerprint: String,
 }
 
@@ -193,7 +193,8 @@ pub(crate) fn held(dir: &Path) -> Result<Vec<Held>, Failure> {
         let kind = if is_server { Kind::Node } else { Kind::User };
         held.push(Held {
             file: name.to_owned(),
-            fingerprint: sha256(&der),
+            fingerprint: fingerprint(&der)
+                .ok_or_else(|| wrong(&path, "TLS takes no such certificate"))?,
             names: Names { all: names, kind },
             ends_at,
             ends,

@@ -125,6 +125,34 @@ fn a_user_may_do_what_is_granted_and_nothing_beside_it() {
 }
 
 #[test]
+fn a_request_that_names_no_level_needs_the_one_at_which_it_is_served() {
+    let mut bank = Bank::planned("bank", "off");
+    let topology = bank
+        .read("topology.toml")
+        .replace("\"bundle\"", "\"bundle\", default_level = \"eventual\"");
+    bank.write("topology.toml", &topology);
+    bank.start_all();
+    bank.apply(
+        "roles.weak = [{ may = [\"read\", \"write\"], levels = [\"eventual\"] }, { may = [\"access\"] }]\n\
+         users.anonymous.roles = [\"weak\"]\nusers.shop.roles = [\"weak\"]",
+    );
+    bank.ends("kv get accounts ada giro @de", 1, "");
+    let token = bank.token("shop");
+    // A bundle is written strongly, whatever the default is.
+    for write in [
+        "put accounts ada 1 --sort giro",
+        "delete accounts ada giro",
+        "atomic accounts ada --put giro 1",
+    ] {
+        bank.ends(
+            &format!("HANSA_TOKEN={token} kv {write} @de"),
+            3,
+            "ACCESS_DENIED",
+        );
+    }
+}
+
+#[test]
 fn what_was_stolen_ends_also_on_a_connection_that_stands() {
     let (bank, runtime) = (Bank::secured(), Runtime::new().unwrap());
     bank.apply(RULES);

@@ -1,6 +1,7 @@
 //! Values under their subjects' keys, and their end.
 
 use std::fs;
+use std::time::{Duration, Instant};
 
 use crate::bank::{Bank, DE, FR, US, contents};
 
@@ -40,7 +41,12 @@ fn an_erased_subject_stays_unreadable_whatever_is_restored() {
     let saved = contents(&bank.path("before"));
     assert!(saved.contains("ada") && !saved.contains("Oslo") && !saved.contains("people-0"));
 
+    let begun = Instant::now();
     let receipt = bank.json("erase", "erase people ada");
+    assert!(
+        begun.elapsed() >= Duration::from_secs(5),
+        "nodes may still remember the key"
+    );
     assert!(
         receipt["complete"] == true && receipt["rows_deleted"] == 4,
         "{receipt}"

@@ -104,6 +104,8 @@ fn a_part_answers_at_home_and_to_who_is_there() {
         "{}",
         answer(US)
     );
+    let log = bank.ends("audit read @us", 0, "RESIDENCY");
+    assert!(!log.contains("de/ada"), "{log}");
 }
 
 #[test]

@@ -19,7 +19,7 @@ function say(id, words, kind = "") {
 
 function health(status) {
   say("who", `${status.node} in ${status.region} · cluster ${status.cluster_id} · ${status.version} · up ${time(status.uptime_ms)}`);
-  const trouble = status.disk_trouble || status.clock_trouble || status.damage || status.awaiting;
+  const trouble = status.disk_trouble || status.clock_trouble || status.damage || status.awaiting || status.certs_trouble;
   if (trouble) say("health", trouble, "bad");
   else if (status.drained) say("health", "drained: clients are sent to other nodes", "bad");
   else if (!status.levels.length) say("health", "serves nothing", "bad");
