@@ -16,14 +16,15 @@ mod alone {
     use hansa_consistency::event::Event;
     use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, OpId, RegionId, Row};
     use hansa_consistency::limits::{
-        COLLECT_BYTES_SEEN, COLLECT_LOOK_MS, COLLECT_ROW_BYTES, ROW_QUEUE_MAX, SETTLE_ROWS_PER_TICK,
+        COLLECT_BYTES_SEEN, COLLECT_LOOK_MS, COLLECT_ROW_BYTES, ROW_QUEUE_MAX, SCAN_VISITED_MAX,
+        SETTLE_ROWS_PER_TICK, SETTLE_SLOTS_LOOKED, SETTLE_SLOTS_MS, SNAPSHOT_ROW_BYTES,
     };
-    use hansa_consistency::message::{Envelope, Message, Vote};
+    use hansa_consistency::message::{Envelope, Message, Snapshot, Vote};
     use hansa_consistency::port::{Damaged, Family, Reader};
     use hansa_consistency::register::StrongValue;
     use hansa_consistency::replica::{Config, Opened, Replica, Retention};
     use hansa_consistency::request::{
-        Answer, Applied, Command, Found, Level, Reason, Refusal, Reply, Request,
+        Answer, Applied, Command, Found, Level, Reason, Refusal, Reply, Request, Scan,
     };
     use hansa_consistency::rules::Rules;
     use hansa_consistency::session::Context;
@@ -400,6 +401,74 @@ mod alone {
         assert_eq!(alone.replica.status(alone.now).unsettled, 1);
         alone.restart();
         assert_eq!(alone.replica.status(alone.now).unsettled, 1);
+    }
+
+    #[test]
+    fn a_start_finds_accepted_values_in_small_steps_and_misses_none() {
+        let mut alone = Alone::new();
+        let rows = 2 * SETTLE_SLOTS_LOOKED;
+        for number in 0..rows {
+            alone.accept(&row(WIDE_REGISTERS, &number.to_string()));
+        }
+        alone.restart();
+        assert!(alone.replica.status(alone.now).unsettled <= SETTLE_SLOTS_LOOKED);
+        for _ in 0..5 {
+            alone.now.monotonic += Duration::from_millis(SETTLE_SLOTS_MS);
+            alone.feed(Event::Tick);
+        }
+        assert_eq!(alone.replica.status(alone.now).unsettled, rows);
+    }
+
+    /// So many deleted rows of a keyspace, in the order of the store.
+    fn deleted(alone: &mut Alone, keyspace: u16, count: usize) -> Vec<Row> {
+        let rows = (0..count).map(|number| row(keyspace, &number.to_string()));
+        let mut rows: Vec<Row> = rows.collect();
+        rows.sort();
+        for row in &rows {
+            alone.ask(Level::Eventual, Command::Delete(row.clone()));
+        }
+        rows
+    }
+
+    #[test]
+    fn a_page_over_deleted_rows_ends_early_and_names_the_next() {
+        let mut alone = Alone::new();
+        let rows = deleted(&mut alone, REGISTERS, SCAN_VISITED_MAX + 1);
+        let shard = rows[0].shard();
+        let scan = Scan {
+            keyspace: shard.keyspace,
+            from: shard.prefix().to_vec().into(),
+            to: shard.end().unwrap().to_vec().into(),
+            limit: 10,
+        };
+        let id = alone.ask(Level::Eventual, Command::Scan(scan));
+        let page = Answer::Page {
+            rows: Vec::new(),
+            next: Some(rows[SCAN_VISITED_MAX].as_bytes().clone()),
+        };
+        assert_eq!(alone.outcome(id).unwrap().answer, page);
+    }
+
+    #[test]
+    fn rows_that_a_snapshot_has_forgotten_are_deleted_page_by_page() {
+        let mut alone = Alone::new();
+        let most = Retention::default().page_bytes / SNAPSHOT_ROW_BYTES;
+        let rows = deleted(&mut alone, WIDE_REGISTERS, most + 1);
+        for (after, left) in [(Bytes::new(), 1), (rows[most - 1].as_bytes().clone(), 0)] {
+            assert!(!alone.notes.contains(&Note::SnapshotTaken));
+            let page = Snapshot {
+                shard: rows[0].shard(),
+                after,
+                rows: Vec::new(),
+                ends: Vec::new(),
+                more: false,
+                retired: Hlc::from_ms(alone.now.wall_ms + 1),
+            };
+            alone.feed(Event::Received(said(FAR, 1, Message::Snapshot(page))));
+            let stored = alone.disk.stored.keys();
+            assert_eq!(stored.filter(|it| it.0 == Family::Data).count(), left);
+        }
+        assert!(alone.notes.contains(&Note::SnapshotTaken));
     }
 
     #[test]

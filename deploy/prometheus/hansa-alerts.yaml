@@ -114,6 +114,14 @@ groups:
         annotations:
           summary: "{{ $value }} damaged rows of {{ $labels.node }} can not be replaced by any peer"
           runbook: docs/runbooks.md#hansadamagedrows
+      - alert: HansaManyEndedLogs
+        expr: "hansa_ended_logs > 100000"
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.node }} remembers {{ $value }} ended logs; at 200 000 its heartbeats may be too long to be sent"
+          runbook: docs/runbooks.md#hansamanyendedlogs
       - alert: HansaClockRefused
         expr: "increase(hansa_notes_total{note=\"clock_refused\"}[10m]) > 0"
         for: 0m

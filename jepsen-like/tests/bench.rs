@@ -311,3 +311,20 @@ fn what_can_not_be_measured_is_refused_before_anything_is_started() {
         assert!(output.stdout.is_empty(), "{words}");
     }
 }
+
+#[test]
+fn after_restarts_and_deletions_heartbeats_and_etags_are_as_on_the_first_day() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_hansa-jepsen"));
+    command.args("bench age --json --shards 16 --restarts 12 --deletions 300 --rest 1".split(' '));
+    let output = command
+        .arg("--bin")
+        .arg(support::program())
+        .output()
+        .unwrap();
+    // Its exit code also tells of times, which decide no test.
+    let json: Value = serde_json::from_slice(&output.stdout)
+        .unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr)));
+    assert_eq!(json["old"]["etag_bytes"], json["new"]["etag_bytes"]);
+    let sent = |cluster: &str| json[cluster]["idle_bytes"].as_f64().unwrap();
+    assert!(sent("old") < 1.5 * sent("new"), "{json}");
+}

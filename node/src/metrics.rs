@@ -63,7 +63,7 @@ const fn row(
 
 /// Every metric of a node.
 #[rustfmt::skip]
-pub const TABLE: [Described; 43] = [
+pub const TABLE: [Described; 44] = [
     row("hansa_operations_total", "counter", "requests", "keyspace, command, level, outcome", "requests answered; outcome is ok or the refusal's reason"),
     row("hansa_operation_seconds", "histogram", "seconds", "keyspace, command, level", "time from a request's arrival to its answer, refusals left out"),
     row("hansa_pipes", "gauge", "streams", "", "Pipe streams open"),
@@ -96,6 +96,7 @@ pub const TABLE: [Described; 43] = [
     row("hansa_open_requests", "gauge", "requests", "", "requests open in the core"),
     row("hansa_sessions_waiting", "gauge", "requests", "", "session requests that wait for entries"),
     row("hansa_unsettled_rows", "gauge", "rows", "", "rows with an accepted strong value not known chosen"),
+    row("hansa_ended_logs", "gauge", "logs", "", "logs that were closed while their node was away, one for each shard and absence"),
     row("hansa_entries_applied", "gauge", "entries", "", "log entries of all nodes applied"),
     row("hansa_peer_reachable", "gauge", "0 or 1", "peer, peer_region", "whether messages get through both ways"),
     row("hansa_peer_link_up", "gauge", "0 or 1", "peer, peer_region", "whether our stream to the peer stands"),
@@ -280,6 +281,7 @@ pub struct Metrics {
     open_requests: Gauge,
     sessions_waiting: Gauge,
     unsettled: Gauge,
+    ended_logs: Gauge,
     entries_applied: Gauge,
     reachable: Family<PeerLabels, Gauge>,
     link_up: Family<PeerLabels, Gauge>,
@@ -340,6 +342,7 @@ impl Metrics {
             open_requests: Gauge::default(),
             sessions_waiting: Gauge::default(),
             unsettled: Gauge::default(),
+            ended_logs: Gauge::default(),
             entries_applied: Gauge::default(),
             reachable: Family::default(),
             link_up: Family::default(),
@@ -405,6 +408,7 @@ impl Metrics {
         put(registry, "hansa_open_requests", &self.open_requests);
         put(registry, "hansa_sessions_waiting", &self.sessions_waiting);
         put(registry, "hansa_unsettled_rows", &self.unsettled);
+        put(registry, "hansa_ended_logs", &self.ended_logs);
         put(registry, "hansa_entries_applied", &self.entries_applied);
         put(registry, "hansa_peer_reachable", &self.reachable);
         put(registry, "hansa_peer_link_up", &self.link_up);
@@ -574,6 +578,7 @@ impl Metrics {
         self.open_requests.set(status.open_requests as i64);
         self.sessions_waiting.set(status.sessions_waiting as i64);
         self.unsettled.set(status.unsettled as i64);
+        self.ended_logs.set(status.ended_logs as i64);
         self.entries_applied.set(status.entries_applied as i64);
         for (id, keyspace) in (0..).map(KeyspaceId).zip(self.names.keyspaces()) {
             let found = status.conflicts.get(&id).copied().unwrap_or(0);

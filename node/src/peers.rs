@@ -176,3 +176,51 @@ impl Peers {
         self.links.shutdown().await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use hansa_consistency::clock::Hlc;
+    use hansa_consistency::key::{ClusterId, KeyspaceId, Row};
+    use hansa_consistency::message::{Message, Snapshot};
+
+    use super::*;
+    use crate::residency::tests::names;
+
+    #[tokio::test]
+    async fn a_message_that_is_too_long_is_counted_and_the_link_carries_the_next() {
+        let (me, peer) = (NodeId(0), NodeId(1));
+        let metrics = Arc::new(Metrics::new(names(), me));
+        let outboxes = Outboxes::new(&names(), me, metrics.clone());
+        let stream = outboxes.boxes[&peer].open();
+        let row = Row::new(KeyspaceId(0), 64, b"k", b"", None).unwrap();
+        let long = Message::Snapshot(Snapshot {
+            shard: row.shard(),
+            after: vec![0; MESSAGE_BYTES_MAX].into(),
+            rows: Vec::new(),
+            ends: Vec::new(),
+            more: false,
+            retired: Hlc::ZERO,
+        });
+        for message in [long, Message::StartAsk] {
+            let envelope = Envelope {
+                cluster: ClusterId(0),
+                from: me,
+                start: 1,
+                incarnation: 1,
+                store_sequence: 0,
+                hlc: Hlc::ZERO,
+                also: Vec::new(),
+                message,
+            };
+            outboxes.send(peer, envelope);
+        }
+        let first = outboxes.boxes[&peer].next(stream).await.unwrap();
+        assert_eq!(first.kind, Message::StartAsk.name());
+        assert!(
+            metrics
+                .encode()
+                .unwrap()
+                .contains(r#"direction="oversized""#)
+        );
+    }
+}

@@ -226,6 +226,18 @@ mod tests {
     }
 
     #[test]
+    fn a_wrong_clock_is_named_and_the_disk_is_not() {
+        let (url, reply) = says(0, &[1, 2]);
+        let reply = reply.map(|it| StatusReply {
+            clock_trouble: "its clock is ahead".to_owned(),
+            writable: false,
+            ..it
+        });
+        let expected = (Severity::Warning, "node-0: its clock is ahead".to_owned());
+        assert_eq!(Health::of(&[(url, reply)], STALE).findings, [expected]);
+    }
+
+    #[test]
     fn a_region_that_is_cut_off_does_not_count_though_its_node_answers() {
         let cut = [says(0, &[1]), says(1, &[0]), says(2, &[])];
         assert_eq!(health(&cut), (Severity::Warning, Some(0), 2));

@@ -8,9 +8,9 @@ use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-use clap::ValueEnum as _;
+use clap::{CommandFactory as _, ValueEnum as _};
 
-use crate::args::CheckFormat;
+use crate::args::{CheckFormat, Cli};
 use crate::check;
 use crate::exit::Failure;
 use crate::output::{Format, Output};
@@ -73,9 +73,13 @@ fn checks(arguments: impl Iterator<Item = OsString>) -> Option<CheckFormat> {
     let arguments: Vec<String> = arguments
         .map(|argument| argument.to_string_lossy().into_owned())
         .collect();
-    let (command, options) = arguments.split_first()?;
+    // People put options before the command, too.
+    let hansa = Cli::command();
+    let command = arguments
+        .iter()
+        .find(|it| hansa.find_subcommand(it).is_some())?;
     let known = |format| CheckFormat::from_str(format, true).ok();
-    let format = given(options, "--format").find_map(known);
+    let format = given(&arguments, "--format").find_map(known);
     (command == "check").then(|| format.unwrap_or(CheckFormat::Nagios))
 }
 
@@ -105,6 +109,7 @@ mod tests {
         let prometheus = Some(CheckFormat::Prometheus);
         assert_eq!(found("check --stael --format prometheus"), prometheus);
         assert_eq!(found("check --format=prometheus x"), prometheus);
+        assert_eq!(found("--endpoint x:1 check"), Some(CheckFormat::Nagios));
         assert_eq!(found("config check x"), None);
     }
 

@@ -84,6 +84,8 @@ pub struct Status {
     pub obstacle: Option<Obstacle>,
     /// Rows with an accepted value not known chosen.
     pub unsettled: usize,
+    /// Logs whose ends the rosters name. Heartbeats carry them all, and none is ever dropped.
+    pub ended_logs: usize,
     /// Conflicts that were found here since the start, by keyspace.
     pub conflicts: BTreeMap<KeyspaceId, u64>,
     /// The last damaged record met, if any.
@@ -143,6 +145,12 @@ impl Replica {
             sessions_waiting: self.sessions.values().map(BTreeSet::len).sum(),
             obstacle: self.obstacle(monotonic),
             unsettled: self.unsettled.len(),
+            ended_logs: self
+                .rosters
+                .kept
+                .values()
+                .map(|it| it.known.ends().len())
+                .sum(),
             conflicts: self.ledger.found.clone(),
             damage: self.damage.as_ref().map(ToString::to_string),
             repair: self.repair_progress(monotonic),

@@ -28,6 +28,23 @@ fn ends(incarnation: u32, seq: Seq) -> Ends {
 }
 
 #[test]
+fn the_most_ends_that_the_manual_allows_leave_room_in_a_message() {
+    let shard = ShardId {
+        keyspace: KeyspaceId(255),
+        index: 4095,
+    };
+    let end = |number| {
+        (
+            (shard, origin(NodeId(1023), u32::MAX - number as u32)),
+            1 << 27,
+        )
+    };
+    let ends = (0..crate::limits::ENDED_LOGS_MAX).map(end).collect();
+    let bytes = Roster::first(nodes(3)).closing(X, ends).to_record().len();
+    assert!(bytes < 7 << 19, "{bytes}");
+}
+
+#[test]
 fn a_term_ends_when_its_node_is_closed_or_begins_again() {
     let first = Roster::first(nodes(3));
     assert!(!first.has_ended(X, 0));

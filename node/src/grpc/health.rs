@@ -243,6 +243,7 @@ mod tests {
             open_requests: 0,
             sessions_waiting: 0,
             unsettled: 0,
+            ended_logs: 0,
             obstacle: None,
             conflicts: std::collections::BTreeMap::new(),
             damage: None,

@@ -71,6 +71,7 @@ fn status() -> Status {
         open_requests: 3,
         sessions_waiting: 1,
         unsettled: 0,
+        ended_logs: 0,
         obstacle: None,
         conflicts: [(KeyspaceId(0), 3)].into(),
         damage: None,

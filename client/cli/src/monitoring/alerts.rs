@@ -28,7 +28,7 @@ struct Alert {
 }
 
 #[rustfmt::skip]
-const ALERTS: [Alert; 16] = [
+const ALERTS: [Alert; 17] = [
     Alert {
         name: "HansaNodeDown",
         expression: r#"up{job="hansa"} == 0"#,
@@ -78,9 +78,27 @@ const ALERTS: [Alert; 16] = [
         severity: Severity::Warning,
         summary: "the certificate of {{ $labels.node }} ends within 30 days",
     },
-Alert { name: "HansaAccessRulesOld", expression: "hansa_access_version < 0 or hansa_access_version < on (job) group_left max by (job) (hansa_access_version)", minutes: 5, severity: Severity::Warning, summary: "{{ $labels.node }} does not apply the newest access rules" },
-Alert { name: "HansaAuditFails", expression: "increase(hansa_audit_failures_total[5m]) > 0", minutes: 1, severity: Severity::Warning, summary: "{{ $labels.node }} can not write its audit log, and refuses operators" },
-Alert { name: "HansaResidencyRefused", expression: "increase(hansa_residency_refused_total[15m]) > 0", minutes: 1, severity: Severity::Warning, summary: "{{ $labels.node }} dropped messages about {{ $labels.keyspace }} at the border to {{ $labels.peer_region }}" },
+    Alert {
+        name: "HansaAccessRulesOld",
+        expression: "hansa_access_version < 0 or hansa_access_version < on (job) group_left max by (job) (hansa_access_version)",
+        minutes: 5,
+        severity: Severity::Warning,
+        summary: "{{ $labels.node }} does not apply the newest access rules",
+    },
+    Alert {
+        name: "HansaAuditFails",
+        expression: "increase(hansa_audit_failures_total[5m]) > 0",
+        minutes: 1,
+        severity: Severity::Warning,
+        summary: "{{ $labels.node }} can not write its audit log, and refuses operators",
+    },
+    Alert {
+        name: "HansaResidencyRefused",
+        expression: "increase(hansa_residency_refused_total[15m]) > 0",
+        minutes: 1,
+        severity: Severity::Warning,
+        summary: "{{ $labels.node }} dropped messages about {{ $labels.keyspace }} at the border to {{ $labels.peer_region }}",
+    },
     Alert {
         name: "HansaPeerUnreachable",
         expression: "hansa_peer_reachable == 0",
@@ -108,6 +126,13 @@ Alert { name: "HansaResidencyRefused", expression: "increase(hansa_residency_ref
         minutes: 10,
         severity: Severity::Warning,
         summary: "{{ $value }} damaged rows of {{ $labels.node }} can not be replaced by any peer",
+    },
+    Alert {
+        name: "HansaManyEndedLogs",
+        expression: "hansa_ended_logs > 100000",
+        minutes: 10,
+        severity: Severity::Warning,
+        summary: "{{ $labels.node }} remembers {{ $value }} ended logs; at 200 000 its heartbeats may be too long to be sent",
     },
     Alert {
         name: "HansaClockRefused",
