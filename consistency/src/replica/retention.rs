@@ -27,6 +27,8 @@ use super::turn::Turn;
 /// What logs keep, beside entries that are not applied here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Retention {
+    /// Kept for programs of version 0.1.0 that name it. No node goes by it: what all replicas hold is dropped at once.
+    pub held: Seq,
     /// So many entries of each log for replicas that lack them.
     pub lacking: Seq,
     /// About so many bytes of all logs together. When what no other replica has of the own logs is as much alone, no more
@@ -45,6 +47,7 @@ pub struct Retention {
 impl Default for Retention {
     fn default() -> Retention {
         Retention {
+            held: 0,
             lacking: 1 << 20,
             bytes: LOG_BYTES,
             age: Duration::from_secs(LOG_AGE_S),
