@@ -64,6 +64,8 @@ struct Node {
     faulty: bool,
     /// Whether its disk was faulty at any time since it was started: it may not be able to make everything durable.
     doubted: bool,
+    /// Whether syncs were made to fail since it was started: it may take nothing more until it is started again.
+    unsynced: bool,
     /// Whether its disk was faulty when it was started: it may not be able to begin.
     ill: bool,
     /// Whether it could not begin for that reason, and is started again when the disk is mended.
@@ -276,6 +278,11 @@ impl Cluster {
             if !self.disks.is_empty() {
                 self.set_disk(node, nemesis::Disk::Healthy)?;
             }
+            if self.nodes[node].unsynced {
+                // A plan ends a failed sync with a power cut, but a round may be over before that.
+                self.kill(node).await?;
+                self.change_data(node, Data::DropUnsynced)?;
+            }
             self.nodes[node].share = None;
             self.start_node(node).await?;
         }
@@ -410,6 +417,7 @@ impl Cluster {
         let slot = &mut self.nodes[node];
         slot.process = Some(process);
         (slot.doubted, slot.ill, slot.waits) = (slot.faulty, slot.faulty, false);
+        slot.unsynced &= slot.faulty;
         Ok(())
     }
 
@@ -532,6 +540,8 @@ impl Cluster {
     fn set_disk(&mut self, node: NodeIndex, disk: nemesis::Disk) -> Result<Effect, Refused> {
         let own = self.disks.get(node).ok_or_else(no_disk)?;
         own.act_disk(disk);
+        self.nodes[node].unsynced |=
+            matches!(disk, nemesis::Disk::FailSync | nemesis::Disk::FailSyncs);
         self.disk_is(node, disk != nemesis::Disk::Healthy)?;
         Ok(Effect::Changed)
     }

@@ -705,6 +705,10 @@ async fn power_cuts_and_failing_disks_cost_nothing_that_was_acknowledged() {
     let slow = scribe.succeeds(slow).await;
     let took = slow.complete_ns.unwrap() - slow.invoke_ns;
     assert!(took >= 200_000_000, "{took} ns");
+    // Healing also starts a node again that met a failed sync.
+    target.act(Action::Disk(1, Disk::FailSyncs)).await.unwrap();
+    let put = |value| Intent::plain(Op::Put, "registers/failed", text(value), Level::Eventual);
+    assert_ne!(scribe.does(put("f3")).await.status, Status::Ok);
     target.heal().await.unwrap();
     target.settle(SETTLED).await.unwrap();
     let keys = ["registers/r", "registers/slow", "registers/failed"];
