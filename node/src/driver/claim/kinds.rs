@@ -59,7 +59,6 @@ fn heartbeat() -> Message {
         more: false,
         takes_more: true,
         clock_ms: None,
-        agreed_ms: 0,
     })
 }
 
