@@ -21,6 +21,8 @@ use crate::version::{Origin, Seq};
 
 /// Under which the clock's reserved bound stands.
 pub const CLOCK: &[u8] = b"clock";
+/// The latest time that a majority of regions had shown when the clock's bound was written.
+pub const AGREED: &[u8] = b"agreed";
 /// Under which the store sequence stands.
 pub const SEQUENCE: &[u8] = b"sequence";
 /// Under which stands up to where the store is known to have lost nothing.

@@ -210,6 +210,9 @@ pub const SCAN_VISITED_MAX: usize = 2 * SCAN_ROWS_MAX;
 /// Ended logs that all rosters together may name: a heartbeat carries them whole, and has to fit into one message of 4 MiB.
 pub const ENDED_LOGS_MAX: usize = 200_000;
 
+/// Who takes a page of a snapshot looks at one own row more than the page has for so many bytes that a page may have.
+pub const SNAPSHOT_ROW_BYTES: usize = 128;
+
 /// Heartbeat interval while nobody waits, milliseconds.
 pub const HEARTBEAT_IDLE_MS: u64 = 1000;
 

@@ -505,6 +505,8 @@ pub struct Heartbeat {
     pub takes_more: bool,
     /// What the sender's own clock shows, milliseconds since 1970, whatever time it goes by; `None` from versions that do not tell.
     pub clock_ms: Option<u64>,
+    /// The latest time that the sender knows a majority of regions to have shown, milliseconds since 1970; 0 when it knows none.
+    pub agreed_ms: u64,
 }
 
 /// An echoed heartbeat.

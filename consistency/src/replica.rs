@@ -313,7 +313,7 @@ impl Replica {
             held_back: start::HeldBack::default(),
             recent: recent::Recent::new(stored.clock),
             me,
-            time: time::Time::new(node, &topology, rules, stored.clock, now),
+            time: time::Time::new(node, &topology, rules, (stored.clock, stored.agreed), now),
             topology,
             rules,
             retention: config.retention,
@@ -409,8 +409,11 @@ impl Replica {
         {
             let trip = peer.trip_of(heartbeat.echo, now.monotonic);
             // Versions that do not tell their clocks stamp what they say with them.
-            let clock_ms = heartbeat.clock_ms.unwrap_or(envelope.hlc.ms());
-            if self.time.hear(envelope.from, clock_ms, trip, now) {
+            let told = time::Told {
+                clock_ms: heartbeat.clock_ms.unwrap_or(envelope.hlc.ms()),
+                agreed_ms: heartbeat.agreed_ms,
+            };
+            if self.time.hear(envelope.from, told, trip, now) {
                 self.set_timer(now.monotonic, Timer::Answered);
             }
         }
@@ -430,6 +433,8 @@ impl Replica {
             && let Some((bound, urgent)) = self.clock.reserve()
         {
             turn.put(Family::Meta, layout::CLOCK.into(), bound.to_record());
+            let agreed = Hlc::from_ms(self.time.told(turn.now.monotonic).agreed_ms);
+            turn.put(Family::Meta, layout::AGREED.into(), agreed.to_record());
             if urgent {
                 turn.make_replies_wait();
             }

@@ -308,6 +308,14 @@ rules! {
     LostPeerVouches: Script("a_home_on_an_old_disk_is_found_out_by_a_third_region");
     /// What only heartbeats told of a peer's store is forgotten at a restart.
     WitnessForgets: Script("a_home_on_an_old_disk_is_found_out_by_a_third_region");
+    /// A node goes by a clock that leaps ahead before a majority has shown that time.
+    LeapBelieved: Script("of_two_clocks_one_leaps_ahead");
+    /// What one node has seen a majority of clocks show counts for no other.
+    AgreedTimeKept: Script("what_one_node_saw_a_majority_show_counts_for_all");
+    /// What a majority of clocks has shown is forgotten at a restart.
+    AgreedTimeForgotten: Script("what_one_node_saw_a_majority_show_counts_for_all");
+    /// The last word of a clock that has long been silent helps another one to a majority.
+    SilentClockCounts: Script("a_silent_clock_bears_out_no_leap");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

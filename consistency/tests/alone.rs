@@ -17,9 +17,9 @@ mod alone {
     use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, OpId, RegionId, Row};
     use hansa_consistency::limits::{
         COLLECT_BYTES_SEEN, COLLECT_LOOK_MS, COLLECT_ROW_BYTES, ROW_QUEUE_MAX, SCAN_VISITED_MAX,
-        SETTLE_ROWS_PER_TICK, SETTLE_SLOTS_LOOKED, SETTLE_SLOTS_MS,
+        SETTLE_ROWS_PER_TICK, SETTLE_SLOTS_LOOKED, SETTLE_SLOTS_MS, SNAPSHOT_ROW_BYTES,
     };
-    use hansa_consistency::message::{Envelope, Message, Vote};
+    use hansa_consistency::message::{Envelope, Message, Snapshot, Vote};
     use hansa_consistency::port::{Damaged, Family, Reader};
     use hansa_consistency::register::StrongValue;
     use hansa_consistency::replica::{Config, Opened, Replica, Retention};
@@ -447,6 +447,28 @@ mod alone {
             next: Some(rows[SCAN_VISITED_MAX].as_bytes().clone()),
         };
         assert_eq!(alone.outcome(id).unwrap().answer, page);
+    }
+
+    #[test]
+    fn rows_that_a_snapshot_has_forgotten_are_deleted_page_by_page() {
+        let mut alone = Alone::new();
+        let most = Retention::default().page_bytes / SNAPSHOT_ROW_BYTES;
+        let rows = deleted(&mut alone, WIDE_REGISTERS, most + 1);
+        for (after, left) in [(Bytes::new(), 1), (rows[most - 1].as_bytes().clone(), 0)] {
+            assert!(!alone.notes.contains(&Note::SnapshotTaken));
+            let page = Snapshot {
+                shard: rows[0].shard(),
+                after,
+                rows: Vec::new(),
+                ends: Vec::new(),
+                more: false,
+                retired: Hlc::from_ms(alone.now.wall_ms + 1),
+            };
+            alone.feed(Event::Received(said(FAR, 1, Message::Snapshot(page))));
+            let stored = alone.disk.stored.keys();
+            assert_eq!(stored.filter(|it| it.0 == Family::Data).count(), left);
+        }
+        assert!(alone.notes.contains(&Note::SnapshotTaken));
     }
 
     #[test]

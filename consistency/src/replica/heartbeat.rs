@@ -266,8 +266,9 @@ impl Replica {
             accepted: self.accepted_rosters(to),
             clock_ms: Some(match self.rules.broken(Mutant::TakenOverTold) {
                 true => self.clock.last().ms(),
-                false => self.time.told(now),
+                false => self.time.told(now).clock_ms,
             }),
+            agreed_ms: self.time.told(now).agreed_ms,
         };
         let ping = heartbeat.ping;
         if let Some(peer) = self.peers.get_mut(&to) {

@@ -25,7 +25,7 @@ use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId, partition_prefix};
 use crate::layout;
-use crate::limits::SNAPSHOT_PAGE_MS;
+use crate::limits::{SNAPSHOT_PAGE_MS, SNAPSHOT_ROW_BYTES};
 use crate::message::{End, Message, Snapshot};
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
@@ -264,9 +264,7 @@ impl Replica {
         }
         progress.from = Some((from, turn.now.monotonic));
         progress.retired = progress.retired.min(page.retired);
-        if news {
-            self.delete_forgotten(turn, &page);
-        }
+        let unfinished = news.then(|| self.delete_forgotten(turn, &page)).flatten();
         for (row, record) in page.rows {
             let Ok(record) = Record::from_record(&record) else {
                 // A newer format, or damage on the way: what follows can not be counted on either.
@@ -279,7 +277,9 @@ impl Replica {
             }
             progress.after = row.as_bytes().clone();
         }
-        if page.more {
+        if page.more || unfinished.is_some() {
+            // Rows behind an unfinished deletion come once more, and a join does no harm twice.
+            progress.after = unfinished.unwrap_or(progress.after);
             turn.store(Family::Meta, layout::snapshot(shard), &progress);
             self.keep_progress(shard, progress);
             return self.pull(turn, from, shard, purpose);
@@ -363,17 +363,27 @@ impl Replica {
         Ok(before.is_none_or(|before| before.state != joined.state))
     }
 
-    /// Deletes own rows that a page would hold if its sender had not forgotten them.
-    fn delete_forgotten(&mut self, turn: &mut Turn<'_>, page: &Snapshot) {
-        let Some((from, end)) = range_behind(page.shard, &page.after) else {
-            return;
-        };
+    /// Deletes own rows that a page would hold if its sender had not forgotten them. There may be millions between two of its rows:
+    /// where it stops early, it returns the last one that it looked at.
+    fn delete_forgotten(&mut self, turn: &mut Turn<'_>, page: &Snapshot) -> Option<Bytes> {
+        let (from, end) = range_behind(page.shard, &page.after)?;
         let last = page.rows.last().filter(|_| page.more);
         let to = last.map_or(end, |(row, _)| row.as_bytes().clone());
         let held: BTreeSet<&Bytes> = page.rows.iter().map(|(row, _)| row.as_bytes()).collect();
-        let mut forgotten = Vec::new();
+        let mut room = held.len()
+            + self
+                .retention
+                .page_bytes
+                .div_ceil(SNAPSHOT_ROW_BYTES)
+                .max(1);
+        let (mut forgotten, mut looked_at, mut is_unfinished) = (Vec::new(), None, false);
         let scanned = turn.scan(Family::Data, (&from, &to), &mut |key, value| {
-            let key = Bytes::copy_from_slice(key);
+            if room == 0 {
+                is_unfinished = true;
+                return ControlFlow::Break(());
+            }
+            room -= 1;
+            let key = looked_at.insert(Bytes::copy_from_slice(key)).clone();
             let old = |record: Record| record.touched.newest() <= page.retired;
             if !held.contains(&key) && Record::from_record(&value).is_ok_and(old) {
                 forgotten.push(key);
@@ -386,6 +396,7 @@ impl Replica {
         for key in forgotten {
             turn.delete(Family::Data, key);
         }
+        looked_at.filter(|_| is_unfinished)
     }
 
     /// All rows are here: what their senders had forgotten is forgotten here, too.

@@ -167,6 +167,8 @@ impl Encode for Origins {
 /// What a store says at open.
 pub(super) struct Stored {
     pub(super) clock: Hlc,
+    /// The time that a majority had shown when that was reserved.
+    pub(super) agreed: Hlc,
     /// The clock of the newest own entry, in whatever shard.
     pub(super) newest: Hlc,
     pub(super) sequence: u64,
@@ -231,6 +233,7 @@ impl Stored {
         })?;
         Ok(Stored {
             clock: read_meta(reader, layout::CLOCK)?.unwrap_or(Hlc::ZERO),
+            agreed: read_meta(reader, layout::AGREED)?.unwrap_or(Hlc::ZERO),
             newest,
             sequence: read_meta(reader, layout::SEQUENCE)?.unwrap_or(0),
             sure: read_meta(reader, layout::SURE)?.unwrap_or(Sure::ALL),

@@ -97,8 +97,11 @@ fn opened(topology: Arc<Topology>, start: u64, lost: bool, now: Now, disk: &Disk
     let mut replica = Replica::open(config, opened, start, now, disk).unwrap();
     // It would wait for that before it writes.
     for peer in replica.peers.keys() {
-        let clock_ms = now.wall_ms;
-        replica.time.hear(*peer, clock_ms, Duration::ZERO, now);
+        let told = time::Told {
+            clock_ms: now.wall_ms,
+            agreed_ms: 0,
+        };
+        replica.time.hear(*peer, told, Duration::ZERO, now);
     }
     replica
 }
@@ -237,6 +240,7 @@ impl Bench {
             more: false,
             takes_more: true,
             clock_ms: None,
+            agreed_ms: 0,
             ping: self.pings,
             echo: Some(Echo {
                 ping: echo,

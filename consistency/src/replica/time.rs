@@ -4,11 +4,15 @@
 //! longer than the round trip: so it says what that clock shows at least, and at most. From there on the monotonic clock
 //! carries it. Everything here counts in how far a wall clock is ahead of this node's monotonic one.
 //!
-//! * A clock is overruled only by what a majority of regions says without this node: behind what theirs surely show it
-//!   follows them, far ahead of them it is not believed. Where there is no such majority everybody goes by its own clock.
-//! * Who was ahead and is set back goes on from where it was, a little slower, until its clock has caught up. Nodes that
-//!   were ahead together so stay together, and what ends by itself does so when it should.
-//! * Told is the own clock, never what was taken over from others: so one wrong clock can not creep away with all others.
+//! A hybrid clock never goes back, and others refuse one that is far ahead: a node that goes by a time in the future for one step
+//! is shut out until that time has come, unless all others go along. So:
+//!
+//! * The *agreed time* is the latest that a majority of regions has shown. Nodes store it and tell it to each other, so what one
+//!   has seen counts for all. Where clocks are set back it goes on, a little slower, until they have caught up.
+//! * A clock behind the agreed time follows it. One far ahead of a majority of regions without this node is not believed.
+//! * A clock that leaps ahead is not believed before the agreed time has leapt, too. Only a node that has heard no majority since
+//!   its start has nothing but its own clock to go by.
+//! * Told as a node's clock is its own, never what it took over from others: so one wrong clock can not creep away with all others.
 //!
 //! Nothing safe rests on this. It decides which stamps writes get, and which of others are believed.
 
@@ -33,11 +37,19 @@ type Offset = i64;
 /// How far two clocks may be apart before one of them is taken for wrong.
 const APART_MAX: Offset = CLOCK_AHEAD_MAX_MS as Offset;
 
+/// Within this time a node that runs takes a step, and hears of all that it can reach.
+const HEARD: Duration = Duration::from_millis(CLOCKS_HEARD_MS);
+
+/// What two nodes may lose of a time by counting in whole milliseconds. A time that goes to and fro must not gain by it.
+const ROUNDED: Offset = 2;
+
 /// What a clock shows, as far as its words tell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Reading {
     least: Offset,
     most: Offset,
+    /// When the last word came.
+    at: Duration,
 }
 
 impl Reading {
@@ -46,6 +58,7 @@ impl Reading {
         let both = Reading {
             least: self.least.max(newer.least),
             most: self.most.min(newer.most),
+            at: newer.at,
         };
         match both.least <= both.most {
             true => both,
@@ -55,12 +68,43 @@ impl Reading {
 }
 
 /// What the clocks of a majority of regions show, whatever this node's does.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Others {
     /// They show at least this.
-    least: Option<Offset>,
-    /// They show no more than this, if their words took no time, and than this in any case.
-    most: Option<(Offset, Offset)>,
+    least: Offset,
+    /// They show no more than this, if their words took no time.
+    soonest: Offset,
+    /// They show no more than this in any case.
+    most: Offset,
+}
+
+/// A time that was reached at some moment, and goes on from there a little slower than a clock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Reached {
+    offset: Offset,
+    at: Duration,
+}
+
+impl Reached {
+    fn new(now: Now) -> Reached {
+        Reached {
+            offset: offset(now),
+            at: now.monotonic,
+        }
+    }
+
+    fn slowed(self, now: Duration) -> Offset {
+        self.offset - millis(now.saturating_sub(self.at)) / CLOCK_SLOWED
+    }
+}
+
+/// What a heartbeat tells of the time, milliseconds since 1970.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Told {
+    /// What its sender's own clock shows.
+    pub(super) clock_ms: u64,
+    /// The agreed time; 0 from who knows none.
+    pub(super) agreed_ms: u64,
 }
 
 /// The clocks of a cluster as one node knows them.
@@ -71,90 +115,130 @@ pub(super) struct Time {
     /// The nodes of each region.
     regions: Vec<Vec<NodeId>>,
     heard: BTreeMap<NodeId, Reading>,
-    others: Others,
-    /// When anybody last told its clock; the start before that.
-    heard_at: Duration,
+    others: Option<Others>,
+    /// Whether a majority was heard since the start, this node counted in.
+    has_company: bool,
     opened: Duration,
-    /// How long it waits for them then.
+    /// How long writes wait for the others then.
     patience: Duration,
-    /// What this node's clock shows.
+    /// What this node's clock shows, and when that was read.
     shown: Offset,
-    /// What was gone by when the clock last was not behind that, and when.
-    reached: (Offset, Duration),
+    looked_at: Duration,
+    /// What was gone by when the clock last was believed and not behind that.
+    reached: Reached,
+    /// The latest that a majority has shown.
+    agreed: Reached,
     /// The latest that may be the present, as far as this node knows.
     present: Offset,
 }
 
 impl Time {
-    /// The time of a start whose clock was durably reserved up to here by the one before.
+    /// The time of a start. The one before had durably reserved its clock up to `reserved`, and knew of the time `agreed`.
     pub(super) fn new(
         me: NodeId,
         topology: &Topology,
         rules: Rules,
-        reserved: Hlc,
+        (reserved, agreed): (Hlc, Hlc),
         now: Now,
     ) -> Time {
+        let stored = |wall_ms| Reached::new(Now { wall_ms, ..now });
         // What was reserved had not come yet.
-        let reached = Now {
-            wall_ms: reserved.ms().saturating_sub(CLOCK_RESERVE_MS),
-            ..now
-        };
+        let reached = stored(reserved.ms().saturating_sub(CLOCK_RESERVE_MS));
+        let forgets = rules.broken(Mutant::AgreedTimeForgotten);
         let mut time = Time {
             me,
             rules,
             regions: topology.regions.values().cloned().collect(),
             heard: BTreeMap::new(),
-            others: Others::default(),
-            heard_at: now.monotonic,
+            others: None,
+            has_company: false,
             opened: now.monotonic,
             patience: Duration::ZERO,
             shown: offset(now),
-            reached: (offset(reached), now.monotonic),
-            present: offset(now).max(offset(reached)),
+            looked_at: now.monotonic,
+            reached,
+            agreed: stored(if forgets { 0 } else { agreed.ms() }),
+            present: offset(now).max(reached.offset),
         };
-        let nothing = Reading { least: 0, most: 0 };
-        let others = topology.regions.values().flatten();
-        time.heard = others.map(|node| (*node, nothing)).collect();
         // A clock that goes on from where it was can not be far off.
         let away_ms = now.wall_ms.abs_diff(reserved.ms());
-        if away_ms > CLOCK_TRUSTED_MS && time.agreed(|_| 0).is_some() {
-            time.patience = Duration::from_millis(CLOCKS_HEARD_MS);
+        let can_be_overruled = time.of_majority(|node| (node != me).then_some(0)).is_some();
+        match away_ms > CLOCK_TRUSTED_MS && can_be_overruled {
+            true => time.patience = HEARD,
+            false => time.reached.offset = time.present,
         }
-        time.heard.clear();
         time
     }
 
-    /// A peer tells what its clock showed when its word left, at most `trip` ago. True when it completes the first majority.
-    pub(super) fn hear(&mut self, peer: NodeId, clock_ms: u64, trip: Duration, now: Now) -> bool {
-        let least = offset(Now {
-            wall_ms: clock_ms,
-            ..now
-        });
-        let most = least.saturating_add(millis(trip) + 1);
-        let newer = Reading { least, most };
+    /// A peer tells the time at which its word left, at most `trip` ago. True when it completes the first majority.
+    pub(super) fn hear(&mut self, peer: NodeId, told: Told, trip: Duration, now: Now) -> bool {
+        let offset_of = |wall_ms| offset(Now { wall_ms, ..now });
+        let least = offset_of(told.clock_ms);
+        let newer = Reading {
+            least,
+            most: least.saturating_add(millis(trip) + 1),
+            at: now.monotonic,
+        };
         let known = self.heard.entry(peer).or_insert(newer);
         *known = known.then(newer);
-        self.heard_at = now.monotonic;
-        let negated = |offset: Offset| -offset;
-        let before = self.others;
-        self.others = Others {
-            least: self.agreed(|clock| clock.least),
-            most: self
-                .agreed(|clock| -clock.least)
-                .map(negated)
-                .zip(self.agreed(|clock| -clock.most).map(negated)),
+        self.look(now);
+        self.agree(peer, offset_of(told.agreed_ms) - ROUNDED, now.monotonic);
+        let of = |value: fn(&Reading) -> Offset| {
+            self.of_majority(|node| self.heard.get(&node).map(value))
         };
-        before.most.is_none() && self.others.most.is_some()
+        let others = || {
+            Some(Others {
+                least: of(|clock| clock.least)?,
+                soonest: -of(|clock| -clock.least)?,
+                most: -of(|clock| -clock.most)?,
+            })
+        };
+        let others = others();
+        std::mem::replace(&mut self.others, others).is_none() && others.is_some()
     }
 
-    /// The highest value that a majority of regions reaches without this node, each with a majority of its nodes.
-    fn agreed(&self, value: impl Fn(&Reading) -> Offset) -> Option<Offset> {
-        let of = |node: &NodeId| {
-            self.heard
-                .get(node)
-                .filter(|_| *node != self.me)
-                .map(&value)
+    /// Reads this node's clocks. Time in which it took no step may not have passed at all, as when a machine is resumed with a
+    /// wrong clock: it does not carry the agreed time on, since all others would believe that.
+    fn look(&mut self, now: Now) {
+        self.shown = offset(now);
+        let last = std::mem::replace(&mut self.looked_at, now.monotonic);
+        let unseen = now.monotonic.saturating_sub(last + HEARD);
+        self.agreed.offset -= millis(unseen);
+        self.agreed.at += unseen;
+    }
+
+    /// Moves the agreed time on to what a majority shows now that this peer was heard, or to what the peer knows of it.
+    fn agree(&mut self, peer: NodeId, of_peer: Offset, now: Duration) {
+        // A clock that was not heard lately may have been set since. It bears out the agreed time only as far as two that do not
+        // share a region's source of time have carried it on: this node's monotonic one, and the peer's.
+        let is_near = |nodes: &Vec<NodeId>| nodes.contains(&peer) && nodes.contains(&self.me);
+        let is_far = self.regions.len() == 1 || !self.regions.iter().any(is_near);
+        let borne_out = match self.heard.get(&peer).filter(|_| is_far) {
+            Some(clock) => clock.least.min(self.agreed.offset),
+            None => self.agreed.slowed(now),
         };
+        let shown = self.of_majority(|node| match self.heard.get(&node) {
+            Some(clock)
+                if now > clock.at + HEARD && !self.rules.broken(Mutant::SilentClockCounts) =>
+            {
+                Some(clock.least.min(borne_out))
+            }
+            Some(clock) => Some(clock.least),
+            None => (node == self.me).then(|| self.own(now)),
+        });
+        self.has_company |= shown.is_some();
+        let set_back = self.rules.broken(Mutant::TimeSetBack);
+        let of_peer = (!set_back && !self.rules.broken(Mutant::AgreedTimeKept)).then_some(of_peer);
+        if let Some(offset) = shown.max(of_peer)
+            && (offset > self.agreed.slowed(now) || set_back)
+        {
+            self.agreed = Reached { offset, at: now };
+        }
+    }
+
+    /// The highest value that a majority of regions reaches, each with a majority of its nodes.
+    fn of_majority(&self, value: impl Fn(NodeId) -> Option<Offset>) -> Option<Offset> {
+        let of = |node: &NodeId| value(*node);
         let region = |nodes: &Vec<NodeId>| reached_by_most(nodes.iter().map(of).collect());
         match self.rules.broken(Mutant::FastestClockRules) {
             true => self.regions.iter().flatten().filter_map(of).max(),
@@ -165,8 +249,7 @@ impl Time {
     /// What this node's clock shows, or would if it had not been set back: this is what others are told. What is left within the
     /// bound is made up for at once: hybrid clocks stand still for so long.
     fn own(&self, now: Duration) -> Offset {
-        let (reached, since) = self.reached;
-        let kept = reached - slowed(since, now);
+        let kept = self.reached.slowed(now);
         match kept > self.shown + APART_MAX && !self.rules.broken(Mutant::TimeSetBack) {
             true => kept,
             false => self.shown,
@@ -175,25 +258,36 @@ impl Time {
 
     /// The time of a step at which the wall clock shows this, and the latest that may be the present.
     pub(super) fn go_by(&mut self, now: Now) -> (Now, Now) {
-        self.shown = offset(now);
-        let own = self.own(now.monotonic);
-        let others = match self.rules.broken(Mutant::OwnClockRules) {
-            true => Others::default(),
-            false => self.others,
-        };
-        // Clocks that were not heard of since may have been set back.
-        let least = others.least;
-        let least = least.map(|it| it - slowed(self.heard_at, now.monotonic));
-        let gone = match (least, others.most) {
-            (Some(least), _) if self.shown < least - APART_MAX => own.max(least),
-            (_, Some((soonest, most))) if own > soonest + APART_MAX => own.min(most),
+        self.look(now);
+        let now = now.monotonic;
+        let (own, agreed) = (self.own(now), self.agreed.slowed(now));
+        let mut gone = match self.others {
+            _ if self.rules.broken(Mutant::OwnClockRules) => own,
+            Some(others) if own > others.soonest + APART_MAX => own.min(others.most).max(agreed),
+            _ if self.shown < agreed - APART_MAX => own.max(agreed),
             _ => own,
         };
-        if own == self.shown || gone < own {
-            self.reached = (own.min(gone), now.monotonic);
+        if self.is_unsure(now) {
+            // The hybrid clock waits meanwhile, so nothing is reached.
+        } else if self.is_leap(gone, now) {
+            gone = self.reached.slowed(now).max(agreed);
+        } else if own == self.shown || gone < own {
+            let offset = own.min(gone);
+            self.reached = Reached { offset, at: now };
         }
-        self.present = gone.max(self.reached.0).max(least.unwrap_or(gone));
-        (at(now.monotonic, gone), at(now.monotonic, self.present))
+        self.present = gone.max(self.reached.offset);
+        if !self.rules.broken(Mutant::OwnClockRules) {
+            self.present = self.present.max(agreed);
+        }
+        (at(now, gone), at(now, self.present))
+    }
+
+    /// Whether a time is far ahead of all that this node went by or knows to be agreed, while a majority could bear it out.
+    fn is_leap(&self, time: Offset, now: Duration) -> bool {
+        let is_alone = !self.has_company && now >= self.opened + HEARD;
+        let is_far = time > self.reached.offset.max(self.agreed.slowed(now)) + APART_MAX;
+        let leaps = [Mutant::LeapBelieved, Mutant::OwnClockRules].map(|it| self.rules.broken(it));
+        is_far && !is_alone && leaps == [false; 2]
     }
 
     /// The latest time that this node takes for the present.
@@ -201,26 +295,32 @@ impl Time {
         self.present
     }
 
-    /// What others are told of this node's clock.
-    pub(super) fn told(&self, now: Duration) -> u64 {
-        at(now, self.own(now)).wall_ms
+    /// What others are told.
+    pub(super) fn told(&self, now: Duration) -> Told {
+        Told {
+            clock_ms: at(now, self.own(now)).wall_ms,
+            agreed_ms: at(now, self.agreed.slowed(now)).wall_ms,
+        }
     }
 
     /// Whether others may be about to contradict this node's clock: it has just started and has not heard a majority. What is
     /// written by a clock that was wrong since the machine booted would lie in the future for as long as that was ahead.
     pub(super) fn is_unsure(&self, now: Duration) -> bool {
-        self.others.most.is_none() && now < self.sure_at()
+        self.others.is_none() && now < self.sure_at()
     }
 
-    /// From then on this node goes by its own clock, whoever was heard.
+    /// From then on this node goes by some time, whoever was heard.
     pub(super) fn sure_at(&self) -> Duration {
         self.opened + self.patience
     }
 
     /// How far this node's wall clock surely is ahead of those of a majority, milliseconds, negative when it is behind.
-    /// `None` where there is no majority without this node.
+    /// `None` where there is no majority without this node, unless it goes by another time than its clock's.
     pub(super) fn off_ms(&self) -> Option<i64> {
-        let (least, (_, most)) = self.others.least.zip(self.others.most)?;
+        let Some(Others { least, most, .. }) = self.others else {
+            let off = self.shown - self.present;
+            return (self.has_company && off.abs() > APART_MAX).then_some(off);
+        };
         Some(self.shown - self.shown.clamp(least.min(most), most))
     }
 }
@@ -248,11 +348,6 @@ fn reached_by_most(mut values: Vec<Option<Offset>>) -> Option<Offset> {
     values.get(majority(values.len()) - 1).copied().flatten()
 }
 
-/// How much less a clock that was set back gains in this time.
-fn slowed(since: Duration, now: Duration) -> Offset {
-    millis(now.saturating_sub(since)) / CLOCK_SLOWED
-}
-
 /// Half the range is plenty: sums stay within it.
 fn millis(time: Duration) -> Offset {
     Offset::try_from(time.as_millis()).unwrap_or(Offset::MAX / 4)
@@ -270,124 +365,4 @@ pub(super) fn at(monotonic: Duration, offset: Offset) -> Now {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::*;
-    use crate::key::{ClusterId, RegionId};
-
-    const WALL_MS: u64 = 1_700_000_000_000;
-    const HOUR: i64 = 3_600_000;
-
-    /// Nodes that tell each other their clocks once a second, over links that take 50 ms.
-    struct Clocks {
-        nodes: Vec<Time>,
-        seconds: u64,
-    }
-
-    impl Clocks {
-        /// So many nodes in each region.
-        fn new(regions: &[u16]) -> Clocks {
-            let mut next = 0;
-            let regions = (0..).map(RegionId).zip(regions.iter().map(|count| {
-                next += count;
-                (next - count..next).map(NodeId).collect()
-            }));
-            let topology = Arc::new(Topology {
-                cluster: ClusterId(1),
-                regions: regions.collect(),
-                system: None,
-                keyspaces: Vec::new(),
-            });
-            let now = at(Duration::ZERO, 0);
-            let time = |node| Time::new(NodeId(node), &topology, Rules::default(), Hlc::ZERO, now);
-            Clocks {
-                nodes: (0..next).map(time).collect(),
-                seconds: 0,
-            }
-        }
-
-        /// For so many seconds the clocks are wrong by this. Returns how wrong the time is that nodes go by then.
-        fn run(&mut self, seconds: u64, wrong: impl Fn(usize) -> i64) -> Vec<i64> {
-            let mut gone = Vec::new();
-            for _ in 0..seconds {
-                self.seconds += 1;
-                let monotonic = Duration::from_secs(self.seconds);
-                let now = |node| at(monotonic, WALL_MS as i64 + wrong(node));
-                let step = |(node, time): (usize, &mut Time)| {
-                    time.go_by(now(node)).0.wall_ms as i64 - now(node).wall_ms as i64 + wrong(node)
-                };
-                gone = self.nodes.iter_mut().enumerate().map(step).collect();
-                let told: Vec<u64> = self.nodes.iter().map(|time| time.told(monotonic)).collect();
-                for (node, time) in self.nodes.iter_mut().enumerate() {
-                    for (peer, told) in told.iter().enumerate().filter(|(peer, _)| *peer != node) {
-                        let (told, trip) = (told - 50, Duration::from_millis(100));
-                        time.hear(NodeId(peer as u16), told, trip, now(node));
-                    }
-                }
-            }
-            gone
-        }
-    }
-
-    #[test]
-    fn one_wrong_clock_is_overruled_and_moves_nobody() {
-        for regions in [&[1, 1, 1][..], &[3], &[3, 3, 3], &[1, 1, 1, 1, 1]] {
-            for wrong in [-HOUR, -2000, 2000, HOUR] {
-                let gone = Clocks::new(regions).run(5, |node| if node == 0 { wrong } else { 0 });
-                assert!(gone[0].abs() <= 150, "{regions:?} {wrong}: {gone:?}");
-                assert!(gone[1..].iter().all(|it| *it == 0), "{gone:?}");
-            }
-        }
-    }
-
-    #[test]
-    fn a_region_with_a_wrong_source_of_time_is_overruled() {
-        let gone = Clocks::new(&[3, 1, 1]).run(5, |node| if node < 3 { HOUR } else { 0 });
-        assert!(gone.iter().all(|it| it.abs() <= 150), "{gone:?}");
-    }
-
-    #[test]
-    fn without_a_majority_everybody_goes_by_its_own_clock() {
-        let gone = Clocks::new(&[1, 1]).run(5, |node| node as i64 * HOUR);
-        assert_eq!(gone, [0, HOUR]);
-    }
-
-    #[test]
-    fn clocks_that_are_set_right_catch_up_with_the_time() {
-        let mut clocks = Clocks::new(&[1, 1, 1]);
-        assert_eq!(clocks.run(60, |_| HOUR), [HOUR; 3]);
-        // One after the other, a minute apart.
-        for right in 1..=3 {
-            let gone = clocks.run(60, |node| if node < right { 0 } else { HOUR });
-            let (least, most) = (gone.iter().min().unwrap(), gone.iter().max().unwrap());
-            assert!(most - least <= APART_MAX, "{gone:?}");
-            assert!(*least > HOUR - 20_000, "{gone:?}");
-        }
-        let gone = clocks.run(5 * 3600, |_| 0);
-        assert!((HOUR / 3..HOUR * 2 / 3).contains(&gone[0]), "{gone:?}");
-        assert_eq!(clocks.run(6 * 3600, |_| 0), [0; 3]);
-    }
-
-    #[test]
-    fn a_clock_that_creeps_away_goes_alone() {
-        let mut clocks = Clocks::new(&[1, 1, 1]);
-        for second in 0..100 {
-            let gone = clocks.run(1, |node| if node == 0 { second * 100 } else { 0 });
-            assert!(gone[0] <= APART_MAX && gone[1..] == [0, 0], "{gone:?}");
-        }
-    }
-
-    #[test]
-    fn who_hears_nobody_keeps_the_time_when_its_clock_jumps() {
-        let mut clocks = Clocks::new(&[1, 1, 1]);
-        clocks.run(5, |_| 0);
-        let alone = &mut clocks.nodes[0];
-        for (second, jump) in [(60, HOUR), (120, -HOUR), (180, 0)] {
-            let monotonic = Duration::from_secs(second);
-            let (gone, _) = alone.go_by(at(monotonic, WALL_MS as i64 + jump));
-            let right = at(monotonic, WALL_MS as i64);
-            assert!(gone.wall_ms.abs_diff(right.wall_ms) <= 20_000, "{second}");
-        }
-    }
-}
+mod tests;

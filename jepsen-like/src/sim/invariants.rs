@@ -4,7 +4,7 @@
 //! * S1: at most one value per (row, ballot) in the whole cluster.
 //! * S7: no eventual or session read shows a strong write that is not chosen.
 //! * H1: no hybrid clock runs ahead by more than the bound of what its own wall clock or a majority of them ever did: one
-//!   wrong clock takes nobody along.
+//!   wrong clock takes nobody along. Clocks that were ahead within two seconds of each other were so together.
 //! * A1: a node goes on in the logs that it has: there is a new one only after a start that ended before its peers had
 //!   answered. Only watched where that is sure to happen ([`Profile::stays_connected`](super::profile::Profile)).
 

@@ -11,7 +11,7 @@ use hansa_consistency::effect::Effect;
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, RegionId, Row};
 use hansa_consistency::layout;
-use hansa_consistency::limits::CLOCK_RESERVE_MS;
+use hansa_consistency::limits::{CLOCK_RESERVE_MS, CLOCKS_HEARD_MS};
 use hansa_consistency::port::{Family, Write};
 use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::replica::{Config, Opened, Replica, Retention, Standing, next_start};
@@ -26,6 +26,8 @@ use crate::nemesis::{Clock, Disk as DiskFault};
 pub const EPOCH_MS: u64 = 1_800_000_000_000;
 /// The sequence file is synced at least this often even without votes, microseconds.
 const SEQUENCE_EVERY_US: u64 = 100_000;
+/// What a node tells of its clock counts for so long, microseconds: half a second on its way, then until it is taken for silent.
+const WORD_COUNTS_US: u64 = (500 + CLOCKS_HEARD_MS) * 1000;
 
 /// What a step said, to be released when its group is synced.
 #[derive(Debug)]
@@ -98,6 +100,8 @@ pub struct Node {
     pub unanswered: usize,
     /// How far its wall clock was ever ahead of the time, milliseconds.
     pub ahead_ms_max: i64,
+    /// How far it was ahead lately, and until when peers may go by that, microseconds of the run. The farthest comes first.
+    ahead_lately: Vec<(i64, u64)>,
     /// What its wall clock does, and since when, microseconds of the run.
     clock: (Clock, u64),
     /// Its identity and disk as they once were.
@@ -142,6 +146,7 @@ impl Node {
             reserved_ms: 0,
             unanswered: 0,
             ahead_ms_max: i64::MIN,
+            ahead_lately: Vec::new(),
             clock: (Clock::True, 0),
             kept: None,
             rebuilt: false,
@@ -175,6 +180,16 @@ impl Node {
     #[must_use]
     pub fn clock_ahead_ms(&self, now_us: u64) -> i64 {
         self.now(now_us).wall_ms as i64 - (EPOCH_MS + now_us / 1000) as i64
+    }
+
+    /// Remembers how far its wall clock is ahead, and returns how far peers may think it is: they have its last word only.
+    pub fn look_at_clock(&mut self, now_us: u64) -> i64 {
+        let ahead_ms = self.clock_ahead_ms(now_us);
+        self.ahead_ms_max = self.ahead_ms_max.max(ahead_ms);
+        let lately = &mut self.ahead_lately;
+        lately.retain(|(ms, until_us)| *ms > ahead_ms && *until_us >= now_us);
+        lately.push((ahead_ms, now_us + WORD_COUNTS_US));
+        lately[0].0
     }
 
     /// Its wall clock does this from now on.

@@ -452,16 +452,17 @@ impl World {
     /// Remembers how far the wall clocks are ahead, each and a majority of them, if they never were farther.
     pub fn look_at_clocks(&mut self) {
         let now_us = self.now_us;
-        for node in self.nodes.values_mut() {
-            node.ahead_ms_max = node.ahead_ms_max.max(node.clock_ahead_ms(now_us));
-        }
-        let ahead = |id: &NodeId| self.nodes[id].clock_ahead_ms(now_us);
+        let mut ahead = |id| {
+            self.nodes
+                .get_mut(id)
+                .map_or(0, |it| it.look_at_clock(now_us))
+        };
         let most = |mut values: Vec<i64>| {
             values.sort_unstable_by(|a, b| b.cmp(a));
             values[majority(values.len()) - 1]
         };
         let regions = self.topology.regions.values();
-        let regions = regions.map(|nodes| most(nodes.iter().map(ahead).collect()));
+        let regions = regions.map(|nodes| most(nodes.iter().map(&mut ahead).collect()));
         self.clocks_ahead_ms = self.clocks_ahead_ms.max(most(regions.collect()));
     }
 

@@ -2256,6 +2256,9 @@ pub struct PeerHeartbeat {
     /// What the sender's own clock shows, milliseconds since 1970, whatever time it goes by.
     #[prost(uint64, optional, tag = "17")]
     pub clock_ms: ::core::option::Option<u64>,
+    /// The latest time that the sender knows a majority of regions to have shown, milliseconds since 1970; 0 when it knows none.
+    #[prost(uint64, tag = "18")]
+    pub agreed_ms: u64,
 }
 /// A roster that the replicas of a shard in the sender's region may choose. Whoever knows none as new must not believe
 /// what the heartbeat says of their shards.

@@ -59,6 +59,7 @@ fn heartbeat() -> Message {
         more: false,
         takes_more: true,
         clock_ms: None,
+        agreed_ms: 0,
     })
 }
 

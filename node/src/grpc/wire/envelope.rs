@@ -497,6 +497,7 @@ fn heartbeat_to(heartbeat: Heartbeat) -> v1::PeerHeartbeat {
         more: heartbeat.more,
         takes_more: heartbeat.takes_more,
         clock_ms: heartbeat.clock_ms,
+        agreed_ms: heartbeat.agreed_ms,
     }
 }
 
@@ -538,6 +539,7 @@ fn heartbeat_from(body: v1::PeerHeartbeat) -> Read<Heartbeat> {
         more: body.more,
         takes_more: body.takes_more,
         clock_ms: body.clock_ms,
+        agreed_ms: body.agreed_ms,
     })
 }
 

@@ -646,6 +646,7 @@ fn messages() -> Vec<Message> {
         more: true,
         takes_more: true,
         clock_ms: Some(1_700_000_000_000),
+        agreed_ms: 1_699_999_999_950,
     };
     let quiet = Heartbeat {
         echo: None,

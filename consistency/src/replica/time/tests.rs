@@ -1,0 +1,211 @@
+//! Which time nodes go by, with nothing around it but their words.
+
+use std::sync::Arc;
+
+use super::*;
+use crate::key::{ClusterId, RegionId};
+
+const WALL_MS: u64 = 1_700_000_000_000;
+const HOUR: i64 = 3_600_000;
+
+/// Nodes that tell each other their clocks once a second, over links that take 50 ms.
+struct Clocks {
+    nodes: Vec<Time>,
+    seconds: u64,
+}
+
+impl Clocks {
+    /// So many nodes in each region.
+    fn new(regions: &[u16]) -> Clocks {
+        let mut next = 0;
+        let regions = (0..).map(RegionId).zip(regions.iter().map(|count| {
+            next += count;
+            (next - count..next).map(NodeId).collect()
+        }));
+        let topology = Arc::new(Topology {
+            cluster: ClusterId(1),
+            regions: regions.collect(),
+            system: None,
+            keyspaces: Vec::new(),
+        });
+        let now = at(Duration::ZERO, WALL_MS as i64);
+        let time = |node| {
+            Time::new(
+                NodeId(node),
+                &topology,
+                Rules::default(),
+                (Hlc::ZERO, Hlc::ZERO),
+                now,
+            )
+        };
+        Clocks {
+            nodes: (0..next).map(time).collect(),
+            seconds: 0,
+        }
+    }
+
+    /// For so many seconds the clocks are wrong by this. Returns how wrong the time is that nodes go by then.
+    fn run(&mut self, seconds: u64, wrong: impl Fn(usize) -> i64) -> Vec<i64> {
+        let mut gone = Vec::new();
+        for _ in 0..seconds {
+            self.seconds += 1;
+            let monotonic = Duration::from_secs(self.seconds);
+            let now = |node| at(monotonic, WALL_MS as i64 + wrong(node));
+            let step = |(node, time): (usize, &mut Time)| {
+                time.go_by(now(node)).0.wall_ms as i64 - now(node).wall_ms as i64 + wrong(node)
+            };
+            gone = self.nodes.iter_mut().enumerate().map(step).collect();
+            let told: Vec<Told> = self.nodes.iter().map(|time| time.told(monotonic)).collect();
+            for (node, time) in self.nodes.iter_mut().enumerate() {
+                for (peer, told) in told.iter().enumerate().filter(|(peer, _)| *peer != node) {
+                    let told = Told {
+                        clock_ms: told.clock_ms - 50,
+                        agreed_ms: told.agreed_ms.saturating_sub(50),
+                    };
+                    let trip = Duration::from_millis(100);
+                    time.hear(NodeId(peer as u16), told, trip, now(node));
+                }
+            }
+        }
+        gone
+    }
+}
+
+#[test]
+fn one_wrong_clock_is_overruled_and_moves_nobody() {
+    for regions in [&[1, 1, 1][..], &[3], &[3, 3, 3], &[1, 1, 1, 1, 1]] {
+        for wrong in [-HOUR, -2000, 2000, HOUR] {
+            let gone = Clocks::new(regions).run(5, |node| if node == 0 { wrong } else { 0 });
+            assert!(gone[0].abs() <= 150, "{regions:?} {wrong}: {gone:?}");
+            assert!(gone[1..].iter().all(|it| *it == 0), "{gone:?}");
+        }
+    }
+}
+
+#[test]
+fn a_region_with_a_wrong_source_of_time_is_overruled() {
+    let gone = Clocks::new(&[3, 1, 1]).run(5, |node| if node < 3 { HOUR } else { 0 });
+    assert!(gone.iter().all(|it| it.abs() <= 150), "{gone:?}");
+}
+
+#[test]
+fn without_a_majority_everybody_goes_by_its_own_clock() {
+    let mut clocks = Clocks::new(&[1, 1]);
+    for ahead in (0..20).map(|second| second * 100) {
+        assert_eq!(clocks.run(1, |node| node as i64 * ahead), [0, ahead]);
+    }
+    // But not by one that leaps.
+    let gone = clocks.run(5, |node| node as i64 * HOUR);
+    assert!(gone[0] == 0 && gone[1] < 2000, "{gone:?}");
+}
+
+#[test]
+fn clocks_that_are_set_right_catch_up_with_the_time() {
+    let mut clocks = Clocks::new(&[1, 1, 1]);
+    assert_eq!(clocks.run(60, |_| HOUR), [HOUR; 3]);
+    // One after the other, a minute apart.
+    for right in 1..=3 {
+        let gone = clocks.run(60, |node| if node < right { 0 } else { HOUR });
+        let (least, most) = (gone.iter().min().unwrap(), gone.iter().max().unwrap());
+        assert!(most - least <= APART_MAX, "{gone:?}");
+        assert!(*least > HOUR - 20_000, "{gone:?}");
+    }
+    let gone = clocks.run(5 * 3600, |_| 0);
+    assert!((HOUR / 3..HOUR * 2 / 3).contains(&gone[0]), "{gone:?}");
+    assert_eq!(clocks.run(6 * 3600, |_| 0), [0; 3]);
+}
+
+#[test]
+fn a_clock_that_creeps_away_goes_alone() {
+    let mut clocks = Clocks::new(&[1, 1, 1]);
+    for second in 0..100 {
+        let gone = clocks.run(1, |node| if node == 0 { second * 100 } else { 0 });
+        assert!(gone[0] <= APART_MAX && gone[1..] == [0, 0], "{gone:?}");
+    }
+}
+
+#[test]
+fn who_hears_nobody_keeps_the_time_when_its_clock_jumps() {
+    let mut clocks = Clocks::new(&[1, 1, 1]);
+    clocks.run(5, |_| 0);
+    let alone = &mut clocks.nodes[0];
+    for (second, jump) in [(60, HOUR), (120, -HOUR), (180, 0)] {
+        let monotonic = Duration::from_secs(second);
+        let (gone, _) = alone.go_by(at(monotonic, WALL_MS as i64 + jump));
+        let right = at(monotonic, WALL_MS as i64);
+        assert!(gone.wall_ms.abs_diff(right.wall_ms) <= 20_000, "{second}");
+    }
+}
+
+/// Two nodes tell each other their time, each at its own moment, over a link that takes none.
+fn exchange(nodes: &mut [Time], pair: [(usize, Now); 2]) {
+    for [(from, left), (to, came)] in [pair, [pair[1], pair[0]]] {
+        nodes[from].go_by(left);
+        let told = nodes[from].told(left.monotonic);
+        nodes[to].hear(NodeId(from as u16), told, Duration::ZERO, came);
+    }
+}
+
+/// How far the time that a node goes by is from the right one, which its monotonic clock has.
+fn wrong_by(time: &mut Time, now: Now) -> i64 {
+    offset(time.go_by(now).0) - WALL_MS as i64
+}
+
+#[test]
+fn a_monotonic_clock_that_jumps_takes_nobody_along() {
+    let mut clocks = Clocks::new(&[1, 1, 1]);
+    clocks.run(5, |_| 0);
+    for second in 6..20 {
+        let right = at(Duration::from_secs(second), WALL_MS as i64);
+        let monotonic = right.monotonic + Duration::from_secs(3600);
+        exchange(
+            &mut clocks.nodes,
+            [(0, Now { monotonic, ..right }), (1, right)],
+        );
+        exchange(&mut clocks.nodes, [(2, right), (1, right)]);
+        assert_eq!(wrong_by(&mut clocks.nodes[1], right), 0, "{second}");
+    }
+}
+
+#[test]
+fn beside_a_dead_node_a_fast_clock_takes_nobody_along() {
+    let mut clocks = Clocks::new(&[1, 1, 1]);
+    clocks.run(5, |_| 0);
+    for second in 6..600 {
+        let right = at(Duration::from_secs(second), WALL_MS as i64);
+        let fast = at(
+            right.monotonic + Duration::from_millis(80 * (second - 5)),
+            WALL_MS as i64,
+        );
+        exchange(&mut clocks.nodes, [(0, fast), (1, right)]);
+        assert_eq!(wrong_by(&mut clocks.nodes[1], right), 0, "{second}");
+    }
+}
+
+#[test]
+fn beside_a_dead_node_a_clock_that_is_behind_keeps_pace() {
+    let mut clocks = Clocks::new(&[1, 1, 1]);
+    clocks.run(5, |_| 0);
+    for second in 6..600 {
+        let right = at(Duration::from_secs(second), WALL_MS as i64);
+        let behind = at(right.monotonic, WALL_MS as i64 - HOUR);
+        exchange(&mut clocks.nodes, [(0, behind), (1, right)]);
+        assert!(
+            wrong_by(&mut clocks.nodes[0], behind).abs() <= 150,
+            "{second}"
+        );
+    }
+}
+
+#[test]
+fn a_region_that_is_cut_off_slows_down_with_all_others() {
+    let mut clocks = Clocks::new(&[2, 1, 1]);
+    clocks.run(5, |_| HOUR);
+    let right = |second| at(Duration::from_secs(second), WALL_MS as i64);
+    for now in (6..600).map(right) {
+        exchange(&mut clocks.nodes, [(0, now), (1, now)]);
+        exchange(&mut clocks.nodes, [(2, now), (3, now)]);
+    }
+    let [near, far] = [0, 2].map(|node| wrong_by(&mut clocks.nodes[node], right(600)));
+    assert!((near - far).abs() <= APART_MAX, "{near} {far}");
+}
