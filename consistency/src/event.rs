@@ -39,6 +39,8 @@ pub enum Event {
     Evict(RegionId),
     /// What clients had written in an outdated store is merged in, or there was nothing: see [`Effect::Outdated`](crate::effect::Effect::Outdated).
     LateMerged,
+    /// Every node was heard to read this format. That holds for good: this node's store is of that format from now on.
+    Format(u8),
     /// Adopt a shard epoch (the control plane's word; until it exists, the simulator's).
     AdoptEpoch {
         /// Of which shard.

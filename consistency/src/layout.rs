@@ -1,7 +1,7 @@
 //! Storage keys of everything but rows: part of the stored format.
 //!
 //! ```text
-//! meta   clock | sequence | sure | lost | readmitted | remembers | late | origins | safe | seen/<node u16> | epoch/<shard> | logs/<shards><origin>
+//! meta   clock | agreed | format | sequence | sure | lost | readmitted | remembers | late | origins | safe | seen/<node u16> | epoch/<shard> | logs/<shards><origin>
 //!        snapshot/<shard> | forgotten/<shard> | evicted/<region u8> | renewed/<node u16>
 //!        roster/<node u16>* | fence/<node u16>*
 //! data   <row>
@@ -23,6 +23,8 @@ use crate::version::{Origin, Seq};
 pub const CLOCK: &[u8] = b"clock";
 /// The latest time that a majority of regions had shown when the clock's bound was written.
 pub const AGREED: &[u8] = b"agreed";
+/// Under which stands the newest format that every node was heard to read.
+pub const FORMAT: &[u8] = b"format";
 /// Under which the store sequence stands.
 pub const SEQUENCE: &[u8] = b"sequence";
 /// Under which stands up to where the store is known to have lost nothing.

@@ -264,6 +264,8 @@ pub enum Message {
         origin: Origin,
         /// Up to where.
         seq: Seq,
+        /// The [`Roster::continuation`] of the log, as the sender knows it; 0 between regions.
+        continuation: Version,
     },
     /// The sender holds the receiver's log durably up to here.
     Acknowledge {
@@ -273,6 +275,8 @@ pub enum Message {
         origin: Origin,
         /// Up to where.
         seq: Seq,
+        /// The [`Roster::continuation`] of the log, as the sender knows it; 0 between regions.
+        continuation: Version,
     },
     /// Digests of the sender's version vectors, by group of shards: ours differed.
     ExchangeRequest {

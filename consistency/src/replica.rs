@@ -20,6 +20,7 @@
 //! | `merge` | rows of a backup |
 //! | `logs` | the own log: append, commit in the region, acknowledgements; applying entries |
 //! | `fence` | rosters: where a dead replica's logs end, and how one that was closed begins new ones |
+//! | `continued` | logs that go on when their writer is let in again |
 //! | `roster` | how the replicas of a region decide the next roster, and when |
 //! | `shipping` | committed own entries on their way to other regions |
 //! | `relay` | one message to a region of several replicas instead of one to each |
@@ -52,6 +53,7 @@ mod atomic;
 mod bundles;
 mod collection;
 mod combining;
+mod continued;
 mod delegation;
 mod deleted;
 mod eviction;
@@ -364,6 +366,7 @@ impl Replica {
         self.list_voters();
         self.restore_evictions(reader)?;
         self.restore_rosters(reader)?;
+        self.restore_format(reader)?;
         self.restore_uncommitted(reader)?;
         self.restore_snapshots(reader)?;
         self.restore_forgotten(reader)?;
@@ -392,6 +395,7 @@ impl Replica {
             Event::Repair { mend } => self.on_repair_wanted(&mut turn, mend),
             Event::Evict(region) => self.on_evict(&mut turn, region),
             Event::LateMerged => self.on_late_merged(&mut turn),
+            Event::Format(format) => self.on_format(&mut turn, format),
             Event::AdoptEpoch { shard, epoch } => {
                 self.adopt_epoch(&mut turn, shard, epoch);
             }
@@ -573,11 +577,8 @@ impl Replica {
         match message {
             Message::Heartbeat(heartbeat) => self.on_heartbeat(turn, from, hlc, &heartbeat),
             Message::Append(append) => self.on_append(turn, from, append),
-            Message::Committed { shard, origin, seq } => {
-                self.on_committed(turn, from, shard, origin, seq);
-            }
-            Message::Acknowledge { shard, origin, seq } => {
-                self.on_acknowledge(turn, from, shard, origin, seq);
+            Message::Committed { .. } | Message::Acknowledge { .. } => {
+                self.on_word_of_log(turn, from, &message);
             }
             Message::ExchangeRequest { digests } => self.on_exchange_request(turn, from, &digests),
             Message::ExchangeReply { vectors } => self.on_exchange_reply(turn, from, vectors),

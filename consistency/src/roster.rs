@@ -55,6 +55,21 @@ pub enum Member {
     Closed,
 }
 
+/// The format from which on a replica that is let in again continues its log. Nodes of format 1 take every end for final.
+pub const FORMAT_CONTINUED: u8 = 2;
+
+/// Set in the encoded version of a roster that has continued logs: their list follows its gaps.
+const HAS_CONTINUED: u64 = 1 << 63;
+
+/// A log that was written in more than one term. Its places behind an end are used again, so entries of two terms may have one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Default)]
+struct Continued {
+    /// The newest of its later terms that has moved one of its ends; 0 when none has.
+    moved_in: Version,
+    /// Whether its writer's present term continues it: then its ends only say where that term begins.
+    is_open: bool,
+}
+
 /// One roster.
 #[derive(Clone, PartialEq, Eq, Debug, Hash)]
 pub struct Roster {
@@ -63,6 +78,7 @@ pub struct Roster {
     ends: Ends,
     /// In order of time.
     gaps: Vec<Gap>,
+    continued: BTreeMap<Origin, Continued>,
 }
 
 impl Roster {
@@ -74,6 +90,7 @@ impl Roster {
             members: nodes.into_iter().map(open).collect(),
             ends: Ends::new(),
             gaps: Vec::new(),
+            continued: BTreeMap::new(),
         }
     }
 
@@ -92,8 +109,7 @@ impl Roster {
         &self.members
     }
 
-    /// Every log that has ended, with the seq of its last entry. A log of an ended term that is not among them is
-    /// empty.
+    /// Every log of an ended term, with the seq of its last entry in it. One that is not among them was empty.
     pub fn ends(&self) -> &Ends {
         &self.ends
     }
@@ -147,18 +163,74 @@ impl Roster {
         next
     }
 
+    /// The same roster, which lets a replica in, where that one continues a log behind its ends.
+    #[must_use]
+    pub fn continuing(mut self, origin: Origin) -> Roster {
+        self.continued.entry(origin).or_default().is_open = true;
+        self
+    }
+
+    /// The same roster, which lets a replica in, where that one's logs end no later than `held` says: their rest is nowhere.
+    #[must_use]
+    pub fn shortened(mut self, node: NodeId, held: impl Fn(ShardId, Origin) -> Seq) -> Roster {
+        for ((shard, origin), end) in &mut self.ends {
+            if origin.node == node {
+                *end = held(*shard, *origin).min(*end);
+            }
+        }
+        self
+    }
+
     fn next(&self, node: NodeId, member: Member, ends: Ends) -> Roster {
         let mut next = self.clone();
         next.version += 1;
         next.members.insert(node, member);
-        // An end never changes.
-        for (log, end) in ends {
-            next.ends.entry(log).or_insert(end);
+        for ((shard, origin), end) in ends {
+            let open = next.continued.get_mut(&origin).filter(|it| it.is_open);
+            let Some(continued) = open else {
+                // The end of a log that is not continued never grows.
+                next.ends.entry((shard, origin)).or_insert(end);
+                continue;
+            };
+            let known = next.ends.entry((shard, origin)).or_default();
+            if end > *known {
+                *known = end;
+                continued.moved_in = self.term(node).unwrap_or_default();
+            }
+        }
+        for (origin, continued) in &mut next.continued {
+            continued.is_open &= origin.node != node;
         }
         next
     }
 
-    /// Where the logs of one shard end that have ended.
+    /// Whether its writer's present term continues a log.
+    pub fn continues(&self, origin: Origin) -> bool {
+        self.continued.get(&origin).is_some_and(|it| it.is_open)
+    }
+
+    /// The logs that some term has continued.
+    pub fn continued(&self) -> impl Iterator<Item = Origin> + '_ {
+        self.continued.keys().copied()
+    }
+
+    /// Two replicas mean the same entries by the uncommitted places of a log only if their rosters agree on this. It is 0 until the
+    /// log is continued, and `None` while it is not written.
+    pub fn continuation(&self, origin: Origin) -> Option<Version> {
+        match self.continued.get(&origin) {
+            None => Some(0),
+            Some(continued) => self.term(origin.node).filter(|_| continued.is_open),
+        }
+    }
+
+    /// Whether a whole term has added to a log since an earlier roster. What was taken under that one and not committed may be other
+    /// entries than those that count now.
+    pub fn has_rewritten(&self, origin: Origin, before: &Roster) -> bool {
+        let continued = self.continued.get(&origin);
+        continued.is_some_and(|it| it.moved_in > before.version)
+    }
+
+    /// Where the logs of one shard end that have ended and are not continued.
     pub fn ends_of(&self, shard: ShardId) -> impl Iterator<Item = (Origin, Seq)> + '_ {
         let first = Origin {
             node: NodeId(0),
@@ -166,16 +238,22 @@ impl Roster {
         };
         let ends = self.ends.range((shard, first)..);
         let same = ends.take_while(move |((other, _), _)| *other == shard);
-        same.map(|((_, origin), seq)| (*origin, *seq))
+        let ends = same.map(|((_, origin), seq)| (*origin, *seq));
+        ends.filter(|(origin, _)| !self.continues(*origin))
     }
 
-    /// The ends that this roster adds to those of an earlier one.
+    /// The ends that this roster adds to those of an earlier one. Of a log that has grown since it was continued these are all:
+    /// who missed that term drops what it has not applied, so those who accept this roster have to hold it.
     pub fn new_ends<'a>(
         &'a self,
         before: &'a Roster,
     ) -> impl Iterator<Item = (&'a (ShardId, Origin), &'a Seq)> {
-        let ends = self.ends.iter();
-        ends.filter(|(log, _)| !before.ends.contains_key(*log))
+        let moved_in = |roster: &Roster, origin| roster.continued.get(origin).map(|it| it.moved_in);
+        self.ends.iter().filter(move |(log @ (_, origin), _)| {
+            let has_grown =
+                moved_in(self, origin).unwrap_or(0) > moved_in(before, origin).unwrap_or(0);
+            has_grown || !before.ends.contains_key(*log)
+        })
     }
 }
 
@@ -374,23 +452,54 @@ fn ends_from(input: &mut Decoder) -> Decoded<Ends> {
     Ok(listed.into_iter().map(|End(log, seq)| (log, seq)).collect())
 }
 
+impl Encode for Continued {
+    fn encode(&self, out: &mut Encoder) {
+        out.number(self.moved_in);
+        out.bool(self.is_open);
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Continued> {
+        Ok(Continued {
+            moved_in: input.number("term")?,
+            is_open: input.bool("open log")?,
+        })
+    }
+}
+
+fn continued_from(input: &mut Decoder) -> Decoded<BTreeMap<Origin, Continued>> {
+    let what = "continued logs";
+    let listed: Vec<(Origin, Continued)> = input.list(what)?;
+    // One roster has one encoding.
+    match !listed.is_empty() && listed.is_sorted_by(|one, next| one.0 < next.0) {
+        true => Ok(listed.into_iter().collect()),
+        false => Err(DecodeError::Malformed { what }),
+    }
+}
+
 impl Encode for Roster {
     fn encode(&self, out: &mut Encoder) {
-        out.number(self.version);
+        let has_continued = !self.continued.is_empty();
+        out.number(self.version | if has_continued { HAS_CONTINUED } else { 0 });
         let members = self.members.iter();
         out.list(members.map(|(node, member)| (u64::from(node.0), *member)));
         out.list(self.ends.iter().map(|(log, seq)| End(*log, *seq)));
         out.list(self.gaps.iter().copied());
+        if has_continued {
+            out.list(self.continued.iter().map(|(origin, it)| (*origin, *it)));
+        }
     }
     fn decode(input: &mut Decoder) -> Decoded<Roster> {
         let version = input.number("roster version")?;
         let node = |number| u16::try_from(number).ok().map(NodeId);
         let members = BTreeMap::from_iter(input.map("roster members", node)?);
         Ok(Roster {
-            version,
+            version: version & !HAS_CONTINUED,
             members,
             ends: ends_from(input)?,
             gaps: input.list("gaps")?,
+            continued: match version & HAS_CONTINUED {
+                0 => BTreeMap::new(),
+                _ => continued_from(input)?,
+            },
         })
     }
 }

@@ -316,6 +316,26 @@ rules! {
     AgreedTimeForgotten: Script("what_one_node_saw_a_majority_show_counts_for_all");
     /// The last word of a clock that has long been silent helps another one to a majority.
     SilentClockCounts: Script("a_silent_clock_bears_out_no_leap");
+    /// The leader of a collection answers another leader's proposal with one of its own.
+    LeadersDuel: Script("two_leaders_of_a_collection_do_not_outbid_each_other");
+    /// A node begins a new log each time that it is let in again.
+    LogEachTerm: Simulator, Script("a_closed_node_continues_its_log");
+    /// A node asks to be let in again before its peers have confirmed its store.
+    LetInInDoubt: Script("a_closed_node_waits_for_its_peers_before_it_is_let_in");
+    /// A roster goes on naming entries that were lost with an evicted region's stores.
+    EvictedEndsAwaited: Script("an_evicted_node_that_was_closed_comes_back");
+    /// The end of a log counts as final though its writer continues it.
+    ContinuedLogEnds: Script("a_closed_node_continues_its_log");
+    /// A neighbour applies void entries when it hears that their places are committed.
+    VoidApplied: Script("who_missed_a_roster_applies_no_void_entry");
+    /// A neighbour that holds void entries counts as holding those that replaced them.
+    VoidAcknowledged: Script("who_missed_a_roster_confirms_no_entry");
+    /// A neighbour that missed a whole term keeps what it had not applied.
+    VoidKept: Script("who_missed_a_whole_term_drops_what_it_had_not_applied");
+    /// A store that went back commits its void entries when others have applied their places.
+    OwnVoidCommitted: Script("an_old_disk_commits_no_void_entry");
+    /// A node that lost its data takes void entries of its own log from a neighbour.
+    VoidHandedOver: Script("void_entries_are_not_handed_over");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

@@ -49,7 +49,14 @@ pub struct Seeds {
 }
 
 /// Shapes that are only asked for: one of how many seeds is run once more in each.
-const AGAIN: [(Shape, u64); 3] = [(Shape::Types, 3), (Shape::Homes, 10), (Shape::Old, 30)];
+const AGAIN: [(Shape, u64); 6] = [
+    (Shape::Types, 3),
+    (Shape::Homes, 10),
+    (Shape::Astray, 15),
+    (Shape::Five, 30),
+    (Shape::Old, 30),
+    (Shape::OldNeighbours, 100),
+];
 
 /// Runs seeds of the simulator on all cores and reports; `true` when nothing was violated.
 ///

@@ -166,6 +166,7 @@ fn simulate(seed: u64, profile: Profile, rules: Rules, planned: &[Planned]) -> R
         for status in world.statuses() {
             text += &format!("\n{status:?}");
         }
+        text += &repair::differences(&world);
         violations.push(("converges".into(), text));
     }
     violations.extend(unrepaired.iter().map(|u| named("repair", u)));

@@ -481,15 +481,17 @@ async fn a_new_format_is_written_when_every_node_reads_it_and_then_there_is_no_w
         format.map(|it| it as u8)
     };
     for (turn, node) in (1..).zip(0..3) {
-        let formats = [written(&target, 0).await, written(&target, 2).await];
-        assert_eq!(formats, [Some(1); 2], "before node {node} is upgraded");
+        eventually("the format of this version is written", async || {
+            [written(&target, 0).await, written(&target, 2).await] == [Some(2); 2]
+        })
+        .await;
         becomes(&mut target, node, Program::Next).await;
         target.settle(SETTLED).await.unwrap();
         one_of_each(&mut scribe, turn).await;
     }
     eventually("the next format is written", async || {
         let all = [0, 1, 2].map(|node| written(&target, node));
-        futures_util::future::join_all(all).await == [Some(2); 3]
+        futures_util::future::join_all(all).await == [Some(3); 3]
     })
     .await;
     one_of_each(&mut scribe, 4).await;
@@ -501,7 +503,7 @@ async fn a_new_format_is_written_when_every_node_reads_it_and_then_there_is_no_w
         !deaths.is_empty()
     })
     .await;
-    let told = "has format 2, this version knows formats up to 1";
+    let told = "has format 3, this version knows formats up to 2";
     assert!(deaths[0].contains("exit status: 3"), "{deaths:?}");
     assert!(deaths[0].contains(told), "{deaths:?}");
     // Nothing was touched.

@@ -369,6 +369,11 @@ impl DriverHandle {
         self.mailbox.put(Mail::Event(Event::LateMerged));
     }
 
+    /// Every node reads this format.
+    pub(crate) fn format(&self, format: u8) {
+        self.mailbox.put(Mail::Event(Event::Format(format)));
+    }
+
     /// Returns when the store is outdated.
     pub async fn outdated(&self) -> Eviction {
         let mut condition = self.condition.clone();

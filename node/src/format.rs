@@ -2,11 +2,19 @@
 //!
 //! A build reads every format up to [`newest`]. Which one a node writes is decided with the others
 //! ([`crate::greeting`]), so that a cluster is upgraded node by node, and can go back.
+//!
+//! | format | what it brings |
+//! | --- | --- |
+//! | 1 | version 0.1.0 |
+//! | 2 | a replica that is let in again continues its log, which rosters and acknowledgements name |
 
-/// The format of this version, and the oldest there is.
+/// The format of version 0.1.0, and the oldest there is.
 pub const FORMAT: u8 = 1;
 
-/// The variable that lets a development build stand for the next version, for tests of upgrades: it reads format `FORMAT + 1`,
+/// The format of this version.
+pub const CURRENT: u8 = hansa_consistency::roster::FORMAT_CONTINUED;
+
+/// The variable that lets a development build stand for the next version, for tests of upgrades: it reads format `CURRENT + 1`,
 /// too, and writes it as that version would. A release build refuses it.
 pub const NEXT_VERSION: &str = "HANSA_NEXT_VERSION";
 
@@ -15,10 +23,10 @@ pub fn newest() -> u8 {
     #[cfg(debug_assertions)]
     {
         static NEXT: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
-        FORMAT + u8::from(*NEXT.get_or_init(|| std::env::var_os(NEXT_VERSION).is_some()))
+        CURRENT + u8::from(*NEXT.get_or_init(|| std::env::var_os(NEXT_VERSION).is_some()))
     }
     #[cfg(not(debug_assertions))]
     {
-        FORMAT
+        CURRENT
     }
 }

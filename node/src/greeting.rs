@@ -4,7 +4,7 @@
 //! other while a cluster is upgraded. When the last one is upgraded all begin to write the next format, and an older version
 //! refuses that data by name. Who wants to be able to go back sets `format_max` before.
 //!
-//! Nothing of this is stored: a node that starts writes the oldest format until it has heard all others.
+//! A node that starts writes records in the oldest format until it has heard all others. Only the core remembers what all read.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,6 +13,7 @@ use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::Opened;
 use hansa_proto::v1::PeerHello;
 
+use crate::driver::DriverHandle;
 use crate::format::{self, FORMAT};
 use crate::metrics::Metrics;
 use crate::settings::Names;
@@ -31,7 +32,8 @@ impl Greeting {
         let hello = PeerHello {
             // `hello` says it.
             format_version: 0,
-            newest_format: format::newest().into(),
+            // Capped, so that one node's `format_max` holds all back: it could not go back with what they tell it in a newer one.
+            newest_format: formats.most.into(),
             cluster_id: names.cluster_id().to_owned(),
             topology_epoch: names.epoch(),
             topology_digest: names.digest().to_be_bytes().to_vec().into(),
@@ -70,6 +72,7 @@ pub struct Formats {
     /// The newest format that this node may write.
     most: u8,
     heard: Mutex<Heard>,
+    driver: Option<DriverHandle>,
 }
 
 #[derive(Debug)]
@@ -95,9 +98,17 @@ impl Formats {
                 written: FORMAT,
                 newest: BTreeMap::new(),
             }),
+            driver: None,
         };
         formats.decide(|_| {});
         formats
+    }
+
+    /// The same, which also tells the core what all nodes read.
+    pub(crate) fn telling(mut self, driver: DriverHandle) -> Formats {
+        self.driver = Some(driver);
+        self.decide(|_| {});
+        self
     }
 
     /// The format that this node writes.
@@ -129,6 +140,10 @@ impl Formats {
         }
         self.store.write_format(written);
         self.metrics.writes_format(written);
+        // Behind the store: the record in which the core notes it shuts older versions out.
+        if let Some(driver) = self.driver.as_ref().filter(|_| written > FORMAT) {
+            driver.format(written);
+        }
     }
 }
 
@@ -145,7 +160,7 @@ mod tests {
         let metrics = Arc::new(Metrics::new(names, NodeId(0)));
         let store = open(Engine::Memory, "".as_ref(), Options::default()).unwrap();
         let mut formats = Formats::new((store, metrics), others, None);
-        // This build reads one format only.
+        // Whichever formats this build reads.
         formats.most = most;
         let told = told.iter().map(|(node, newest)| {
             formats.reads(NodeId(*node), *newest);

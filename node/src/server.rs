@@ -331,7 +331,7 @@ impl Served<'_> {
             names.nodes().len() - 1,
             self.settings.format_max,
         );
-        let greeting = Greeting::new(names, me, opened, formats);
+        let greeting = Greeting::new(names, me, opened, formats.telling(handle.clone()));
         let mut rpc = Rpc::start().map_err(start_error("starting the RPC runtime"))?;
         let edge = self.edge(handle, &metrics, self.traces(&rpc)?);
         let links = Peers::start(

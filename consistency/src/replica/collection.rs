@@ -290,7 +290,7 @@ impl Replica {
             match finding {
                 Finding::Same | Finding::Other => {}
                 Finding::Behind => behind.push(row.row.clone()),
-                Finding::Ahead => ahead.push(row.row.clone()),
+                Finding::Ahead => ahead.push(row.clone()),
             }
         }
         let done = round.awaited.is_empty();
@@ -298,10 +298,23 @@ impl Replica {
         for row in behind.into_iter().take(COLLECT_ABSORBED_MAX) {
             self.send_accepted(turn, from, row, &mut room);
         }
-        self.absorb_deletions(turn, ahead);
+        self.propose_again(turn, ahead);
         if done {
             self.next_step(turn);
         }
+    }
+
+    /// A voter has accepted more than the leader had when it asked. Where the leader has, too, by now, it only asks again: two
+    /// leaders that answer each other's proposals with new ones never agree.
+    fn propose_again(&mut self, turn: &mut Turn<'_>, asked: Vec<Tombstone>) {
+        let duels = self.rules.broken(Mutant::LeadersDuel);
+        let has_moved = |asked: &Tombstone| {
+            let slot = self.load_slot(turn, &asked.row);
+            slot.is_ok_and(|slot| slot.accepted > asked.accepted) && !duels
+        };
+        let (moved, same): (Vec<_>, Vec<_>) = asked.into_iter().partition(has_moved);
+        self.collection.search.helped |= !moved.is_empty();
+        self.absorb_deletions(turn, same.into_iter().map(|it| it.row).collect());
     }
 
     /// A voter has not accepted a deletion that others have: it gets it once more, as from its proposer.

@@ -140,6 +140,11 @@ impl Replica {
         known.unwrap_or(Hlc::ZERO)
     }
 
+    /// Whether this store took the place of an outdated one, and has got back all that anybody holds of its logs.
+    pub(super) fn began_after_eviction(&self) -> bool {
+        self.standing == Standing::Voting && self.renewed(self.me.node) > Hlc::ZERO
+    }
+
     /// What is known of the eviction of a node's region.
     fn eviction_of(&self, node: NodeId) -> Option<Eviction> {
         let regions = &self.evictions.regions;

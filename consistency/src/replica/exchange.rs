@@ -320,9 +320,16 @@ impl Replica {
         let before = self.applied_in(shard);
         for run in runs {
             let origin = run.origin;
-            // Only committed entries are served; what is merely logged here may lie behind them.
+            // Only committed entries are served. What is merely logged here may lie behind them, and never counts by lying before
+            // them: it may be void.
             let last = last_of(&run);
-            self.take_run(turn, shard, run, last);
+            let applied = self
+                .shards
+                .get(&shard)
+                .map_or(0, |held| held.applied(origin));
+            if run.first <= applied + 1 || self.rules.broken(Mutant::EntriesOverGap) {
+                self.take_run(turn, shard, run, last);
+            }
             self.acknowledge(turn, shard, origin);
         }
         let blind = self.rules.broken(Mutant::StatementWithoutRoster);

@@ -1,4 +1,4 @@
-//! Rosters: where a closed replica's logs end, and how it begins new ones.
+//! Rosters: where a closed replica's logs end, and how it begins a new term.
 //!
 //! The replicas that hold the same shards in one region are *neighbours* here, and keep one roster. Everybody who holds
 //! such a shard, in whatever region, learns it from heartbeats, keeps it durably and leaves closed replicas out of safe
@@ -73,6 +73,8 @@ pub(super) struct Rosters {
     pub(super) kept: BTreeMap<Vec<NodeId>, Neighbours>,
     /// The times in which regions may have lost writes, as they say, each region's newest last.
     gaps: Vec<(RegionId, Gap)>,
+    /// The newest format that every node was heard to read.
+    pub(super) format: u64,
     /// When they were looked after last, and since when that happens without a long pause.
     pub(super) looked_at: Duration,
     pub(super) awake_since: Duration,
@@ -360,8 +362,8 @@ impl Replica {
         }
     }
 
-    /// A log of an ended term that the roster does not name ended empty, whatever its writer had told of it. What is
-    /// told of logs of a new term never comes before the roster.
+    /// A log that the roster does not name was empty when its term ended, whatever its writer had told of it. What is
+    /// told of a new term never comes before the roster.
     fn forget_unnamed(&mut self, shards: &[(ShardId, RegionId)], before: &Roster, roster: &Roster) {
         let began = |node: &&NodeId| {
             let term = roster.term(**node);
@@ -397,6 +399,14 @@ impl Replica {
         if let Some(held) = self.shards.get_mut(&shard) {
             held.rosters.insert(region, roster.clone());
             held.ends.extend(roster.ends_of(shard));
+            match self.rules.broken(Mutant::ContinuedLogEnds) {
+                true => held.ends.extend(
+                    roster
+                        .continued()
+                        .filter_map(|origin| Some((origin, *roster.ends().get(&(shard, origin))?))),
+                ),
+                false => held.ends.retain(|origin, _| !roster.continues(*origin)),
+            }
         }
     }
 
@@ -414,24 +424,21 @@ impl Replica {
         let mut ends: Vec<(Origin, Seq)> = held.logs.iter().filter_map(unnamed).collect();
         let new = |(origin, _): &(Origin, Seq)| !before.ends().contains_key(&(shard, *origin));
         ends.extend(roster.ends_of(shard).filter(new));
+        ends.retain(|(origin, _)| roster.continuation(*origin) == Some(0));
         for (origin, end) in ends {
-            let logged = held_to(self, shard, origin);
-            if origin.node != self.me.node {
-                self.cut_log(turn, shard, origin, end);
-                let mut nothing = BTreeMap::new();
-                self.apply_up_to(turn, shard, origin, end.min(logged), &mut nothing);
-            } else if end <= logged {
-                self.commit_own(turn, shard, origin, end);
-            } else if self.standing != Standing::Lost {
-                // Others hold more of an own log than this store.
-                self.lose_vote(turn);
-                self.begin_refill();
-            }
+            self.end_log(turn, shard, origin, end);
         }
+        self.end_continued(turn, shard, before, roster);
     }
 
     /// Takes out what lies behind the end of a log.
-    fn cut_log(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, end: Seq) {
+    pub(super) fn cut_log(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        origin: Origin,
+        end: Seq,
+    ) {
         let held = self.shards.get_mut(&shard);
         let log = held.and_then(|held| held.logs.get_mut(&origin));
         let Some(log) = log.filter(|log| log.logged > end) else {
@@ -463,15 +470,17 @@ impl Replica {
         let began = roster.term(me).is_some() && roster.term(me) != before.term(me);
         let alone = self.rules.broken(Mutant::OpensUnannounced) && closed(roster, &me);
         if (began || alone) && self.standing != Standing::Lost {
-            self.begin_term(turn, shards);
+            self.begin_term(turn, shards, roster);
         }
     }
 
-    /// Begins new logs with what lies behind the ends of the old ones: same states, new clock values, so that nobody
+    /// Begins a term with what lies behind the ends of the last one: same states, new clock values, so that nobody
     /// believes to have had them.
-    fn begin_term(&mut self, turn: &mut Turn<'_>, shards: &[(ShardId, RegionId)]) {
+    fn begin_term(&mut self, turn: &mut Turn<'_>, shards: &[(ShardId, RegionId)], roster: &Roster) {
         turn.note(Note::TermBegun);
-        self.renew_origin(turn);
+        if !self.origins.last().is_some_and(|it| roster.continues(*it)) {
+            self.renew_origin(turn);
+        }
         let mut rest = Vec::new();
         for (shard, _) in shards {
             for origin in self.origins.clone() {
@@ -526,11 +535,16 @@ impl Replica {
                 continue;
             }
             for origin in self.origins.clone() {
-                let rest = self.take_rest(turn, shard, origin);
-                let waiting = rest.into_iter().flat_map(|(.., waiting)| waiting);
-                self.refuse_given_up(turn, waiting);
+                self.give_up_log(turn, shard, origin);
             }
         }
+    }
+
+    /// Gives up what is not committed of an own log.
+    pub(super) fn give_up_log(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin) {
+        let rest = self.take_rest(turn, shard, origin);
+        let waiting = rest.into_iter().flat_map(|(.., waiting)| waiting);
+        self.refuse_given_up(turn, waiting);
     }
 
     /// Tells who waits for an own entry that this node will not have it committed.
@@ -555,6 +569,9 @@ impl Replica {
             rest.push((shard, dot, entry, waiting.unwrap_or_default()));
         }
         self.cut_log(turn, shard, origin, 0);
+        if let Some(held) = self.shards.get_mut(&shard) {
+            held.forget_uncommitted(origin);
+        }
         rest
     }
 }

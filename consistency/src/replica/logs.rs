@@ -55,9 +55,7 @@ impl Replica {
             return;
         };
         let log = held.logs.entry(origin).or_default();
-        if log.logged == 0 {
-            log.term = term;
-        }
+        log.term = log.term.max(term);
         log.logged += 1;
         let record = entry.to_record();
         log.bytes += record.len() as u64;
@@ -142,7 +140,7 @@ impl Replica {
         let Some(term) = self.open_term(shard).filter(|_| takes) else {
             return;
         };
-        let roster = self.newest_accepted(shard);
+        let (roster, may_be_void) = (self.newest_accepted(shard), self.may_be_void(shard, origin));
         let Some(held) = self.shards.get_mut(&shard) else {
             return;
         };
@@ -169,7 +167,8 @@ impl Replica {
                 first,
                 entries,
             },
-            committed: held.applied(origin),
+            // A pull may have brought entries of a later term, in whose places the neighbour holds void ones.
+            committed: if may_be_void { 0 } else { held.applied(origin) },
             silent: false,
             others: held.other_ends(origin),
             place: None,
@@ -407,7 +406,7 @@ impl Replica {
         origin: Origin,
         seq: Seq,
     ) {
-        let region = self.me.region;
+        let (region, may_be_void) = (self.me.region, self.may_be_void(shard, origin));
         let Some(held) = self.shards.get_mut(&shard) else {
             return;
         };
@@ -419,7 +418,7 @@ impl Replica {
         }
         let known = held.acknowledged.entry((origin, from)).or_default();
         let before = *known;
-        *known = before.max(seq.min(log.logged));
+        *known = before.max(seq.min(if may_be_void { log.applied } else { log.logged }));
         let now_held = *known;
         if now_held == before {
             // It holds no more than it did: what is under way to it may have met a gap.
@@ -458,12 +457,17 @@ impl Replica {
         };
         let seq = log.logged;
         let near = self.is_near(origin.node);
-        if origin.node != self.me.node && (!near || self.may_acknowledge(shard, origin, log)) {
-            self.send(
-                turn,
-                origin.node,
-                Message::Acknowledge { shard, origin, seq },
-            );
+        if origin.node != self.me.node
+            && (!near || self.may_acknowledge(shard, origin, log))
+            && let Some(continuation) = self.continuation(shard, origin)
+        {
+            let word = Message::Acknowledge {
+                shard,
+                origin,
+                seq,
+                continuation,
+            };
+            self.send(turn, origin.node, word);
         }
     }
 

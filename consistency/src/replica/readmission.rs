@@ -400,11 +400,16 @@ impl Replica {
             forgotten.floor.raise(&rest.floor);
             self.keep_forgotten(turn, shard, forgotten);
         }
-        for run in rest.tails {
-            self.take_run(turn, shard, run, 0);
+        if let Some(roster) = &rest.roster {
+            self.learn_roster(turn, roster);
         }
-        if let Some(roster) = rest.roster {
-            self.learn_roster(turn, &roster);
+        for run in rest.tails {
+            // A voter that has missed a roster may hold void entries. It is asked again.
+            let theirs = rest.roster.as_ref().map(|it| it.continuation(run.origin));
+            let same = theirs.is_none_or(|it| it == self.continuation(shard, run.origin));
+            if same || self.rules.broken(Mutant::VoidHandedOver) {
+                self.take_run(turn, shard, run, 0);
+            }
         }
         if let Some(acceptor) = rest.acceptor {
             self.join_acceptor(turn, shard, &acceptor);

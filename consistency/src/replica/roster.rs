@@ -28,7 +28,7 @@ use super::{Replica, Standing, Timer};
 enum Want {
     /// Another replica's logs end.
     Close(NodeId),
-    /// Its own logs end, if they have not, and it begins new ones.
+    /// Its own term ends, if it has not, and it begins a new one.
     Begin,
     /// Whatever was accepted is to be decided.
     Settle,
@@ -120,7 +120,11 @@ impl Replica {
         let refused = |term| kept.acceptor.refuses(me, term);
         let closed = kept.known.term(me).is_none_or(refused);
         if kept.refused || closed && !self.rules.broken(Mutant::OpensUnannounced) {
-            return Some(Want::Begin);
+            // Before its peers have answered it would put what it had not finished into a fresh log.
+            let is_in_doubt = matches!(self.standing, Standing::Asking { .. })
+                && now < self.held_back.until
+                && !self.rules.broken(Mutant::LetInInDoubt);
+            return (!is_in_doubt).then_some(Want::Begin);
         }
         let late = now.saturating_sub(patience);
         let gone = |node: &&NodeId| gone(node) && self.is_gone(late, **node);
@@ -455,7 +459,12 @@ impl Replica {
         for log in self.open_logs(nodes, me).into_keys() {
             ends.entry(log).or_insert(0);
         }
-        Some(known.opening(me, ends))
+        let mut opening = known.opening(me, ends);
+        if self.began_after_eviction() && !self.rules.broken(Mutant::EvictedEndsAwaited) {
+            // Rosters outlive an eviction, entries that only this region held do not: sessions would wait for them for ever.
+            opening = opening.shortened(me, |shard, origin| held_to(self, shard, origin));
+        }
+        Some(self.with_own_log(opening))
     }
 
     /// The logs that a roster ends and that are not held here up to there, with how far they are.

@@ -35,7 +35,7 @@ pub(super) struct LogState {
     pub(super) dropped: Seq,
     /// About so many bytes the entries have that are held.
     pub(super) bytes: u64,
-    /// The term it is of, as its writer said; only replicas of the writer's region know it.
+    /// The term of its newest entries, as its writer said; only replicas of the writer's region know it.
     pub(super) term: Version,
 }
 
@@ -154,7 +154,7 @@ pub(super) struct Shard {
     pub(super) relayed: BTreeMap<NodeId, Hlc>,
     /// The newest roster of each region's replicas that is known to be chosen; none where nobody was ever closed.
     pub(super) rosters: BTreeMap<RegionId, Arc<Roster>>,
-    /// Where the logs end that have ended.
+    /// Where the logs end that have ended and are not continued.
     pub(super) ends: BTreeMap<Origin, Seq>,
     /// What stands in for rows that are forgotten.
     pub(super) forgotten: Forgotten,
@@ -257,6 +257,16 @@ impl Shard {
         let done = known.unwrap_or(0).max(self.applied(origin));
         let upto = self.pushed.get(&(origin, node)).map_or(0, |p| p.upto);
         (upto.max(done), upto > done)
+    }
+
+    /// What replicas were sent or hold behind the applied end of an own log counts no more: those places are used again.
+    pub(super) fn forget_uncommitted(&mut self, origin: Origin) {
+        let applied = self.applied(origin);
+        let of_log = (origin, NodeId(0))..=(origin, NodeId(u16::MAX));
+        for (_, held) in self.acknowledged.range_mut(of_log) {
+            *held = applied.min(*held);
+        }
+        self.pushed.retain(|(of, _), _| *of != origin);
     }
 
     /// What a replica was sent or holds is not known any more.

@@ -88,10 +88,23 @@ impl Replica {
                 false => self.send_to_each(turn, receivers, &append),
             }
         }
+        self.tell_committed(turn, shard, origin, committed);
+    }
+
+    fn tell_committed(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, seq: Seq) {
+        // Between two terms the roster tells it.
+        let Some(continuation) = self.continuation(shard, origin) else {
+            return;
+        };
         for node in self.neighbours(shard) {
             if self.peers.get(&node).is_some_and(|peer| peer.up) {
-                let seq = committed;
-                self.send(turn, node, Message::Committed { shard, origin, seq });
+                let word = Message::Committed {
+                    shard,
+                    origin,
+                    seq,
+                    continuation,
+                };
+                self.send(turn, node, word);
             }
         }
     }

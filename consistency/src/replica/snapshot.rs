@@ -428,7 +428,10 @@ impl Replica {
                     self.meet_own_entries(turn, shard, *origin);
                 }
                 // Others hold more of an own log than was known here: it is committed.
-                self.commit_own(turn, shard, *origin, (*seq).min(log.logged));
+                match self.may_be_void(shard, *origin) {
+                    true => drop(self.take_uncommitted(shard, *origin, *seq)),
+                    false => self.commit_own(turn, shard, *origin, (*seq).min(log.logged)),
+                }
             }
             let Some(held) = self.shards.get_mut(&shard) else {
                 return;

@@ -281,7 +281,7 @@ pub fn next_start(previous: u64, wall: Duration, random: u64) -> u64 {
     previous.max(clock).saturating_add(step)
 }
 
-fn read_meta<T: Encode>(reader: &dyn Reader, key: &[u8]) -> Result<Option<T>, Damaged> {
+pub(super) fn read_meta<T: Encode>(reader: &dyn Reader, key: &[u8]) -> Result<Option<T>, Damaged> {
     let decode = |bytes: Bytes| T::from_record(&bytes).map_err(|e| damaged(Family::Meta, &e));
     reader.get(Family::Meta, key)?.map(decode).transpose()
 }
@@ -587,6 +587,8 @@ impl Replica {
             // Had the start before lost the end of its log, peers could not tell.
             self.open_origin(turn);
         }
+        // It may have taken entries out of a continued log, and peers believe that only of who votes.
+        self.state_all_again();
         self.standing = Standing::Voting;
         self.set_timer(turn.now.monotonic, Timer::Answered);
         turn.store(Family::Meta, layout::SURE.to_vec().into(), &Sure::ALL);

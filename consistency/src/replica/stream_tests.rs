@@ -608,7 +608,7 @@ fn neighbours_get_each_entry_once_in_bounded_pieces() {
         next += run.entries.len() as Seq;
         // Of three replicas the other one stays silent, so its acknowledgement commits.
         let (shard, origin, seq) = (row.shard(), run.origin, next - 1);
-        bench.receive(1, Message::Acknowledge { shard, origin, seq });
+        bench.receive(1, acknowledgement(shard, origin, seq));
     }
     assert_eq!(bench.held(row.shard()).applied(bench.own_origin()), 100);
 }
@@ -622,7 +622,7 @@ fn a_gap_at_a_neighbour_is_filled_from_where_it_begins() {
     }
     bench.sent.clear();
     let (shard, origin, seq) = (row.shard(), bench.own_origin(), 1);
-    let acknowledge = Message::Acknowledge { shard, origin, seq };
+    let acknowledge = acknowledgement(shard, origin, seq);
     bench.receive(1, acknowledge.clone());
     assert!(bench.appends_to(1).is_empty(), "the rest is under way");
     bench.now.monotonic += Duration::from_millis(PUSH_AGAIN_MS);
@@ -661,7 +661,7 @@ fn what_a_push_leaves_out_it_does_not_claim() {
     }
     bench.sent.clear();
     let (shard, origin, seq) = (row.shard(), bench.own_origin(), 100);
-    bench.receive(1, Message::Acknowledge { shard, origin, seq });
+    bench.receive(1, acknowledgement(shard, origin, seq));
     let pushed = bench.appends_to(3);
     assert_eq!(pushed.len(), 1);
     let bytes: usize = pushed[0].run.entries.iter().map(Bytes::len).sum();
@@ -673,7 +673,7 @@ fn what_a_push_leaves_out_it_does_not_claim() {
     bench.put(&row, 1);
     bench.sent.clear();
     let seq = 101;
-    bench.receive(1, Message::Acknowledge { shard, origin, seq });
+    bench.receive(1, acknowledgement(shard, origin, seq));
     let next = bench.appends_to(3)[0].place.unwrap();
     assert_eq!(next.after, place.after);
     assert!(next.number > place.number + 1, "the gap shows");
@@ -696,7 +696,7 @@ fn a_region_without_its_majority_refuses_before_its_memory_is_full() {
     // A majority is back: there is room again.
     let (shard, origin) = (row.shard(), bench.own_origin());
     let seq = logged;
-    bench.receive(1, Message::Acknowledge { shard, origin, seq });
+    bench.receive(1, acknowledgement(shard, origin, seq));
     let id = bench.put(&row, 1);
     assert!(!bench.replies.contains_key(&id));
 }
@@ -707,7 +707,7 @@ fn a_peer_that_lost_its_disk_has_acknowledged_nothing() {
     let row = row(1, 0);
     bench.put(&row, 1);
     let (shard, origin, seq) = (row.shard(), bench.own_origin(), 1);
-    let acknowledge = Message::Acknowledge { shard, origin, seq };
+    let acknowledge = acknowledgement(shard, origin, seq);
     bench.receive(1, acknowledge.clone());
     assert_eq!(bench.held(shard).acknowledged.len(), 1);
     let lost = bench.heartbeat(1, true);
@@ -892,4 +892,13 @@ fn a_restart_claims_no_more_than_is_applied_in_every_shard() {
 
     bench.restart(4, true);
     assert_eq!(bench.replica.safe_time(first, NodeId(1)), Hlc::ZERO);
+}
+
+fn acknowledgement(shard: ShardId, origin: Origin, seq: Seq) -> Message {
+    Message::Acknowledge {
+        shard,
+        origin,
+        seq,
+        continuation: 0,
+    }
 }

@@ -122,6 +122,15 @@ impl Replica {
         }
     }
 
+    /// The next heartbeats state the own logs of all shards that have a roster.
+    pub(super) fn state_all_again(&mut self) {
+        let stated = self.tally.stated.iter().map(|(_, shard)| *shard);
+        let shards: Vec<ShardId> = stated.filter(|it| self.keeps_roster(*it)).collect();
+        for shard in shards {
+            self.note_assigned(shard);
+        }
+    }
+
     /// States the own logs of the shards shared with a peer, from this place on, about `most` of them.
     pub(super) fn assigned(&self, to: NodeId, from: Mark, most: usize) -> Stated {
         let mut assigned = Vec::new();
@@ -136,7 +145,7 @@ impl Replica {
                 return (assigned, Some((*changed_at, *shard)));
             }
             // A log that was stated to hold entries may have ended without any.
-            let ended = !held.ends.is_empty();
+            let ended = !held.rosters.is_empty();
             let own = held.logs.iter();
             let own = own.filter(|(o, log)| o.node == self.me.node && (log.logged > 0 || ended));
             assigned.extend(own.map(|(origin, log)| (*shard, *origin, log.logged)));

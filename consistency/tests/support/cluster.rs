@@ -93,10 +93,15 @@ pub(crate) struct Cluster {
     pub(crate) notes: BTreeMap<Note, u32>,
     /// Pairs whose connection is broken, and known to be.
     down: BTreeSet<(NodeId, NodeId)>,
+    /// What nodes hear at a start of the format that all read.
+    format: u8,
     next_op: u64,
     rules: Rules,
     retention: Retention,
 }
+
+/// The format that all nodes of a cluster read unless a script says otherwise.
+pub(crate) const FORMAT: u8 = hansa_consistency::roster::FORMAT_CONTINUED;
 
 /// How long a node votes before what is in its outdated store is merged in.
 const MERGED_AFTER: Duration = Duration::from_secs(3);
@@ -157,6 +162,16 @@ impl Cluster {
 
     /// The same, whose logs keep so much.
     pub(crate) fn keeping(retention: Retention, rules: Rules, topology: Topology) -> Cluster {
+        Cluster::in_format(FORMAT, retention, rules, topology)
+    }
+
+    /// The same, of nodes that read no later format than this.
+    pub(crate) fn in_format(
+        format: u8,
+        retention: Retention,
+        rules: Rules,
+        topology: Topology,
+    ) -> Cluster {
         let topology = Arc::new(topology);
         let nodes: Vec<NodeId> = topology.regions.values().flatten().copied().collect();
         let machine = |node: &NodeId| Machine {
@@ -184,6 +199,7 @@ impl Cluster {
             outcomes: BTreeMap::new(),
             notes: BTreeMap::new(),
             down: BTreeSet::new(),
+            format,
             next_op: 0,
             rules,
             retention,
@@ -239,9 +255,21 @@ impl Cluster {
         let replica = Replica::open(config, opened, seed, now, &machine.disk);
         machine.replica = Some(replica.expect("the disk is whole"));
         self.feed(node, Event::Started);
+        // Only regions with several replicas do anything else in a later format.
+        if self.topology.regions.values().any(|nodes| nodes.len() > 1) {
+            self.feed(node, Event::Format(self.format));
+        }
         for peer in self.up_peers(node) {
             self.feed(peer, Event::LinkUp(node));
             self.feed(node, Event::LinkUp(peer));
+        }
+    }
+
+    /// The last node is upgraded, and all hear of it.
+    pub(crate) fn upgrade(&mut self) {
+        self.format = FORMAT;
+        for node in self.machines.keys().copied().collect::<Vec<_>>() {
+            self.feed(node, Event::Format(FORMAT));
         }
     }
 

@@ -8,6 +8,7 @@
 //! cluster deleted=1s                   deletions are forgotten after that long
 //! cluster keep=4 page=90                ... in pages of about so many bytes
 //! cluster regions=5                    start over with five regions (a .. e); three are the default
+//! cluster format=1, upgrade            some node reads only that format; the last one is upgraded
 //! NODE get|delete KEY                  a request; also: put KEY VALUE, cas KEY EXPECT VALUE (`-` deletes),
 //!                                      incr KEY N, add|remove|contains KEY ELEMENT, members KEY
 //!                                      KEY is KEYSPACE/PARTITION or KEYSPACE/PARTITION@SORT
@@ -135,6 +136,10 @@ impl Play {
         let words = Words::new(line);
         let mut shown = match words.at(0) {
             "cluster" => self.start_over(&words),
+            "upgrade" => {
+                self.cluster.upgrade();
+                Vec::new()
+            }
             "tick" => self.tick(words::duration(words.at(1))),
             "cut" | "down" | "isolate" | "heal" => self.connect(&words),
             "hold" | "held" | "deliver" | "drop" | "repeat" | "release" => self.mail(&words),
@@ -153,7 +158,7 @@ impl Play {
 
     fn start_over(&mut self, words: &Words<'_>) -> Vec<String> {
         words.allow(&[
-            "nodes", "regions", "keep", "bytes", "age", "page", "deleted", "homes",
+            "nodes", "regions", "keep", "bytes", "age", "page", "deleted", "homes", "format",
         ]);
         let nodes = words.named("nodes").unwrap_or("1");
         let nodes = nodes.parse().expect("a number of nodes");
@@ -186,6 +191,10 @@ impl Play {
                 topology.keyspaces[0].regions.truncate(homes as usize);
             }
             self.cluster = Cluster::keeping(retention, self.rules, topology);
+        } else if let Some(format) = number("format") {
+            let topology = super::cluster::topology(regions, nodes);
+            let usual = Retention::default();
+            self.cluster = Cluster::in_format(format as u8, usual, self.rules, topology);
         }
         Vec::new()
     }

@@ -88,7 +88,9 @@ pub(crate) fn node(word: &str, per_region: u16) -> NodeId {
     };
     let number = match (letters.next(), per_region) {
         (None, 1) => 0,
-        (Some(digit @ b'1'..=b'3'), 3) => u16::from(digit - b'1'),
+        (Some(digit @ b'1'..), 2..) if u16::from(digit - b'1') < per_region => {
+            u16::from(digit - b'1')
+        }
         _ => panic!("no node: {word}"),
     };
     NodeId(region * per_region + number)

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use futures_util::future::try_join_all;
 use hansa_client::{Client, Consistency};
+use hansa_consistency::limits::REPLICA_GONE_MS;
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -28,6 +29,8 @@ const FLOORS: [f64; 3] = [0.25, 0.05, 1000.0];
 const IDLE: Duration = Duration::from_secs(10);
 /// Starts of each cluster that are timed: each waits for peers that dial again after a pause of random length.
 const STARTS: usize = 15;
+/// So long a node with neighbours stays away: they close it meanwhile, as at any real restart.
+const AWAY: Duration = Duration::from_millis(REPLICA_GONE_MS + 300);
 /// A started node is asked this often whether it takes a write.
 const ASK_EVERY: Duration = Duration::from_millis(20);
 /// A node takes a write this soon after its start, or the run ends.
@@ -63,6 +66,8 @@ pub struct State {
     pub idle_bytes: f64,
     /// The longest etag of a row that every node wrote.
     pub etag_bytes: usize,
+    /// The most logs of ended terms that the rosters of a node name.
+    pub ended_logs: u64,
     /// Memory of each node.
     pub resident_bytes: Vec<u64>,
 }
@@ -88,12 +93,13 @@ impl State {
     fn text(&self) -> String {
         format!(
             "a node takes writes {:.2} s after its start ({:.2} the first time); idle nodes use {:.2} s of processor time and send {:.0} KB in 10 s; \
-             an etag has {} bytes; a node uses {} MB",
+             an etag has {} bytes; rosters name {} logs; a node uses {} MB",
             self.start_seconds,
             self.first_start_seconds,
             self.idle_cpu_seconds,
             self.idle_bytes / 1e3,
             self.etag_bytes,
+            self.ended_logs,
             self.resident_bytes.iter().max().unwrap_or(&0) / 1_000_000,
         )
     }
@@ -181,13 +187,19 @@ async fn look(new: &mut Cluster, old: &mut Cluster) -> Result<(State, State)> {
 struct Cluster {
     target: HansaTarget,
     clients: Vec<Client>,
+    has_neighbours: bool,
 }
 
 impl Cluster {
     async fn start(spec: Spec) -> Result<Cluster> {
+        let has_neighbours = spec.layout.nodes_per_region > 1;
         let target = HansaTarget::start(spec).await?;
         let clients = target.clients().cloned().collect();
-        Ok(Cluster { target, clients })
+        Ok(Cluster {
+            target,
+            clients,
+            has_neighbours,
+        })
     }
 
     async fn live(&mut self, age: Age) -> Result<()> {
@@ -216,6 +228,9 @@ impl Cluster {
             false => Action::Stop(node),
         };
         self.target.act(end).await?;
+        if self.has_neighbours {
+            sleep(AWAY).await;
+        }
         let began = Instant::now();
         self.target.act(Action::Start(node)).await?;
         loop {
@@ -242,7 +257,13 @@ impl Cluster {
         let (cpu, bytes) = (machine::cpu_of(&processes), self.sent().await?);
         sleep(IDLE).await;
         let usage = self.target.usage().await;
+        let mut ended_logs = 0;
+        for node in 0..self.clients.len() {
+            let named = self.target.metric(node, "hansa_ended_logs", &[]).await;
+            ended_logs = ended_logs.max(named.unwrap_or_default() as u64);
+        }
         Ok(State {
+            ended_logs,
             start_seconds: median(starts.iter().map(Duration::as_secs_f64)),
             first_start_seconds: median(
                 starts[..self.clients.len()]

@@ -16,6 +16,9 @@ pub struct AgeArgs {
     /// Shards of each of three keyspaces.
     #[arg(long, default_value_t = 4096, value_parser = clap::value_parser!(u32).range(1..=4096))]
     shards: u32,
+    /// Nodes of each region; every one holds all shards.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=5))]
+    nodes: u8,
     /// Restarts of nodes; every second one is a kill.
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u64).range(..=100_000))]
     restarts: u64,
@@ -38,7 +41,8 @@ pub struct AgeArgs {
 /// # Errors
 /// When a cluster can not be started, ends, or does not settle.
 pub fn age(args: &AgeArgs) -> Result<bool> {
-    let setup = three_regions(args.bin.clone());
+    let mut setup = three_regions(args.bin.clone());
+    setup.layout.nodes_per_region = args.nodes.into();
     let facts = Facts::gather(command(), &[Database::Hansa], &setup);
     let age = Age {
         shards: args.shards,

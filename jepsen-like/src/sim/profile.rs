@@ -55,6 +55,8 @@ pub struct Profile {
     pub idle_regions: usize,
     /// Whether nobody is cut off and no disk loses anything: who starts hears from its peers.
     pub stays_connected: bool,
+    /// Nodes that start from then on hear that all read format 2, microseconds of the run.
+    pub upgraded_us: u64,
     /// Syncs do nothing. Only a mutant's disks are like that.
     pub lying_sync: bool,
     /// The sequence file is not synced with votes. Only a mutant's.
@@ -108,6 +110,9 @@ impl Profile {
         if let Some(shape) = bent {
             shape.bend(&mut profile);
         }
+        if seed.is_multiple_of(4) && !profile.stays_connected {
+            profile.upgraded_us = profile.load_us / 2;
+        }
         profile
     }
 
@@ -153,6 +158,7 @@ impl Profile {
             idle_shards: 0,
             idle_regions: usize::MAX,
             stays_connected: false,
+            upgraded_us: 0,
             lying_sync: false,
             sequence_late: false,
             hides_pending: false,
@@ -217,6 +223,10 @@ pub enum Shape {
     Old,
     /// Nodes lose power often, and one its disk, while some keyspace lies in two regions only.
     Homes,
+    /// Three nodes in every region, which restart so slowly that their neighbours close them each time.
+    OldNeighbours,
+    /// One region of five nodes that are cut off from each other, so that some miss what the others decide.
+    Five,
 }
 
 /// Seeds draw among so many shapes, the first ones. One that comes later is only asked for, so that a seed goes on to stand for
@@ -355,6 +365,30 @@ impl Shape {
         };
     }
 
+    fn age_neighbours(profile: &mut Profile) {
+        Shape::age(profile);
+        (profile.replicas, profile.idle_shards) = (3, 0);
+        profile.retention.deleted = Retention::default().deleted;
+        profile.load_us = 60_000_000;
+        (profile.restart_us, profile.fault_every_us) = (1_500_000, 1_000_000);
+    }
+
+    fn crowd(profile: &mut Profile) {
+        Shape::neighbour(profile);
+        (profile.regions, profile.replicas) = (1, 5);
+        profile.load_us = 25_000_000;
+        (profile.restart_us, profile.fault_every_us) = (2_500_000, 300_000);
+        profile.faults = Faults {
+            one_way: 40,
+            heal: 3,
+            crash: 4,
+            pause: 4,
+            wiped: 1,
+            lost_tail: 1,
+            ..Faults::default()
+        };
+    }
+
     fn keep_at_home(profile: &mut Profile) {
         (profile.replicas, profile.idle_shards, profile.idle_regions) = (1, 1, 2);
         (profile.faults.crash, profile.faults.wiped) = (8, 4);
@@ -419,6 +453,8 @@ impl Shape {
             // Which type, the seed says: see `Profile::of`.
             Shape::Types => {}
             Shape::Old => Shape::age(profile),
+            Shape::OldNeighbours => Shape::age_neighbours(profile),
+            Shape::Five => Shape::crowd(profile),
             Shape::Homes => Shape::keep_at_home(profile),
             Shape::Wandering => {
                 profile.hop = 500;

@@ -50,7 +50,7 @@ pub fn demand(world: &mut World, chance: u64) -> Vec<String> {
 }
 
 /// The rows that the first node and another one do not both show, each with what it is there.
-fn differences(world: &World) -> String {
+pub(super) fn differences(world: &World) -> String {
     let mut nodes = world
         .nodes
         .iter()

@@ -13,6 +13,7 @@ use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
 use hansa_consistency::message::{Envelope, Message, Run};
 use hansa_consistency::quorum::majority;
 use hansa_consistency::request::{Applied, Refusal, Reply, Request};
+use hansa_consistency::roster::FORMAT_CONTINUED;
 use hansa_consistency::rules::Rules;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 
@@ -584,6 +585,10 @@ impl World {
             return;
         }
         self.feed(id, Event::Started);
+        // Only regions with several replicas do anything else in that format.
+        if self.profile.replicas > 1 && now >= self.profile.upgraded_us {
+            self.feed(id, Event::Format(FORMAT_CONTINUED));
+        }
         let peers: Vec<NodeId> = self.nodes.keys().copied().filter(|n| *n != id).collect();
         for peer in peers {
             // Later than anybody was told of the crash: links break before they stand again.

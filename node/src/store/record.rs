@@ -21,7 +21,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::StoreError;
 use super::keyring::Keyring;
 use crate::cipher::{NONCE_BYTES, TAG_BYTES};
-use crate::format::{self, FORMAT};
+use crate::format::{self, CURRENT, FORMAT};
 use crate::mutant::{DiskMutant, DiskRules};
 
 /// Bytes in front of the payload.
@@ -54,7 +54,7 @@ pub(super) fn wrap(
     key: &[u8],
     payload: &[u8],
 ) -> Bytes {
-    let turned = (format > FORMAT).then(|| turn(payload));
+    let turned = (format > CURRENT).then(|| turn(payload));
     let payload = turned.as_deref().unwrap_or(payload);
     let begin = |first: u8, more: usize| {
         let mut record = Vec::with_capacity(HEAD + more + payload.len());
@@ -154,7 +154,7 @@ pub(super) fn unwrap(
     if first & ENCRYPTED != 0 {
         record = decrypt(keys, &place(format, family, key), &record)?;
     }
-    Ok(if format > FORMAT {
+    Ok(if format > CURRENT {
         turn(&record)
     } else {
         record
@@ -224,10 +224,10 @@ mod tests {
 
     #[test]
     fn a_newer_format_is_refused_by_name() {
-        let record = wrap(None, FORMAT + 1, Family::Log, b"key", b"from tomorrow");
+        let record = wrap(None, CURRENT + 1, Family::Log, b"key", b"from tomorrow");
         let text = unwrap(None, Family::Log, b"key", record)
             .unwrap_err()
             .to_string();
-        assert!(text.starts_with("a record of family log has format 2, this version knows"));
+        assert!(text.starts_with("a record of family log has format 3, this version knows"));
     }
 }

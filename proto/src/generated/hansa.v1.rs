@@ -2339,6 +2339,9 @@ pub struct PeerCommitted {
     pub shard: ::core::option::Option<Shard>,
     #[prost(message, optional, tag = "2")]
     pub end: ::core::option::Option<Prefix>,
+    /// The term that continues the log, as the sender knows it; 0 for a log of one term, and between regions.
+    #[prost(uint64, tag = "3")]
+    pub continuation: u64,
 }
 /// The sender holds the receiver's log durably up to here.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2347,6 +2350,9 @@ pub struct PeerAcknowledge {
     pub shard: ::core::option::Option<Shard>,
     #[prost(message, optional, tag = "2")]
     pub end: ::core::option::Option<Prefix>,
+    /// The term that continues the log, as the sender knows it; 0 for a log of one term, and between regions.
+    #[prost(uint64, tag = "3")]
+    pub continuation: u64,
 }
 /// Digests of the sender's version vectors, by group of shards.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

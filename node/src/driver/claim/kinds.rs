@@ -157,11 +157,13 @@ fn next(message: &Message) -> Option<Message> {
             shard,
             origin,
             seq: 1,
+            continuation: 0,
         },
         Message::Committed { .. } => Message::Acknowledge {
             shard,
             origin,
             seq: 1,
+            continuation: 0,
         },
         Message::Acknowledge { .. } => Message::ExchangeRequest {
             digests: Vec::new(),

@@ -177,13 +177,25 @@ fn log_to(message: Message) -> Option<Body> {
             term,
             roster,
         }),
-        Message::Committed { shard, origin, seq } => Body::Committed(v1::PeerCommitted {
+        Message::Committed {
+            shard,
+            origin,
+            seq,
+            continuation,
+        } => Body::Committed(v1::PeerCommitted {
             shard: shard_to(shard),
             end: Some(prefix_to(Prefix { origin, seq })),
+            continuation,
         }),
-        Message::Acknowledge { shard, origin, seq } => Body::Acknowledge(v1::PeerAcknowledge {
+        Message::Acknowledge {
+            shard,
+            origin,
+            seq,
+            continuation,
+        } => Body::Acknowledge(v1::PeerAcknowledge {
             shard: shard_to(shard),
             end: Some(prefix_to(Prefix { origin, seq })),
+            continuation,
         }),
         Message::ExchangeRequest { digests } => {
             Body::ExchangeRequest(v1::PeerExchangeRequest { digests })
@@ -359,13 +371,21 @@ fn log_from(body: Body) -> Read<Message> {
         }),
         Body::Committed(body) => {
             let Prefix { origin, seq } = prefix_from(need(body.end, "end")?)?;
-            let shard = shard_from(body.shard)?;
-            Message::Committed { shard, origin, seq }
+            Message::Committed {
+                shard: shard_from(body.shard)?,
+                origin,
+                seq,
+                continuation: body.continuation,
+            }
         }
         Body::Acknowledge(body) => {
             let Prefix { origin, seq } = prefix_from(need(body.end, "end")?)?;
-            let shard = shard_from(body.shard)?;
-            Message::Acknowledge { shard, origin, seq }
+            Message::Acknowledge {
+                shard: shard_from(body.shard)?,
+                origin,
+                seq,
+                continuation: body.continuation,
+            }
         }
         Body::ExchangeRequest(body) => Message::ExchangeRequest {
             digests: body.digests,

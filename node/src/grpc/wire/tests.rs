@@ -361,11 +361,13 @@ fn log_messages() -> Vec<Message> {
             shard,
             origin,
             seq: 7,
+            continuation: 2,
         },
         Message::Acknowledge {
             shard,
             origin,
             seq: 0,
+            continuation: 4,
         },
         Message::ExchangeRequest {
             digests: vec![0, u64::MAX],
