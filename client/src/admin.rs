@@ -7,17 +7,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_proto::v1;
 use hansa_proto::v1::admin_client::AdminClient;
+use hansa_proto::v1::cluster_client::ClusterClient;
 use hansa_proto::v1::security_client::SecurityClient;
 use tokio::time::timeout;
 use tonic::{Code, Status, Streaming};
 use tonic_types::StatusExt as _;
 
 pub use hansa_proto::v1::{
-    AccessReply, AuditReply, AuditRequest, Conflict, ConflictSide, ConflictsReply,
-    ConflictsRequest, DataKey, Decider, DigestReply, EraseReply, EraseRequest, EraseStep, HotKey,
-    KeysReply, KeyspaceDigest, KeyspaceInfo, KeyspaceStatus, LinkDirection, LinkState, NodeInfo,
-    PeerStatus, RegionInfo, RegionTrip, RepairPair, RepairReply, RepairRow, RepairStart,
-    ResidencyReply, Rotate, ShardDigest, ShardPage, Standing, StatusReply, TopologyReply,
+    AccessReply, ApplyTopologyReply, ApplyTopologyRequest, AuditReply, AuditRequest, Conflict,
+    ConflictSide, ConflictsReply, ConflictsRequest, DataKey, Decider, DigestReply, EraseReply,
+    EraseRequest, EraseStep, HotKey, KeysReply, KeyspaceDigest, KeyspaceInfo, KeyspaceStatus,
+    LinkDirection, LinkState, NodeInfo, PeerStatus, RegionInfo, RegionTrip, RepairPair,
+    RepairReply, RepairRow, RepairStart, ResidencyReply, Rotate, ShardDigest, ShardPage, Standing,
+    StatusReply, TopologyReply,
 };
 
 use crate::dial::{Address, Bearer, Certs, Connection};
@@ -26,13 +28,14 @@ use crate::error::{Applied, Error, ErrorKind, what_came_first};
 /// The longest reply that is read, bytes: the metrics of a node with hundreds of keyspaces.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
-/// A connection to one node's services `Admin` and `Security`. The replies are the wire's own messages: see
-/// `admin.proto` and `security.proto` for units and bounds.
+/// A connection to one node's services `Admin`, `Cluster` and `Security`. The replies are the wire's own messages: see
+/// `admin.proto`, `cluster.proto` and `security.proto` for units and bounds.
 #[derive(Clone, Debug)]
 pub struct Admin {
     url: String,
     client: AdminClient<Connection>,
     security: SecurityClient<Connection>,
+    cluster: ClusterClient<Connection>,
     time: Duration,
 }
 
@@ -78,6 +81,7 @@ impl Admin {
         Ok(Admin {
             url: url.to_owned(),
             security: SecurityClient::new(connection.clone()),
+            cluster: ClusterClient::new(connection.clone()),
             client: AdminClient::new(connection).max_decoding_message_size(REPLY_BYTES_MAX),
             time,
         })
@@ -101,6 +105,23 @@ impl Admin {
         let mut client = self.client.clone();
         self.bounded(client.topology(v1::TopologyRequest {}), Applied::No)
             .await
+    }
+
+    /// Changes the topology while the cluster serves, and returns when that is decided. Repeated, it changes nothing more.
+    ///
+    /// # Errors
+    /// `CHANGE_REFUSED` for what a running cluster does not do; `CONDITION_FAILED` for another epoch than `if_epoch`; when no majority of
+    /// regions answers in time: it may be decided later then.
+    pub async fn apply_topology(
+        &self,
+        wanted: ApplyTopologyRequest,
+    ) -> Result<ApplyTopologyReply, Error> {
+        let mut client = self.cluster.clone();
+        let lost = match wanted.plan_only {
+            true => Applied::No,
+            false => Applied::Maybe,
+        };
+        self.bounded(client.apply_topology(wanted), lost).await
     }
 
     /// What the node counts and measures, in the text format of OpenMetrics.

@@ -149,11 +149,13 @@ pub enum Note {
     SharesAsked,
     /// A region was evicted.
     RegionEvicted,
+    /// A newer configuration was learned.
+    Configured,
 }
 
 impl Note {
     /// All of them.
-    pub const ALL: [Note; 38] = [
+    pub const ALL: [Note; 39] = [
         Note::ReadHelped,
         Note::Absorbed,
         Note::Delegated,
@@ -192,6 +194,7 @@ impl Note {
         Note::RowMended,
         Note::SharesAsked,
         Note::RegionEvicted,
+        Note::Configured,
     ];
 
     /// The name used in metrics and probes.
@@ -235,6 +238,7 @@ impl Note {
             Note::RowMended => "row_mended",
             Note::SharesAsked => "shares_asked",
             Note::RegionEvicted => "region_evicted",
+            Note::Configured => "configured",
         }
     }
 }

@@ -1,5 +1,8 @@
 //! Everything that can happen to a replica.
 
+use std::sync::Arc;
+
+use crate::configuration::{Configuration, Proposal};
 use crate::key::{NodeId, OpId, RegionId, ShardId};
 use crate::message::Envelope;
 use crate::request::Request;
@@ -41,6 +44,10 @@ pub enum Event {
     LateMerged,
     /// Every node was heard to read this format. That holds for good: this node's store is of that format from now on.
     Format(u8),
+    /// Somebody wants the next configuration. [`Status::configuration`](crate::replica::Status::configuration) tells what is decided.
+    Propose(Proposal),
+    /// This configuration is chosen: the node has kept it outside of a store that may be a new one.
+    Configuration(Arc<Configuration>),
     /// Adopt a shard epoch (the control plane's word; until it exists, the simulator's).
     AdoptEpoch {
         /// Of which shard.

@@ -3,7 +3,7 @@
 //! ```text
 //! meta   clock | agreed | format | sequence | sure | lost | readmitted | remembers | late | origins | safe | seen/<node u16> | epoch/<shard> | logs/<shards><origin>
 //!        snapshot/<shard> | forgotten/<shard> | evicted/<region u8> | renewed/<node u16>
-//!        roster/<node u16>* | fence/<node u16>*
+//!        roster/<node u16>* | fence/<node u16>* | configuration | chain
 //! data   <row>
 //! slot   <row> p (promised)        <row> a (accepted)
 //! log    <shard><origin><seq u64>
@@ -25,6 +25,10 @@ pub const CLOCK: &[u8] = b"clock";
 pub const AGREED: &[u8] = b"agreed";
 /// Under which stands the newest format that every node was heard to read.
 pub const FORMAT: &[u8] = b"format";
+/// Under which the newest configuration stands that is known to be chosen.
+pub const CONFIGURATION: &[u8] = b"configuration";
+/// Under which stand this store's name, and what it promised and accepted of the next configuration.
+pub const CHAIN: &[u8] = b"chain";
 /// Under which the store sequence stands.
 pub const SEQUENCE: &[u8] = b"sequence";
 /// Under which stands up to where the store is known to have lost nothing.

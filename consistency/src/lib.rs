@@ -16,6 +16,7 @@
 
 pub mod clock;
 pub mod codec;
+pub mod configuration;
 pub mod conflict;
 pub mod effect;
 pub mod event;

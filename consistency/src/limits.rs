@@ -207,6 +207,15 @@ pub const SCAN_BYTES_MAX: usize = 1 << 20;
 /// Rows that one page of a scan looks at, at most: deleted ones are not shown, but have to be read.
 pub const SCAN_VISITED_MAX: usize = 2 * SCAN_ROWS_MAX;
 
+/// Nodes of each region that decide the next configuration.
+pub const DECIDERS_PER_REGION: usize = 3;
+
+/// About so long an attempt to decide the next configuration may take before another one begins, milliseconds.
+pub const CHAIN_ATTEMPT_MS: u64 = 2000;
+
+/// About so long after its ballot was refused a node tries again, milliseconds.
+pub const CHAIN_REFUSED_MS: u64 = 600;
+
 /// Ended logs that all rosters together may name: a heartbeat carries them whole, and has to fit into one message of 4 MiB.
 pub const ENDED_LOGS_MAX: usize = 200_000;
 

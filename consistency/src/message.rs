@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::clock::Hlc;
+use crate::configuration::Chain;
 use crate::eviction::{Eviction, Renewed};
 use crate::key::{ClusterId, NodeId, Row, ShardId};
 use crate::register::{
@@ -435,6 +436,10 @@ pub enum Message {
     /// A word on the roster; between replicas of one region.
     Roster(Decree),
 
+    // --- the configuration
+    /// A version of it, or a word on the next one.
+    Chain(Chain),
+
     // --- for others of the region
     /// What a node of another region said to the sender for the receiver, too.
     Relayed(Box<Envelope>),
@@ -511,6 +516,8 @@ pub struct Heartbeat {
     pub clock_ms: Option<u64>,
     /// The latest time that the sender knows a majority of regions to have shown, milliseconds since 1970; 0 when it knows none.
     pub agreed_ms: u64,
+    /// The version of the sender's configuration; 0 before the first. It may state logs of shards that an older one does not have.
+    pub configuration: u64,
 }
 
 /// An echoed heartbeat.
@@ -531,6 +538,9 @@ impl Message {
         }
         if let Message::Roster(decree) = self {
             return decree.is_vote();
+        }
+        if let Message::Chain(chain) = self {
+            return chain.is_vote();
         }
         matches!(
             self,
@@ -591,6 +601,7 @@ impl Message {
             Message::Forwarded { .. } => "forwarded",
             Message::AskShare { .. } => "ask_share",
             Message::Roster(_) => "roster",
+            Message::Chain(_) => "chain",
             Message::StartAsk => "start_ask",
             Message::StartAnswer { .. } => "start_answer",
             Message::Collect(_) => "collect",

@@ -45,6 +45,17 @@ impl Voters {
         self.regions.values().flatten().copied()
     }
 
+    /// The others. A region that has no other voter does not count.
+    #[must_use]
+    pub fn without(&self, node: NodeId) -> Voters {
+        let mut regions = BTreeMap::clone(&self.regions);
+        regions.retain(|_, nodes| {
+            nodes.retain(|it| *it != node);
+            !nodes.is_empty()
+        });
+        Voters::new(regions)
+    }
+
     /// Whether a node votes.
     pub fn contains(&self, node: NodeId) -> bool {
         self.nodes().any(|n| n == node)

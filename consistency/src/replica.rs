@@ -22,6 +22,8 @@
 //! | `fence` | rosters: where a dead replica's logs end, and how one that was closed begins new ones |
 //! | `continued` | logs that go on when their writer is let in again |
 //! | `roster` | how the replicas of a region decide the next roster, and when |
+//! | `chain` | how the next configuration is decided |
+//! | `configured` | what a replica does with a new configuration, and how that spreads |
 //! | `shipping` | committed own entries on their way to other regions |
 //! | `relay` | one message to a region of several replicas instead of one to each |
 //! | `exchange` | version-vector exchange, pulls |
@@ -51,8 +53,10 @@
 
 mod atomic;
 mod bundles;
+mod chain;
 mod collection;
 mod combining;
+mod configured;
 mod continued;
 mod delegation;
 mod deleted;
@@ -68,6 +72,7 @@ mod local;
 mod logs;
 mod merge;
 mod peer;
+mod random;
 mod reach;
 mod readmission;
 mod recent;
@@ -105,6 +110,7 @@ use bytes::Bytes;
 
 use crate::clock::{Clock, ClockAhead, Hlc, Now};
 use crate::codec::Encode;
+use crate::configuration::Configuration;
 use crate::effect::{Effect, Note};
 use crate::event::Event;
 use crate::key::{NodeId, OpId, RegionId, Row, ShardId};
@@ -121,6 +127,7 @@ pub use eviction::outliving;
 use group::Coordinator;
 use jobs::{Asker, Job, JobId};
 use peer::Peer;
+use random::Random;
 pub use readmission::Obstacle;
 pub use repair::{PairProgress, RepairProgress};
 pub use retention::Retention;
@@ -135,7 +142,7 @@ use turn::Turn;
 pub struct Config {
     /// Which node of the topology this is.
     pub node: NodeId,
-    /// The cluster.
+    /// The cluster, unless the store holds a configuration.
     pub topology: Arc<Topology>,
     /// The rules in force: [`Rules::default`] in the product.
     pub rules: Rules,
@@ -186,6 +193,8 @@ enum Timer {
     Read(u64),
     /// Time to look after the rosters of this region.
     Roster,
+    /// Time to try once more to decide the next configuration.
+    Chain,
     /// Time to read some more rows, to compare them.
     Repair,
     /// Time to look at some more slots of earlier starts, from this key on.
@@ -202,13 +211,14 @@ struct Me {
 }
 
 impl Me {
-    fn opened(node: NodeId, region: RegionId, opened: Opened) -> Me {
-        Me {
+    fn opened(node: NodeId, topology: &Topology, opened: Opened) -> Result<Me, OpenError> {
+        let region = topology.region_of(node);
+        Ok(Me {
             node,
-            region,
+            region: region.ok_or(OpenError::UnknownNode(node))?,
             incarnation: opened.incarnation,
             start: opened.start,
-        }
+        })
     }
 }
 
@@ -216,7 +226,10 @@ impl Me {
 #[derive(Debug)]
 pub struct Replica {
     me: Me,
+    /// That of the configuration, where there is one.
     topology: Arc<Topology>,
+    configuration: Option<Arc<Configuration>>,
+    deciding: chain::Deciding,
     rules: Rules,
     retention: Retention,
     clock: Clock,
@@ -298,11 +311,9 @@ impl Replica {
         now: Now,
         reader: &dyn Reader,
     ) -> Result<Replica, OpenError> {
-        let (node, rules, topology) = (config.node, config.rules, config.topology);
-        let region = topology
-            .region_of(node)
-            .ok_or(OpenError::UnknownNode(node))?;
-        let me = Me::opened(node, region, opened);
+        let (configuration, topology) = configured::load(reader, config.topology)?;
+        let (node, rules) = (config.node, config.rules);
+        let me = Me::opened(node, &topology, opened)?;
         let stored = start::Stored::load(&me, &topology, reader)?;
         let first_number = start::first_number(opened.start);
         let clock = stored.resumed_clock(rules);
@@ -317,6 +328,8 @@ impl Replica {
             me,
             time: time::Time::new(node, &topology, rules, (stored.clock, stored.agreed), now),
             topology,
+            configuration,
+            deciding: chain::Deciding::load(reader)?,
             rules,
             retention: config.retention,
             clock,
@@ -396,6 +409,8 @@ impl Replica {
             Event::Evict(region) => self.on_evict(&mut turn, region),
             Event::LateMerged => self.on_late_merged(&mut turn),
             Event::Format(format) => self.on_format(&mut turn, format),
+            Event::Propose(proposal) => self.on_propose(&mut turn, proposal),
+            Event::Configuration(chosen) => self.learn_configuration(&mut turn, &chosen),
             Event::AdoptEpoch { shard, epoch } => {
                 self.adopt_epoch(&mut turn, shard, epoch);
             }
@@ -603,6 +618,7 @@ impl Replica {
             Message::Forwarded { id, result } => self.on_forwarded(turn, from, id, result),
             Message::AskShare { row, amount } => self.on_ask_share(turn, from, row, amount),
             Message::Roster(decree) => self.on_decree(turn, from, decree),
+            Message::Chain(word) => self.on_chain(turn, from, word),
             Message::StartAsk => self.on_start_ask(turn, from),
             Message::StartAnswer {
                 seen,
@@ -691,6 +707,7 @@ impl Replica {
                 Timer::Retry(row) => self.on_retry_timer(turn, &row),
                 Timer::Read(round) => self.on_read_timer(turn, round),
                 Timer::Roster => self.look_after_rosters(turn),
+                Timer::Chain => self.look_after_chain(turn),
                 Timer::Repair => self.on_repair_timer(turn),
                 Timer::Slots(from) => self.look_at_slots(turn, &from),
             }
@@ -756,30 +773,5 @@ impl Replica {
         }
         self.damage = Some(damage);
         Refusal::not_applied(Reason::Damaged, message)
-    }
-}
-
-/// A small generator for jitter and incarnations (`SplitMix64`, Steele et al. 2014): nothing that
-/// must be unpredictable is drawn from it.
-#[derive(Clone, Debug)]
-struct Random(u64);
-
-impl Random {
-    fn new(seed: u64) -> Random {
-        Random(seed)
-    }
-
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    /// A factor between 0.5 and 1.5.
-    fn jitter(&mut self, around: Duration) -> Duration {
-        let permille = 500 + self.next() % 1001;
-        around * permille as u32 / 1000
     }
 }

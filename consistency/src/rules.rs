@@ -336,6 +336,22 @@ rules! {
     OwnVoidCommitted: Script("an_old_disk_commits_no_void_entry");
     /// A node that lost its data takes void entries of its own log from a neighbour.
     VoidHandedOver: Script("void_entries_are_not_handed_over");
+    /// Who proposes a configuration passes over one that was accepted.
+    AcceptedVersionIgnored: Script("a_version_that_was_accepted_is_decided_first");
+    /// A decider votes on a disk that the configuration does not name.
+    AnyDisk: Script("a_decider_on_a_new_disk_counts_when_it_is_named");
+    /// The first configuration, before which no disk is named, is decided by a majority.
+    FirstByMajority: Script("the_first_version_takes_every_decider");
+    /// A heartbeat is believed by who does not know its configuration.
+    LinksLate: Script("a_heartbeat_counts_under_its_configuration");
+    /// A node that lost its data shows a keyspace that it learns of later without fetching it.
+    NewShardsNotRefilled: Script("a_lost_node_fetches_a_keyspace_that_its_file_lacks");
+    /// A node that votes takes on shards without asking what the peer that tells of them saw of it.
+    ShardsTakenUnasked: Script("a_node_without_shards_asks_whether_it_lost_some");
+    /// A node that lost its data votes again before the deciders have told it the newest configuration.
+    ReadmittedUninformed: Script("a_lost_node_waits_for_the_deciders");
+    /// Who gets its first shard of some replicas is not told their roster.
+    RostersNotToldAgain: Script("a_new_keyspace_goes_by_the_rosters_that_there_are");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

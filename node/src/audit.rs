@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId};
+use tokio::sync::watch;
 
 use self::files::Files;
 pub use self::line::timestamp;
@@ -41,7 +42,7 @@ pub(crate) struct Call {
 
 /// One node's log.
 pub(crate) struct Audit {
-    names: Arc<Names>,
+    names: watch::Sender<Arc<Names>>,
     metrics: Arc<Metrics>,
     folder: PathBuf,
     /// Calls that are not written yet; under `None` those for which there was no room.
@@ -62,7 +63,7 @@ impl Audit {
         let folder = dir.join(FOLDER);
         let files = Files::new(folder.clone(), names.node_name(node), AUDIT_FILE_BYTES);
         Audit {
-            names,
+            names: watch::Sender::new(names),
             metrics,
             folder,
             counts: Mutex::default(),
@@ -82,14 +83,18 @@ impl Audit {
         *counts.entry(call.filter(|_| has_room)).or_default() += count;
     }
 
+    /// There may be more keyspaces.
+    pub(crate) fn go_by(&self, names: &Arc<Names>) {
+        self.names.send_replace(Arc::clone(names));
+    }
+
     /// A call in words.
     pub(crate) fn event(&self, call: &Call) -> Event {
+        let names = self.names.borrow();
         Event {
             who: Some(call.who.to_string()),
-            from: Some(self.names.region_name(call.from).to_owned()),
-            keyspace: call
-                .keyspace
-                .map(|it| self.names.keyspace_name(it).to_owned()),
+            from: Some(names.region_name(call.from).to_owned()),
+            keyspace: call.keyspace.map(|it| names.keyspace_name(it).to_owned()),
             outcome: Some(call.outcome.to_owned()),
             ..Event::new(call.did, None)
         }

@@ -16,6 +16,7 @@ use hansa_consistency::limits::CLOCKS_APART_MAX_MS;
 use hansa_consistency::request::Level;
 use serde::{Deserialize, Serialize};
 
+use crate::limits::KEYSPACES_MAX;
 use crate::settings::{Names, level_from, level_name};
 use crate::store::directory::replace_file;
 
@@ -97,17 +98,16 @@ struct Current {
 
 /// The default levels as this node applies them now. Asked by every request.
 pub struct DefaultLevels {
-    names: Arc<Names>,
     path: PathBuf,
-    /// By the keyspace's number.
+    /// By the keyspace's number; there is a place for each that may come.
     current: Vec<Current>,
     chosen: Mutex<Kept>,
     /// That of what was chosen: asked without waiting for the disk.
     version: AtomicU64,
 }
 
-#[derive(Default)]
 struct Kept {
+    names: Arc<Names>,
     chosen: Chosen,
     /// The version that the file holds.
     on_disk: u64,
@@ -126,23 +126,29 @@ impl DefaultLevels {
             tracing::warn!(file = %path.display(), why, "the chosen default levels are not known: those of the topology count until another node tells");
             Chosen::default()
         });
-        let none = |_: &_| Current {
+        let none = |_| Current {
             level: AtomicU8::new(0),
             since: AtomicU64::new(behind_all(clock()).0),
         };
         let levels = DefaultLevels {
             path,
-            current: names.keyspaces().iter().map(none).collect(),
-            chosen: Mutex::default(),
+            current: (0..KEYSPACES_MAX).map(none).collect(),
             version: AtomicU64::new(0),
-            names,
+            chosen: Mutex::new(Kept {
+                names,
+                on_disk: chosen.version,
+                chosen,
+            }),
         };
-        levels.apply(&chosen, clock);
-        *levels.kept() = Kept {
-            on_disk: chosen.version,
-            chosen,
-        };
+        levels.apply(&levels.kept(), clock);
         levels
+    }
+
+    /// The topology has other levels, or more keyspaces. May wait for the disk.
+    pub(crate) fn go_by(&self, names: &Arc<Names>, clock: impl Fn() -> Hlc) {
+        let mut kept = self.kept();
+        kept.names = Arc::clone(names);
+        self.apply(&kept, clock);
     }
 
     /// The data directory.
@@ -180,8 +186,8 @@ impl DefaultLevels {
     pub fn take(&self, chosen: &Chosen, clock: impl Fn() -> Hlc) -> io::Result<()> {
         let mut kept = self.kept();
         if chosen.version > kept.chosen.version {
-            self.apply(chosen, clock);
             kept.chosen = chosen.clone();
+            self.apply(&kept, clock);
         }
         if kept.on_disk < kept.chosen.version {
             replace_file(&self.path, &kept.chosen.to_bytes())?;
@@ -190,8 +196,8 @@ impl DefaultLevels {
         Ok(())
     }
 
-    fn apply(&self, chosen: &Chosen, clock: impl Fn() -> Hlc) {
-        for (keyspace, current) in self.names.keyspaces().iter().zip(&self.current) {
+    fn apply(&self, Kept { names, chosen, .. }: &Kept, clock: impl Fn() -> Hlc) {
+        for (keyspace, current) in names.keyspaces().iter().zip(&self.current) {
             let level = chosen
                 .level(&keyspace.name)
                 .unwrap_or(keyspace.default_level);

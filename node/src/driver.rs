@@ -43,6 +43,7 @@ use std::{fmt, io};
 
 use hansa_consistency::clock::Now;
 use hansa_consistency::codec::Encode as _;
+use hansa_consistency::configuration::{Configuration, Proposal};
 use hansa_consistency::effect::Note;
 use hansa_consistency::event::Event;
 use hansa_consistency::eviction::Eviction;
@@ -372,6 +373,16 @@ impl DriverHandle {
     /// Every node reads this format.
     pub(crate) fn format(&self, format: u8) {
         self.mailbox.put(Mail::Event(Event::Format(format)));
+    }
+
+    /// The next configuration is wanted. The status tells what is decided.
+    pub(crate) fn propose(&self, proposal: Proposal) {
+        self.mailbox.put(Mail::Event(Event::Propose(proposal)));
+    }
+
+    /// The replica was opened with the topology of this configuration, which its store may lack.
+    pub(crate) fn configured(&self, chosen: Arc<Configuration>) {
+        self.mailbox.put(Mail::Event(Event::Configuration(chosen)));
     }
 
     /// Returns when the store is outdated.

@@ -6,7 +6,7 @@
 //! | format | what it brings |
 //! | --- | --- |
 //! | 1 | version 0.1.0 |
-//! | 2 | a replica that is let in again continues its log, which rosters and acknowledgements name |
+//! | 2 | a replica that is let in again continues its log, which rosters and acknowledgements name; a [configuration](crate::configuration) |
 
 /// The format of version 0.1.0, and the oldest there is.
 pub const FORMAT: u8 = 1;

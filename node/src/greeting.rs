@@ -9,9 +9,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use hansa_consistency::codec::Encode;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::Opened;
 use hansa_proto::v1::PeerHello;
+use tokio::sync::watch;
 
 use crate::driver::DriverHandle;
 use crate::format::{self, FORMAT};
@@ -21,7 +23,7 @@ use crate::store::Store;
 
 /// The first words of a node, and what it takes from those of the others.
 pub struct Greeting {
-    hello: PeerHello,
+    hello: watch::Sender<PeerHello>,
     formats: Formats,
 }
 
@@ -30,13 +32,9 @@ impl Greeting {
     pub fn new(names: &Names, me: NodeId, opened: Opened, formats: Formats) -> Arc<Greeting> {
         let region = names.node_names(me).map(|node| node.region);
         let hello = PeerHello {
-            // `hello` says it.
-            format_version: 0,
             // Capped, so that one node's `format_max` holds all back: it could not go back with what they tell it in a newer one.
             newest_format: formats.most.into(),
             cluster_id: names.cluster_id().to_owned(),
-            topology_epoch: names.epoch(),
-            topology_digest: names.digest().to_be_bytes().to_vec().into(),
             node: names.node_name(me).to_owned(),
             region: region
                 .map_or("?", |region| names.region_name(region))
@@ -44,15 +42,32 @@ impl Greeting {
             start: opened.start,
             incarnation: opened.incarnation,
             build_version: env!("CARGO_PKG_VERSION").to_owned(),
+            ..PeerHello::default()
         };
-        Arc::new(Greeting { hello, formats })
+        let hello = watch::Sender::new(hello);
+        let greeting = Greeting { hello, formats };
+        greeting.go_by(names);
+        Arc::new(greeting)
+    }
+
+    /// Tells of this topology from now on.
+    pub(crate) fn go_by(&self, names: &Names) {
+        self.hello.send_modify(|hello| {
+            hello.topology_epoch = names.epoch();
+            hello.topology_digest = names.digest().to_be_bytes().to_vec().into();
+            hello.layout = names.layout().to_vec();
+            hello.configuration = names
+                .configuration()
+                .map(Encode::to_record)
+                .unwrap_or_default();
+        });
     }
 
     /// As it is now.
     pub fn hello(&self) -> PeerHello {
         PeerHello {
             format_version: self.formats.written().into(),
-            ..self.hello.clone()
+            ..self.hello.borrow().clone()
         }
     }
 

@@ -11,6 +11,7 @@
 //! | `scan` | pages of rows, of a key or of a whole keyspace |
 //! | `pipe` | all of that over one stream |
 //! | `admin` | status, topology, digests; a demo's links |
+//! | `topology` | changes of the topology |
 //! | `security` | statements of residency, data keys |
 //! | `audited` | what goes into the audit log |
 //! | `documents` | how the next two are changed, and come to every node |
@@ -55,6 +56,7 @@ mod security;
 pub(crate) mod serve;
 mod slow;
 pub mod status;
+mod topology;
 mod trips;
 pub mod wire;
 mod wishes;
@@ -67,15 +69,17 @@ use axum::extract::State;
 use axum::middleware::{from_fn_with_state, map_response_with_state};
 use axum::response::Response;
 use hansa_consistency::clock::Hlc;
+use hansa_consistency::configuration::Configuration;
 use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::replica::Opened;
 use hansa_consistency::request::{Applied, Reply, Request};
 use hansa_proto::v1;
 use hansa_proto::v1::admin_server::AdminServer;
+use hansa_proto::v1::cluster_server::ClusterServer;
 use hansa_proto::v1::kv_server::KvServer;
 use hansa_proto::v1::peer_server::PeerServer;
 use hansa_proto::v1::security_server::SecurityServer;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tonic::Status;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::{Health, HealthServer};
@@ -105,7 +109,11 @@ use crate::traces::Traces;
 
 /// What the services of one node share.
 pub struct Edge {
-    names: Arc<Names>,
+    names: watch::Sender<Arc<Names>>,
+    /// Held while a change of the topology is proposed: the core takes one at a time.
+    apply_turn: tokio::sync::Mutex<()>,
+    /// A peer's configuration that numbers things otherwise than this node's file.
+    offered: watch::Sender<Option<Arc<Configuration>>>,
     node: NodeId,
     opened: Opened,
     driver: DriverHandle,
@@ -134,7 +142,7 @@ pub struct Edge {
     access: Access,
     /// Where there are certificates.
     audit: Option<Audit>,
-    border: Border,
+    border: watch::Sender<Arc<Border>>,
     heard: Heard,
     subject_keys: Remembered,
 }
@@ -195,11 +203,13 @@ impl Edge {
         Arc::new(Edge {
             audit: safeguards.certs.as_ref().map(audit),
             access: Access::open(Arc::clone(&names), node, defaults.dir().join("access")),
-            border: Border::new(Arc::clone(&names), node, &metrics),
+            border: watch::Sender::new(Arc::new(Border::new(Arc::clone(&names), node, &metrics))),
             safeguards,
             heard: Heard::default(),
             subject_keys: Remembered::default(),
-            names,
+            names: watch::Sender::new(names),
+            apply_turn: tokio::sync::Mutex::default(),
+            offered: watch::Sender::default(),
             node,
             opened,
             driver,
@@ -237,8 +247,28 @@ impl Edge {
         );
     }
 
+    /// The topology as it is now. Numbers mean the same in all later ones.
+    pub(crate) fn names(&self) -> Arc<Names> {
+        Arc::clone(&self.names.borrow())
+    }
+
+    fn border(&self) -> Arc<Border> {
+        Arc::clone(&self.border.borrow())
+    }
+
+    /// Serves by a newer topology.
+    pub(crate) fn go_by(&self, names: &Arc<Names>) {
+        self.defaults.go_by(names, || now(&self.driver));
+        if let Some(audit) = &self.audit {
+            audit.go_by(names);
+        }
+        let border = Border::new(Arc::clone(names), self.node, &self.metrics);
+        self.border.send_replace(Arc::new(border));
+        self.names.send_replace(Arc::clone(names));
+    }
+
     fn region(&self) -> RegionId {
-        self.names.region_of(self.node)
+        self.names().region_of(self.node)
     }
 
     /// A deadline so long from now.
@@ -273,7 +303,7 @@ impl Edge {
         let answer = self.driver.request(request);
         match tokio::time::timeout(left + DEADLINE_GRACE, answer).await {
             Ok(Ok(reply)) => Ok(reply),
-            Ok(Err(refusal)) => Err(Failure::of(self.names.cluster(), refusal)),
+            Ok(Err(refusal)) => Err(Failure::of(self.names().cluster(), refusal)),
             Err(_) => Err(Failure::late(late)),
         }
     }
@@ -325,6 +355,9 @@ pub fn client_routes<H: Health>(
     let ours = Routes::new(kv)
         .add_service(admin)
         .add_service(security)
+        .add_service(ClusterServer::new(topology::NodeCluster {
+            edge: Arc::clone(edge),
+        }))
         .into_axum_router();
     let ours = ours.route_layer(from_fn_with_state(Arc::clone(edge), gate::gate));
     let mut routes = Routes::from(ours.layer(map_response_with_state(Arc::clone(edge), explained)))

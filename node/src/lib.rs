@@ -4,6 +4,7 @@ pub mod access;
 pub mod audit;
 mod certs;
 pub mod cipher;
+pub mod configuration;
 pub mod defaults;
 pub mod driver;
 pub mod format;

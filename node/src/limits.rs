@@ -258,6 +258,18 @@ pub const NODES_MAX: usize = 1024;
 /// Keyspaces a topology may name.
 pub const KEYSPACES_MAX: usize = 256;
 
+/// Bytes of a topology file that is applied, with the values that are set on top of it.
+pub const TOPOLOGY_BYTES_MAX: usize = 1 << 20;
+
+/// Shards that one change of the topology adds: every node makes them in one turn.
+pub const SHARDS_ADDED_MAX: usize = 16_384;
+
+/// Values that one change of the topology sets.
+pub const TOPOLOGY_VALUES_MAX: usize = 4096;
+
+/// For so long a node tries to have a change of the topology decided.
+pub const APPLY_WITHIN: Duration = Duration::from_secs(8);
+
 /// Shards of one keyspace.
 pub const SHARDS_MAX: u16 = 4096;
 

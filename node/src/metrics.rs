@@ -9,7 +9,7 @@ mod security;
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use hansa_consistency::effect::Note;
@@ -23,6 +23,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Metric, Registry, Unit};
 
 use crate::driver::{Condition, GroupStats, Observer};
+use crate::limits::KEYSPACES_MAX;
 use crate::limits::RENEW_BEFORE;
 use crate::settings::Names;
 
@@ -63,7 +64,7 @@ const fn row(
 
 /// Every metric of a node.
 #[rustfmt::skip]
-pub const TABLE: [Described; 44] = [
+pub const TABLE: [Described; 47] = [
     row("hansa_operations_total", "counter", "requests", "keyspace, command, level, outcome", "requests answered; outcome is ok or the refusal's reason"),
     row("hansa_operation_seconds", "histogram", "seconds", "keyspace, command, level", "time from a request's arrival to its answer, refusals left out"),
     row("hansa_pipes", "gauge", "streams", "", "Pipe streams open"),
@@ -93,6 +94,9 @@ pub const TABLE: [Described; 44] = [
     row("hansa_clock_off_seconds", "gauge", "seconds", "", "how far its wall clock is ahead of those of a majority of regions, negative when behind; 0 where there is none"),
     row("hansa_strong_available", "gauge", "0 or 1", "", "whether a quorum of every shard is reachable"),
     row("hansa_format_written", "gauge", "format", "", "the newest format that all nodes read: records are written in it"),
+    row("hansa_topology_epoch", "gauge", "epoch", "", "the epoch of the topology that it goes by"),
+    row("hansa_configuration_version", "gauge", "version", "", "the configuration that it goes by; 0 while it goes by its file"),
+    row("hansa_topology_drift", "gauge", "differences", "", "in how much the file that it was started with differs from the configuration"),
     row("hansa_open_requests", "gauge", "requests", "", "requests open in the core"),
     row("hansa_sessions_waiting", "gauge", "requests", "", "session requests that wait for entries"),
     row("hansa_unsettled_rows", "gauge", "rows", "", "rows with an accepted strong value not known chosen"),
@@ -253,8 +257,11 @@ pub struct Metrics {
     pub(crate) security: SecurityMetrics,
     names: Arc<Names>,
     owed: Mutex<Owed>,
-    /// The keyspaces' names, by number.
-    keyspaces: Vec<Word>,
+    /// The keyspaces' names, by number; there is a place for each that may come.
+    keyspaces: Vec<OnceLock<Word>>,
+    topology_epoch: Gauge,
+    configuration_version: Gauge,
+    topology_drift: Gauge,
     operations: Family<Words<4>, Counter>,
     operation_seconds: Family<Words<3>, Histogram, fn() -> Histogram>,
     pipes: Gauge,
@@ -271,7 +278,7 @@ pub struct Metrics {
     syncs: Family<Labels<1>, Counter>,
     sequence_seconds: Histogram,
     notes: Family<Labels<1>, Counter>,
-    conflicts: Family<PeerLabels, Counter>,
+    conflicts: Family<Words<1>, Counter>,
     condition: Family<Labels<1>, Gauge>,
     standing: Family<Labels<1>, Gauge>,
     writable: Gauge,
@@ -305,12 +312,13 @@ impl Metrics {
             ("node", names.node_name(node).to_owned()),
         ];
         let labels = labels.map(|(name, value)| (name.into(), value.into()));
-        let keyspaces = names.keyspaces().iter();
-        let keyspaces = keyspaces.map(|it| Word::Shared(it.name.as_str().into()));
         let mut metrics = Metrics {
             registry: Registry::with_labels(labels.into_iter()),
             security: SecurityMetrics::default(),
-            keyspaces: keyspaces.collect(),
+            keyspaces: vec![OnceLock::new(); KEYSPACES_MAX],
+            topology_epoch: Gauge::default(),
+            configuration_version: Gauge::default(),
+            topology_drift: Gauge::default(),
             names,
             owed: Mutex::new(Owed {
                 links: BTreeSet::new(),
@@ -356,6 +364,7 @@ impl Metrics {
             repair_bytes: Family::default(),
         };
         metrics.register();
+        metrics.goes_by(&metrics.names, 0);
         metrics.condition(&Condition::Serving);
         for note in Note::ALL {
             drop(metrics.notes.get_or_create(&[("note", note.name())]));
@@ -405,6 +414,13 @@ impl Metrics {
         put(registry, "hansa_clock_off_seconds", &self.clock_off);
         put(registry, "hansa_strong_available", &self.strong_available);
         put(registry, "hansa_format_written", &self.format_written);
+        put(registry, "hansa_topology_epoch", &self.topology_epoch);
+        put(
+            registry,
+            "hansa_configuration_version",
+            &self.configuration_version,
+        );
+        put(registry, "hansa_topology_drift", &self.topology_drift);
         put(registry, "hansa_open_requests", &self.open_requests);
         put(registry, "hansa_sessions_waiting", &self.sessions_waiting);
         put(registry, "hansa_unsettled_rows", &self.unsettled);
@@ -430,7 +446,7 @@ impl Metrics {
         outcome: &'static str,
         took: Duration,
     ) {
-        let known = keyspace.and_then(|it| self.keyspaces.get(usize::from(it.0)));
+        let known = keyspace.and_then(|it| self.keyspaces.get(usize::from(it.0))?.get());
         let keyspace = known.cloned().unwrap_or(Word::Fixed("unknown"));
         let labels = [
             ("keyspace", keyspace),
@@ -540,6 +556,16 @@ impl Metrics {
         self.owed().link(peer, up, Instant::now());
     }
 
+    /// The node goes by these names, from which its file differs in so much.
+    pub(crate) fn goes_by(&self, names: &Names, drift: usize) {
+        for (word, keyspace) in self.keyspaces.iter().zip(names.keyspaces()) {
+            word.get_or_init(|| Word::Shared(keyspace.name.as_str().into()));
+        }
+        self.topology_epoch.set(names.epoch() as i64);
+        self.configuration_version.set(names.version() as i64);
+        self.topology_drift.set(drift as i64);
+    }
+
     /// Records are written in this format.
     pub fn writes_format(&self, format: u8) {
         self.format_written.set(format.into());
@@ -580,11 +606,12 @@ impl Metrics {
         self.unsettled.set(status.unsettled as i64);
         self.ended_logs.set(status.ended_logs as i64);
         self.entries_applied.set(status.entries_applied as i64);
-        for (id, keyspace) in (0..).map(KeyspaceId).zip(self.names.keyspaces()) {
+        let keyspaces = self.keyspaces.iter().map_while(OnceLock::get);
+        for (id, keyspace) in (0..).map(KeyspaceId).zip(keyspaces) {
             let found = status.conflicts.get(&id).copied().unwrap_or(0);
             let counter = self
                 .conflicts
-                .get_or_create(&vec![("keyspace", keyspace.name.clone())]);
+                .get_or_create(&[("keyspace", keyspace.clone())]);
             // The replica counts, since its start.
             counter.inner().store(found, Ordering::Relaxed);
         }

@@ -8,6 +8,7 @@
 //! DATA/quarantine-START/     a damaged or shortened store, put aside by the start of that number
 //! DATA/unmerged              how much was written since the store's files were merged last (`maintenance`)
 //! DATA/default-levels        the level of requests that name none, as operators chose it (`defaults`)
+//! DATA/configuration         a copy of the cluster's configuration (`configuration`)
 //! DATA/access                the access rules (`access`)
 //! DATA/audit/                the audit log (`audit`)
 //! DATA/keys                  the keys of an encrypted store, wrapped (`store::keyring`)
@@ -46,7 +47,7 @@ use self::renewal::{Renewal, old_stores};
 use crate::identity::{Identity, IdentityError, fresh_incarnation};
 use crate::mutant::{DiskMutant, DiskRules, core_rules};
 use crate::provider::Provider;
-use crate::settings::Names;
+use crate::settings::{Names, Protections};
 use crate::store::directory::make_durable;
 use crate::store::keyring::{self, Keyring, Rotation};
 use crate::store::overlay::{Overlay, Pending};
@@ -203,6 +204,7 @@ pub(crate) fn open_with(
         Some(renewal) => renew(plan, keys.as_ref(), &mut identity, &renewal)?,
         None => as_found(plan, keys.as_ref(), &mut identity, stop)?,
     };
+    take_keyspaces(plan, &replica, &mut identity)?;
     Ok(Node {
         replica,
         config: plan.config(),
@@ -214,6 +216,30 @@ pub(crate) fn open_with(
         lock,
         keys,
     })
+}
+
+/// Writes down the keyspaces that were appended, unless the store knows of a configuration that has others under their numbers.
+fn take_keyspaces(
+    plan: Plan<'_>,
+    replica: &Replica,
+    identity: &mut Identity,
+) -> Result<(), OpenError> {
+    let layout = plan.names.layout();
+    if identity.layout == layout {
+        return Ok(());
+    }
+    let known = replica.configuration().or(replica.accepted_configuration());
+    let known = known.filter(|_| plan.names.version() == 0);
+    let known = known.and_then(|it| Names::configured(it, &Protections::new()).ok());
+    if known.is_some_and(|it| !it.layout().starts_with(layout)) {
+        tracing::error!(
+            "a topology was applied to this cluster: add keyspaces with `hansa topology apply`"
+        );
+        let dir = plan.dir.to_owned();
+        return Err(IdentityError::TopologyChanged { dir }.into());
+    }
+    identity.take_layout(plan.dir, layout)?;
+    Ok(identity.write(&plan.identity_path())?)
 }
 
 /// The store as it is, or a new one.
@@ -351,9 +377,10 @@ fn identify(plan: Plan<'_>) -> Result<Identity, OpenError> {
         read => read?,
     };
     let layout = plan.names.layout();
-    if let Some(mut identity) = read {
+    if let Some(identity) = read {
         identity.check(plan.dir, cluster_id, node)?;
-        identity.take_layout(plan.dir, layout)?;
+        // Written down later, by `take_keyspaces`.
+        identity.clone().take_layout(plan.dir, layout)?;
         return Ok(identity);
     }
     let first = Identity::first(cluster_id, node, layout);

@@ -21,6 +21,7 @@ use hansa_consistency::message::Envelope;
 use hansa_proto::v1::{PeerFrame, peer_frame};
 use prost::Message as _;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use self::link::Link;
@@ -41,7 +42,7 @@ pub struct Outboxes {
     boxes: BTreeMap<NodeId, Arc<Outbox>>,
     metrics: Arc<Metrics>,
     oversized: Oversized,
-    border: Border,
+    border: watch::Sender<Border>,
 }
 
 impl Outboxes {
@@ -49,7 +50,7 @@ impl Outboxes {
     pub fn new(names: &Names, me: NodeId, metrics: Arc<Metrics>) -> Arc<Outboxes> {
         let nodes = (0..).map(NodeId).take(names.nodes().len());
         Arc::new(Outboxes {
-            border: Border::new(Arc::new(names.clone()), me, &metrics),
+            border: watch::Sender::new(Border::new(Arc::new(names.clone()), me, &metrics)),
             me,
             boxes: nodes
                 .filter(|node| *node != me)
@@ -58,6 +59,12 @@ impl Outboxes {
             metrics,
             oversized: Oversized::default(),
         })
+    }
+
+    /// There may be more restricted keyspaces.
+    pub(crate) fn go_by(&self, names: &Arc<Names>) {
+        let border = Border::new(Arc::clone(names), self.me, &self.metrics);
+        self.border.send_replace(border);
     }
 }
 
@@ -103,7 +110,8 @@ impl Outbound for Outboxes {
         if !outbox.is_open() {
             return dropped(0);
         }
-        let Some(crossings) = self.border.pass(to, &envelope.message) else {
+        let border = self.border.borrow();
+        let Some(crossings) = border.pass(to, &envelope.message) else {
             return dropped(0);
         };
         let frame = PeerFrame {
@@ -147,10 +155,16 @@ impl Peers {
                 continue;
             };
             let dialled = settings.dial.get(&node.name);
+            let in_file = settings
+                .topology
+                .nodes()
+                .find(|(_, it)| it.name == node.name);
+            let in_file = in_file.map_or(&node.peer_address, |(_, it)| &it.peer_address);
             let link = Link {
                 me: outboxes.me,
                 peer: *peer,
-                address: dialled.unwrap_or(&node.peer_address).clone(),
+                address: dialled.unwrap_or(in_file).clone(),
+                is_dialled: dialled.is_some(),
                 certs: certs.cloned(),
                 names: Arc::clone(names),
                 greeting: Arc::clone(greeting),

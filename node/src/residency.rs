@@ -5,7 +5,7 @@
 //! | messages to peers, and from them | `Border`, here |
 //! | replies to clients and operators | [`barred_by`], which `grpc/gate.rs` asks |
 //!
-//! The rule stands in each node's own topology file, so that no call and no other region can lift it.
+//! No call lifts the rule, and what a node's own topology file restricts no other node can free.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

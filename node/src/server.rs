@@ -10,7 +10,7 @@
 //! | 6. services for peers, clients and metrics | 1. health says NOT_SERVING; 2. no connection is accepted; 3. open requests end, for [`DRAIN_WITHIN`](crate::limits::DRAIN_WITHIN) at most |
 //!
 //! A node whose region was evicted stops like that when it hears of it, but for its sockets, and starts anew on them with an
-//! empty store. For its supervisor it runs all the time.
+//! empty store. So does one without data whose file does not fit the cluster's configuration. For its supervisor it runs all the time.
 //!
 //! The services run on a runtime of their own. When it ends every connection ends, so a client that keeps a
 //! stream open can not keep the node from stopping.
@@ -27,6 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hansa_certs::CertsError;
+use hansa_consistency::configuration::Configuration;
 use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::{Opened, Retention};
@@ -34,6 +35,7 @@ use sd_notify::NotifyState;
 
 use self::rpc::{Health, Rpc};
 use crate::certs::Certs;
+use crate::configuration::{self, Follower};
 use crate::defaults::DefaultLevels;
 use crate::driver::{self, Driver, DriverHandle, NextStart, Observer, Outbound, Parts, Stuck};
 use crate::greeting::{Formats, Greeting};
@@ -195,17 +197,17 @@ pub async fn serve_on(
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
     settings.check()?;
-    let names = settings.names()?;
-    let me = names
-        .node(&settings.node)
-        .ok_or(ServeError::Ended("the topology"))?;
-    let certs = Certs::of(&settings, &names)?;
-    if let (None, Some(listen)) = (&certs, settings.exposed()) {
+    if let (None, Some(listen)) = (&settings.certs, settings.exposed()) {
         tracing::warn!(%listen, "without certificates whoever reaches this port reads and writes everything: see `hansa certs`");
     }
     tokio::pin!(shutdown);
     let mut next = Some(listeners);
     while let Some(listeners) = next {
+        let names = configuration::names_at_start(&settings)?;
+        let me = names
+            .node(&settings.node)
+            .ok_or(ServeError::Ended("the topology"))?;
+        let certs = Certs::of(&settings, &names)?;
         next = serve_store(
             (&settings, certs.as_ref()),
             (&names, me),
@@ -223,8 +225,25 @@ enum End {
     Told,
     /// Its store is outdated.
     Outdated(Eviction),
+    /// It has no data, and its file numbers things otherwise than this configuration of its peers.
+    Offered(Arc<Configuration>),
     /// This part of it ended by itself.
     Failed(&'static str),
+}
+
+impl End {
+    /// Tells the log and the supervisor, and whether the process goes on.
+    fn announce(&self, node: &str) -> bool {
+        let goes_on = matches!(self, End::Outdated(_) | End::Offered(_));
+        if goes_on {
+            // A process that says it stops, and does not end soon, is killed.
+            tracing::info!(node, "beginning anew");
+        } else {
+            tracing::info!(node, "stopping");
+            supervisor_hears(NotifyState::Stopping);
+        }
+        goes_on
+    }
 }
 
 /// Serves from the store in the data directory. When that is outdated, the sockets come back, for the next one.
@@ -260,6 +279,9 @@ async fn serve_store(
     let sockets = listeners.try_clone();
     let sockets = sockets.map_err(start_error("keeping the listeners"))?;
     let handle = driver.handle();
+    if let Some(kept) = names.configuration() {
+        handle.configured(Arc::clone(kept));
+    }
     let served = Served {
         store: &store,
         keys: node.keys.as_ref(),
@@ -270,21 +292,16 @@ async fn serve_store(
         opened,
     };
     let mut running = served.start(listeners, &handle, outboxes, metrics).await?;
-    let end = running.end(&mut maintenance, shutdown).await;
+    let end = running
+        .end((settings, &*store), &mut maintenance, shutdown)
+        .await;
     // Closed before the node stops: who connects to it then is refused.
-    let sockets = matches!(end, End::Outdated(_)).then_some(sockets);
-    match end {
-        // A process that says it stops, and does not end soon, is killed.
-        End::Outdated(_) => tracing::info!(node = settings.node, "beginning anew"),
-        End::Told | End::Failed(_) => {
-            tracing::info!(node = settings.node, "stopping");
-            supervisor_hears(NotifyState::Stopping);
-        }
-    }
+    let sockets = end.announce(&settings.node).then_some(sockets);
     running.stop(driver).await?;
     match end {
         End::Failed(part) => return Err(ServeError::Ended(part)),
         End::Outdated(eviction) => begin_renewal(settings, store, me, eviction).await?,
+        End::Offered(offered) => take_offered(settings, store, offered).await?,
         End::Told => {
             let merged = tokio::time::timeout(STOP_WITHIN, maintenance.ended()).await;
             if merged.is_err() {
@@ -334,6 +351,17 @@ impl Served<'_> {
         let greeting = Greeting::new(names, me, opened, formats.telling(handle.clone()));
         let mut rpc = Rpc::start().map_err(start_error("starting the RPC runtime"))?;
         let edge = self.edge(handle, &metrics, self.traces(&rpc)?);
+        let follower = Follower {
+            settings: self.settings.clone(),
+            driver: handle.clone(),
+            edge: Arc::clone(&edge),
+            outboxes: Arc::clone(&outboxes),
+            greeting: Arc::clone(&greeting),
+            metrics: Arc::clone(&metrics),
+            keys: self.keys.cloned(),
+            versions: (names.version(), names.version()),
+        };
+        follower.start(names, rpc.handle()).await;
         let links = Peers::start(
             rpc.handle(),
             (self.settings, self.certs),
@@ -412,19 +440,27 @@ impl Running {
     /// Returns when the node has to stop, and why.
     async fn end(
         &mut self,
+        (settings, store): (&Settings, &dyn Store),
         maintenance: &mut Maintenance,
         shutdown: impl Future<Output = ()>,
     ) -> End {
-        let outdated = async {
-            let eviction = self.handle.outdated().await;
+        let anew = async {
+            let fits = |it: &_| {
+                let is_unused = configuration::holds_nothing(store).unwrap_or(false);
+                is_unused && configuration::names_of(it, settings).is_ok()
+            };
+            let end = tokio::select! {
+                eviction = self.handle.outdated() => End::Outdated(eviction),
+                Some(offered) = self.edge.offered(fits) => End::Offered(offered),
+            };
             // The store's files are put aside next, so nobody may merge them any more. That may take minutes to end, in
             // which the node answers as before.
             maintenance.ended().await;
-            eviction
+            end
         };
         tokio::select! {
             () = shutdown => End::Told,
-            eviction = outdated => End::Outdated(eviction),
+            end = anew => end,
             () = self.handle.ended() => End::Failed("the driver"),
             () = self.rpc.ended() => End::Failed("a listener"),
         }
@@ -462,6 +498,28 @@ async fn begin_renewal(
     let begin = move || Renewal::begin(&dir, &*store, me, eviction);
     let begun = tokio::task::spawn_blocking(begin).await;
     Ok(begun.map_err(|error| start_error("beginning anew")(error.into()))??)
+}
+
+/// Has the next start go by the configuration of the peers, unless a client has written meanwhile.
+async fn take_offered(
+    settings: &Settings,
+    store: Arc<dyn Store>,
+    offered: Arc<Configuration>,
+) -> Result<(), ServeError> {
+    let dir = settings.data_dir.clone();
+    let take = move || configuration::begin_anew(&dir, &*store, &offered);
+    let taken = tokio::task::spawn_blocking(take)
+        .await
+        .map_err(io::Error::from);
+    if !taken
+        .flatten()
+        .map_err(start_error("taking the peers' configuration"))?
+    {
+        tracing::error!(
+            "this node has data under a topology that is not the cluster's: export what it has, and give it an empty data directory"
+        );
+    }
+    Ok(())
 }
 
 /// Opens the data directory on a thread that may block: all data is read. `None` when the shutdown came first.

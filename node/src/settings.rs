@@ -1,12 +1,13 @@
 //! What a node is told before it starts: plain values, where each came from, and what is wrong with them.
 //!
 //! Two files. `topology.toml` is the same on all nodes ([`TopologySettings`]); its order gives regions, nodes
-//! and keyspaces their numbers ([`Names`]). `node.toml` is a node's own. Each of its values may also come from
+//! and keyspaces their numbers ([`Names`]) until the cluster has a [configuration](crate::configuration). `node.toml` is a node's own. Each of its values may also come from
 //! the environment or a flag: flag over environment over file over default ([`FIELDS`]).
 //!
 //! Unknown fields are refused. Every [`Problem`] names the file and line (or flag, or variable), the field and
 //! what to do. Relative paths in a file are relative to that file's folder; elsewhere to the working directory.
 
+mod apply;
 mod change;
 mod example;
 mod filter;
@@ -28,6 +29,7 @@ use std::time::Duration;
 use crate::provider::Provider;
 use crate::store::Engine;
 
+pub use self::apply::ChangeRefused;
 pub use self::change::{Change, Described, Procedure};
 pub use self::example::{NODE_EXAMPLE, TOPOLOGY_EXAMPLE};
 pub(crate) use self::filter::{FILTER_ADVICE, parse_filter};

@@ -32,7 +32,8 @@ pub(crate) use kv::{
     Again, AtomicArgs, ElementArgs, FieldKind, KeyArgs, KvCommand, Switch, ValueArgs,
 };
 pub(crate) use places::{
-    ContextCommand, KeyspaceCommand, NodeCommand, RegionCommand, TopologyArgs, TopologyCommand,
+    ApplyTopologyArgs, ContextCommand, KeyspaceCommand, NodeCommand, RegionCommand, TopologyArgs,
+    TopologyCommand, WantedTopology,
 };
 pub(crate) use security::{
     AccessCommand, Asking, AuditCommand, EraseArgs, KeysCommand, ResidencyCommand, TestArgs,

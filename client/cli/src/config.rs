@@ -9,6 +9,7 @@ use std::path::Path;
 use clap::CommandFactory as _;
 use hansa_certs::files::Folder;
 use hansa_node::cipher::fresh_secret;
+use hansa_node::configuration::names_at_start;
 use hansa_node::identity::{Identity, IdentityError};
 use hansa_node::settings::{
     FIELDS, KEYS_TYPE, Loaded, NODE_EXAMPLE, Origin, Partial, Settings, SettingsError,
@@ -210,7 +211,7 @@ fn check_data(settings: &Settings) -> Result<(), Failure> {
     let Some(mut identity) = found else {
         return Ok(());
     };
-    let names = settings.names().map_err(|error| wrong(error.to_string()))?;
+    let names = names_at_start(settings).map_err(|error| wrong(error.to_string()))?;
     let fits = identity
         .check(dir, names.cluster_id(), &settings.node)
         .and_then(|()| identity.take_layout(dir, names.layout()));

@@ -61,6 +61,9 @@ pub(crate) const RESTORE: &str = "the restore";
 /// What was being done when a default level could not be chosen.
 pub(crate) const LEVELS: &str = "the default level";
 
+/// What `hansa topology apply` is doing.
+pub(crate) const TOPOLOGY: &str = "the topology";
+
 /// What `hansa access` is doing.
 pub(crate) const ACCESS: &str = "the access rules";
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use hansa_client::{Applied, Error, ErrorKind};
 
-use crate::exit::{ACCESS, BACKUP, CONFLICT, ERASURE, LEVELS, LINKS, OF_TYPE, RESTORE};
+use crate::exit::{ACCESS, BACKUP, CONFLICT, ERASURE, LEVELS, LINKS, OF_TYPE, RESTORE, TOPOLOGY};
 
 /// How this program is called here: `hansa` when that is what a shell finds, the form with cargo in
 /// the repository it was built in, else the path it was called by.
@@ -96,6 +96,12 @@ fn of_security(error: &Error, doing: &str, hansa: &str) -> Option<String> {
             error.regions().join(" or ")
         ),
         (_, ACCESS) if is_passing => format!("look at `{hansa} access show`, then run it again"),
+        ("CONDITION_FAILED", TOPOLOGY) => {
+            format!("somebody has changed it meanwhile: look at `{hansa} topology plan` again")
+        }
+        (_, TOPOLOGY) if is_passing => {
+            format!("look at `{hansa} topology show`, then run it again")
+        }
         (_, ERASURE) if is_passing => {
             "run it again when a majority of the home regions answers".to_owned()
         }

@@ -1,4 +1,6 @@
-//! `hansa topology`: the topology that runs, and how a file differs from it.
+//! `hansa topology`: the topology that runs, how a file differs from it, and its changes.
+
+mod apply;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Display, Write as _};
@@ -8,7 +10,7 @@ use hansa_client::Admin;
 use hansa_node::settings::{Change, Described, Procedure};
 use serde_json::{Value as Json, json};
 
-use crate::args::{Reach, TopologyArgs, TopologyCommand};
+use crate::args::{Reach, TopologyArgs, TopologyCommand, WantedTopology};
 use crate::backup::nodes::Nodes;
 use crate::described::described;
 use crate::exit::{Code, Failure, told};
@@ -17,22 +19,35 @@ use crate::output::Output;
 /// What a command prints, as JSON and as text, and how it ends.
 type Shown = (Json, String, Code);
 
-/// What the nodes of a cluster run with: each has read a file of its own.
+/// What the nodes of a cluster run with.
 struct Running {
-    by_node: BTreeMap<String, Described>,
+    by_node: BTreeMap<String, Its>,
     /// Nodes that did not tell, and why.
     unchecked: BTreeMap<String, String>,
+}
+
+/// What one node runs with.
+struct Its {
+    described: Described,
+    /// Of the cluster's configuration; 0 while the node goes by a file of its own.
+    version: u64,
+    may_apply: bool,
 }
 
 /// Runs one command.
 pub(crate) async fn run(args: &TopologyArgs) -> Result<Code, Failure> {
     let running = Running::ask(&args.reach);
+    let output = Output::new(args.printing.format);
     let (json, text, code) = match &args.command {
         TopologyCommand::Show => show(&running.await?)?,
-        TopologyCommand::Plan { file } => plan(&read(file)?, &running.await?)?,
+        TopologyCommand::Plan(wanted) => {
+            let file = wanted.file.as_deref().map(read).transpose()?;
+            plan((wanted, file), &running.await?)?
+        }
+        TopologyCommand::Apply(wanted) => return apply::run(&args.reach, wanted, output).await,
         TopologyCommand::Drift { file } => drift(&read(file)?, &running.await?),
     };
-    told(Output::new(args.printing.format).either(&json, &text), code)
+    told(output.either(&json, &text), code)
 }
 
 fn read(file: &Path) -> Result<Described, Failure> {
@@ -48,12 +63,14 @@ impl Running {
         let (mut by_node, mut unchecked) = (BTreeMap::new(), cluster.missing(|_| true, &answers));
         for (node, reply) in answers {
             let Ok(reply) = reply else { continue };
-            let its = described(&reply);
+            let its = Its {
+                described: described(&reply),
+                version: reply.configuration_version,
+                may_apply: reply.may_apply,
+            };
             // Nodes of 0.1.0 sort the regions of a keyspace, and would refuse a file that has them so.
-            if its
-                .names()
-                .is_ok_and(|it| format!("{:032x}", it.digest()) == reply.digest)
-            {
+            let names = its.described.names();
+            if names.is_ok_and(|it| format!("{:032x}", it.digest()) == reply.digest) {
                 by_node.insert(node, its);
             } else {
                 unchecked.insert(
@@ -67,9 +84,26 @@ impl Running {
     }
 
     /// The node whose topology is the newest.
-    fn newest(&self) -> Result<(&String, &Described), Failure> {
-        let newest = self.by_node.iter().max_by_key(|(_, it)| it.topology.epoch);
+    fn newest(&self) -> Result<(&String, &Its), Failure> {
+        let all = self.by_node.iter();
+        let newest = all.max_by_key(|(_, it)| (it.version, it.described.topology.epoch));
         newest.ok_or_else(|| Failure::Node(self.gaps("").trim_end().to_owned()))
+    }
+
+    /// A node whose file keeps it from working with the newest one.
+    fn stranger(&self) -> Result<Option<&String>, Failure> {
+        let (_, newest) = self.newest()?;
+        for (other, theirs) in self.by_node.iter().filter(|_| newest.version == 0) {
+            if newest
+                .described
+                .procedure_to(&theirs.described)
+                .map_err(wrong)?
+                > Procedure::RollingRestart
+            {
+                return Ok(Some(other));
+            }
+        }
+        Ok(None)
     }
 
     /// A line for each node that did not tell.
@@ -83,32 +117,68 @@ impl Running {
 }
 
 fn show(running: &Running) -> Result<Shown, Failure> {
-    let (one, its) = running.newest()?;
-    for (other, theirs) in &running.by_node {
-        if its.procedure_to(theirs).map_err(wrong)? > Procedure::RollingRestart {
-            return Err(Failure::Node(format!(
-                "{other} and {one} run with different topologies: `hansa topology drift FILE` says which nodes to restart"
-            )));
-        }
+    let (one, Its { described, .. }) = running.newest()?;
+    if let Some(other) = running.stranger()? {
+        return Err(Failure::Node(format!(
+            "{other} and {one} run with different topologies: `hansa topology drift FILE` says which nodes to restart"
+        )));
     }
-    let file = running.gaps("# ") + &its.topology.to_text_with(&its.protections).map_err(wrong)?;
-    Ok((
-        json!({"epoch": its.topology.epoch, "file": file}),
-        file,
-        Code::Ok,
-    ))
+    let file = running.gaps("# ") + &described.to_text().map_err(wrong)?;
+    let json = json!({"epoch": described.topology.epoch, "file": file});
+    Ok((json, file, Code::Ok))
 }
 
-/// What is left to do at any node: some may have the file already.
-fn plan(wanted: &Described, running: &Running) -> Result<Shown, Failure> {
-    let epoch = running.newest()?.1.topology.epoch;
+/// What would change, what that takes, and the same in words.
+type Plan = (Vec<Change>, Procedure, String);
+
+fn plan(
+    (asked, file): (&WantedTopology, Option<Described>),
+    running: &Running,
+) -> Result<Shown, Failure> {
+    let (_, newest) = running.newest()?;
+    let epoch = newest.described.topology.epoch;
+    let wanted = file.as_ref().unwrap_or(&newest.described);
+    let wanted = wanted.with_values(&asked.set).map_err(wrong)?;
+    let may_apply = newest.may_apply && running.stranger()?.is_none();
+    let (changes, procedure, advice) = match newest.described.followed_by(&wanted) {
+        Ok((_, changes)) if may_apply && !changes.is_empty() => {
+            let advice =
+                format!("To do it: the same with `hansa topology apply --if-epoch {epoch}`.");
+            (changes, Procedure::Apply, advice)
+        }
+        _ if newest.version == 0 => plan_restarts(&wanted, running)?,
+        Ok((_, changes)) => (changes, Procedure::Nothing, NOTHING.to_owned()),
+        Err(refused) => {
+            let changes = newest
+                .described
+                .changes_to(&wanted.in_order_of(&newest.described));
+            (
+                changes,
+                Procedure::NewCluster,
+                format!("Refused: {refused}."),
+            )
+        }
+    };
+    let text = format!(
+        "epoch {epoch}\n{}{}{advice}\n",
+        lines(&changes),
+        running.gaps("")
+    );
+    let json = json!({"epoch": epoch, "changes": changes, "procedure": procedure, "unchecked": running.unchecked});
+    Ok((json, text, Code::Ok))
+}
+
+const NOTHING: &str = "Nothing to change.";
+
+/// What is left to do at any node that goes by its file: some may have the new one already.
+fn plan_restarts(wanted: &Described, running: &Running) -> Result<Plan, Failure> {
     let (mut changes, mut procedure) = (BTreeSet::new(), Procedure::Nothing);
-    for its in running.by_node.values() {
-        changes.extend(its.changes_to(wanted));
-        procedure = procedure.max(its.procedure_to(wanted).map_err(wrong)?);
+    for Its { described, .. } in running.by_node.values() {
+        changes.extend(described.changes_to(wanted));
+        procedure = procedure.max(described.procedure_to(wanted).map_err(wrong)?);
     }
     let advice = match procedure {
-        Procedure::Nothing => "Nothing to change.",
+        Procedure::Nothing | Procedure::Apply => NOTHING,
         Procedure::RollingRestart => {
             "To do it: give every node this file, and restart them one by one.\n\
             With TLS a new address needs a certificate: `hansa certs create`."
@@ -121,19 +191,19 @@ fn plan(wanted: &Described, running: &Running) -> Result<Shown, Failure> {
             "Nodes with data refuse to start with this file.\nTo do it: back up, start a cluster with a new cluster_id, restore."
         }
     };
-    let text = format!(
-        "epoch {epoch}\n{}{}{advice}\n",
-        lines(&changes),
-        running.gaps("")
-    );
-    let json = json!({"epoch": epoch, "changes": changes, "procedure": procedure, "unchecked": running.unchecked});
-    Ok((json, text, Code::Ok))
+    Ok((changes.into_iter().collect(), procedure, advice.to_owned()))
 }
 
 fn drift(wanted: &Described, running: &Running) -> Shown {
     let mut groups = BTreeMap::<Vec<Change>, Vec<&str>>::new();
     for (node, its) in &running.by_node {
-        groups.entry(its.changes_to(wanted)).or_default().push(node);
+        let changes = match its.version {
+            0 => its.described.changes_to(wanted),
+            _ => its
+                .described
+                .changes_to(&wanted.in_order_of(&its.described)),
+        };
+        groups.entry(changes).or_default().push(node);
     }
     let (mut text, mut differing) = (String::new(), Vec::new());
     // Writing to a String can not fail.

@@ -54,6 +54,7 @@ impl Message {
             Message::Relayed(envelope) => envelope.message.keyspaces(each),
             // Clocks, positions in logs, and who is there.
             Message::Heartbeat(_)
+            | Message::Chain(_)
             | Message::Committed { .. }
             | Message::Acknowledge { .. }
             | Message::ExchangeRequest { .. }

@@ -1,7 +1,7 @@
-//! The acceptor: what one replica promised and accepted for one row.
+//! The acceptor: what one replica promised and accepted for one row, or for the next configuration.
 //!
 //! It never accepts or promises below a promise it gave, over any crash;
-//! so whoever calls [`Slot::prepare`] or [`Slot::accept`] writes the slot durably
+//! so whoever calls [`Acceptor::prepare`] or [`Acceptor::accept`] writes it durably
 //! before the answer leaves.
 
 use std::sync::Arc;
@@ -12,19 +12,22 @@ use crate::rules::{Mutant, Rules};
 use crate::version::Ballot;
 
 /// The acceptor's record of one row. An absent one promised and accepted nothing.
+pub type Slot = Acceptor<StrongValue>;
+
+/// What was promised and accepted of one value.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Slot {
+pub struct Acceptor<V> {
     /// The highest ballot promised.
     pub promised: Ballot,
     /// The ballot of the accepted value, [`Ballot::ZERO`] when there is none.
     pub accepted: Ballot,
     /// The accepted value.
-    pub value: Option<Arc<StrongValue>>,
+    pub value: Option<Arc<V>>,
 }
 
-impl Default for Slot {
-    fn default() -> Slot {
-        Slot {
+impl<V> Default for Acceptor<V> {
+    fn default() -> Acceptor<V> {
+        Acceptor {
             promised: Ballot::ZERO,
             accepted: Ballot::ZERO,
             value: None,
@@ -39,7 +42,7 @@ pub struct Nack {
     pub promised: Ballot,
 }
 
-impl Slot {
+impl<V: PartialEq> Acceptor<V> {
     /// Promises a ballot: no lower one will be accepted from now on.
     ///
     /// # Errors
@@ -59,12 +62,7 @@ impl Slot {
     ///
     /// # Errors
     /// [`Nack`] when a higher ballot was promised, or another value was accepted under this one.
-    pub fn accept(
-        &mut self,
-        ballot: Ballot,
-        value: &Arc<StrongValue>,
-        rules: Rules,
-    ) -> Result<bool, Nack> {
+    pub fn accept(&mut self, ballot: Ballot, value: &Arc<V>, rules: Rules) -> Result<bool, Nack> {
         if ballot == self.accepted && ballot != Ballot::ZERO {
             let again = self.value.as_ref() != Some(value);
             if rules.broken(Mutant::DoubleBallot) {

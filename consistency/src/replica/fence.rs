@@ -133,6 +133,42 @@ impl Replica {
         Ok(())
     }
 
+    /// These shards are new here: they go by the rosters of their replicas, of which some may be new, too.
+    pub(super) fn keep_rosters_of(&mut self, turn: &Turn<'_>, shards: &[ShardId]) {
+        let was_looking = self.keeps_any_roster();
+        for shard in shards {
+            let voters = self.shards.get(shard).map(|held| held.voters.clone());
+            for (region, nodes) in voters.iter().flat_map(|it| it.regions()) {
+                if *region == self.me.region && nodes.len() >= REPLICAS_MIN {
+                    let kept = self.rosters.kept.entry(nodes.clone());
+                    kept.or_insert_with(|| Neighbours::first(nodes));
+                }
+                let known = self.rosters.kept.get(nodes).map(|it| it.known.clone());
+                if let Some(known) = known.filter(|it| it.version() > 0) {
+                    self.show_roster(*shard, *region, &known);
+                }
+            }
+        }
+        if !was_looking {
+            self.begin_looking(turn);
+        }
+    }
+
+    /// Whether this node is among those who keep some roster.
+    pub(super) fn keeps_any_roster(&self) -> bool {
+        let mut sets = self.rosters.kept.keys();
+        sets.any(|nodes| nodes.contains(&self.me.node))
+    }
+
+    /// The next heartbeats carry all rosters: a peer leaves out those of whose shards it holds none.
+    pub(super) fn tell_rosters_again(&mut self) {
+        if !self.rules.broken(Mutant::RostersNotToldAgain) {
+            for kept in self.rosters.kept.values_mut() {
+                kept.changed_at = self.next_ping + 1;
+            }
+        }
+    }
+
     /// The shards that exactly these nodes hold in some region, as far as this node holds them too.
     pub(super) fn shards_of(&self, nodes: &[NodeId]) -> Vec<(ShardId, RegionId)> {
         let region = nodes

@@ -158,6 +158,7 @@ impl Replica {
         peer.heard_at = Some(now);
         peer.answered_at = Some(now);
         peer.forget_conversation();
+        self.tell_configuration(turn, node);
         // Also who lost data: the peer may know a higher start than this one, and drop what it says.
         if self.standing != Standing::Voting {
             self.send(turn, node, Message::StartAsk);
@@ -269,6 +270,7 @@ impl Replica {
                 false => self.time.told(now).clock_ms,
             }),
             agreed_ms: self.time.told(now).agreed_ms,
+            configuration: self.version(),
         };
         let ping = heartbeat.ping;
         if let Some(peer) = self.peers.get_mut(&to) {
@@ -310,7 +312,8 @@ impl Replica {
     ) {
         let now = turn.now.monotonic;
         let last = self.peers.get(&from).and_then(|peer| peer.last_ping);
-        if last.is_some_and(|(last, _)| heartbeat.ping <= last) {
+        let is_old = last.is_some_and(|(last, _)| heartbeat.ping <= last);
+        if is_old || !self.hear_version(turn, from, heartbeat.configuration) {
             return;
         }
         if !self.hear_evictions(turn, from, heartbeat) {

@@ -141,7 +141,9 @@ pub(super) struct Peer {
     pub(super) told: bool,
     pub(super) votes: bool,
     pub(super) lost: bool,
-    /// It saw no more of this node than its store holds, but had lost data itself when it said so.
+    /// It saw no more of this node than its store holds.
+    pub(super) has_answered: bool,
+    /// It had lost data itself when it said so.
     pub(super) answered_lost: bool,
     /// Though it lost data, what its region decided about logs it knows.
     pub(super) remembers: bool,
@@ -215,6 +217,7 @@ impl Peer {
             told: false,
             votes: false,
             lost: false,
+            has_answered: false,
             answered_lost: false,
             remembers: false,
             merged: false,

@@ -134,10 +134,11 @@ impl Replica {
             let needed = !lost && !peer.shared.is_empty() && !self.has_all_of(*node, peer);
             (needed && !peer.is_voting(now)).then_some(*node)
         };
-        let silent: Vec<NodeId> = self.peers.iter().filter_map(silent).collect();
+        let mut silent: BTreeSet<NodeId> = self.peers.iter().filter_map(silent).collect();
+        silent.extend(self.deciders_unheard());
         match silent.is_empty() {
             true => Some(Obstacle::Fetching),
-            false => Some(Obstacle::Silent(silent)),
+            false => Some(Obstacle::Silent(silent.into_iter().collect())),
         }
     }
 
@@ -179,7 +180,7 @@ impl Replica {
             return;
         }
         self.ask_handovers(turn);
-        if self.all_handed_over() {
+        if self.all_handed_over() && self.deciders_unheard().is_empty() {
             self.vote_again(turn);
         }
     }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::effect::Note;
 use crate::key::{NodeId, ShardId};
+use crate::rules::Mutant;
 
 use super::Replica;
 use super::peer::Purpose;
@@ -20,6 +21,17 @@ impl Replica {
         let shards = self.shards.keys();
         self.refill
             .get_or_insert_with(|| shards.map(|shard| (*shard, BTreeSet::new())).collect());
+    }
+
+    /// These shards are new here, and have to be fetched too if data was lost; whether it was.
+    pub(super) fn refill_also(&mut self, shards: &[ShardId]) -> bool {
+        let Some(refill) = &mut self.refill else {
+            return false;
+        };
+        if !self.rules.broken(Mutant::NewShardsNotRefilled) {
+            refill.extend(shards.iter().map(|shard| (*shard, BTreeSet::new())));
+        }
+        true
     }
 
     /// What has to be fetched before it is shown: empty when nothing was lost.

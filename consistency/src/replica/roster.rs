@@ -62,8 +62,7 @@ pub(super) struct Waits {
 impl Replica {
     /// Looks after the rosters of this region from now on, if there are any.
     pub(super) fn begin_looking(&mut self, turn: &Turn<'_>) {
-        let mut sets = self.rosters.kept.keys();
-        if sets.any(|nodes| nodes.contains(&self.me.node)) {
+        if self.keeps_any_roster() {
             let now = turn.now.monotonic;
             (self.rosters.looked_at, self.rosters.awake_since) = (now, now);
             self.set_timer(now + Duration::from_millis(ROSTER_LOOK_MS), Timer::Roster);

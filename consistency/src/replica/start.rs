@@ -202,7 +202,7 @@ impl Stored {
         topology: &Topology,
         reader: &dyn Reader,
     ) -> Result<Stored, Damaged> {
-        let mut shards = shards_of(me.node, topology);
+        let mut shards = held_among(me.node, topology, topology.shards());
         let mut peers = peers_of(me.node, topology, &shards);
         let mut newest = Hlc::ZERO;
         read_named::<LogStates>(reader, layout::LOGS, |key, states| {
@@ -311,7 +311,12 @@ pub(super) fn read_named<T: Encode>(
     failed.map_or(Ok(()), Err)
 }
 
-fn shards_of(node: NodeId, topology: &Topology) -> BTreeMap<ShardId, Shard> {
+/// Those of some shards that a node holds, with nothing in them.
+pub(super) fn held_among(
+    node: NodeId,
+    topology: &Topology,
+    shards: impl Iterator<Item = ShardId>,
+) -> BTreeMap<ShardId, Shard> {
     let mut known = BTreeSet::new();
     let mut voters = |shard| {
         let voters = Voters::new(topology.replicas(shard));
@@ -321,7 +326,7 @@ fn shards_of(node: NodeId, topology: &Topology) -> BTreeMap<ShardId, Shard> {
         known.insert(voters.clone());
         voters
     };
-    let shards = topology.shards().map(|shard| (shard, voters(shard)));
+    let shards = shards.map(|shard| (shard, voters(shard)));
     let held = shards.filter(|(_, voters)| voters.contains(node));
     held.map(|(shard, voters)| (shard, Shard::new(voters)))
         .collect()
@@ -353,6 +358,7 @@ impl Replica {
         if self.standing == Standing::Lost {
             turn.note(Note::DataLost);
             turn.store(Family::Meta, layout::LOST.into(), &1u64);
+            self.deciding.forget_votes(turn);
             self.begin_refill();
         }
         if matches!(self.standing, Standing::Asking { .. }) {
@@ -469,6 +475,8 @@ impl Replica {
                 lost,
             },
         );
+        // It may have put a version off for this answer.
+        self.tell_configuration(turn, from);
     }
 
     /// Writes down what was seen of a peer.
@@ -521,6 +529,9 @@ impl Replica {
                 self.me.start = seen_start.saturating_add(1 + self.random.next() % START_STEP_MAX);
             }
             return;
+        }
+        if let Some(peer) = self.peers.get_mut(&from) {
+            peer.has_answered |= seen_start == self.me.start;
         }
         // An answer to an earlier start does not know what that start voted since. An answer to this one
         // names it: the question brought its number along.
@@ -619,6 +630,7 @@ impl Replica {
         self.set_timer(turn.now.monotonic, Timer::Answered);
         turn.note(Note::DataLost);
         turn.store(Family::Meta, layout::LOST.into(), &1u64);
+        self.deciding.forget_votes(turn);
         self.refuse_unreachable(turn);
     }
 

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::clock::{Hlc, Now};
 use crate::codec::Encode;
+use crate::configuration::Configuration;
 use crate::key::{KeyspaceId, NodeId, RegionId, ShardId};
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
@@ -86,6 +88,12 @@ pub struct Status {
     pub unsettled: usize,
     /// Logs whose ends the rosters name. Heartbeats carry them all, and none is ever dropped.
     pub ended_logs: usize,
+    /// The newest configuration that is known to be chosen.
+    pub configuration: Option<Arc<Configuration>>,
+    /// Whether every node reads a format with configurations.
+    pub may_configure: bool,
+    /// The deciders that do not answer or vote, if too few are left to decide the next configuration.
+    pub deciders_missed: Vec<NodeId>,
     /// Conflicts that were found here since the start, by keyspace.
     pub conflicts: BTreeMap<KeyspaceId, u64>,
     /// The last damaged record met, if any.
@@ -151,6 +159,9 @@ impl Replica {
                 .values()
                 .map(|it| it.known.ends().len())
                 .sum(),
+            configuration: self.configuration.clone(),
+            may_configure: self.may_configure(),
+            deciders_missed: self.deciders_missed(monotonic),
             conflicts: self.ledger.found.clone(),
             damage: self.damage.as_ref().map(ToString::to_string),
             repair: self.repair_progress(monotonic),

@@ -241,6 +241,7 @@ impl Bench {
             takes_more: true,
             clock_ms: None,
             agreed_ms: 0,
+            configuration: 0,
             ping: self.pings,
             echo: Some(Echo {
                 ping: echo,

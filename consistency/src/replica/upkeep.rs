@@ -25,6 +25,7 @@ impl Replica {
         self.settle_some(turn);
         self.drop_some(turn);
         self.look_after_repairs(turn);
+        self.look_after_chain(turn);
         self.schedule_upkeep(turn);
     }
 }

@@ -6,6 +6,7 @@
 //! listed there.
 
 pub(crate) mod cluster;
+mod configure;
 mod disk;
 mod play;
 mod post;

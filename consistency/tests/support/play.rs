@@ -1,4 +1,4 @@
-//! The commands of a script.
+//! The commands of a script; those about the configuration are in `configure.rs`.
 //!
 //! ```text
 //! cluster nodes=3                      start over with three nodes per region (a1 .. c3); one is the default
@@ -140,6 +140,9 @@ impl Play {
                 self.cluster.upgrade();
                 Vec::new()
             }
+            "propose" | "configurations" => {
+                super::configure::run(&mut self.cluster, self.shape, &words)
+            }
             "tick" => self.tick(words::duration(words.at(1))),
             "cut" | "down" | "isolate" | "heal" => self.connect(&words),
             "hold" | "held" | "deliver" | "drop" | "repeat" | "release" => self.mail(&words),
@@ -158,7 +161,16 @@ impl Play {
 
     fn start_over(&mut self, words: &Words<'_>) -> Vec<String> {
         words.allow(&[
-            "nodes", "regions", "keep", "bytes", "age", "page", "deleted", "homes", "format",
+            "nodes",
+            "regions",
+            "keep",
+            "bytes",
+            "age",
+            "page",
+            "deleted",
+            "homes",
+            "format",
+            "keyspaces",
         ]);
         let nodes = words.named("nodes").unwrap_or("1");
         let nodes = nodes.parse().expect("a number of nodes");
@@ -170,7 +182,7 @@ impl Play {
             ..Play::of((regions, nodes), self.rules)
         };
         let number = |name| words.named(name).map(|it| it.parse().expect("a number"));
-        if ["keep", "bytes", "age", "deleted", "homes"]
+        if ["keep", "bytes", "age", "deleted", "homes", "keyspaces"]
             .iter()
             .any(|name| words.named(name).is_some())
         {
@@ -189,6 +201,9 @@ impl Play {
             let mut topology = super::cluster::topology(regions, nodes);
             if let Some(homes) = number("homes") {
                 topology.keyspaces[0].regions.truncate(homes as usize);
+            }
+            if let Some(count) = number("keyspaces") {
+                topology.keyspaces.truncate(count as usize);
             }
             self.cluster = Cluster::keeping(retention, self.rules, topology);
         } else if let Some(format) = number("format") {

@@ -5,13 +5,16 @@
 //! * S7: no eventual or session read shows a strong write that is not chosen.
 //! * H1: no hybrid clock runs ahead by more than the bound of what its own wall clock or a majority of them ever did: one
 //!   wrong clock takes nobody along. Clocks that were ahead within two seconds of each other were so together.
+//! * C1: at most one configuration is told as chosen under each version.
 //! * A1: a node goes on in the logs that it has: there is a new one only after a start that ended before its peers had
 //!   answered. Only watched where that is sure to happen ([`Profile::stays_connected`](super::profile::Profile)).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use hansa_consistency::codec::Encode;
+use hansa_consistency::configuration::{Chain, Configuration};
 use hansa_consistency::key::{NodeId, Row, ShardId};
 use hansa_consistency::message::{Delegated, Envelope, Message};
 use hansa_consistency::quorum::{Tally, Voters};
@@ -32,6 +35,8 @@ pub struct Invariants {
     proposals: BTreeMap<(Row, Ballot), Proposal>,
     /// Per row, the etags of chosen values.
     chosen: BTreeMap<Row, BTreeSet<Bytes>>,
+    /// By their versions.
+    configurations: BTreeMap<u64, Arc<Configuration>>,
     violations: Vec<String>,
 }
 
@@ -63,6 +68,18 @@ impl Invariants {
             }) => {
                 self.proposed(&vote.row, *ballot, &executed.value);
                 self.count(topology, &vote.row, *ballot);
+            }
+            Message::Chain(Chain::Chosen(chosen)) => {
+                let version = chosen.version;
+                if self
+                    .configurations
+                    .entry(version)
+                    .or_insert_with(|| chosen.clone())
+                    != chosen
+                {
+                    self.violations
+                        .push(format!("C1: two configurations of version {version}"));
+                }
             }
             _ => {}
         }

@@ -57,6 +57,9 @@ pub struct Profile {
     pub stays_connected: bool,
     /// Nodes that start from then on hear that all read format 2, microseconds of the run.
     pub upgraded_us: u64,
+    /// About so often some node proposes the next configuration, microseconds; 0 for never. The nodes' files have one keyspace then,
+    /// and configurations add the others.
+    pub configure_us: u64,
     /// Syncs do nothing. Only a mutant's disks are like that.
     pub lying_sync: bool,
     /// The sequence file is not synced with votes. Only a mutant's.
@@ -107,10 +110,14 @@ impl Profile {
             profile.compare_us = 700_000;
             bent = Shape::drawn(seed);
         }
+        if shape == Some(Shape::Configured) {
+            profile.configure_us = 300_000;
+            bent = Shape::drawn(seed);
+        }
         if let Some(shape) = bent {
             shape.bend(&mut profile);
         }
-        if seed.is_multiple_of(4) && !profile.stays_connected {
+        if seed.is_multiple_of(4) && !profile.stays_connected && profile.configure_us == 0 {
             profile.upgraded_us = profile.load_us / 2;
         }
         profile
@@ -159,6 +166,7 @@ impl Profile {
             idle_regions: usize::MAX,
             stays_connected: false,
             upgraded_us: 0,
+            configure_us: 0,
             lying_sync: false,
             sequence_late: false,
             hides_pending: false,
@@ -227,6 +235,8 @@ pub enum Shape {
     OldNeighbours,
     /// One region of five nodes that are cut off from each other, so that some miss what the others decide.
     Five,
+    /// As the seed has it, while nodes compete for the next configuration, and keyspaces are added.
+    Configured,
 }
 
 /// Seeds draw among so many shapes, the first ones. One that comes later is only asked for, so that a seed goes on to stand for
@@ -450,8 +460,8 @@ impl Shape {
             Shape::Forgetting => Shape::forget(profile),
             Shape::Pairs => Shape::pair(profile),
             Shape::Astray => Shape::stray(profile),
-            // Which type, the seed says: see `Profile::of`.
-            Shape::Types => {}
+            // The seed says the rest: see `Profile::of`.
+            Shape::Types | Shape::Configured => {}
             Shape::Old => Shape::age(profile),
             Shape::OldNeighbours => Shape::age_neighbours(profile),
             Shape::Five => Shape::crowd(profile),

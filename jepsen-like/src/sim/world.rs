@@ -33,6 +33,7 @@ use crate::random::Random;
 use crate::workload::{Generator, keyspaces};
 
 mod answers;
+mod configure;
 mod end;
 pub(super) use end::too_many_lost;
 
@@ -73,6 +74,8 @@ pub enum Todo {
     Resume(NodeId),
     /// Somebody has a node compare its rows with all others'.
     Compare,
+    /// Some node proposes the next configuration.
+    Configure,
 }
 
 /// Time between a client and a node of its region, microseconds.
@@ -270,6 +273,9 @@ impl World {
         if self.profile.compare_us > 0 {
             self.after(self.profile.compare_us, Todo::Compare);
         }
+        if self.profile.configure_us > 0 {
+            self.after(self.profile.configure_us, Todo::Configure);
+        }
         for (at, fault) in Nemesis::schedule(&mut self.random, &self.profile, &ids) {
             self.after(at, Todo::Fault(fault));
         }
@@ -347,6 +353,7 @@ impl World {
             Todo::Healed => self.note_healed(),
             Todo::Resume(node) => self.resume(node),
             Todo::Compare => self.compare(),
+            Todo::Configure => self.configure(),
             Todo::Link(node, peer, up) => self.feed(
                 node,
                 match up {
@@ -565,7 +572,7 @@ impl World {
 
     fn restart(&mut self, id: NodeId) {
         let seed = self.random.below(u64::MAX);
-        let (topology, rules, now) = (self.topology.clone(), self.rules, self.now_us);
+        let (topology, rules, now) = (self.topology_of_files(), self.rules, self.now_us);
         let hides = self.profile.hides_pending;
         let Some(node) = self.nodes.get_mut(&id).filter(|n| n.replica.is_none()) else {
             return;
@@ -585,8 +592,9 @@ impl World {
             return;
         }
         self.feed(id, Event::Started);
-        // Only regions with several replicas do anything else in that format.
-        if self.profile.replicas > 1 && now >= self.profile.upgraded_us {
+        // Nothing else is different in that format.
+        let differs = self.profile.replicas > 1 || self.profile.configure_us > 0;
+        if differs && now >= self.profile.upgraded_us {
             self.feed(id, Event::Format(FORMAT_CONTINUED));
         }
         let peers: Vec<NodeId> = self.nodes.keys().copied().filter(|n| *n != id).collect();

@@ -48,11 +48,13 @@ pub(super) fn claim(message: &Message) -> Claim {
         | Message::StartAsk
         | Message::StartAnswer { .. } => Claim::Stored,
         Message::Roster(decree) if !decree.is_vote() => Claim::Stored,
+        Message::Chain(word) if !word.is_vote() => Claim::Stored,
         Message::Forwarded { result, .. } => outcome(result),
         // The group's number must not be given a second time after a crash.
         Message::Combine { errand, .. } if errand.eventual.is_none() => Claim::Clock,
         Message::Heartbeat(_)
         | Message::Roster(_)
+        | Message::Chain(_)
         | Message::Combine { .. }
         | Message::Promised { .. }
         | Message::Accepted { .. }

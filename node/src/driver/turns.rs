@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hansa_consistency::configuration::Configuration;
 use hansa_consistency::effect::{Effect, Note};
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, OpId};
@@ -69,6 +70,8 @@ pub(super) struct Turns {
     waiting: BTreeMap<OpId, Open>,
     /// Peers whose link stands.
     links: BTreeSet<NodeId>,
+    /// The configuration by which the topology of `config` was made, if it is not that of the file.
+    configuration: Option<Arc<Configuration>>,
     /// What the node said to itself without having to wait.
     to_self: VecDeque<Envelope>,
     /// Set while writes are refused.
@@ -108,6 +111,7 @@ impl Turns {
             open: Group::new(1, 0),
             waiting: BTreeMap::new(),
             links: BTreeSet::new(),
+            configuration: None,
             to_self: VecDeque::new(),
             failure: None,
             deferred: Vec::new(),
@@ -213,6 +217,7 @@ impl Turns {
             Event::LinkDown(node) => {
                 self.links.remove(node);
             }
+            Event::Configuration(chosen) => self.configuration = Some(Arc::clone(chosen)),
             // Answered already.
             Event::Cancelled { id } if self.waiting.remove(id).is_none() => return,
             _ => {}
@@ -329,7 +334,7 @@ impl Turns {
 
     fn note(&mut self, note: Note) {
         self.around.observer.note(note);
-        if matches!(note, Note::VotesAgain | Note::DataLost) {
+        if matches!(note, Note::VotesAgain | Note::DataLost | Note::Configured) {
             self.publish_at = Duration::ZERO;
         }
     }
@@ -604,6 +609,9 @@ impl Turns {
         self.failure = None;
         self.set_condition(Condition::Serving);
         self.step(Event::Started);
+        if let Some(chosen) = self.configuration.clone() {
+            self.step(Event::Configuration(chosen));
+        }
         for node in self.links.clone() {
             self.step(Event::LinkUp(node));
         }

@@ -38,7 +38,8 @@ impl NodeAdmin {
 
     /// The shards of a keyspace that this node holds.
     fn held(&self, keyspace: KeyspaceId) -> impl Iterator<Item = ShardId> + '_ {
-        let topology = self.edge.names.topology();
+        let names = self.edge.names();
+        let topology = names.topology();
         let shards = topology
             .keyspace(keyspace)
             .map_or(0, |policy| policy.shards);
@@ -48,7 +49,7 @@ impl NodeAdmin {
 
     /// How the node is. Who asks shows by that whether it speaks plain text.
     pub(crate) fn status_reply(&self, asker: &Who) -> v1::StatusReply {
-        let (edge, names) = (&self.edge, &self.edge.names);
+        let (edge, names) = (&self.edge, &self.edge.names());
         let (status, disk) = (edge.driver.status(), edge.driver.condition());
         let answers = edge.disk_answers();
         let keyspaces = (0..).map(KeyspaceId).zip(names.keyspaces());
@@ -109,9 +110,10 @@ impl NodeAdmin {
 
     /// Why a node that lost data does not vote yet.
     fn awaiting(&self, obstacle: &Obstacle) -> String {
+        let names = self.edge.names();
         let named = |nodes: &[NodeId]| {
-            let names = nodes.iter().map(|node| self.edge.names.node_name(*node));
-            names.collect::<Vec<_>>().join(", ")
+            let each = nodes.iter().map(|node| names.node_name(*node));
+            each.collect::<Vec<_>>().join(", ")
         };
         match obstacle {
             Obstacle::Fetching => {
@@ -133,7 +135,7 @@ impl NodeAdmin {
     }
 
     fn peer(&self, peer: &replica::PeerStatus) -> v1::PeerStatus {
-        let names = &self.edge.names;
+        let names = &self.edge.names();
         let millis = |age: Duration| age.as_nanos().div_ceil(1_000_000) as u64;
         v1::PeerStatus {
             node: names.node_name(peer.node).to_owned(),
@@ -150,13 +152,13 @@ impl NodeAdmin {
     }
 
     pub(crate) fn hot_keys_reply(&self, asker: &Asker) -> v1::HotKeysReply {
-        let mut keys = self.edge.hot.hottest(&self.edge.names, Instant::now());
+        let mut keys = self.edge.hot.hottest(&self.edge.names(), Instant::now());
         keys.retain(|it| self.edge.shows(asker, &it.keyspace, &it.key));
         v1::HotKeysReply { keys }
     }
 
     pub(crate) fn topology_reply(&self) -> v1::TopologyReply {
-        let names = &self.edge.names;
+        let names = &self.edge.names();
         let node_infos = |region: usize| {
             let nodes = names.nodes().iter();
             let nodes = nodes.filter(move |node| usize::from(node.region.0) == region);
@@ -176,6 +178,8 @@ impl NodeAdmin {
             epoch: names.epoch(),
             digest: format!("{:032x}", names.digest()),
             default_levels_version: self.edge.defaults.version(),
+            configuration_version: names.version(),
+            may_apply: self.edge.driver.status().may_configure,
             regions: regions
                 .map(|(at, name)| v1::RegionInfo {
                     name: name.clone(),
@@ -211,7 +215,7 @@ impl NodeAdmin {
         name: &str,
         with_shards: bool,
     ) -> Result<v1::KeyspaceDigest, Failure> {
-        let cluster = self.edge.names.cluster();
+        let cluster = self.edge.names().cluster();
         let (mut sum, mut shards) = (0u128, Vec::new());
         for shard in self.held(id) {
             let digest = self.edge.driver.digest(shard).await;
@@ -247,12 +251,12 @@ impl NodeAdmin {
             let message = "all rows could not be read before the deadline: ask for one keyspace, \
                            give more time, or ask when no other digest is being computed";
             let refusal = Refusal::not_applied(Reason::DeadlineExceeded, message);
-            Err(Failure::of(self.edge.names.cluster(), refusal))
+            Err(Failure::of(self.edge.names().cluster(), refusal))
         })
     }
 
     async fn digests_now(&self, request: v1::DigestRequest) -> Result<v1::DigestReply, Failure> {
-        let names = &self.edge.names;
+        let names = &self.edge.names();
         if !request.keyspace.is_empty() && names.keyspace(&request.keyspace).is_none() {
             return Err(Failure::unknown_keyspace());
         }
@@ -365,10 +369,9 @@ impl Admin for NodeAdmin {
         &self,
         request: Request<v1::EvictRegionRequest>,
     ) -> Result<Response<v1::EvictRegionReply>, Status> {
+        let names = self.edge.names();
         let asker = self.edge.asker(&request);
-        let known = self
-            .edge
-            .names
+        let known = names
             .regions()
             .iter()
             .find(|it| **it == request.get_ref().region);

@@ -13,6 +13,7 @@ use super::status::Failure;
 use crate::access::Asker;
 use crate::audit::{Call, Event, Head, timestamp};
 use crate::cipher::fingerprint;
+use crate::cipher::sha256;
 use crate::limits::{AUDIT_INTERVAL, WITNESS_INTERVAL};
 use crate::mutant::{DiskMutant, DiskRules};
 
@@ -140,18 +141,24 @@ impl Edge {
 
     /// The last lines of a start.
     pub(crate) async fn finish_audit(self: &Arc<Edge>) {
-        let events = self.witnessed().chain([Event::new("stop", None)]).collect();
+        let mut events = self.witnessed();
+        events.push(Event::new("stop", None));
         // As above.
         let _ = self.write_audit(events).await;
     }
 
     /// What has a line whenever it changes.
     fn facts(&self) -> Vec<(&'static str, String)> {
-        let refused = Some(self.border.refused()).filter(|it| *it > 0);
+        let refused = Some(self.border().refused()).filter(|it| *it > 0);
         let identity = self.safeguards.certs.as_ref().and_then(|it| it.identity());
         let certificate = identity.and_then(|it| {
             let until = timestamp(it.ends_at.unsigned_abs());
             Some(format!("{}, until {until}", fingerprint(it.certificate())?))
+        });
+        let names = self.names();
+        let configuration = names.configuration().map(|it| {
+            let sum = sha256(&it.description);
+            format!("epoch {}, sha256 {sum}", names.epoch())
         });
         let facts = [
             (
@@ -159,6 +166,7 @@ impl Edge {
                 Some(format!("version {}", env!("CARGO_PKG_VERSION"))),
             ),
             ("use_certificate", certificate),
+            ("use_configuration", configuration),
             (
                 "use_access",
                 self.access.version().map(|it| format!("version {it}")),
@@ -175,20 +183,22 @@ impl Edge {
     }
 
     /// Where the logs end of the other nodes of this region, and of those that are alone in theirs: a hash tells nothing.
-    fn witnessed(&self) -> impl Iterator<Item = Event> {
-        let regions = self.names.topology().regions.iter();
+    fn witnessed(&self) -> Vec<Event> {
+        let names = self.names();
+        let regions = names.topology().regions.iter();
         let near = regions.filter(|(region, nodes)| **region == self.region() || nodes.len() == 1);
         near.flat_map(|(_, nodes)| nodes)
             .filter_map(|node: &NodeId| {
                 let known = self.heard.of(*node).filter(|it| it.audit_line > 0)?;
                 Some(Event::witness(
-                    self.names.node_name(*node),
+                    names.node_name(*node),
                     Head {
                         n: known.audit_line,
                         hash: known.audit_hash,
                     },
                 ))
             })
+            .collect()
     }
 
     pub(super) async fn audit_page(
@@ -199,7 +209,7 @@ impl Edge {
         if asker.region != self.region() {
             let refused = Failure::residency(
                 "this node's audit log",
-                vec![self.names.region_name(self.region()).to_owned()],
+                vec![self.names().region_name(self.region()).to_owned()],
             );
             self.count(asker, "audit", None, refused.reason);
             return Err(refused);
@@ -250,8 +260,8 @@ mod tests {
     fn nothing_is_done_that_the_log_does_not_have() {
         let is_left_undone = async || {
             let (node, no_folder) = (run(ALONE).await, tempfile::NamedTempFile::new().unwrap());
+            let names = &node.edge.names();
             let Edge {
-                names,
                 node,
                 opened,
                 driver,

@@ -137,7 +137,11 @@ pub fn joined(pages: &[v1::ShardPage]) -> Result<Vec<v1::ShardPage>, DecodeError
 }
 
 /// The rows of a page for a keyspace, and the cluster that they are of.
-fn rows_of(target: Target<'_>, page: &Bytes) -> Result<(ClusterId, Vec<(Row, State)>), Failure> {
+fn rows_of(
+    target: Target,
+    policy: &Keyspace,
+    page: &Bytes,
+) -> Result<(ClusterId, Vec<(Row, State)>), Failure> {
     let unreadable = |error: DecodeError| Failure::invalid("page", error.to_string());
     let mut input = Decoder::record(page).map_err(unreadable)?;
     let cluster = ClusterId(input.number("cluster").map_err(unreadable)?);
@@ -145,7 +149,7 @@ fn rows_of(target: Target<'_>, page: &Bytes) -> Result<(ClusterId, Vec<(Row, Sta
     while !input.is_empty() {
         let (name, state) = next_row(&mut input).map_err(unreadable)?;
         let row = target.any_row(&name.partition, &name.sort, name.element.as_deref())?;
-        if !target.policy.holds(&row).is_some_and(|it| state.fits(it)) {
+        if !policy.holds(&row).is_some_and(|it| state.fits(it)) {
             let message = "holds rows of another type than the keyspace";
             return Err(Failure::wrong_type("page", message));
         }
@@ -162,7 +166,7 @@ fn rows_of(target: Target<'_>, page: &Bytes) -> Result<(ClusterId, Vec<(Row, Sta
 impl Edge {
     /// Whether this node holds a replica of a shard.
     pub(super) fn holds(&self, shard: ShardId) -> bool {
-        let replicas = self.names.topology().replicas(shard);
+        let replicas = self.names().topology().replicas(shard);
         replicas.values().flatten().any(|node| *node == self.node)
     }
 
@@ -175,7 +179,7 @@ impl Edge {
     ) -> Result<KeyspaceId, Failure> {
         let id = self.target(keyspace)?.id;
         self.require(asker, did, Need::to(Verb::Backup).of(id, b""))?;
-        if self.names.holds_keys(id) {
+        if self.names().holds_keys(id) {
             self.require(asker, did, Need::to(Verb::Erase).of(id, b""))?;
         }
         Ok(id)
@@ -187,7 +191,7 @@ impl Edge {
         request: v1::ReadShardRequest,
     ) -> Result<Pages, Failure> {
         let target = self.target(&request.keyspace)?;
-        if self.names.holds_keys(target.id) && !request.keys {
+        if self.names().holds_keys(target.id) && !request.keys {
             return Err(Failure::invalid(
                 "keyspace",
                 "holds the keys of data subjects, which belong into no backup",
@@ -202,7 +206,7 @@ impl Edge {
                 Failure::invalid("shard", message)
             })?,
         };
-        let refused = |refusal| Failure::of(self.names.cluster(), refusal);
+        let refused = |refusal| Failure::of(self.names().cluster(), refusal);
         if !self.holds(shard) {
             let message = "this node holds no replica of the shard: ask another node";
             return Err(refused(Refusal::not_applied(Reason::NotHere, message)));
@@ -222,7 +226,7 @@ impl Edge {
                     Err(_) => ControlFlow::Break(()),
                 }
             };
-            let cluster = edge.names.cluster();
+            let cluster = edge.names().cluster();
             let mut each = |page| send(Ok(page));
             let mut read = match request.undecided {
                 true => read_undecided(&*view, cluster, shard, &mut each),
@@ -266,10 +270,15 @@ impl Edge {
             let message = "is damaged, its checksum does not hold: give it back as it was read";
             return Err(Failure::invalid("page", message));
         }
-        let (cluster, rows) = rows_of(target, &request.page)?;
+        let names = self.names();
+        let policy = names
+            .topology()
+            .keyspace(target.id)
+            .ok_or_else(Failure::unknown_keyspace)?;
+        let (cluster, rows) = rows_of(target, policy, &request.page)?;
         // Merged in here they would be hidden, and where they may not be.
         let mut keys = rows.iter().filter_map(|(row, _)| row.parts());
-        if keys.any(|it| self.names.part_for(target.id, &it.partition) != target.id) {
+        if keys.any(|it| names.part_for(target.id, &it.partition) != target.id) {
             let message = "holds keys that live in another part here: restore it into a cluster with the old topology, then export and import";
             return Err(Failure::invalid("page", message));
         }
@@ -278,7 +287,7 @@ impl Edge {
         let within = within.map_or(Duration::from_millis(DEADLINE_DEFAULT_MS), wire::in_time);
         let deadline = self.driver.now().monotonic + within.min(most);
         let _room = self.backup_room.acquire().await;
-        let merge = |(row, state)| self.merge_row(target.policy, deadline, (row, cluster, state));
+        let merge = |(row, state)| self.merge_row(policy, deadline, (row, cluster, state));
         let mut merging: FuturesUnordered<_> = rows.into_iter().map(merge).collect();
         // One row that can not come in keeps no other one out.
         let mut failed = None;
@@ -301,7 +310,7 @@ impl Edge {
         deadline: Duration,
         (row, cluster, state): (Row, ClusterId, State),
     ) -> Result<(), Failure> {
-        if self.names.holds_keys(row.shard().keyspace)
+        if self.names().holds_keys(row.shard().keyspace)
             && !self.takes_key(&row, state.bytes(), deadline).await?
         {
             return Ok(());

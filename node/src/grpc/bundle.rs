@@ -12,7 +12,7 @@ use hansa_proto::v1::atomic_condition::Expect as WireExpect;
 use super::status::Failure;
 use super::wire::{self, Target};
 
-impl Target<'_> {
+impl Target {
     pub(super) fn is_bundle(&self) -> bool {
         self.policy.value_type == ValueType::Bundle
     }

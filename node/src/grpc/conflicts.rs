@@ -40,10 +40,11 @@ impl Edge {
         asker: &Asker,
         request: v1::ConflictsRequest,
     ) -> Result<v1::ConflictsReply, Failure> {
+        let names = self.names();
         let keyspace = match request.keyspace.as_str() {
             "" => None,
             name => {
-                let known = self.names.keyspace(name);
+                let known = names.keyspace(name);
                 Some(known.ok_or_else(Failure::unknown_keyspace)?.0)
             }
         };
@@ -56,7 +57,7 @@ impl Edge {
             after: request.after,
             now: self.hlc(),
         };
-        let refused = |refusal| Failure::of(self.names.cluster(), refusal);
+        let refused = |refusal| Failure::of(names.cluster(), refusal);
         let unread = |error: &dyn std::fmt::Display| {
             let message = format!("the ledger can not be read here: {error}; ask another node");
             refused(Refusal::not_applied(Reason::StoreFailed, message))
@@ -133,9 +134,10 @@ impl Edge {
 
     /// A conflict as it is told, if it is wanted and may be shown.
     fn shown(&self, conflict: &Conflict, wanted: &Wanted) -> Option<v1::Conflict> {
+        let names = self.names();
         let (row, id) = (&conflict.row, conflict.id());
         let keyspace = row.shard().keyspace;
-        let whole = self.names.keyspace_names(keyspace)?.part_of;
+        let whole = names.keyspace_names(keyspace)?.part_of;
         let asked_for = wanted
             .keyspace
             .is_none_or(|it| it == keyspace || Some(it) == whole)
@@ -145,7 +147,7 @@ impl Edge {
         if !(asked_for && shows) {
             return None;
         }
-        let name = self.names.keyspace_name(keyspace);
+        let name = names.keyspace_name(keyspace);
         let parts = row
             .parts()
             .filter(|it| self.shows(&wanted.asker, name, &it.partition))?;
@@ -172,17 +174,16 @@ impl Edge {
     }
 
     fn side(&self, stamp: &Stamp, deleted: bool, expires_at: Hlc) -> v1::ConflictSide {
+        let names = self.names();
         let (node, strong): (NodeId, bool) = match stamp.tag {
             Tag::Entry(dot) => (dot.origin.node, false),
             Tag::Strong(ballot, _) => (ballot.origin.node, true),
         };
         // Of a backup's rows it may be a node of another cluster.
-        let region = self.names.node_names(node).map(|node| node.region);
+        let region = names.node_names(node).map(|node| node.region);
         v1::ConflictSide {
-            region: region
-                .map_or("?", |it| self.names.region_name(it))
-                .to_owned(),
-            node: self.names.node_name(node).to_owned(),
+            region: region.map_or("?", |it| names.region_name(it)).to_owned(),
+            node: names.node_name(node).to_owned(),
             hlc: stamp.hlc.0,
             strong,
             deleted,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hansa_consistency::request::{Command, Level, Reason, Refusal};
+use hansa_consistency::topology::ValueType;
 use hansa_proto::v1;
 
 use super::documents::Document;
@@ -46,8 +47,8 @@ impl Document for Chosen {
 
 impl Edge {
     /// Where a request wants to go, with the default level that counts now.
-    pub(super) fn target(&self, keyspace: &str) -> Result<Target<'_>, Failure> {
-        let target = wire::target(&self.names, keyspace)?;
+    pub(super) fn target(&self, keyspace: &str) -> Result<Target, Failure> {
+        let target = wire::target(&self.names(), keyspace)?;
         Ok(Target {
             default_level: self.defaults.of(target.id),
             ..target
@@ -58,12 +59,14 @@ impl Edge {
     /// that took it knows, and only as long as it applied the same one.
     pub(super) fn same_default(
         &self,
-        target: Target<'_>,
+        target: Target,
         command: &Command,
         options: Option<&v1::RequestOptions>,
     ) -> Result<(), Failure> {
-        // These have one level that they can have.
-        let fixed = target.is_strong_only() || matches!(command, Command::CompareAndSet(..));
+        // These have one level that they can have; a configuration may have made a keyspace strong only since the first attempt.
+        let was_strong_only = target.is_strong_only()
+            && (target.policy.value_type == ValueType::Bundle || self.names().version() == 0);
+        let fixed = was_strong_only || matches!(command, Command::CompareAndSet(..));
         let unnamed = i32::from(v1::Level::Unspecified);
         let id = options.and_then(|it| it.request_id.as_ref());
         let Some(id) = id.filter(|it| it.attempt > 0 && it.first_level == unnamed && !fixed) else {
@@ -73,13 +76,13 @@ impl Edge {
         if !is_said(id) && is_after(id, since) {
             return Ok(());
         }
-        if id.first_node == self.names.node_name(self.node) && id.issued_hlc > since.0 {
+        if id.first_node == self.names().node_name(self.node) && id.issued_hlc > since.0 {
             return Ok(());
         }
         let message = "the first attempt named no level, and it is not known here which one it had: read, then decide; \
                        writes that name their level can be repeated";
         let refusal = Refusal::maybe_applied(Reason::UnknownOutcome, message);
-        Err(Failure::of(self.names.cluster(), refusal))
+        Err(Failure::of(self.names().cluster(), refusal))
     }
 
     /// Chooses the default level of a keyspace. Other nodes apply it a moment later.
@@ -114,7 +117,7 @@ impl Edge {
 }
 
 /// The level that a request names; `None` for that of the topology file.
-fn wanted(target: Target<'_>, word: &str) -> Result<Option<Level>, Failure> {
+fn wanted(target: Target, word: &str) -> Result<Option<Level>, Failure> {
     if word.is_empty() {
         return Ok(None);
     }

@@ -92,8 +92,9 @@ fn unreachable(cause: Failure) -> Failure {
 impl Edge {
     /// Whether values of a keyspace, or of one of its parts, are encrypted.
     pub(super) fn encrypts(&self, id: KeyspaceId) -> bool {
-        let mut all = self.names.parts(id).map(|(part, _)| part).chain([id]);
-        all.any(|it| self.names.keys_of(it).is_some())
+        let names = self.names();
+        let mut all = names.parts(id).map(|(part, _)| part).chain([id]);
+        all.any(|it| names.keys_of(it).is_some())
     }
 
     /// Encrypts the values of a request to this keyspace or part. A new subject gets a key.
@@ -104,7 +105,7 @@ impl Edge {
         deadline: Duration,
     ) -> Result<(), Failure> {
         let written = values(body).filter(|(_, values)| !values.is_empty());
-        let Some((keys, (subject, values))) = self.names.keys_of(id).zip(written) else {
+        let Some((keys, (subject, values))) = self.names().keys_of(id).zip(written) else {
             return Ok(());
         };
         let most = VALUE_BYTES_MAX - ADDED_BYTES;
@@ -119,7 +120,7 @@ impl Edge {
             .await
             .map_err(unreachable)?;
         for (sort, value) in values {
-            *value = key.encrypt((self.names.keyspace_name(id), sort), value);
+            *value = key.encrypt((self.names().keyspace_name(id), sort), value);
         }
         Ok(())
     }
@@ -181,8 +182,9 @@ impl Edge {
         stored: Vec<Bytes>,
         deadline: Duration,
     ) -> Result<Vec<Bytes>, Failure> {
-        let id = self.names.part_for(id, subject);
-        let Some(keys) = self.names.keys_of(id) else {
+        let names = self.names();
+        let id = names.part_for(id, subject);
+        let Some(keys) = names.keys_of(id) else {
             return Ok(stored);
         };
         let foreign = || {
@@ -209,7 +211,7 @@ impl Edge {
         let Some(key) = key else {
             return Ok(Vec::new());
         };
-        let place = (self.names.keyspace_name(id), sort);
+        let place = (names.keyspace_name(id), sort);
         let left = stored.iter().filter(|it| key.is_of(it));
         left.map(|it| key.decrypt(place, it).ok_or_else(foreign))
             .collect()
@@ -217,7 +219,7 @@ impl Edge {
 
     /// The row of a subject's key.
     pub(super) fn key_row(&self, keys: KeyspaceId, subject: &[u8]) -> Result<Row, Failure> {
-        wire::target(&self.names, self.names.keyspace_name(keys))?.any_row(subject, b"", None)
+        wire::target(&self.names(), self.names().keyspace_name(keys))?.any_row(subject, b"", None)
     }
 
     async fn key_to_write(

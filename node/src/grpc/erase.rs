@@ -25,7 +25,7 @@ impl Edge {
         within: Option<Duration>,
     ) -> Result<v1::EraseReply, Failure> {
         let keys = self.target(&request.keys).map_err(|it| it.at("keys"))?.id;
-        if !self.names.holds_keys(keys) {
+        if !self.names().holds_keys(keys) {
             return Err(Failure::invalid(
                 "keys",
                 "name a keyspace of type keys: see `hansa keyspace list`",
@@ -68,9 +68,10 @@ impl Edge {
 
     /// The keyspaces and parts in which a subject's values are under its key.
     fn encrypted_by(&self, keys: KeyspaceId, subject: &[u8]) -> Vec<String> {
-        let all = (0..).map(KeyspaceId).zip(self.names.keyspaces());
+        let names = self.names();
+        let all = (0..).map(KeyspaceId).zip(names.keyspaces());
         let own = all.filter(|(id, it)| {
-            it.encrypted_by == Some(keys) && self.names.part_for(*id, subject) == *id
+            it.encrypted_by == Some(keys) && names.part_for(*id, subject) == *id
         });
         own.map(|(_, it)| it.name.clone()).collect()
     }

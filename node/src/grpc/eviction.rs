@@ -14,8 +14,9 @@ impl Edge {
         &self,
         request: &v1::EvictRegionRequest,
     ) -> Result<(), Failure> {
+        let names = self.names();
         let refused = |message: String| Err(Failure::invalid("region", message));
-        let Some(region) = self.names.region(&request.region) else {
+        let Some(region) = names.region(&request.region) else {
             return refused("the topology names no such region".to_owned());
         };
         let driver = &self.driver;
@@ -25,7 +26,7 @@ impl Edge {
         }
         let of_it = |peer: &&PeerStatus| peer.region == region;
         let answering = status.peers.iter().filter(of_it).filter(|it| it.reachable);
-        let answering: Vec<&str> = answering.map(|it| self.names.node_name(it.node)).collect();
+        let answering: Vec<&str> = answering.map(|it| names.node_name(it.node)).collect();
         if !answering.is_empty() {
             let nodes = answering.join(", ");
             return refused(format!("{nodes} of it answers: stop its nodes first"));

@@ -17,7 +17,7 @@ use crate::residency::barred_by;
 /// Every call that is not one of `Kv`: its path, its name in the audit log and over HTTP, and the verb that it needs at least.
 /// What does not stand here is refused. Calls about a keyspace, and those that may change something, ask once more.
 #[rustfmt::skip]
-const CALLS: [(&str, &str, Verb); 19] = [
+const CALLS: [(&str, &str, Verb); 20] = [
     ("/hansa.v1.Admin/Status", "status", Verb::Status),
     ("/hansa.v1.Admin/Topology", "topology", Verb::Status),
     ("/hansa.v1.Admin/Conflicts", "conflicts", Verb::Status),
@@ -31,6 +31,7 @@ const CALLS: [(&str, &str, Verb); 19] = [
     ("/hansa.v1.Admin/Drain", "drain", Verb::Operate),
     ("/hansa.v1.Admin/ReadShard", "read_shard", Verb::Backup),
     ("/hansa.v1.Admin/MergePage", "merge_page", Verb::Backup),
+    ("/hansa.v1.Cluster/ApplyTopology", "apply_topology", Verb::Access),
     ("/hansa.v1.Security/Access", "access", Verb::Access),
     ("/hansa.v1.Security/SetAccess", "set_access", Verb::Access),
     ("/hansa.v1.Security/Residency", "residency", Verb::Audit),
@@ -103,7 +104,7 @@ impl Edge {
 
     /// Whether somebody may do this, and here.
     pub(super) fn permit(&self, asker: &Asker, need: Need<'_>) -> Result<(), Failure> {
-        let names = &self.names;
+        let names = &self.names();
         asker.check(names, need)?;
         let name = need.rows.map_or("", |(id, _)| names.keyspace_name(id));
         if need.touches_keys(names) {
@@ -135,7 +136,8 @@ impl Edge {
 
     /// Whether a list for operators may name a row: only to who could get it.
     pub(super) fn shows(&self, asker: &Asker, keyspace: &str, key: &[u8]) -> bool {
-        let known = self.names.keyspace(keyspace);
+        let names = self.names();
+        let known = names.keyspace(keyspace);
         known.is_some_and(|(id, ..)| self.permit(asker, Need::to(Verb::Get).of(id, key)).is_ok())
     }
 }

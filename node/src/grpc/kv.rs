@@ -44,12 +44,19 @@ impl Edge {
     /// The header of a reply that reached this level.
     pub(super) fn header_at(&self, level: v1::Level, reply: &request::Reply) -> v1::ReplyHeader {
         let (context, hlc) = (&reply.context, reply.hlc);
-        wire::header(&self.names, self.node, level, context, hlc, &reply.receipt)
+        wire::header(
+            &self.names(),
+            self.node,
+            level,
+            context,
+            hlc,
+            &reply.receipt,
+        )
     }
 
     async fn write(
         &self,
-        target: Target<'_>,
+        target: Target,
         (command, ttl): (Command, Option<Duration>),
         options: Option<v1::RequestOptions>,
         default_level: Level,
@@ -62,7 +69,7 @@ impl Edge {
         self.hot.note(&command);
         self.same_default(target, &command, options.as_ref())?;
         let now = self.driver.now();
-        let mut options = wire::options(&self.names, now, options, default_level, within)?;
+        let mut options = wire::options(&self.names(), now, options, default_level, within)?;
         if options.is_lowered() {
             let message = "a write is never lowered: name level eventual, session or strong";
             return Err(Failure::level_not_supported(message));
@@ -93,8 +100,9 @@ impl Edge {
             request.field.as_ref(),
         )?;
         let (now, default) = (self.driver.now(), target.default_level);
-        let options = wire::options(&self.names, now, request.options, default, within)?;
-        let regions = &target.policy.regions;
+        let names = self.names();
+        let options = wire::options(&names, now, request.options, default, within)?;
+        let regions = names.holders(target.id);
         let served = self.read(&options, regions, Command::Get(row)).await?;
         let header = Some(self.read_header(&served));
         let (found, etag, expires_at_ms) = read(served.reply.answer)?;
@@ -245,7 +253,7 @@ impl Edge {
     /// The strongest default level of the parts that a batch reads.
     pub(super) fn default_of_batch(&self, id: KeyspaceId, batch: &v1::BatchGetRequest) -> Level {
         let keys = batch.keys.iter().take(BATCH_KEYS_MAX);
-        let levels = keys.map(|it| self.defaults.of(self.names.part_for(id, &it.key)));
+        let levels = keys.map(|it| self.defaults.of(self.names().part_for(id, &it.key)));
         levels.max().unwrap_or(Level::Eventual)
     }
 
@@ -266,15 +274,16 @@ impl Edge {
             self.driver.now(),
             self.default_of_batch(target.id, &request),
         );
-        let options = wire::options(&self.names, now, request.options, default, within)?;
+        let names = self.names();
+        let options = wire::options(&names, now, request.options, default, within)?;
         let row = |key: &v1::BatchKey| {
             let (element, field) = (key.element.as_deref(), key.field.as_ref());
-            let part = part_for(&self.names, target.id, &key.key)?;
-            let part = self.target(self.names.keyspace_name(part))?;
+            let part = part_for(&names, target.id, &key.key)?;
+            let part = self.target(names.keyspace_name(part))?;
 
             Ok((
                 part.row(&key.key, &key.sort, element, field)?,
-                &part.policy.regions[..],
+                names.holders(part.id),
             ))
         };
         let rows: Vec<_> = request

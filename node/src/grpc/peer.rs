@@ -60,6 +60,12 @@ pub enum HelloError {
         /// Ours.
         ours: u64,
     },
+    /// One of the two goes by a configuration, with which the other one's file does not begin.
+    #[error(
+        "one of the two has the cluster's configuration, and the other one a topology file with other keyspaces, nodes or order: a node without data \
+         starts anew by itself; one with data needs an empty data directory"
+    )]
+    OtherLayout,
     /// The topology does not know it, or has it elsewhere.
     #[error("the topology names no node `{node}` in region `{region}`")]
     UnknownNode {
@@ -99,12 +105,7 @@ pub fn check_hello(names: &Names, me: NodeId, hello: &PeerHello) -> Result<NodeI
             ours: names.cluster_id().to_owned(),
         });
     }
-    if hello.topology_digest[..] != names.digest().to_be_bytes() {
-        return Err(HelloError::OtherTopology {
-            theirs: hello.topology_epoch,
-            ours: names.epoch(),
-        });
-    }
+    check_topology(names, hello)?;
     let region = |node: NodeId| names.node_names(node).map(|node| node.region);
     let claimed = names.region(&hello.region);
     match names.node(&hello.node) {
@@ -113,6 +114,26 @@ pub fn check_hello(names: &Names, me: NodeId, hello: &PeerHello) -> Result<NodeI
         _ => Err(HelloError::UnknownNode {
             node: hello.node.clone(),
             region: hello.region.clone(),
+        }),
+    }
+}
+
+/// Two files have to be equal. A configuration stands in for a file, and for an older version, whose keyspaces its own begin with.
+fn check_topology(names: &Names, hello: &PeerHello) -> Result<(), HelloError> {
+    let (ours, theirs) = (names.layout(), &hello.layout[..]);
+    let are_ahead = names.version() > 0 && !theirs.is_empty() && ours.starts_with(theirs);
+    let are_behind = !hello.configuration.is_empty() && theirs.starts_with(ours);
+    if are_ahead || are_behind {
+        return Ok(());
+    }
+    if names.version() > 0 || !hello.configuration.is_empty() {
+        return Err(HelloError::OtherLayout);
+    }
+    match hello.topology_digest[..] == names.digest().to_be_bytes() {
+        true => Ok(()),
+        false => Err(HelloError::OtherTopology {
+            theirs: hello.topology_epoch,
+            ours: names.epoch(),
         }),
     }
 }
@@ -189,7 +210,7 @@ impl PeerService {
 
     /// Refuses a peer that is none of ours, and logs that now and then.
     fn refuse(&self, hello: &PeerHello, error: &HelloError) -> Status {
-        let peer = self.edge.names.node(&hello.node);
+        let peer = self.edge.names().node(&hello.node);
         if let Some(unlogged) = self.refusals.refused(peer, Instant::now()) {
             tracing::warn!(peer = hello.node, why = %error, unlogged, "refused a peer's link");
         }
@@ -209,6 +230,7 @@ struct Inbound {
 impl Inbound {
     /// Hands messages to the driver until the link ends; why it ended, if the peer shall know.
     async fn drain(mut self) -> Option<Status> {
+        let names = self.edge.names();
         loop {
             let frame = match self.frames.message().await {
                 Ok(Some(frame)) => frame,
@@ -217,13 +239,13 @@ impl Inbound {
             };
             if self.edge.access.denies(&self.shown) {
                 return Some(refused_peer(
-                    HelloError::Denied(self.edge.names.node_name(self.peer).to_owned()).to_string(),
+                    HelloError::Denied(names.node_name(self.peer).to_owned()).to_string(),
                 ));
             }
             match frame.body {
                 Some(Body::Envelope(envelope)) => {
                     if let Err(status) = self.receive(envelope).await {
-                        let peer = self.edge.names.node_name(self.peer);
+                        let peer = names.node_name(self.peer);
                         tracing::warn!(peer, why = status.message(), "ended a peer's link");
                         return Some(status);
                     }
@@ -251,7 +273,7 @@ impl Inbound {
         self.traffic.count(envelope.message.name(), bytes);
         if self
             .edge
-            .border
+            .border()
             .pass(self.peer, &envelope.message)
             .is_some()
         {
@@ -276,7 +298,7 @@ impl Peer for PeerService {
         let Some(Body::Hello(hello)) = first.and_then(|frame| frame.body) else {
             return Err(refused_peer("the first frame is no hello"));
         };
-        let (names, me) = (&self.edge.names, self.edge.node);
+        let (names, me) = (&self.edge.names(), self.edge.node);
         let peer = check_hello(names, me, &hello).and_then(|peer| {
             if self.edge.access.denies(&shown) {
                 return Err(HelloError::Denied(hello.node.clone()));
@@ -286,6 +308,10 @@ impl Peer for PeerService {
                 .then_some(peer)
                 .ok_or_else(unproved)
         });
+        let is_proved = |peer| may_speak_as(&shown.who, peer) && !self.edge.access.denies(&shown);
+        if peer == Err(HelloError::OtherLayout) && names.node(&hello.node).is_some_and(is_proved) {
+            self.edge.offer(&hello.configuration);
+        }
         let peer = peer.map_err(|error| self.refuse(&hello, &error))?;
         self.refusals.accepted(peer);
         self.edge.heard.greeted(peer);

@@ -4,16 +4,17 @@
 //! for more, and reads further requests only while fewer than
 //! [`PIPE_IN_FLIGHT_MAX`](crate::limits::PIPE_IN_FLIGHT_MAX) are open. When the connection
 //! goes, everything open is dropped, and with it cancelled. A request that can not be read ends the stream, after
-//! everything before it was answered.
+//! everything before it was answered. So does a topology under which keys may no longer come here: clients learn that from a hello.
 
 use std::collections::HashSet;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use futures_util::Stream;
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, Stream};
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body;
 use tonic::Status;
@@ -26,6 +27,7 @@ use super::status::{Failure, broken_stream, unreadable};
 use crate::access::{Credentials, Who};
 use crate::limits::{PIPE_IN_FLIGHT_MAX, PIPE_TURN_MAX};
 use crate::mutant::{DiskMutant, DiskRules};
+use crate::settings::Names;
 
 type Open = Pin<Box<dyn Future<Output = v1::PipeReply> + Send>>;
 
@@ -46,6 +48,27 @@ pub(super) struct Replies<S> {
     batch_room: Arc<BatchRoom>,
     /// Why the stream can not go on: said when everything open is answered.
     last: Option<Status>,
+    /// Done when the hello says too little. Not asked again then, since the stream has ended.
+    hello_outdated: BoxFuture<'static, ()>,
+}
+
+/// Returns when more keys stay out of this node's region than do now.
+fn restricted_further(edge: &Edge) -> BoxFuture<'static, ()> {
+    let (mut newest, node) = (edge.names.subscribe(), edge.node);
+    let elsewhere = move |names: &Names| {
+        let here = names.region_name(names.region_of(node));
+        let is_elsewhere =
+            |it: &&v1::Home| !it.regions.is_empty() && it.regions.iter().all(|it| it != here);
+        homes(names).iter().filter(is_elsewhere).count()
+    };
+    let told = newest.borrow_and_update().clone();
+    Box::pin(async move {
+        while newest.changed().await.is_ok() {
+            if elsewhere(&newest.borrow()) > elsewhere(&told) {
+                return;
+            }
+        }
+    })
 }
 
 impl<S> Replies<S> {
@@ -55,6 +78,7 @@ impl<S> Replies<S> {
         }
         edge.metrics.pipes(1);
         Replies {
+            hello_outdated: restricted_further(&edge),
             edge,
             shown: Arc::new(shown),
             requests,
@@ -69,7 +93,7 @@ impl<S> Replies<S> {
     }
 
     fn hello(&self) -> v1::PipeReply {
-        let (names, node) = (&self.edge.names, self.edge.node);
+        let (names, node) = (&self.edge.names(), self.edge.node);
         let region = names.node_names(node).map(|node| node.region);
         let hello = v1::Hello {
             cluster_id: names.cluster_id().to_owned(),
@@ -127,6 +151,11 @@ impl<S: Stream<Item = Result<v1::PipeRequest, Status>> + Unpin> Stream for Repli
         if !this.greeted {
             this.greeted = true;
             return Poll::Ready(Some(Ok(this.hello())));
+        }
+        if !this.ended && this.hello_outdated.poll_unpin(context).is_ready() {
+            this.ended = true;
+            let why = "a keyspace was restricted to other regions: open a new Pipe";
+            this.last = Some(Status::unavailable(why));
         }
         while !this.ended && this.open.len() < PIPE_IN_FLIGHT_MAX && this.begun < PIPE_TURN_MAX {
             match this.requests.poll_next_unpin(context) {

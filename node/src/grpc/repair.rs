@@ -55,7 +55,7 @@ impl Edge {
     fn repair_reply(&self) -> v1::RepairReply {
         let repair = &self.driver.status().repair;
         v1::RepairReply {
-            node: self.names.node_name(self.node).to_owned(),
+            node: self.names().node_name(self.node).to_owned(),
             running: repair.running,
             ended_ms: repair.ended.map(|ago| ago.as_millis() as u64),
             damaged_rows: repair.damaged as u64,
@@ -64,12 +64,11 @@ impl Edge {
     }
 
     fn pair(&self, (peer, pair): (&NodeId, &PairProgress)) -> v1::RepairPair {
-        let region = self.names.node_names(*peer).map(|node| node.region);
+        let names = self.names();
+        let region = names.node_names(*peer).map(|node| node.region);
         v1::RepairPair {
-            peer: self.names.node_name(*peer).to_owned(),
-            peer_region: region
-                .map_or("", |it| self.names.region_name(it))
-                .to_owned(),
+            peer: names.node_name(*peer).to_owned(),
+            peer_region: region.map_or("", |it| names.region_name(it)).to_owned(),
             shards: pair.shards as u64,
             shards_compared: pair.compared as u64,
             rows_differing: pair.differing,
@@ -87,7 +86,7 @@ impl Edge {
         let keyspace = usize::from(row.shard().keyspace.0);
         let parts = row.parts()?;
         Some(v1::RepairRow {
-            keyspace: self.names.keyspaces().get(keyspace)?.name.clone(),
+            keyspace: self.names().keyspaces().get(keyspace)?.name.clone(),
             key: parts.partition,
             sort: parts.sort,
             element: parts.element,

@@ -65,10 +65,10 @@ impl Edge {
             return;
         };
         let teller = teller(id.issued_hlc);
-        let known = usize::from(teller.0) < self.names.nodes().len();
+        let known = usize::from(teller.0) < self.names().nodes().len();
         let node = if known { teller } else { self.node };
         id.attempt = UNSAID;
-        id.first_node = self.names.node_name(node).to_owned();
+        id.first_node = self.names().node_name(node).to_owned();
         // That of the options, or the default then as now: see `same_default`.
         id.first_level = options.level;
     }

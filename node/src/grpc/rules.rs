@@ -115,11 +115,12 @@ impl Edge {
         let mut next = Rules::from_json(request.rules.as_bytes()).map_err(wrong)?;
         let replaced = next.version;
         next.version = replaced.saturating_add(1);
-        if let Some(problem) = next.problems(&self.names).first() {
+        if let Some(problem) = next.problems(&self.names()).first() {
             return Err(wrong(problem.to_string()));
         }
         let now = self.driver.now().wall_ms / 1000;
-        if self.safeguards.certs.is_none() && !next.need_no_root(&self.names, self.region(), now) {
+        if self.safeguards.certs.is_none() && !next.need_no_root(&self.names(), self.region(), now)
+        {
             let why = "without certificates there is no root, and nobody could change them again: grant `access` to `anonymous` \
                        until a user with a token has it";
             return Err(wrong(why.to_owned()));
@@ -150,11 +151,12 @@ impl Edge {
     /// The first rules need the word of every node that it knows rules and speaks no plain text with other machines: any other
     /// would be an open door.
     fn all_closed(&self) -> Result<(), Failure> {
+        let names = self.names();
         let is_closed = |node| match node == self.node {
             true => self.safeguards.is_closed,
             false => self.heard.of(node).is_some_and(|it| it.closed),
         };
-        let nodes = (0..).map(NodeId).zip(self.names.nodes());
+        let nodes = (0..).map(NodeId).zip(names.nodes());
         let open: Vec<&str> = nodes
             .filter(|(id, _)| !is_closed(*id))
             .map(|(_, it)| it.name.as_str())

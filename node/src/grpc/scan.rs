@@ -175,7 +175,7 @@ impl Edge {
 
     fn scan_options(
         &self,
-        target: Target<'_>,
+        target: Target,
         options: Option<v1::RequestOptions>,
         within: Option<Duration>,
     ) -> Result<Options, Failure> {
@@ -184,7 +184,7 @@ impl Edge {
             Level::Strong => Level::Session,
             level => level,
         };
-        let options = wire::options(&self.names, self.driver.now(), options, default, within)?;
+        let options = wire::options(&self.names(), self.driver.now(), options, default, within)?;
         if options.level == Level::Strong {
             let message = "ranges and whole sets are not read at level strong, a row is the unit: \
                            name level eventual or session, or read the rows one by one";
@@ -257,7 +257,7 @@ impl Edge {
 }
 
 fn scan_reply(
-    target: Target<'_>,
+    target: Target,
     request: &v1::ScanRequest,
     page: Page,
 ) -> Result<v1::ScanReply, Failure> {
@@ -300,7 +300,7 @@ fn size(row: &ScannedRow) -> usize {
 }
 
 /// The range of a set's elements.
-fn members_of(target: Target<'_>, request: &v1::MembersRequest) -> Result<Extent, Failure> {
+fn members_of(target: Target, request: &v1::MembersRequest) -> Result<Extent, Failure> {
     let (key, sort) = (&request.key, &request.sort);
     if target.policy.value_type == ValueType::Map {
         let first = target.row(key, sort, Some(&[]), request.field.as_ref())?;
@@ -316,7 +316,7 @@ fn members_of(target: Target<'_>, request: &v1::MembersRequest) -> Result<Extent
 }
 
 /// The range of all rows of one key and sort key.
-fn elements_of(target: Target<'_>, key: &[u8], sort: &[u8]) -> Result<Extent, Failure> {
+fn elements_of(target: Target, key: &[u8], sort: &[u8]) -> Result<Extent, Failure> {
     let row = target.any_row(key, sort, None)?;
     Ok(Extent::Key {
         from: row.as_bytes().clone(),
@@ -325,7 +325,7 @@ fn elements_of(target: Target<'_>, key: &[u8], sort: &[u8]) -> Result<Extent, Fa
 }
 
 /// The ranges of a scan request.
-fn extent(target: Target<'_>, request: &v1::ScanRequest) -> Result<Extent, Failure> {
+fn extent(target: Target, request: &v1::ScanRequest) -> Result<Extent, Failure> {
     let (id, shards) = (target.id, target.policy.shards);
     if !request.key_prefix.is_empty() {
         if !request.key.is_empty() {

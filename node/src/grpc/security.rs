@@ -76,14 +76,14 @@ impl Security for NodeSecurity {
 
 impl Edge {
     async fn statement(self: &Arc<Edge>, challenge: u64) -> Result<v1::ResidencyReply, Failure> {
-        let names = &self.names;
+        let names = &self.names();
         let view = self
             .driver
             .view()
             .await
             .map_err(|it| Failure::of(names.cluster(), it))?;
         let keyspaces = self
-            .blocking(move |edge| edge.border.whereabouts(&*view))
+            .blocking(move |edge| edge.border().whereabouts(&*view))
             .await?;
         let at = self.driver.now().wall_ms / 1000;
         let statement = Statement {
@@ -116,6 +116,7 @@ impl Edge {
         asker: &Asker,
         request: &v1::KeysRequest,
     ) -> Result<v1::KeysReply, Failure> {
+        let names = self.names();
         let rotate = v1::Rotate::try_from(request.rotate)
             .map_err(|_| Failure::invalid("rotate", "is none"))?;
         match (rotate, request.keyspace.as_str()) {
@@ -137,7 +138,7 @@ impl Edge {
             id: it.id,
             keyspace: it
                 .keyspace
-                .map_or("", |id| self.names.keyspace_name(id))
+                .map_or("", |id| names.keyspace_name(id))
                 .to_owned(),
             made_at_s: it.made_at,
             current: it.is_current,
@@ -162,7 +163,7 @@ impl Edge {
             );
         }
         let (keyspace, about) = match rotation {
-            Rotation::Plain if self.names.is_home(self.region()) => {
+            Rotation::Plain if self.names().is_home(self.region()) => {
                 return refused(
                     "this region holds the keys of data subjects, which would outlive their erasure on a plain disk",
                 );

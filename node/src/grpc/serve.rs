@@ -56,9 +56,9 @@ impl Edge {
         let options = options.clone();
         let room = asked.batch_room.unwrap_or(&self.batch_room);
         let asker = self.identify(asked.shown).await;
-        let stretch = parts::route(&self.names, &mut body);
+        let stretch = parts::route(&self.names(), &mut body);
         let (command, keyspace) = about(&body);
-        let id = self.names.keyspace(keyspace).map(|(id, ..)| id);
+        let id = self.names().keyspace(keyspace).map(|(id, ..)| id);
         let default = id.map(|id| match &body {
             Ask::BatchGet(batch) => self.default_of_batch(id, batch),
             Ask::Put(_) | Ask::Delete(_) | Ask::Atomic(_)
@@ -72,7 +72,7 @@ impl Edge {
         let mut within = asked.within;
         let served = async {
             let wishes = options.as_ref().map_or(&[][..], |it| &it.wishes);
-            each_need(&self.names, (id, &body), (level, wishes), |need| {
+            each_need(&self.names(), (id, &body), (level, wishes), |need| {
                 self.permit(&asker, need)
             })?;
             asker.spend(self.driver.now().monotonic)?;
@@ -157,7 +157,8 @@ impl Edge {
         header: Option<&str>,
         request: impl Future<Output = Result<Reply, Failure>>,
     ) -> Result<Reply, Failure> {
-        let keyspace = id.map(|id| self.names.keyspace_name(id));
+        let names = self.names();
+        let keyspace = id.map(|id| names.keyspace_name(id));
         let named = options
             .map(|it| it.traceparent.as_str())
             .filter(|it| !it.is_empty());
@@ -225,7 +226,7 @@ impl Edge {
     fn is_awaited(&self, options: Option<&v1::RequestOptions>) -> bool {
         let id = options.and_then(|it| it.request_id.as_ref());
         id.filter(|id| id.attempt > 0 && repeated::is_said(id))
-            .is_some_and(|id| id.first_node == self.names.node_name(self.node))
+            .is_some_and(|id| id.first_node == self.names().node_name(self.node))
     }
 }
 

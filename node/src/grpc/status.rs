@@ -24,7 +24,8 @@ use crate::limits::{BATCH_REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 pub const DOMAIN: &str = "hansa";
 
 /// Reasons that only the edge of a node gives; the others are [`Reason::ALL`].
-pub const EDGE_REASONS: [&str; 15] = [
+pub const EDGE_REASONS: [&str; 16] = [
+    "CHANGE_REFUSED",
     "TOO_FAR",
     "TOPOLOGY_EPOCH_DIFFERS",
     "SESSION_TOKEN_MALFORMED",
@@ -121,6 +122,11 @@ impl Failure {
         );
         Failure::new(Code::FailedPrecondition, "TOPOLOGY_EPOCH_DIFFERS", message)
             .at("options.epoch")
+    }
+
+    /// The cluster does not make this change of its topology.
+    pub fn change_refused(message: impl Into<String>) -> Failure {
+        Failure::new(Code::FailedPrecondition, "CHANGE_REFUSED", message)
     }
 
     /// The session token can not be used.

@@ -109,6 +109,7 @@ fn greeting(names: &Names, node: &str, region: &str) -> v1::PeerHello {
         start: 1,
         incarnation: 1,
         build_version: "test".to_owned(),
+        ..Default::default()
     }
 }
 

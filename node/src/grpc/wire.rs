@@ -6,6 +6,7 @@
 mod envelope;
 mod forward;
 mod handover;
+mod heartbeat;
 mod snapshot;
 mod wanted;
 
@@ -20,7 +21,7 @@ use hansa_consistency::limits::{
 use hansa_consistency::record::RequestId;
 use hansa_consistency::request::{Command, Level, Path, Receipt, Request, usage, usage_of_field};
 use hansa_consistency::session::{Context, SessionToken, TokenError};
-use hansa_consistency::topology::{Keyspace, ValueType};
+use hansa_consistency::topology::{Mixing, ValueType};
 use hansa_consistency::value::Seen;
 use hansa_proto::v1;
 
@@ -63,17 +64,25 @@ pub(super) struct Options {
 
 /// Where a request wants to go.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Target<'a> {
+pub(super) struct Target {
     /// The keyspace's number.
     pub(super) id: KeyspaceId,
     /// Its policy.
-    pub(super) policy: &'a Keyspace,
+    pub(super) policy: Policy,
     /// The level of requests that name none.
     pub(super) default_level: Level,
 }
 
+/// What a request has to know of a keyspace's policy. A copy: the topology may change while the request is served.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Policy {
+    pub(super) value_type: ValueType,
+    pub(super) shards: u16,
+    pub(super) mixing: Mixing,
+}
+
 /// Finds a keyspace by name.
-pub(super) fn target<'a>(names: &'a Names, keyspace: &str) -> Result<Target<'a>, Failure> {
+pub(super) fn target(names: &Names, keyspace: &str) -> Result<Target, Failure> {
     if keyspace.is_empty() {
         return Err(Failure::invalid("keyspace", "name a keyspace"));
     }
@@ -82,12 +91,16 @@ pub(super) fn target<'a>(names: &'a Names, keyspace: &str) -> Result<Target<'a>,
         .ok_or_else(Failure::unknown_keyspace)?;
     Ok(Target {
         id,
-        policy,
+        policy: Policy {
+            value_type: policy.value_type,
+            shards: policy.shards,
+            mixing: policy.mixing,
+        },
         default_level,
     })
 }
 
-impl Target<'_> {
+impl Target {
     /// The row that a key names, with an element exactly for sets, and with a field exactly in maps.
     pub(super) fn row(
         &self,
@@ -189,7 +202,7 @@ impl Target<'_> {
 
 /// One change of an atomic write.
 pub(super) fn change(
-    target: &Target<'_>,
+    target: &Target,
     key: &[u8],
     change: v1::AtomicChange,
 ) -> Result<Command, Failure> {

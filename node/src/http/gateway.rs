@@ -170,6 +170,14 @@ impl Gateway {
                 let reply = self.edge.conflicts(&asker, asked.map_err(wrong)?).await?;
                 self.write("ConflictsReply", &reply)
             }
+            "apply_topology" => {
+                let asked = self.messages.read("ApplyTopologyRequest", request);
+                let reply = self
+                    .edge
+                    .apply_topology(&asker, &asked.map_err(wrong)?)
+                    .await?;
+                self.write("ApplyTopologyReply", &reply)
+            }
             _ => Err(unknown(call)),
         }
     }

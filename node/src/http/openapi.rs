@@ -7,14 +7,21 @@ use serde_json::{Value, json};
 
 use super::json::{Messages, words};
 
-/// The calls of `Admin` that are served.
-pub(super) const ADMIN_CALLS: [&str; 5] = ["status", "topology", "repair", "conflicts", "hot_keys"];
+/// The calls of `Admin` and `Cluster` that are served.
+pub(super) const ADMIN_CALLS: [&str; 6] = [
+    "status",
+    "topology",
+    "repair",
+    "conflicts",
+    "hot_keys",
+    "apply_topology",
+];
 
 /// The whole document.
 pub(super) fn document(messages: &Messages) -> Value {
     let mut schemas = BTreeMap::new();
     let mut paths = serde_json::Map::new();
-    for (service, group) in [("Kv", "kv"), ("Admin", "admin")] {
+    for (service, group) in [("Kv", "kv"), ("Admin", "admin"), ("Cluster", "admin")] {
         let service = messages.service(service);
         for method in service.iter().flat_map(|it| it.methods()) {
             let name = snake(method.name());

@@ -31,8 +31,10 @@ const RECONNECT_PAUSE_MIN: Duration = Duration::from_millis(50);
 pub(super) struct Link {
     pub(super) me: NodeId,
     pub(super) peer: NodeId,
-    /// host:port.
+    /// host:port, by this node's own files.
     pub(super) address: String,
+    /// Whether `dial` names it, so that no other one is tried.
+    pub(super) is_dialled: bool,
     /// Where the cluster has certificates.
     pub(super) certs: Option<Arc<Certs>>,
     pub(super) names: Arc<Names>,
@@ -98,27 +100,41 @@ impl Link {
         let peer = self.names.node_name(self.peer).to_owned();
         self.metrics.link(self.peer, false);
         let mut pause = RECONNECT_PAUSE_MIN;
-        let mut said = String::new();
+        let (mut said, mut by_file) = ([String::new(), String::new()], true);
         loop {
+            // The configuration and the file may differ, and either be right: they take turns until a link stands.
+            let configured = self.configured_address();
+            let address = configured
+                .as_ref()
+                .filter(|_| !by_file)
+                .unwrap_or(&self.address);
             let mut stood = false;
-            let broken = self.keep(&mut stood).await;
-            let why = broken.to_string();
+            let why = self.keep(address, &mut stood).await.to_string();
             // A peer that is away for hours says so once.
-            if stood || why != said {
-                tracing::warn!(peer, address = self.address, why, "the link is down");
-                said = why;
+            let said = &mut said[usize::from(by_file)];
+            if stood || why != *said {
+                tracing::warn!(peer, address, why, "the link is down");
+                *said = why;
             }
-            if stood {
-                pause = RECONNECT_PAUSE_MIN;
+            match stood {
+                true => pause = RECONNECT_PAUSE_MIN,
+                false => by_file = configured.is_none() || !by_file,
             }
             tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
             pause = (pause * 2).min(RECONNECT_PAUSE_MAX);
         }
     }
 
+    /// Where the configuration has the peer, if that is another address to try.
+    fn configured_address(&self) -> Option<String> {
+        let names = self.edge.names();
+        let address = &names.node_names(self.peer)?.peer_address;
+        (!self.is_dialled && *address != self.address).then(|| address.clone())
+    }
+
     /// One life of the link. `stood` tells whether it ever stood.
-    async fn keep(&self, stood: &mut bool) -> Broken {
-        let mut incoming = match self.connect().await {
+    async fn keep(&self, address: &str, stood: &mut bool) -> Broken {
+        let mut incoming = match self.connect(address).await {
             Ok(incoming) => incoming,
             Err(broken) => {
                 self.outbox.close();
@@ -141,8 +157,8 @@ impl Link {
     }
 
     /// Dials and greets.
-    async fn connect(&self) -> Result<Streaming<PeerFrame>, Broken> {
-        let channel = self.channel().await?;
+    async fn connect(&self, address: &str) -> Result<Streaming<PeerFrame>, Broken> {
+        let channel = self.channel(address).await?;
         let number = self.outbox.open();
         self.outbox.push(Parcel::of(
             "known",
@@ -163,8 +179,8 @@ impl Link {
         greeted.unwrap_or(Err(Broken::Silent))
     }
 
-    async fn channel(&self) -> Result<Channel, Broken> {
-        let channel = Endpoint::from_shared(format!("http://{}", self.address))?
+    async fn channel(&self, address: &str) -> Result<Channel, Broken> {
+        let channel = Endpoint::from_shared(format!("http://{address}"))?
             .connect_timeout(CONNECT_WITHIN)
             .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
@@ -184,7 +200,7 @@ impl Link {
     }
 
     fn check(&self, theirs: &PeerHello) -> Result<(), Broken> {
-        let node = check_hello(&self.names, self.me, theirs)?;
+        let node = check_hello(&self.edge.names(), self.me, theirs)?;
         if node != self.peer {
             return Err(Broken::SomebodyElse(theirs.node.clone()));
         }

@@ -38,6 +38,8 @@ pub struct Change {
 pub enum Procedure {
     /// Nothing differs.
     Nothing,
+    /// It can be applied while the cluster serves.
+    Apply,
     /// Nodes with either file work together.
     RollingRestart,
     /// They refuse each other, and their data fits both.
@@ -59,11 +61,28 @@ impl Described {
     pub fn read(path: &Path) -> Result<Described, SettingsError> {
         let advice = "name a topology file; `hansa config init` writes one";
         let text = text_of(path, |what| Problem::new("topology", what, advice))?;
-        let (topology, protections) = TopologySettings::with_protections(path, &text)?;
+        Described::from_text(path, &text)
+    }
+
+    /// Takes and checks the text of one; `path` is used in messages.
+    ///
+    /// # Errors
+    /// [`SettingsError`] with every problem found.
+    pub fn from_text(path: &Path, text: &str) -> Result<Described, SettingsError> {
+        let (topology, protections) = TopologySettings::with_protections(path, text)?;
         Ok(Described {
             topology,
             protections,
         })
+    }
+
+    /// The text of a file that says the same.
+    ///
+    /// # Errors
+    /// [`SettingsError`] for values that TOML has no form for; a checked topology has none.
+    pub fn to_text(&self) -> Result<String, SettingsError> {
+        let text = self.topology.to_text_with(&self.protections);
+        Ok(text.map_err(|error| Problem::new("topology", error.to_string(), "check the file"))?)
     }
 
     /// The same as nodes work with it.
@@ -218,6 +237,18 @@ fn summary(fields: &Fields) -> String {
         .iter()
         .filter_map(|(name, value)| Some(format!("{name}={}", value.as_ref()?)));
     given.collect::<Vec<_>>().join(" ")
+}
+
+impl Change {
+    /// What differs.
+    pub(super) fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// Whether something comes that was not there.
+    pub(super) fn is_new(&self) -> bool {
+        self.from.is_none()
+    }
 }
 
 impl fmt::Display for Change {

@@ -1,13 +1,16 @@
 //! Names and numbers: people and clients use names, the core uses numbers.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 use hansa_consistency::codec::Encoder;
+use hansa_consistency::configuration::Configuration;
 use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, RegionId};
 use hansa_consistency::request::Level;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 
+use super::change::Described;
 use super::problem::{Problem, SettingsError};
 use super::protection::{KEYS_TYPE, Protections};
 use super::topology::{TopologySettings, level_from, mixing_from, ttl_from, value_type_from};
@@ -49,8 +52,10 @@ pub struct KeyspaceNames {
 /// The topology by name and by number. Numbers are positions in the file.
 #[derive(Clone, Debug)]
 pub struct Names {
-    cluster_id: String,
-    epoch: u64,
+    described: Described,
+    /// The same without what only this node's file restricts.
+    decided: Described,
+    configuration: Option<Arc<Configuration>>,
     digest: u128,
     layout: Vec<u64>,
     topology: Arc<Topology>,
@@ -58,8 +63,6 @@ pub struct Names {
     nodes: Vec<NodeNames>,
     keyspaces: Vec<KeyspaceNames>,
     keyspace_ids: BTreeMap<String, KeyspaceId>,
-    /// The regions of each keyspace in the order of the file, on which digest and layout depend.
-    listed: Vec<Vec<String>>,
 }
 
 impl Names {
@@ -102,9 +105,14 @@ impl Names {
             .into_iter()
             .unzip();
         let ids = (0..).map(KeyspaceId);
+        let described = Described {
+            topology: settings.clone(),
+            protections: protections.clone(),
+        };
         Ok(Names {
-            cluster_id: settings.cluster_id.clone(),
-            epoch: settings.epoch,
+            decided: described.clone(),
+            described,
+            configuration: None,
             digest: digest(settings, protections),
             layout: layout(settings, protections),
             topology: Arc::new(Topology {
@@ -115,19 +123,62 @@ impl Names {
             }),
             regions: settings.regions.iter().map(|r| r.name.clone()).collect(),
             nodes,
-            listed: settings
-                .keyspaces
-                .iter()
-                .map(|it| it.regions.clone())
-                .collect(),
             keyspace_ids: keyspaces.iter().map(|k| k.name.clone()).zip(ids).collect(),
             keyspaces,
         })
     }
 
+    /// Those of a configuration. What the node's own file restricts stays restricted, whatever other nodes have decided.
+    pub(crate) fn configured(
+        configuration: &Arc<Configuration>,
+        own: &Protections,
+    ) -> Result<Names, SettingsError> {
+        let text = String::from_utf8_lossy(&configuration.description);
+        let decided = Described::from_text(Path::new("configuration"), &text)?;
+        let mut described = decided.clone();
+        let is_restricted = |name: &String| own.get(name).is_some_and(|it| it.restricted);
+        for keyspace in described
+            .topology
+            .keyspaces
+            .iter()
+            .filter(|it| is_restricted(&it.name))
+        {
+            described
+                .protections
+                .entry(keyspace.name.clone())
+                .or_default()
+                .restricted = true;
+        }
+        Ok(Names {
+            configuration: Some(Arc::clone(configuration)),
+            decided,
+            ..described.names()?
+        })
+    }
+
+    /// The configuration that they are of; `None` for those of a file.
+    pub(crate) fn configuration(&self) -> Option<&Arc<Configuration>> {
+        self.configuration.as_ref()
+    }
+
+    /// Its version; 0 without one.
+    pub(crate) fn version(&self) -> u64 {
+        self.configuration.as_ref().map_or(0, |it| it.version)
+    }
+
+    /// The same in the words of a file.
+    pub(crate) fn described(&self) -> &Described {
+        &self.described
+    }
+
+    /// The same as the cluster has decided it: what the next change begins with.
+    pub(crate) fn decided(&self) -> &Described {
+        &self.decided
+    }
+
     /// The cluster's textual id.
     pub fn cluster_id(&self) -> &str {
-        &self.cluster_id
+        &self.described.topology.cluster_id
     }
 
     /// The short form of it.
@@ -135,9 +186,9 @@ impl Names {
         self.topology.cluster
     }
 
-    /// The epoch of the topology file.
+    /// The epoch of the topology.
     pub fn epoch(&self) -> u64 {
-        self.epoch
+        self.described.topology.epoch
     }
 
     /// A digest of everything nodes must agree on: cluster id, epoch, names, order and policies. Addresses
@@ -233,10 +284,8 @@ impl Names {
 
     /// The same as the file lists them.
     pub(crate) fn listed_holders(&self, id: KeyspaceId) -> Vec<String> {
-        self.listed
-            .get(usize::from(id.0))
-            .cloned()
-            .unwrap_or_default()
+        let listed = self.described.topology.keyspaces.get(usize::from(id.0));
+        listed.map(|it| it.regions.clone()).unwrap_or_default()
     }
 
     /// The keyspace of which this is a part, or itself.

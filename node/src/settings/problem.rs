@@ -102,6 +102,16 @@ impl SettingsError {
     }
 }
 
+impl SettingsError {
+    /// The same problems, all at this place.
+    pub(super) fn at(self, place: &Place) -> SettingsError {
+        let problems = self.problems.into_iter();
+        SettingsError {
+            problems: problems.map(|it| it.at(place.clone())).collect(),
+        }
+    }
+}
+
 impl From<Problem> for SettingsError {
     fn from(problem: Problem) -> SettingsError {
         SettingsError {

@@ -8,7 +8,7 @@ mod file;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::UNIX_EPOCH;
 
@@ -31,7 +31,7 @@ pub(crate) struct Keyring {
     path: PathBuf,
     provider: Provider,
     /// How many the topology has.
-    keyspaces: u16,
+    keyspaces: AtomicU16,
     /// Held while the file is written, which no record waits for.
     kept: Mutex<Kept>,
     ready: RwLock<Ready>,
@@ -143,7 +143,7 @@ impl Keyring {
         Ok(Arc::new(Keyring {
             path,
             provider: provider.clone(),
-            keyspaces: keyspaces as u16,
+            keyspaces: AtomicU16::new(keyspaces as u16),
             ready: RwLock::new(Ready::of(&listed)),
             kept: Mutex::new(Kept {
                 key,
@@ -166,6 +166,13 @@ impl Keyring {
         next.rewrite_due |= has_records && next.keys.is_empty();
         add(&mut next, missing);
         self.take(&mut kept, next, None)
+    }
+
+    /// There are so many keyspaces now: makes keys for the new ones, whose first records may be under that of all others. Blocks.
+    pub(crate) fn cover(&self, keyspaces: usize) -> Result<(), StoreError> {
+        self.keyspaces
+            .fetch_max(keyspaces as u16, Ordering::Relaxed);
+        self.complete(true)
     }
 
     /// Drops old keys under which no record was read. Only right after all records were.
@@ -270,7 +277,7 @@ impl Keyring {
 
     /// Everything that has a key of its own.
     fn owners(&self) -> impl Iterator<Item = Option<u16>> + use<> {
-        std::iter::once(None).chain((0..self.keyspaces).map(Some))
+        std::iter::once(None).chain((0..self.keyspaces.load(Ordering::Relaxed)).map(Some))
     }
 
     /// Makes the next list durable, perhaps under another key, and then uses it.

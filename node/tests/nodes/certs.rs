@@ -142,7 +142,12 @@ async fn channel(folder: &Path, shown: &str, address: impl ToString) -> Result<C
 async fn call_all(channel: &Channel) -> Vec<(String, Result<(), Status>)> {
     let pool = DescriptorPool::decode(FILE_DESCRIPTOR_SET).unwrap();
     let mut answers = Vec::new();
-    for service in [KV_SERVICE, ADMIN_SERVICE, "hansa.v1.Security"] {
+    for service in [
+        KV_SERVICE,
+        ADMIN_SERVICE,
+        "hansa.v1.Security",
+        "hansa.v1.Cluster",
+    ] {
         for method in pool.get_service_by_name(service).unwrap().methods() {
             let path = format!("/{service}/{}", method.name());
             // Its greeting is for everybody, and its requests are tried beside this.

@@ -3,28 +3,33 @@
 use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hansa_node::store::Engine;
 use hansa_proto::v1::atomic_change::Change as Put;
+use hansa_proto::v1::cluster_client::ClusterClient;
 use hansa_proto::v1::compare_and_set_request::Expect;
 use hansa_proto::v1::field::Of;
 use hansa_proto::v1::kv_client::KvClient;
 use hansa_proto::v1::update_request::Change;
 use hansa_proto::v1::{
-    AtomicChange, AtomicRequest, CompareAndSetRequest, DeleteRequest, Field, GetRequest, Level,
-    PutRequest, RequestId, UpdateRequest,
+    ApplyTopologyRequest, AtomicChange, AtomicRequest, CompareAndSetRequest, DeleteRequest, Field,
+    GetRequest, Level, PutRequest, RequestId, UpdateRequest,
 };
+use rustix::process::{Pid, Signal, kill_process};
 use tonic::transport::Channel;
 
-use super::cluster::{REPEATED, is_ready, options, rows};
-use super::{KEPT, file, pack};
+use super::cluster::{PATIENCE, REPEATED, is_ready, options, rows};
+use super::{ADDED, KEPT, STORED, file, pack};
 
 /// How often all nodes are started again.
 const RESTARTS: u32 = 5;
 
 /// After so long without a node its neighbours end its logs.
 const LOGS_ENDED: Duration = Duration::from_secs(10);
+
+/// After so long the values end that are to have ended.
+const SHORT_TTL_MS: u64 = 1000;
 
 const NODES: [(&str, u16); 3] = [("a", 1), ("b", 2), ("c", 3)];
 
@@ -48,9 +53,12 @@ impl Node {
         Node(node.unwrap())
     }
 
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.0), signal).unwrap();
+    }
+
     fn stop(mut self) {
-        let id = rustix::process::Pid::from_child(&self.0);
-        rustix::process::kill_process(id, rustix::process::Signal::TERM).unwrap();
+        self.signal(Signal::TERM);
         assert!(self.0.wait().unwrap().success());
     }
 }
@@ -68,23 +76,43 @@ async fn it_is_made_again_when_that_is_asked_for() {
         println!("not run: stored data is made again: HANSA_STORED_BY names no program");
         return;
     };
-    let mut all = Vec::new();
-    for engine in [Engine::Fjall, Engine::Sled] {
+    let format: u8 = std::env::var("HANSA_STORED_AS").unwrap().parse().unwrap();
+    for (_, engine) in STORED.into_iter().filter(|(its, _)| *its == format) {
         let dir = tempfile::tempdir().unwrap();
-        all.push(cluster_life(&program, dir.path(), engine).await);
+        if format > 1 {
+            continue_and_configure(&program, dir.path(), engine).await;
+        }
+        let rows = cluster_life(&program, dir.path(), engine).await;
         fs::remove_dir_all(dir.path().join("c")).unwrap();
-        fs::write(file(&format!("{engine}.lz4")), pack::pack(dir.path())).unwrap();
+        let name = format!("{format}/{engine}");
+        fs::create_dir_all(file(&format.to_string())).unwrap();
+        fs::write(file(&format!("{name}.lz4")), pack::pack(dir.path())).unwrap();
+        fs::write(file(&format!("{name}.txt")), rows).unwrap();
     }
-    let [fjall, sled] = &all[..] else {
-        panic!("two engines");
+}
+
+/// What format 2 brings: the first node pauses until its neighbours close its log, and continues it; a keyspace is added.
+async fn continue_and_configure(program: &str, dir: &Path, engine: Engine) {
+    let nodes = NODES.map(|node| Node::start(program, dir, engine, node));
+    let mut client = Client::connect().await;
+    let cluster = ClusterClient::connect("http://127.0.0.1:21911").await;
+    let added = ApplyTopologyRequest {
+        set: vec![format!("keyspaces.{ADDED}.type=set")],
+        ..ApplyTopologyRequest::default()
     };
-    // Times are those of the writes.
-    let ends = |line: &str| line.split(" until ").next().unwrap().to_owned();
-    let without = |rows: &str| rows.lines().map(ends).collect::<Vec<_>>();
-    assert_eq!(without(fjall), without(sled));
-    for (engine, rows) in [(Engine::Fjall, fjall), (Engine::Sled, sled)] {
-        fs::write(file(&format!("{engine}.txt")), rows).unwrap();
+    let (mut cluster, begun) = (cluster.unwrap(), Instant::now());
+    while let Err(refused) = cluster.apply_topology(added.clone()).await {
+        assert!(begun.elapsed() < PATIENCE, "{refused}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
+    for round in [RESTARTS + 1, RESTARTS + 2] {
+        client.write(round).await;
+        nodes[0].signal(Signal::STOP);
+        tokio::time::sleep(LOGS_ENDED).await;
+        nodes[0].signal(Signal::CONT);
+        tokio::time::sleep(LOGS_ENDED).await;
+    }
+    nodes.into_iter().for_each(Node::stop);
 }
 
 /// Years in a minute. Returns what the nodes show at the end.
@@ -112,13 +140,9 @@ async fn cluster_life(program: &str, dir: &Path, engine: Engine) -> String {
     // The engine cuts files that it made ahead when it opens them again.
     let kept = start(&NODES[..KEPT.len()]);
     let mut client = Client::connect().await;
-    let shown = loop {
-        let shown = rows(&mut client.0, Level::Strong).await;
-        if !shown.contains("ended-") {
-            break shown;
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    };
+    // No value ends between a page and the reads of its rows.
+    tokio::time::sleep(2 * Duration::from_millis(SHORT_TTL_MS)).await;
+    let shown = rows(&mut client.0, Level::Strong).await;
     kept.into_iter().for_each(Node::stop);
     shown
 }
@@ -170,7 +194,7 @@ impl Client {
         let long = format!("long {name} ").repeat(REPEATED);
         self.put("register", &format!("long-{name}"), &long, level)
             .await;
-        for (key, ttl_ms) in [("ended", 1000), ("ends-late", 3000 * 86_400_000)] {
+        for (key, ttl_ms) in [("ended", SHORT_TTL_MS), ("ends-late", 3000 * 86_400_000)] {
             let put = PutRequest {
                 keyspace: "register".to_owned(),
                 key: format!("{key}-{name}").into(),

@@ -1978,6 +1978,13 @@ pub struct PeerHello {
     /// The newest format that the sender reads. What all nodes read is what they write.
     #[prost(uint32, tag = "16")]
     pub newest_format: u32,
+    /// The sender's configuration in its stored form; empty while it goes by its topology file. Where either side has one, digests are not
+    /// compared, but `layout`.
+    #[prost(bytes = "bytes", tag = "17")]
+    pub configuration: ::prost::bytes::Bytes,
+    /// What its data is stored under: a digest of the regions and nodes, then one of each keyspace. The older one has to begin the newer one.
+    #[prost(fixed64, repeated, tag = "18")]
+    pub layout: ::prost::alloc::vec::Vec<u64>,
 }
 /// A message with what every one carries.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2005,7 +2012,7 @@ pub struct Envelope {
     pub also: ::prost::alloc::vec::Vec<PeerReceiver>,
     #[prost(
         oneof = "envelope::Message",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50"
     )]
     pub message: ::core::option::Option<envelope::Message>,
 }
@@ -2081,7 +2088,16 @@ pub mod envelope {
         Repair(super::PeerRepair),
         #[prost(message, tag = "49")]
         AskShare(super::PeerAskShare),
+        #[prost(message, tag = "50")]
+        Chain(super::PeerChain),
     }
+}
+/// A version of the configuration, or a word on the next one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerChain {
+    /// In its stored form.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub word: ::prost::bytes::Bytes,
 }
 /// Somebody to whom a message is handed on.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2259,6 +2275,9 @@ pub struct PeerHeartbeat {
     /// The latest time that the sender knows a majority of regions to have shown, milliseconds since 1970; 0 when it knows none.
     #[prost(uint64, tag = "18")]
     pub agreed_ms: u64,
+    /// The version of the sender's configuration; 0 before the first. Who knows none as new does not read the heartbeat.
+    #[prost(uint64, tag = "19")]
+    pub configuration: u64,
 }
 /// A roster that the replicas of a shard in the sender's region may choose. Whoever knows none as new must not believe
 /// what the heartbeat says of their shards.
@@ -3701,7 +3720,7 @@ pub struct TopologyReply {
     /// The cluster's textual id.
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// The epoch of the topology file.
+    /// The epoch of the topology: that of the file, and one more with each change that is applied.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
     /// Digest of the canonical topology, 32 hexadecimal digits; equal on all nodes.
@@ -3716,6 +3735,12 @@ pub struct TopologyReply {
     /// The version of the default levels that operators chose; 0 when they never did.
     #[prost(uint64, tag = "6")]
     pub default_levels_version: u64,
+    /// The version of the configuration that the node goes by; 0 while it goes by its own file. It also rises where the epoch does not.
+    #[prost(uint64, tag = "7")]
+    pub configuration_version: u64,
+    /// Whether every node runs a version that serves Cluster.ApplyTopology.
+    #[prost(bool, tag = "8")]
+    pub may_apply: bool,
 }
 /// A region.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6226,6 +6251,343 @@ pub mod security_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "hansa.v1.Security";
     impl<T> tonic::server::NamedService for SecurityServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// The topology that is wanted.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApplyTopologyRequest {
+    /// The text of a topology file; empty for the topology that runs. Its order and its `epoch` do not count.
+    #[prost(string, tag = "1")]
+    pub file: ::prost::alloc::string::String,
+    /// Changes on top of that, each PATH=VALUE: keyspaces.NAME.FIELD, nodes.NAME.peer_address, nodes.NAME.client_address. The value `none`
+    /// leaves a field out.
+    #[prost(string, repeated, tag = "2")]
+    pub set: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Only if this is the epoch that runs, else CONDITION_FAILED; 0 for whichever.
+    #[prost(uint64, tag = "3")]
+    pub if_epoch: u64,
+    /// Only says what would change.
+    #[prost(bool, tag = "4")]
+    pub plan_only: bool,
+}
+/// What came of it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApplyTopologyReply {
+    /// The epoch with these changes; the one before if there are none.
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    /// What differs from the topology before, a line each.
+    #[prost(string, repeated, tag = "2")]
+    pub changes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The version of the configuration that has them, as in TopologyReply; with `plan_only` the one that they were compared with.
+    #[prost(uint64, tag = "3")]
+    pub configuration_version: u64,
+}
+/// Generated client implementations.
+pub mod cluster_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Changes of the topology.
+    #[derive(Debug, Clone)]
+    pub struct ClusterClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ClusterClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ClusterClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ClusterClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ClusterClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Changes the topology, and returns when that is decided: other nodes go by it a moment later. From the first call on the cluster keeps its topology itself,
+        /// and the nodes' files only tell where their peers are. Keyspaces can be added, and addresses, `ttl`, `default_level` and `mixing` be changed;
+        /// anything else is CHANGE_REFUSED. Needs a majority of regions, the first time all of them. Repeated, it changes nothing more.
+        pub async fn apply_topology(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ApplyTopologyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyTopologyReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Cluster/ApplyTopology",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hansa.v1.Cluster", "ApplyTopology"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod cluster_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ClusterServer.
+    #[async_trait]
+    pub trait Cluster: std::marker::Send + std::marker::Sync + 'static {
+        /// Changes the topology, and returns when that is decided: other nodes go by it a moment later. From the first call on the cluster keeps its topology itself,
+        /// and the nodes' files only tell where their peers are. Keyspaces can be added, and addresses, `ttl`, `default_level` and `mixing` be changed;
+        /// anything else is CHANGE_REFUSED. Needs a majority of regions, the first time all of them. Repeated, it changes nothing more.
+        async fn apply_topology(
+            &self,
+            request: tonic::Request<super::ApplyTopologyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyTopologyReply>,
+            tonic::Status,
+        >;
+    }
+    /// Changes of the topology.
+    #[derive(Debug)]
+    pub struct ClusterServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ClusterServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ClusterServer<T>
+    where
+        T: Cluster,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/hansa.v1.Cluster/ApplyTopology" => {
+                    #[allow(non_camel_case_types)]
+                    struct ApplyTopologySvc<T: Cluster>(pub Arc<T>);
+                    impl<
+                        T: Cluster,
+                    > tonic::server::UnaryService<super::ApplyTopologyRequest>
+                    for ApplyTopologySvc<T> {
+                        type Response = super::ApplyTopologyReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ApplyTopologyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::apply_topology(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ApplyTopologySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ClusterServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "hansa.v1.Cluster";
+    impl<T> tonic::server::NamedService for ClusterServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -107,7 +107,7 @@ pub(crate) const LAYERS: &[Layers] = &[
             &["layout", "quorum", "roster", "session", "topology"],
             // What is stored.
             &["conflict", "eviction", "record", "tombstone", "value"],
-            &["register"],
+            &["configuration", "register"],
             // The borders.
             &["message", "request"],
             &["effect", "event", "port"],
@@ -136,6 +136,7 @@ pub(crate) const LAYERS: &[Layers] = &[
             // The peers' links speak what the services understand.
             &["grpc", "late"],
             &["http", "peers"],
+            &["configuration"],
             &["server"],
         ],
     ),

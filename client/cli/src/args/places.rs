@@ -72,17 +72,26 @@ pub(crate) struct TopologyArgs {
 pub(crate) enum TopologyCommand {
     /// Print the topology that runs, as a file to edit and to keep
     #[command(after_help = "\
-Default levels are those of the nodes' files, not those that `hansa tune apply` chose; addresses are those of one node.
+Default levels are those of the topology, not those that `hansa tune apply` chose. Before the first `apply` addresses are those of one node's file.
 
 Example:
   hansa topology show > running.toml")]
     Show,
     /// Say what a file would change, and what it takes to get there; changes nothing
-    #[command(after_help = "Example:\n  hansa topology plan topology.toml")]
-    Plan {
-        /// The topology that is wanted
-        file: PathBuf,
-    },
+    #[command(after_help = "\
+Examples:
+  hansa topology plan topology.toml
+  hansa topology plan --set keyspaces.profiles.ttl=30d")]
+    Plan(WantedTopology),
+    /// Change the topology while the cluster serves: new keyspaces, ttl, levels, addresses
+    #[command(after_help = "\
+Returns when the change is decided, which takes a majority of regions, and all of them the first time. From then on the cluster keeps its \
+topology itself: the nodes' files only tell where their peers are. Order and epoch of a file do not count. Repeated, it changes nothing more.
+
+Examples:
+  hansa topology apply topology.toml --if-epoch 12
+  hansa topology apply --set keyspaces.drafts.type=register --set keyspaces.drafts.ttl=7d --wait 1m")]
+    Apply(ApplyTopologyArgs),
     /// Check that every node runs as a file says
     #[command(after_help = "\
 Ends with 1 when a node differs, if only in an address, else with 3 when one does not answer.
@@ -93,6 +102,28 @@ Example:
         /// The topology that is wanted
         file: PathBuf,
     },
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct WantedTopology {
+    /// The topology that is wanted; else the one that runs
+    #[arg(required_unless_present = "set")]
+    pub(crate) file: Option<PathBuf>,
+    /// A value on top of it: keyspaces.NAME.FIELD=VALUE or nodes.NAME.FIELD=VALUE, `none` to leave it out; may be repeated
+    #[arg(long, value_name = "PATH=VALUE")]
+    pub(crate) set: Vec<String>,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ApplyTopologyArgs {
+    #[command(flatten)]
+    pub(crate) wanted: WantedTopology,
+    /// Only if this epoch runs, as `plan` has told it; else exit code 1
+    #[arg(long, value_name = "EPOCH", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) if_epoch: Option<u64>,
+    /// Also wait until every node goes by it, for so long at most: 30s, 10m; else exit code 6
+    #[arg(long, value_name = "TIME", value_parser = ttl)]
+    pub(crate) wait: Option<Duration>,
 }
 
 #[derive(Subcommand, Clone, Copy, Debug)]

@@ -1,6 +1,8 @@
 //! A topology with all protections, shown, edited and rolled out.
 
-use crate::bank::{Bank, DE, FR, US};
+use std::fs;
+
+use crate::bank::{Bank, DE, FR, US, contents};
 
 #[test]
 fn nodes_do_with_a_file_what_its_plan_says() {
@@ -31,8 +33,9 @@ fn nodes_do_with_a_file_what_its_plan_says() {
     assert_eq!(plan(&bank, &shown), "nothing");
     bank.start_all();
 
+    // Files and restarts do it, too, as long as nothing was applied.
     let more = format!("{shown}[[keyspaces]]\nname = \"carts\"\ntype = \"register\"\n");
-    assert_eq!(plan(&bank, &more), "restart");
+    assert_eq!(plan(&bank, &more), "apply");
     bank.stop(DE);
     bank.start(DE);
     bank.ends(
@@ -52,4 +55,126 @@ fn nodes_do_with_a_file_what_its_plan_says() {
     bank.json("topology drift", "topology drift topology.toml");
     bank.ok("kv put carts ada apples --level strong");
     bank.ends("topology plan missing.toml", 2, "can not be read");
+}
+
+const CARTS: &str = "--set keyspaces.carts.type=register --set keyspaces.carts.shards=2";
+
+/// Applies, as soon as all nodes have heard each other's formats.
+fn apply(bank: &Bank, what: &str) {
+    bank.until(&format!("topology apply {what} --wait 30s"), 0, "epoch");
+}
+
+#[test]
+fn a_keyspace_is_added_while_the_cluster_serves_and_outlasts_old_files_and_disks() {
+    let mut bank = Bank::secured();
+    bank.ok("kv put profiles ada before --level strong");
+    bank.stop(US);
+    let add = format!("topology apply {CARTS}");
+    bank.until(&add, 3, "the first change takes all regions");
+    bank.start_all();
+    bank.ends(&format!("topology plan {CARTS}"), 0, "--if-epoch 1");
+    apply(&bank, CARTS);
+    bank.ok("kv put carts ada apples --level strong @us");
+    bank.ends("kv get carts ada --level strong @de", 0, "apples");
+    let again = bank.json("topology apply", &add);
+    assert_eq!(
+        (&again["epoch"], &again["changes"]),
+        (&2.into(), &serde_json::json!([]))
+    );
+    bank.ends("topology drift topology.toml", 1, "keyspaces.carts");
+    bank.ends("audit read", 0, "apply_topology");
+
+    // A region that was away learns of it from the others.
+    bank.kill(US);
+    bank.until(
+        "topology apply --set keyspaces.visits.type=counter",
+        0,
+        "epoch 3",
+    );
+    bank.until("kv incr visits all 5 --level strong @de", 0, "5");
+    bank.start_all();
+    bank.until("kv get visits all --level eventual @us", 0, "5");
+
+    // Without its copy a node knows of them from its store, and stores nothing else under their numbers.
+    let first = bank.read("topology.toml");
+    bank.stop(US);
+    fs::remove_file(bank.path("us/configuration")).unwrap();
+    let other = "},\n  { name = \"other\", type = \"register\", shards = 2 },\n]";
+    bank.write("topology.toml", &first.replacen("},\n]", other, 1));
+    bank.ends("serve --config us.toml", 3, "topology");
+    bank.write("topology.toml", &bank.ok("topology show"));
+    bank.start_all();
+    bank.write("topology.toml", &first);
+
+    // An empty disk, and a file that has one of the new keyspaces in the place of the other.
+    bank.stop(FR);
+    fs::remove_dir_all(bank.path("fr")).unwrap();
+    let visits = "keyspaces = [\n  { name = \"visits\", type = \"counter\" },";
+    let file = bank.read("topology.toml").replace("keyspaces = [", visits);
+    bank.write("topology.toml", &file);
+    bank.start_all();
+    bank.stop(DE);
+    bank.stop(US);
+    bank.start(DE);
+    for (row, value) in [("carts ada", "apples"), ("profiles ada", "before")] {
+        bank.until(&format!("kv get {row} --level strong @fr"), 0, value);
+    }
+    assert!(!contents(&bank.path("de")).contains("apples"), "encrypted");
+}
+
+#[test]
+fn what_a_running_cluster_does_not_do_is_refused_by_name_and_changes_nothing() {
+    let bank = Bank::plain("refusing");
+    apply(&bank, "--set keyspaces.profiles.ttl=1h");
+    let before = bank.ok("topology show");
+    for (what, code, says) in [
+        (
+            "--set keyspaces.stock.shards=4",
+            3,
+            "keyspaces.stock.shards: 2 -> 4",
+        ),
+        (
+            "--set keyspaces.profiles-de.residency=none",
+            3,
+            "no call lifts",
+        ),
+        ("--set keyspaces.stock.colour=red", 3, "colour"),
+        ("--set keyspaces.profiles.ttl=2h --if-epoch 1", 1, "epoch 2"),
+        ("missing.toml", 2, "can not be read"),
+    ] {
+        bank.ends(&format!("topology apply {what}"), code, says);
+    }
+    assert_eq!(bank.ok("topology show"), before);
+    let plan = bank.json(
+        "topology plan",
+        "topology plan --set keyspaces.stock.shards=4",
+    );
+    assert_eq!(plan["procedure"], "new_cluster");
+    bank.ok("kv put profiles ada short --level strong");
+    bank.ends("kv get profiles ada --level strong -o json", 0, "expires");
+}
+
+#[test]
+fn a_keyspace_that_is_added_as_restricted_stays_at_home() {
+    let bank = Bank::plain("restricting");
+    let at_home = "--set keyspaces.carts.regions=de,fr --set keyspaces.carts.residency=restricted";
+    apply(&bank, &format!("{CARTS} {at_home}"));
+    bank.ok("kv put carts ada secret-pears --level strong @de");
+    bank.ends("kv get carts ada --level strong @fr", 0, "secret-pears");
+    bank.ends("kv get carts ada --region us --stay", 3, "RESIDENCY");
+    let abroad = bank.sent_abroad.lock().unwrap().clone();
+    assert!(!String::from_utf8_lossy(&abroad).contains("secret-pears"));
+}
+
+#[test]
+fn peers_dial_a_node_at_its_new_address() {
+    let mut bank = Bank::plain("moving");
+    let settings = bank.read("fr.toml").replace(":17201", ":17205");
+    let moved = bank.endpoint(FR).replace(":17101", ":17205");
+    apply(&bank, &format!("--set nodes.fr.peer_address={moved}"));
+    bank.stop(FR);
+    bank.write("fr.toml", &settings);
+    bank.start_all();
+    bank.stop(US);
+    bank.until("kv put profiles ada moved --level strong @de", 0, "");
 }

@@ -33,6 +33,7 @@ impl World {
         };
         statuses.len() == self.nodes.len()
             && statuses.iter().all(quiet)
+            && self.is_configured(&statuses)
             && self.topology.shards().all(|shard| {
                 let mut digests = self
                     .nodes

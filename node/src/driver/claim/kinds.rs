@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
+use hansa_consistency::configuration::Chain;
 use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
 use hansa_consistency::message::{
     Append, Delegate, Delegated, Envelope, Handover, Heartbeat, Message, Readmit, Repair, Run,
@@ -60,6 +61,7 @@ fn heartbeat() -> Message {
         takes_more: true,
         clock_ms: None,
         agreed_ms: 0,
+        configuration: 0,
     })
 }
 
@@ -312,6 +314,7 @@ fn next_of_pages(message: &Message) -> Option<Message> {
             row: vote().row,
             amount: 1,
         },
+        Message::AskShare { .. } => Message::Chain(Chain::Accepted { ballot }),
         _ => return None,
     })
 }

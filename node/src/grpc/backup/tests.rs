@@ -80,7 +80,8 @@ fn pages(store: &dyn Store) -> Result<Vec<v1::ShardPage>, StoreError> {
 fn rows_in(keyspace: &str, page: &Bytes) -> Result<(ClusterId, Vec<(Row, State)>), Failure> {
     let topology = TopologySettings::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
     let names = Names::new(&topology).unwrap();
-    rows_of(wire::target(&names, keyspace).unwrap(), page)
+    let (_, policy, _) = names.keyspace(keyspace).unwrap();
+    rows_of(wire::target(&names, keyspace).unwrap(), policy, page)
 }
 
 #[test]

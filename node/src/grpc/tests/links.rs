@@ -28,7 +28,7 @@ async fn dial(
 
 fn message(node: &Running, from: u16) -> Body {
     Body::Envelope(wire::envelope_to_wire(Envelope {
-        cluster: node.edge.names.cluster(),
+        cluster: node.edge.names().cluster(),
         from: NodeId(from),
         start: 1,
         incarnation: 1,
@@ -42,7 +42,7 @@ fn message(node: &Running, from: u16) -> Body {
 #[tokio::test]
 async fn a_peer_of_ours_is_greeted_and_heard() {
     let node = run(TOPOLOGY_EXAMPLE).await;
-    let names = &node.edge.names;
+    let names = &node.edge.names();
     let hello = greeting(names, "eu-central-1", "eu-central");
     let (say, mut heard) = dial(&node, Body::Hello(hello)).await.unwrap();
     let first = heard.message().await.unwrap().unwrap();
@@ -62,7 +62,7 @@ async fn a_peer_of_ours_is_greeted_and_heard() {
 #[tokio::test]
 async fn strangers_are_refused_and_told_why() {
     let node = run(TOPOLOGY_EXAMPLE).await;
-    let names = &node.edge.names;
+    let names = &node.edge.names();
     let changed = |change: fn(&mut v1::PeerHello)| {
         let mut hello = greeting(names, "eu-central-1", "eu-central");
         change(&mut hello);
@@ -70,7 +70,7 @@ async fn strangers_are_refused_and_told_why() {
     };
     type Case = (fn(&mut v1::PeerHello), &'static str);
     let cases: [Case; 6] = [
-        (|hello| hello.format_version = 2, "version 2"),
+        (|hello| hello.format_version = 9, "version 9"),
         (
             |hello| hello.cluster_id = "mars".to_owned(),
             "cluster `mars`",
@@ -104,7 +104,7 @@ async fn strangers_are_refused_and_told_why() {
 #[tokio::test]
 async fn a_message_in_anothers_name_ends_the_link() {
     let node = run(TOPOLOGY_EXAMPLE).await;
-    let hello = greeting(&node.edge.names, "eu-central-1", "eu-central");
+    let hello = greeting(&node.edge.names(), "eu-central-1", "eu-central");
     let (say, mut heard) = dial(&node, Body::Hello(hello)).await.unwrap();
     heard.message().await.unwrap().unwrap();
     say.send(frame(message(&node, 2))).await.unwrap();

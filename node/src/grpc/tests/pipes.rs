@@ -12,6 +12,7 @@ use tonic::Streaming;
 use super::*;
 use crate::access::Rules;
 use crate::mutant::{DiskMutant, holds_unless};
+use crate::settings::TOPOLOGY_EXAMPLE;
 
 async fn pipe(node: &Running) -> (mpsc::Sender<PipeRequest>, Streaming<PipeReply>) {
     let (ask, asked) = mpsc::channel(4096);
@@ -178,4 +179,29 @@ async fn an_open_request_is_small_and_a_full_pipe_takes_turns() {
     assert_eq!(taken.get(), crate::limits::PIPE_TURN_MAX as u64);
     replies.count().await;
     assert_eq!(taken.get(), 1000);
+}
+
+#[tokio::test]
+async fn a_pipe_ends_when_its_hello_lacks_a_restriction_and_for_no_other_change() {
+    let node = run(TOPOLOGY_EXAMPLE).await;
+    let change = |set: &str| {
+        let set: Vec<String> = set.split(' ').map(|it| format!("keyspaces.{it}")).collect();
+        let next = node.edge.names().described().with_values(&set).unwrap();
+        node.edge.go_by(&next.names().unwrap().into());
+    };
+    let (sender, mut replies) = pipe(&node).await;
+    next(&mut replies).await;
+    change("near.type=set near.regions=us-east near.residency=restricted");
+    sender
+        .send(PipeRequest { id: 1, body: None })
+        .await
+        .unwrap();
+    assert_eq!(next(&mut replies).await.0, 1);
+    change("far.type=set far.regions=eu-central far.residency=restricted");
+    let ended = replies.message().await.unwrap_err();
+    assert!(ended.message().contains("open a new Pipe"), "{ended}");
+    let (_, Body::Hello(hello)) = next(&mut pipe(&node).await.1).await else {
+        panic!("no hello");
+    };
+    assert!(hello.homes.iter().any(|it| it.keyspace == "far"));
 }

@@ -105,7 +105,7 @@ async fn the_best_wish_that_holds_is_granted_and_named() {
 fn seen_there(node: &Running) -> bytes::Bytes {
     let now = Hlc::from_ms(node.edge.driver.now().wall_ms);
     let context = Context::of(RegionId(1), now);
-    SessionToken::encode(node.edge.names.cluster(), &context)
+    SessionToken::encode(node.edge.names().cluster(), &context)
 }
 
 #[tokio::test]

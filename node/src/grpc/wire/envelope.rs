@@ -7,8 +7,7 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode;
 use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
 use hansa_consistency::message::{
-    Append, Delegate, Delegated, Echo, Envelope, Heartbeat, Message, Place, Prefix, Receiver, Run,
-    Statement, Vote,
+    Append, Delegate, Delegated, Envelope, Message, Place, Prefix, Receiver, Run, Statement, Vote,
 };
 use hansa_consistency::register::errand::Errands;
 use hansa_consistency::register::proposer::Eventual;
@@ -19,6 +18,7 @@ use hansa_proto::v1::{self, envelope::Message as Body};
 use super::WireError;
 use super::forward::{request_from, request_to, result_from, result_to};
 use super::handover::{handover_from, handover_to, readmit_from, readmit_to};
+use super::heartbeat::{heartbeat_from, heartbeat_to};
 use super::snapshot::{snapshot_from, snapshot_to};
 
 /// A result of reading a peer's message.
@@ -127,6 +127,9 @@ fn body_to(message: Message) -> Option<Body> {
             row: row.as_bytes().clone(),
             amount,
         }),
+        Message::Chain(word) => Body::Chain(v1::PeerChain {
+            word: word.to_record(),
+        }),
         Message::Roster(decree) => Body::Roster(v1::PeerRoster {
             decree: decree.to_record(),
         }),
@@ -197,6 +200,12 @@ fn log_to(message: Message) -> Option<Body> {
             end: Some(prefix_to(Prefix { origin, seq })),
             continuation,
         }),
+        other => return exchange_to(other),
+    })
+}
+
+fn exchange_to(message: Message) -> Option<Body> {
+    Some(match message {
         Message::ExchangeRequest { digests } => {
             Body::ExchangeRequest(v1::PeerExchangeRequest { digests })
         }
@@ -335,6 +344,7 @@ fn body_from(body: Body) -> Read<Message> {
             row: row(body.row)?,
             amount: body.amount,
         },
+        Body::Chain(body) => Message::Chain(stored(&body.word, "word")?),
         Body::Roster(body) => Message::Roster(stored(&body.decree, "decree")?),
         Body::Collect(body) => Message::Collect(stored(&body.step, "step")?),
         Body::Collected(body) => Message::Collected(stored(&body.answer, "answer")?),
@@ -484,82 +494,6 @@ fn vote_body_from(body: Body) -> Read<Message> {
             epoch: epoch_from(body.epoch)?,
         },
         _ => return Err(WireError { what: "kind" }),
-    })
-}
-
-fn heartbeat_to(heartbeat: Heartbeat) -> v1::PeerHeartbeat {
-    let assigned = |(shard, origin, seq)| v1::Assigned {
-        shard: shard_to(shard),
-        end: Some(prefix_to(Prefix { origin, seq })),
-    };
-    let accepted = |(shard, version)| v1::AcceptedRoster {
-        shard: shard_to(shard),
-        version,
-    };
-    v1::PeerHeartbeat {
-        ping: heartbeat.ping,
-        echo: heartbeat.echo.map(|echo| v1::Echo {
-            ping: echo.ping,
-            held_us: echo.held_us,
-        }),
-        since: heartbeat.since,
-        assigned: heartbeat.assigned.into_iter().map(assigned).collect(),
-        digest: heartbeat.digest,
-        votes: heartbeat.votes,
-        lost: heartbeat.lost,
-        urgent: heartbeat.urgent,
-        quorum_us: heartbeat.quorum_us,
-        rosters: heartbeat.rosters.iter().map(|r| r.to_record()).collect(),
-        accepted: heartbeat.accepted.into_iter().map(accepted).collect(),
-        evicted: heartbeat.evicted.iter().map(Encode::to_record).collect(),
-        renewed: heartbeat.renewed.iter().map(Encode::to_record).collect(),
-        remembers: heartbeat.remembers,
-        more: heartbeat.more,
-        takes_more: heartbeat.takes_more,
-        clock_ms: heartbeat.clock_ms,
-        agreed_ms: heartbeat.agreed_ms,
-    }
-}
-
-fn heartbeat_from(body: v1::PeerHeartbeat) -> Read<Heartbeat> {
-    let assigned = |assigned: v1::Assigned| {
-        let Prefix { origin, seq } = prefix_from(need(assigned.end, "end")?)?;
-        Ok((shard_from(assigned.shard)?, origin, seq))
-    };
-    let roster = |roster: &Bytes| stored(roster, "roster").map(Arc::new);
-    let accepted = |it: v1::AcceptedRoster| Ok((shard_from(it.shard)?, it.version));
-    let eviction = |eviction: &Bytes| stored(eviction, "eviction");
-    let renewed = |renewed: &Bytes| stored(renewed, "renewed node");
-    Ok(Heartbeat {
-        ping: body.ping,
-        echo: body.echo.map(|echo| Echo {
-            ping: echo.ping,
-            held_us: echo.held_us,
-        }),
-        since: body.since,
-        assigned: body
-            .assigned
-            .into_iter()
-            .map(assigned)
-            .collect::<Read<_>>()?,
-        digest: body.digest,
-        votes: body.votes,
-        lost: body.lost,
-        urgent: body.urgent,
-        quorum_us: body.quorum_us,
-        rosters: body.rosters.iter().map(roster).collect::<Read<_>>()?,
-        accepted: body
-            .accepted
-            .into_iter()
-            .map(accepted)
-            .collect::<Read<_>>()?,
-        evicted: body.evicted.iter().map(eviction).collect::<Read<_>>()?,
-        renewed: body.renewed.iter().map(renewed).collect::<Read<_>>()?,
-        remembers: body.remembers,
-        more: body.more,
-        takes_more: body.takes_more,
-        clock_ms: body.clock_ms,
-        agreed_ms: body.agreed_ms,
     })
 }
 

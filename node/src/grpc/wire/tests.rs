@@ -3,6 +3,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use hansa_consistency::codec::Encode as _;
+use hansa_consistency::configuration::Chain;
 use hansa_consistency::eviction::{Eviction, Renewed};
 use hansa_consistency::key::{ClusterId, RegionId, ShardId};
 use hansa_consistency::message::{
@@ -260,10 +261,11 @@ fn number(message: &Message) -> usize {
         Message::Collected(_) => 31,
         Message::Repair(_) => 32,
         Message::AskShare { .. } => 33,
+        Message::Chain(_) => 34,
     }
 }
 
-const KINDS: usize = 34;
+const KINDS: usize = 35;
 
 fn collect_messages() -> [Message; 2] {
     let (shard, origin) = (shard(), origin());
@@ -369,6 +371,7 @@ fn log_messages() -> Vec<Message> {
             seq: 0,
             continuation: 4,
         },
+        Message::Chain(Chain::Accepted { ballot: ballot(2) }),
         Message::ExchangeRequest {
             digests: vec![0, u64::MAX],
         },
@@ -649,6 +652,7 @@ fn messages() -> Vec<Message> {
         takes_more: true,
         clock_ms: Some(1_700_000_000_000),
         agreed_ms: 1_699_999_999_950,
+        configuration: 3,
     };
     let quiet = Heartbeat {
         echo: None,

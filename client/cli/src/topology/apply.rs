@@ -1,0 +1,99 @@
+//! `hansa topology apply`: has a node change the topology, and waits for the others.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use hansa_client::admin::{ApplyTopologyReply, ApplyTopologyRequest};
+use hansa_client::{Admin, Applied, ErrorKind};
+use serde_json::json;
+
+use super::{Running, lines, read, wrong};
+use crate::args::{ApplyTopologyArgs, Reach};
+use crate::backup::nodes::Nodes;
+use crate::exit::{Code, Failure, TOPOLOGY, told};
+use crate::output::Output;
+
+/// How often nodes are asked whether they go by the new topology.
+const ASKED_EVERY: Duration = Duration::from_millis(200);
+
+pub(super) async fn run(
+    reach: &Reach,
+    args: &ApplyTopologyArgs,
+    output: Output,
+) -> Result<Code, Failure> {
+    // Read here, so that what is wrong with it is told by the lines of the user's file.
+    let file = args.wanted.file.as_deref().map(read).transpose()?;
+    let request = ApplyTopologyRequest {
+        file: file
+            .map(|it| it.to_text())
+            .transpose()
+            .map_err(wrong)?
+            .unwrap_or_default(),
+        set: args.wanted.set.clone(),
+        if_epoch: args.if_epoch.unwrap_or_default(),
+        plan_only: false,
+    };
+    let (nodes, _) = Nodes::find(reach).await?;
+    let reply = ask(&nodes.all(), &request).await?;
+    let behind = match args.wait {
+        Some(time) => wait(reach, reply.configuration_version, time).await,
+        None => BTreeMap::new(),
+    };
+    let json = json!({"epoch": reply.epoch, "changes": reply.changes, "behind": behind});
+    let text = match reply.changes.is_empty() {
+        true => format!("epoch {}: nothing to change\n", reply.epoch),
+        false => format!("{}epoch {}\n", lines(&reply.changes), reply.epoch),
+    };
+    let waited = behind
+        .iter()
+        .map(|(node, why)| format!("not yet at {node}: {why}"));
+    let code = if behind.is_empty() {
+        Code::Ok
+    } else {
+        Code::Applied
+    };
+    told(output.either(&json, &(text + &lines(waited))), code)
+}
+
+/// Asks one node after the other, as long as they surely have done nothing and reach no majority.
+async fn ask(
+    nodes: &[&Admin],
+    request: &ApplyTopologyRequest,
+) -> Result<ApplyTopologyReply, Failure> {
+    let mut first = None;
+    for node in nodes {
+        match node.apply_topology(request.clone()).await {
+            Err(error)
+                if error.kind() == ErrorKind::Unavailable && error.applied() == Applied::No =>
+            {
+                first.get_or_insert(error);
+            }
+            reply => return reply.map_err(|error| Failure::Call(error, TOPOLOGY.to_owned())),
+        }
+    }
+    let none = || Failure::Node("no node answers".to_owned());
+    Err(first.map_or_else(none, |error| Failure::Call(error, TOPOLOGY.to_owned())))
+}
+
+/// Returns when all nodes go by this version, or else after this time with those that do not, and why.
+async fn wait(reach: &Reach, version: u64, time: Duration) -> BTreeMap<String, String> {
+    let began = Instant::now();
+    loop {
+        let behind = match Running::ask(reach).await {
+            Ok(Running {
+                by_node,
+                mut unchecked,
+            }) => {
+                let older = by_node.into_iter().filter(|(_, its)| its.version < version);
+                unchecked
+                    .extend(older.map(|(node, _)| (node, "it has not heard of it".to_owned())));
+                unchecked
+            }
+            Err(failure) => BTreeMap::from([("any node".to_owned(), failure.to_string())]),
+        };
+        if behind.is_empty() || began.elapsed() >= time {
+            return behind;
+        }
+        tokio::time::sleep(ASKED_EVERY).await;
+    }
+}

@@ -1,0 +1,27 @@
+//! A small generator for jitter and incarnations (`SplitMix64`, Steele et al. 2014): nothing that
+//! must be unpredictable is drawn from it.
+
+use std::time::Duration;
+
+#[derive(Clone, Debug)]
+pub(super) struct Random(u64);
+
+impl Random {
+    pub(super) fn new(seed: u64) -> Random {
+        Random(seed)
+    }
+
+    pub(super) fn next(&mut self) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut z = self.0;
+        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        z ^ (z >> 31)
+    }
+
+    /// A factor between 0.5 and 1.5.
+    pub(super) fn jitter(&mut self, around: Duration) -> Duration {
+        let permille = 500 + self.next() % 1001;
+        around * permille as u32 / 1000
+    }
+}

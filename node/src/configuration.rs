@@ -1,0 +1,267 @@
+//! The cluster's configuration as a node goes by it. From the first `apply` on it stands in for the topology file, which then only tells
+//! where peers may be.
+//!
+//! The core decides and stores it. The data directory has a copy, since names are needed before the store is opened, and a store may be
+//! put aside:
+//!
+//! ```text
+//! DATA/configuration    xxh3-64 of the rest, LE | the configuration in the core's encoding
+//! ```
+
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::sync::Arc;
+use std::{fs, io};
+
+use bytes::Bytes;
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::configuration::Configuration;
+use hansa_consistency::port::Family;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::driver::DriverHandle;
+use crate::greeting::Greeting;
+use crate::grpc::Edge;
+use crate::identity::Identity;
+use crate::metrics::Metrics;
+use crate::peers::Outboxes;
+use crate::settings::{Described, Names, Settings, SettingsError};
+use crate::store::directory::replace_file;
+use crate::store::keyring::Keyring;
+use crate::store::{Store, StoreError};
+
+/// The name of the copy in the data directory.
+const FILE: &str = "configuration";
+
+/// The names with which a node starts: those of the configuration that it has kept, else those of its file.
+///
+/// # Errors
+/// [`SettingsError`] when they have problems, or do not name this node.
+pub fn names_at_start(settings: &Settings) -> Result<Arc<Names>, SettingsError> {
+    let path = settings.data_dir.join(FILE);
+    match read(&path) {
+        Ok(Some(kept)) => names_of(&kept, settings),
+        Ok(None) => settings.names(),
+        Err(error) => {
+            tracing::warn!(file = %path.display(), %error, "the copy of the configuration can not be used: going by the topology file; should that be refused, take what `hansa topology show` prints");
+            settings.names()
+        }
+    }
+}
+
+/// The names of a configuration, if a node with these settings can go by them.
+pub(crate) fn names_of(
+    configuration: &Arc<Configuration>,
+    settings: &Settings,
+) -> Result<Arc<Names>, SettingsError> {
+    let names = Names::configured(configuration, &settings.protections)?;
+    let Described {
+        topology,
+        protections,
+    } = names.described().clone();
+    let configured = Settings {
+        topology,
+        protections,
+        ..settings.clone()
+    };
+    configured.check()?;
+    Ok(Arc::new(names))
+}
+
+fn read(path: &Path) -> io::Result<Option<Arc<Configuration>>> {
+    let bytes = match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => Bytes::from(read?),
+    };
+    let whole = bytes
+        .split_first_chunk()
+        .filter(|(sum, rest)| u64::from_le_bytes(**sum) == xxh3_64(rest));
+    let (_, record) = whole.ok_or_else(|| io::Error::other("the checksum does not hold"))?;
+    let kept = Configuration::from_record(&bytes.slice_ref(record));
+    Ok(Some(Arc::new(kept.map_err(io::Error::other)?)))
+}
+
+fn write(dir: &Path, configuration: &Configuration) -> io::Result<()> {
+    let record = configuration.to_record();
+    replace_file(
+        &dir.join(FILE),
+        &[&xxh3_64(&record).to_le_bytes(), &record[..]].concat(),
+    )
+}
+
+/// Whether nothing is stored under the number of a keyspace.
+pub(crate) fn holds_nothing(store: &dyn Store) -> io::Result<bool> {
+    let mut is_empty = true;
+    for family in [Family::Data, Family::Slot, Family::Log] {
+        let scanned = store.scan_each(family, &[], None, &mut |_, _| {
+            is_empty = false;
+            ControlFlow::Break(())
+        });
+        scanned.map_err(io::Error::other)?;
+    }
+    Ok(is_empty)
+}
+
+/// Has the next start go by a configuration that numbers things otherwise than this node's file, with a new store. Nothing is changed, and
+/// `false` returned, where the stopped node holds anything under the numbers of its file.
+pub(crate) fn begin_anew(
+    dir: &Path,
+    store: &dyn Store,
+    configuration: &Configuration,
+) -> io::Result<bool> {
+    let is_empty = holds_nothing(store)?;
+    let path = dir.join("identity");
+    let identity = Identity::read(&path).map_err(io::Error::other)?;
+    let Some(identity) = identity.filter(|_| is_empty) else {
+        return Ok(false);
+    };
+    // First, so that a crash between the two leaves a directory that fits the file as well.
+    let unused = Identity {
+        prepared: false,
+        layout: Vec::new(),
+        ..identity
+    };
+    unused.write(&path).map_err(io::Error::other)?;
+    write(dir, configuration)?;
+    Ok(true)
+}
+
+/// Tells every part of a running node that knows keyspaces of each new configuration.
+pub(crate) struct Follower {
+    pub(crate) settings: Settings,
+    pub(crate) driver: DriverHandle,
+    pub(crate) edge: Arc<Edge>,
+    pub(crate) outboxes: Arc<Outboxes>,
+    pub(crate) greeting: Arc<Greeting>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) keys: Option<Arc<Keyring>>,
+    /// The version that was looked at last, and the one that the copy holds.
+    pub(crate) versions: (u64, u64),
+}
+
+impl Follower {
+    /// Catches up with the store, which may hold a newer configuration than its copy, and follows until the driver ends.
+    pub(crate) async fn start(mut self, names: &Names, runtime: &tokio::runtime::Handle) {
+        self.tell_drift(names);
+        self.catch_up().await;
+        drop(runtime.spawn(async move {
+            while self.driver.next_status().await {
+                self.catch_up().await;
+            }
+        }));
+    }
+
+    /// Goes by the newest configuration that the core knows.
+    async fn catch_up(&mut self) {
+        let (seen, kept) = self.versions;
+        let newest = self.driver.status().configuration.clone();
+        let Some(newest) = newest.filter(|it| it.version > kept) else {
+            return;
+        };
+        let is_news = newest.version > seen;
+        self.versions.0 = newest.version;
+        match self.keep(&newest).await {
+            Ok(()) => self.versions.1 = newest.version,
+            Err(error) if is_news => {
+                tracing::warn!(%error, "the copy of the configuration is not on the disk yet")
+            }
+            Err(_) => {}
+        }
+        if is_news {
+            match names_of(&newest, &self.settings) {
+                Ok(names) => self.go_by(&names),
+                Err(error) => {
+                    tracing::error!(%error, "this node can not go by the newest configuration")
+                }
+            }
+        }
+    }
+
+    /// Writes the copy, and makes data keys for new keyspaces.
+    async fn keep(&self, newest: &Arc<Configuration>) -> io::Result<()> {
+        let (dir, keys, newest) = (
+            self.settings.data_dir.clone(),
+            self.keys.clone(),
+            Arc::clone(newest),
+        );
+        let keep = move || {
+            let covered: Result<(), StoreError> =
+                keys.map_or(Ok(()), |it| it.cover(newest.topology.keyspaces.len()));
+            covered.map_err(io::Error::other)?;
+            write(&dir, &newest)
+        };
+        tokio::task::spawn_blocking(keep).await?
+    }
+
+    /// Requests find a new keyspace last: by then it is counted and guarded.
+    fn go_by(&self, names: &Arc<Names>) {
+        self.tell_drift(names);
+        self.outboxes.go_by(names);
+        self.greeting.go_by(names);
+        self.edge.go_by(names);
+    }
+
+    /// Says how the node's file differs from what it goes by.
+    fn tell_drift(&self, names: &Names) {
+        let running = names.described();
+        let file = Described {
+            topology: self.settings.topology.clone(),
+            protections: self.settings.protections.clone(),
+        };
+        let drift = running.changes_to(&file.in_order_of(running)).len();
+        self.metrics.goes_by(names, drift);
+        if names.version() > 0 {
+            tracing::info!(
+                epoch = names.epoch(),
+                version = names.version(),
+                drift,
+                "going by the cluster's configuration, not by the topology file"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::{TOPOLOGY_EXAMPLE, TopologySettings};
+
+    #[test]
+    fn a_start_goes_by_the_copy_and_by_its_own_restrictions_unless_a_byte_of_the_copy_differs() {
+        let dir = tempfile::tempdir().unwrap();
+        let topology = TopologySettings::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
+        let (node, first) = (
+            topology.regions[0].nodes[0].name.clone(),
+            topology.keyspaces[0].name.clone(),
+        );
+        let mut settings = Settings::new(&node, dir.path().to_owned(), topology).unwrap();
+        let added = ["keyspaces.added.type=set".to_owned()];
+        let next = settings
+            .names()
+            .unwrap()
+            .described()
+            .with_values(&added)
+            .unwrap();
+        let configuration = Configuration {
+            version: 3,
+            topology: Arc::clone(next.names().unwrap().topology()),
+            stores: [].into(),
+            description: next.to_text().unwrap().into(),
+        };
+        write(dir.path(), &configuration).unwrap();
+        settings.protections.entry(first).or_default().restricted = true;
+        let names = names_at_start(&settings).unwrap();
+        assert!(names.keyspace("added").is_some() && names.keyspaces()[0].restricted);
+        assert_eq!(names.version(), 3);
+        let path = dir.path().join(FILE);
+        let whole = fs::read(&path).unwrap();
+        for at in [0, 8, whole.len() - 1] {
+            let mut changed = whole.clone();
+            changed[at] ^= 1;
+            for damaged in [&changed, &whole[..at]] {
+                fs::write(&path, damaged).unwrap();
+                assert_eq!(names_at_start(&settings).unwrap().version(), 0);
+            }
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! `Cluster.ApplyTopology`: makes the next topology of the newest one, has the core decide it, and begins again where another one came
+//! first. And how a node without data comes to a configuration that does not fit its file.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::configuration::{Configuration, Proposal};
+use hansa_consistency::request::{Applied, Reason};
+use hansa_proto::v1;
+use hansa_proto::v1::cluster_server::Cluster;
+use tokio::time::{Instant, timeout_at};
+use tonic::{Request, Response, Status};
+
+use super::Edge;
+use super::status::Failure;
+use crate::access::Asker;
+use crate::cipher::sha256;
+use crate::limits::{APPLY_WITHIN, TOPOLOGY_BYTES_MAX, TOPOLOGY_VALUES_MAX};
+use crate::settings::{Described, Names, SettingsError};
+
+/// The service `hansa.v1.Cluster` of a node.
+pub(super) struct NodeCluster {
+    pub(super) edge: Arc<Edge>,
+}
+
+#[tonic::async_trait]
+impl Cluster for NodeCluster {
+    async fn apply_topology(
+        &self,
+        request: Request<v1::ApplyTopologyRequest>,
+    ) -> Result<Response<v1::ApplyTopologyReply>, Status> {
+        let asker = self.edge.asker(&request);
+        self.edge
+            .answer(self.edge.apply_topology(&asker, request.get_ref()).await)
+    }
+}
+
+/// A topology that is to follow another one.
+struct Next {
+    described: Described,
+    reply: v1::ApplyTopologyReply,
+}
+
+fn wrong(field: &'static str) -> impl Fn(SettingsError) -> Failure {
+    move |error| Failure::invalid(field, error.to_string())
+}
+
+/// What a request makes of the topology that runs.
+fn next_of(names: &Names, request: &v1::ApplyTopologyRequest) -> Result<Next, Failure> {
+    let running = names.decided();
+    if request.file.len() + request.set.iter().map(String::len).sum::<usize>() > TOPOLOGY_BYTES_MAX
+        || request.set.len() > TOPOLOGY_VALUES_MAX
+    {
+        let message = format!(
+            "file and values have at most {TOPOLOGY_BYTES_MAX} bytes together, in at most {TOPOLOGY_VALUES_MAX} values"
+        );
+        return Err(Failure::invalid("file", message));
+    }
+    if request.if_epoch != 0 && request.if_epoch != names.epoch() {
+        let message = format!(
+            "the topology has epoch {} here: look at it, then decide",
+            names.epoch()
+        );
+        return Err(Failure::refused(Reason::ConditionFailed, message).at("if_epoch"));
+    }
+    let file = match request.file.is_empty() {
+        true => running.clone(),
+        false => Described::from_text(Path::new("file"), &request.file).map_err(wrong("file"))?,
+    };
+    let wanted = file.with_values(&request.set).map_err(wrong("set"))?;
+    let (described, changes) = running
+        .followed_by(&wanted)
+        .map_err(|it| Failure::change_refused(it.to_string()))?;
+    let reply = v1::ApplyTopologyReply {
+        epoch: described.topology.epoch,
+        changes: changes.iter().map(ToString::to_string).collect(),
+        configuration_version: names.version(),
+    };
+    Ok(Next { described, reply })
+}
+
+impl Edge {
+    /// Changes the topology, or only says what would change.
+    pub(crate) async fn apply_topology(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        request: &v1::ApplyTopologyRequest,
+    ) -> Result<v1::ApplyTopologyReply, Failure> {
+        if request.plan_only {
+            return Ok(next_of(&self.names(), request)?.reply);
+        }
+        // What came of it is in the log of every node, as `use_configuration`.
+        let asked = [request.file.as_str(), &request.set.join("\n")].concat();
+        let about = format!("sha256 {} of file and values", sha256(asked.as_bytes()));
+        self.recorded(asker, ("apply_topology", None, about), self.decide(request))
+            .await
+    }
+
+    /// Also what changes nothing is decided: only then is it sure that this node knew the newest topology.
+    async fn decide(
+        &self,
+        request: &v1::ApplyTopologyRequest,
+    ) -> Result<v1::ApplyTopologyReply, Failure> {
+        let deadline = Instant::now() + APPLY_WITHIN;
+        let busy = |_| {
+            Failure::refused(
+                Reason::Overloaded,
+                "this node is busy with other changes of the topology: try again",
+            )
+        };
+        let _turn = timeout_at(deadline, self.apply_turn.lock())
+            .await
+            .map_err(busy)?;
+        let mut newest = self.names.subscribe();
+        loop {
+            let before = self.names();
+            let Next { described, reply } = next_of(&before, request)?;
+            self.may_decide()?;
+            self.driver.propose(Proposal {
+                after: before.version(),
+                topology: Arc::clone(described.names().map_err(wrong("file"))?.topology()),
+                description: described.to_text().map_err(wrong("file"))?.into(),
+                deadline: self.after(deadline.saturating_duration_since(Instant::now())),
+            });
+            let decided = async {
+                newest
+                    .wait_for(|it| it.version() > before.version())
+                    .await
+                    .is_ok()
+            };
+            if timeout_at(deadline, decided).await != Ok(true) {
+                return Err(undecided(
+                    Reason::QuorumUnreachable,
+                    "no majority of regions has decided it in time",
+                ));
+            }
+            let now = self.names();
+            if *now.decided() == described {
+                let configuration_version = now.version();
+                return Ok(v1::ApplyTopologyReply {
+                    configuration_version,
+                    ..reply
+                });
+            }
+            if !reply.changes.is_empty() && now.epoch() > reply.epoch {
+                // Nobody keeps the versions between, of which this may have been one.
+                return Err(undecided(
+                    Reason::UnknownOutcome,
+                    "the topology was changed several times meanwhile",
+                ));
+            }
+        }
+    }
+
+    /// Refuses at once what can not be decided now.
+    fn may_decide(&self) -> Result<(), Failure> {
+        let (status, names) = (self.driver.status(), self.names());
+        if !status.deciders_missed.is_empty() {
+            let missed: Vec<&str> = status
+                .deciders_missed
+                .iter()
+                .map(|it| names.node_name(*it))
+                .collect();
+            let needed = match names.version() {
+                0 => "the first change takes all regions",
+                _ => "a change takes a majority of regions",
+            };
+            let message = format!(
+                "{needed}, and no vote comes from {}: start them, or mend the way to them",
+                missed.join(", ")
+            );
+            return Err(Failure::refused(Reason::QuorumUnreachable, message));
+        }
+        let message = "not every node was heard to read format 2: upgrade and start all of them, without a lower `format_max`";
+        status
+            .may_configure
+            .then_some(())
+            .ok_or_else(|| Failure::change_refused(message))
+    }
+
+    /// A peer has a configuration that this node's file does not fit. It is of use to a node that has none, and no data.
+    pub(super) fn offer(&self, configuration: &Bytes) {
+        let status = self.driver.status();
+        let is_unused = status.configuration.is_none()
+            && self.names().version() == 0
+            && status.entries_applied == 0
+            && status.entries_uncommitted == 0;
+        if let Some(offered) = Configuration::from_record(configuration)
+            .ok()
+            .filter(|_| is_unused)
+        {
+            self.offered.send_replace(Some(Arc::new(offered)));
+        }
+    }
+
+    /// Returns the next configuration that is offered and `fits`.
+    pub(crate) async fn offered(
+        &self,
+        fits: impl Fn(&Arc<Configuration>) -> bool,
+    ) -> Option<Arc<Configuration>> {
+        let mut offered = self.offered.subscribe();
+        let fitting = offered.wait_for(|it| it.as_ref().is_some_and(&fits)).await;
+        fitting.ok().and_then(|it| it.clone())
+    }
+}
+
+fn undecided(reason: Reason, why: &str) -> Failure {
+    let mut failure = Failure::refused(
+        reason,
+        format!("{why}: look at the topology, or repeat the call"),
+    );
+    failure.applied = Applied::Maybe;
+    failure
+}

@@ -1,0 +1,324 @@
+//! The topology that follows the one that runs, by what an operator wants: a file, and single values on top of it.
+
+use std::path::Path;
+
+use hansa_consistency::request::Level;
+use hansa_consistency::topology::Mixing;
+use toml::{Table, Value};
+
+use super::{Change, Described, KEYS_TYPE, Names, Place, Problem, SettingsError};
+use crate::limits::{SHARDS_ADDED_MAX, TOPOLOGY_BYTES_MAX};
+
+/// Fields that may change while the cluster serves.
+const CHANGING: [&str; 6] = [
+    "peer_address",
+    "client_address",
+    "ttl",
+    "default_level",
+    "mixing",
+    "residency",
+];
+
+/// A change that a running cluster does not make: what it is, and what would do.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ChangeRefused(String);
+
+impl Described {
+    /// The same with single values set, each `PATH=VALUE`.
+    ///
+    /// # Errors
+    /// [`SettingsError`] when one is no such thing, or what comes of them has problems.
+    pub fn with_values(&self, set: &[String]) -> Result<Described, SettingsError> {
+        // Lines of a text that nobody has seen tell nothing.
+        let flag = Place::Flag("--set".into());
+        self.assigned(set).map_err(|error| error.at(&flag))
+    }
+
+    fn assigned(&self, set: &[String]) -> Result<Described, SettingsError> {
+        let unreadable = |error: String| Problem::new("", error, "check the values");
+        let file = self.to_text()?.parse::<Table>();
+        let mut file = file.map_err(|it| unreadable(it.to_string()))?;
+        for assignment in set {
+            assign(&mut file, assignment)?;
+        }
+        let text = toml::to_string(&file).map_err(|it| unreadable(it.to_string()))?;
+        Described::from_text(Path::new("set"), &text)
+    }
+
+    /// The same with the order and the epoch of the topology that runs: what is new comes last, so that numbers stay.
+    #[must_use]
+    pub fn in_order_of(&self, running: &Described) -> Described {
+        let (mut next, old) = (self.clone(), &running.topology);
+        next.topology.epoch = old.epoch;
+        sort_like(&mut next.topology.regions, &old.regions, |it| &it.name);
+        for region in &mut next.topology.regions {
+            if let Some(old) = old.regions.iter().find(|it| it.name == region.name) {
+                sort_like(&mut region.nodes, &old.nodes, |it| &it.name);
+            }
+        }
+        sort_like(&mut next.topology.keyspaces, &old.keyspaces, |it| &it.name);
+        for keyspace in &mut next.topology.keyspaces {
+            if let Some(old) = old.keyspaces.iter().find(|it| it.name == keyspace.name) {
+                sort_like(&mut keyspace.regions, &old.regions, |it| it);
+            }
+        }
+        next
+    }
+
+    /// The topology that follows this one where `wanted` is applied, and what differs. Its epoch is the next one if anything does.
+    ///
+    /// # Errors
+    /// [`ChangeRefused`] when data would have to move, or would be less protected.
+    pub fn followed_by(
+        &self,
+        wanted: &Described,
+    ) -> Result<(Described, Vec<Change>), ChangeRefused> {
+        let mut next = wanted.in_order_of(self);
+        let changes = self.changes_to(&next);
+        let names = |it: &Described| it.names().map_err(|error| ChangeRefused(error.to_string()));
+        let (old, new) = (names(self)?, names(&next)?);
+        if old.cluster_id() != new.cluster_id() || !new.layout().starts_with(old.layout()) {
+            return Err(moves_data(&changes));
+        }
+        let mut both = old.keyspaces().iter().zip(new.keyspaces());
+        if let Some((it, _)) = both.find(|(old, new)| old.restricted && !new.restricted) {
+            return Err(ChangeRefused(format!(
+                "keyspace `{}` is restricted, which no call lifts: keep `residency`, or restore a backup into another keyspace",
+                it.name
+            )));
+        }
+        if let Some(it) = new
+            .keyspaces()
+            .iter()
+            .skip(old.keyspaces().len())
+            .find(|it| it.holds_keys)
+        {
+            return Err(ChangeRefused(format!(
+                "keyspace `{}` has the type `{KEYS_TYPE}`, for which each node checks its disk when it starts: that takes a new cluster, or, \
+                 before the first `apply`, the new file and a restart of all nodes",
+                it.name
+            )));
+        }
+        fits((&old, &new), &next)?;
+        next.topology.epoch += u64::from(!changes.is_empty());
+        Ok((next, changes))
+    }
+}
+
+/// Refuses what nodes could not serve or carry.
+fn fits((old, new): (&Names, &Names), next: &Described) -> Result<(), ChangeRefused> {
+    let (before, after) = (&old.topology().keyspaces, &new.topology().keyspaces);
+    let added = after.iter().skip(before.len());
+    let added: usize = added.map(|it| usize::from(it.shards)).sum();
+    if added > SHARDS_ADDED_MAX {
+        return Err(ChangeRefused(format!(
+            "one change adds at most {SHARDS_ADDED_MAX} shards, not {added}: add fewer keyspaces at a time"
+        )));
+    }
+    if next.to_text().is_ok_and(|it| it.len() > TOPOLOGY_BYTES_MAX) {
+        return Err(ChangeRefused(format!(
+            "the topology would have more than {TOPOLOGY_BYTES_MAX} bytes"
+        )));
+    }
+    for ((before, after), it) in before.iter().zip(after).zip(new.keyspaces()) {
+        let becomes = before.mixing != after.mixing && after.mixing == Mixing::StrongOnly;
+        if becomes && it.default_level != Level::Strong {
+            return Err(ChangeRefused(format!(
+                "keyspace `{}` would refuse every write that names no level: set its `default_level` to `strong`, too",
+                it.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn moves_data(changes: &[Change]) -> ChangeRefused {
+    let is_made = |change: &&Change| {
+        let (path, text) = (change.path(), change.to_string());
+        let field = path.rsplit('.').next().unwrap_or_default();
+        let is_added = change.is_new()
+            && path.starts_with("keyspaces.")
+            && text.contains("type=")
+            && !text.contains("part_of=");
+        CHANGING.contains(&field) || field == "position" || is_added
+    };
+    let refused: Vec<String> = changes
+        .iter()
+        .filter(|it| !is_made(it))
+        .map(Change::to_string)
+        .collect();
+    ChangeRefused(format!(
+        "a cluster with data does not make these changes: {}. Leave them out, or restore a backup into a cluster with a new cluster_id",
+        refused.join("; ")
+    ))
+}
+
+/// Puts things into the order that those of their names have in `like`, and the others behind them.
+fn sort_like<T>(things: &mut [T], like: &[T], name: impl Fn(&T) -> &String) {
+    let place = |thing: &T| like.iter().position(|it| name(it) == name(thing));
+    things.sort_by_cached_key(|it| place(it).unwrap_or(usize::MAX));
+}
+
+/// Sets one value of a file.
+fn assign(file: &mut Table, assignment: &str) -> Result<(), Problem> {
+    let wrong = |what: String| {
+        let advice = "write keyspaces.NAME.FIELD=VALUE or nodes.NAME.FIELD=VALUE; a new keyspace needs its `type`";
+        Problem::new("", what, advice)
+    };
+    let parts = assignment.split_once('=').and_then(|(path, value)| {
+        // Names may have dots, kinds and fields have none.
+        let (kind, rest) = path.split_once('.')?;
+        Some((kind, rest.rsplit_once('.')?, value))
+    });
+    let Some((kind, (name, field), value)) = parts.filter(|(_, (_, field), _)| *field != "name")
+    else {
+        return Err(wrong(format!("`{assignment}` sets nothing")));
+    };
+    let thing = match kind {
+        "keyspaces" => keyspace_named(file, name),
+        "nodes" => node_named(file, name),
+        _ => return Err(wrong(format!("nothing of `{kind}` can be set"))),
+    };
+    let thing = thing.ok_or_else(|| wrong(format!("there is no `{kind}.{name}`")))?;
+    let value = match field {
+        _ if value == "none" => None,
+        "regions" => Some(value.split(',').map(str::trim).collect::<Vec<_>>().into()),
+        "replicas" | "shards" => {
+            let number = value
+                .parse::<u16>()
+                .map_err(|_| wrong(format!("`{value}` is no number of {field}")))?;
+            Some(Value::Integer(number.into()))
+        }
+        _ => Some(value.into()),
+    };
+    match value {
+        Some(value) => thing.insert(field.to_owned(), value),
+        None => thing.remove(field),
+    };
+    Ok(())
+}
+
+fn is_named(thing: &Value, name: &str) -> bool {
+    thing.get("name").and_then(Value::as_str) == Some(name)
+}
+
+/// A keyspace of a file; a new one where it has none of that name.
+fn keyspace_named<'a>(file: &'a mut Table, name: &str) -> Option<&'a mut Table> {
+    let all = file
+        .entry("keyspaces")
+        .or_insert_with(|| Value::Array(Vec::new()));
+    let all = all.as_array_mut()?;
+    if !all.iter().any(|it| is_named(it, name)) {
+        all.push(Table::from_iter([("name".to_owned(), name.into())]).into());
+    }
+    all.iter_mut().find(|it| is_named(it, name))?.as_table_mut()
+}
+
+fn node_named<'a>(file: &'a mut Table, name: &str) -> Option<&'a mut Table> {
+    let regions = file.get_mut("regions")?.as_array_mut()?.iter_mut();
+    let mut nodes = regions
+        .filter_map(|it| it.get_mut("nodes")?.as_array_mut())
+        .flatten();
+    nodes.find(|it| is_named(it, name))?.as_table_mut()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FILE: &str = r#"cluster_id = "c"
+        epoch = 4
+        regions = [{ name = "eu", nodes = [{ name = "a", peer_address = "a:1", client_address = "a:2" }] },
+                   { name = "us", nodes = [{ name = "b", peer_address = "b:1", client_address = "b:2" }] }]
+        keyspaces = [{ name = "carts.v2", type = "register", ttl = "2m" },
+                     { name = "people", type = "set", regions = ["eu"], residency = "restricted" }]"#;
+
+    fn read(text: &str) -> Described {
+        Described::from_text(Path::new("t"), text).unwrap()
+    }
+
+    /// The epoch and the changes that come of some values, or why nothing does.
+    fn applied(set: &str) -> String {
+        let (running, set): (_, Vec<String>) =
+            (read(FILE), set.split(' ').map(str::to_owned).collect());
+        let next = running
+            .with_values(&set)
+            .map_err(|it| format!("invalid {it}"));
+        let next = next.and_then(|it| {
+            running
+                .followed_by(&it)
+                .map_err(|it| format!("refused {it}"))
+        });
+        match next {
+            Ok((next, changes)) => {
+                let changes: Vec<String> = changes.iter().map(Change::to_string).collect();
+                format!("{} {}", next.topology.epoch, changes.join("; "))
+            }
+            Err(why) => why,
+        }
+    }
+
+    #[test]
+    fn values_are_applied_or_refused_by_name() {
+        #[rustfmt::skip]
+        let cases = [
+            ("keyspaces.carts.v2.ttl=120s", "4 ", ""),
+            ("keyspaces.carts.v2.ttl=none", "5 - keyspaces.carts.v2.ttl: 2m", ""),
+            ("nodes.b.peer_address=[::1]:7", "5 ~ nodes.b.peer_address: b:1 -> [::1]:7", ""),
+            ("keyspaces.n.shards=8 keyspaces.n.type=map keyspaces.n.regions=us", "5 + keyspaces.n", "regions=us replicas=1 shards=8"),
+            ("keyspaces.carts.v2.residency=restricted", "5 + keyspaces.carts.v2.residency", ""),
+            ("keyspaces.people.residency=none", "refused", "no call lifts"),
+            ("keyspaces.people.mixing=strong_only", "refused", "`default_level`"),
+            ("keyspaces.people.mixing=strong_only keyspaces.people.default_level=strong", "5", "strong_only"),
+            ("keyspaces.n.type=keys", "refused", "checks its disk"),
+            ("keyspaces.n.type=set keyspaces.people.shards=2", "refused", "changes: ~ keyspaces.people.shards: 64 -> 2. Leave"),
+            ("keyspaces.n.type=set keyspaces.n.part_of=people keyspaces.n.prefix=x keyspaces.n.regions=eu keyspaces.n.residency=restricted", "refused", "+ keyspaces.n"),
+            ("keyspaces.cart.ttl=1h", "invalid", "type"),
+            ("keyspaces.people.ttl=1h", "invalid", "holds no registers"),
+            ("keyspaces.people.colour=red", "invalid", "colour"),
+            ("keyspaces.people.shards=-1", "invalid", "no number"),
+            ("keyspaces.people.name=x", "invalid", "sets nothing"),
+            ("nodes.z.peer_address=z:1", "invalid", "no `nodes.z`"),
+            ("regions.eu.nodes=5", "invalid", "nothing of `regions`"),
+            ("ttl", "invalid", "sets nothing"),
+        ];
+        for (set, begins, says) in cases {
+            let told = applied(set);
+            assert!(
+                told.starts_with(begins) && told.contains(says),
+                "{set}: {told}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_change_is_bounded_in_shards_and_bytes() {
+        let keyspaces = |count: usize| {
+            let one = |n| format!("keyspaces.n{n}.type=set keyspaces.n{n}.shards=4096");
+            applied(&(0..count).map(one).collect::<Vec<_>>().join(" "))
+        };
+        assert!(keyspaces(SHARDS_ADDED_MAX / 4096).starts_with("5 +"));
+        assert!(keyspaces(SHARDS_ADDED_MAX / 4096 + 1).contains("fewer keyspaces"));
+        let host = "h".repeat(TOPOLOGY_BYTES_MAX);
+        let told = applied(&format!("nodes.b.peer_address={host}:1"));
+        assert!(told.starts_with("refused the topology would have more"));
+    }
+
+    #[test]
+    fn order_and_epoch_of_a_file_do_not_count() {
+        let running = read(FILE);
+        let mut file = running
+            .with_values(&["keyspaces.a.type=set".to_owned()])
+            .unwrap();
+        file.topology.epoch = 1;
+        file.topology.regions.reverse();
+        file.topology.keyspaces.reverse();
+        file.topology.keyspaces[2].regions.reverse();
+        let (next, changes) = running.followed_by(&file).unwrap();
+        assert_eq!((next.topology.epoch, changes.len()), (5, 1));
+        assert_eq!(next.topology.keyspaces[..2], running.topology.keyspaces);
+        assert_eq!(next.followed_by(&file).unwrap(), (next.clone(), Vec::new()));
+        assert_eq!(read(&next.to_text().unwrap()), next);
+    }
+}
