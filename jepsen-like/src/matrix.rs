@@ -276,9 +276,9 @@ impl Cell {
     }
 }
 
-/// Rare paths that nothing in the simulator leads to: nobody evicts a region there. The core's own tests take them
-/// (`consistency/tests/scripts`).
-const ELSEWHERE: [Note; 1] = [Note::RegionEvicted];
+/// Rare paths that not every kind of run leads to: nobody evicts a region in the simulator, and only the shape `configured` changes the
+/// topology. The core's own tests take them (`consistency/tests/scripts`).
+const ELSEWHERE: [Note; 2] = [Note::RegionEvicted, Note::Configured];
 
 /// Whether some of many simulated runs have to take the rare path of this name.
 #[must_use]

@@ -611,11 +611,14 @@ async fn wall_clocks_show_what_they_are_told() {
         clocks: true,
         ..spec()
     };
+    let spawned = wall_ms();
     let Some(mut target) = if_possible(alone).await else {
         return;
     };
     let url = format!("http://{}", target.cluster().addresses(0).client);
     let admin = Admin::connect(&url, DEADLINE).await.unwrap();
+    // A rate counts from when the process has loaded the library, which the harness takes for the moment of the spawn.
+    let loading = wall_ms() - spawned;
     let mut scribe = scribe(&target, 1, 0, RunClock::start());
     let clocks = [
         Clock::True,
@@ -646,7 +649,7 @@ async fn wall_clocks_show_what_they_are_told() {
             Clock::Offset(ms) => (before + ms as f64, after + ms as f64),
             Clock::Rate(permille) => {
                 let gained = permille as f64 / 1000.0 - 1.0;
-                let [a, b] = [(before - late) * gained, (after - early) * gained];
+                let [a, b] = [before - late - loading, after - early].map(|it| it * gained);
                 (before + a.min(b), after + a.max(b))
             }
             // Who notices that it stands still goes on without it.
