@@ -276,9 +276,9 @@ impl Cell {
     }
 }
 
-/// Rare paths that not every kind of run leads to: nobody evicts a region in the simulator, and only the shape `configured` changes the
-/// topology. The core's own tests take them (`consistency/tests/scripts`).
-const ELSEWHERE: [Note; 2] = [Note::RegionEvicted, Note::Configured];
+/// Rare paths that nothing in the simulator leads to: nobody evicts a region there. The core's own tests take them
+/// (`consistency/tests/scripts`).
+const ELSEWHERE: [Note; 1] = [Note::RegionEvicted];
 
 /// Whether some of many simulated runs have to take the rare path of this name.
 #[must_use]
@@ -323,7 +323,9 @@ impl Matrix {
     pub fn never_hit(&self) -> Vec<&'static str> {
         let probes = self.probes.iter().filter(|(_, count)| **count == 0);
         let names = probes.map(|(name, _)| *name);
-        names.filter(|name| is_led_to(name)).collect()
+        // No cell changes the topology: `sim` does, and has to hit that path.
+        let is_due = |name: &&str| is_led_to(name) && *name != Note::Configured.name();
+        names.filter(is_due).collect()
     }
 
     /// The table: a row per workload and level, a column per fault, and what the columns are.

@@ -77,12 +77,17 @@ async fn it_is_made_again_when_that_is_asked_for() {
         return;
     };
     let format: u8 = std::env::var("HANSA_STORED_AS").unwrap().parse().unwrap();
+    let mut first = None;
     for (_, engine) in STORED.into_iter().filter(|(its, _)| *its == format) {
         let dir = tempfile::tempdir().unwrap();
         if format > 1 {
             continue_and_configure(&program, dir.path(), engine).await;
         }
         let rows = cluster_life(&program, dir.path(), engine).await;
+        // All engines show the same. Times are those of the writes.
+        let ends = |line: &str| line.split(" until ").next().unwrap().to_owned();
+        let without: Vec<String> = rows.lines().map(ends).collect();
+        assert_eq!(*first.get_or_insert_with(|| without.clone()), without);
         fs::remove_dir_all(dir.path().join("c")).unwrap();
         let name = format!("{format}/{engine}");
         fs::create_dir_all(file(&format.to_string())).unwrap();
