@@ -203,21 +203,22 @@ impl Follower {
 
     /// Says how the node's file differs from what it goes by.
     fn tell_drift(&self, names: &Names) {
-        let running = names.described();
+        if names.version() == 0 {
+            // It goes by that file.
+            return;
+        }
         let file = Described {
             topology: self.settings.topology.clone(),
             protections: self.settings.protections.clone(),
         };
-        let drift = running.changes_to(&file.in_order_of(running)).len();
+        let drift = names.described().drift_of(&file).len();
         self.metrics.goes_by(names, drift);
-        if names.version() > 0 {
-            tracing::info!(
-                epoch = names.epoch(),
-                version = names.version(),
-                drift,
-                "going by the cluster's configuration, not by the topology file"
-            );
-        }
+        tracing::info!(
+            epoch = names.epoch(),
+            version = names.version(),
+            drift,
+            "going by the cluster's configuration, not by the topology file"
+        );
     }
 }
 

@@ -149,9 +149,7 @@ fn plan(
         _ if newest.version == 0 => plan_restarts(&wanted, running)?,
         Ok((_, changes)) => (changes, Procedure::Nothing, NOTHING.to_owned()),
         Err(refused) => {
-            let changes = newest
-                .described
-                .changes_to(&wanted.in_order_of(&newest.described));
+            let changes = newest.described.drift_of(&wanted);
             (
                 changes,
                 Procedure::NewCluster,
@@ -199,9 +197,7 @@ fn drift(wanted: &Described, running: &Running) -> Shown {
     for (node, its) in &running.by_node {
         let changes = match its.version {
             0 => its.described.changes_to(wanted),
-            _ => its
-                .described
-                .changes_to(&wanted.in_order_of(&its.described)),
+            _ => its.described.drift_of(wanted),
         };
         groups.entry(changes).or_default().push(node);
     }

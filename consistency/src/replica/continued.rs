@@ -142,7 +142,8 @@ impl Replica {
         }
     }
 
-    fn lose_data(&mut self, turn: &mut Turn<'_>) {
+    /// This node finds that it has lost data, unless it knew.
+    pub(super) fn lose_data(&mut self, turn: &mut Turn<'_>) {
         if self.standing != Standing::Lost {
             self.lose_vote(turn);
             self.begin_refill();

@@ -539,9 +539,8 @@ impl Replica {
         self.note_assigned(shard);
         let held = self.shards.get(&shard);
         let ended = held.is_some_and(|held| held.ends.contains_key(&origin));
-        if !ended && self.standing != Standing::Lost {
-            self.lose_vote(turn);
-            self.begin_refill();
+        if !ended {
+            self.lose_data(turn);
         }
     }
 

@@ -253,7 +253,8 @@ impl Edge {
     /// The strongest default level of the parts that a batch reads.
     pub(super) fn default_of_batch(&self, id: KeyspaceId, batch: &v1::BatchGetRequest) -> Level {
         let keys = batch.keys.iter().take(BATCH_KEYS_MAX);
-        let levels = keys.map(|it| self.defaults.of(self.names().part_for(id, &it.key)));
+        let names = self.names();
+        let levels = keys.map(|it| self.defaults.of(names.part_for(id, &it.key)));
         levels.max().unwrap_or(Level::Eventual)
     }
 

@@ -56,9 +56,10 @@ impl Edge {
         let options = options.clone();
         let room = asked.batch_room.unwrap_or(&self.batch_room);
         let asker = self.identify(asked.shown).await;
-        let stretch = parts::route(&self.names(), &mut body);
+        let names = self.names();
+        let stretch = parts::route(&names, &mut body);
         let (command, keyspace) = about(&body);
-        let id = self.names().keyspace(keyspace).map(|(id, ..)| id);
+        let id = names.keyspace(keyspace).map(|(id, ..)| id);
         let default = id.map(|id| match &body {
             Ask::BatchGet(batch) => self.default_of_batch(id, batch),
             Ask::Put(_) | Ask::Delete(_) | Ask::Atomic(_)
@@ -72,7 +73,7 @@ impl Edge {
         let mut within = asked.within;
         let served = async {
             let wishes = options.as_ref().map_or(&[][..], |it| &it.wishes);
-            each_need(&self.names(), (id, &body), (level, wishes), |need| {
+            each_need(&names, (id, &body), (level, wishes), |need| {
                 self.permit(&asker, need)
             })?;
             asker.spend(self.driver.now().monotonic)?;

@@ -187,10 +187,7 @@ impl Edge {
             && self.names().version() == 0
             && status.entries_applied == 0
             && status.entries_uncommitted == 0;
-        if let Some(offered) = Configuration::from_record(configuration)
-            .ok()
-            .filter(|_| is_unused)
-        {
+        if is_unused && let Ok(offered) = Configuration::from_record(configuration) {
             self.offered.send_replace(Some(Arc::new(offered)));
         }
     }

@@ -46,9 +46,13 @@ impl Described {
         Described::from_text(Path::new("set"), &text)
     }
 
+    /// How a file differs from this configuration, for which its order and its epoch do not count.
+    pub fn drift_of(&self, file: &Described) -> Vec<Change> {
+        self.changes_to(&file.in_order_of(self))
+    }
+
     /// The same with the order and the epoch of the topology that runs: what is new comes last, so that numbers stay.
-    #[must_use]
-    pub fn in_order_of(&self, running: &Described) -> Described {
+    fn in_order_of(&self, running: &Described) -> Described {
         let (mut next, old) = (self.clone(), &running.topology);
         next.topology.epoch = old.epoch;
         sort_like(&mut next.topology.regions, &old.regions, |it| &it.name);
