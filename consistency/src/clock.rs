@@ -3,7 +3,7 @@
 //! Safety never rests on a clock: the hybrid clock orders eventual writes and
 //! measures session tokens; a wrong wall clock makes last-writer-wins unfair, never
 //! inconsistent. A remote value too far ahead is refused ([`ClockAhead`]). Which time a node goes by, and from where on
-//! others are too far ahead of it, is decided in `replica/time.rs`.
+//! others are too far ahead of it, is decided in `replica/sessions/time.rs`.
 
 use std::time::Duration;
 

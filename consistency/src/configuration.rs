@@ -1,5 +1,5 @@
 //! The configuration: one numbered value that says what a cluster is like. Its next version is decided by the deciders of the
-//! present one (`replica/chain.rs`). Before the first version every node goes by its own topology file.
+//! present one (`replica/membership/chain.rs`). Before the first version every node goes by its own topology file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

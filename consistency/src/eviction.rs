@@ -1,4 +1,4 @@
-//! What is said of a region that was evicted: see `replica/eviction.rs`.
+//! What is said of a region that was evicted: see `replica/membership/eviction.rs`.
 
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};

@@ -5,102 +5,34 @@
 //! duties stand at [`crate::effect`]; in short: carry effects out in order, and let
 //! nothing that stands behind a write leave before the write is durable.
 //!
-//! Parts, each an `impl Replica` in its own file:
-//!
-//! | file | what |
+//! | folder or file | what |
 //! | --- | --- |
-//! | `jobs` | open requests, deadlines, replies |
-//! | `local` | reads and writes at levels eventual and session; scans |
-//! | `atomic` | writes of several rows, all or none |
-//! | `bundles` | whether a write of several registers at once is within its bounds |
-//! | `recent` | requests that were taken, for who repeats them |
-//! | `sessions` | waiting for a session's causes, or forwarding |
-//! | `shares` | quotas: taking from the own share, asking others for theirs |
-//! | `siblings` | writes to rows that keep concurrent values |
-//! | `merge` | rows of a backup |
-//! | `logs` | the own log: append, commit in the region, acknowledgements; applying entries |
-//! | `fence` | rosters: where a dead replica's logs end, and how one that was closed begins new ones |
-//! | `continued` | logs that go on when their writer is let in again |
-//! | `roster` | how the replicas of a region decide the next roster, and when |
-//! | `chain` | how the next configuration is decided |
-//! | `configured` | what a replica does with a new configuration, and how that spreads |
-//! | `shipping` | committed own entries on their way to other regions |
-//! | `relay` | one message to a region of several replicas instead of one to each |
-//! | `exchange` | version-vector exchange, pulls |
-//! | `retention` | what logs need not hold any more |
-//! | `ledger` | register values that lost to writes that had not seen them |
-//! | `collection` | deletes that are forgotten, and stay deleted |
-//! | `deleted` | which rows were deleted long enough ago |
-//! | `eviction` | regions that will not be back soon |
-//! | `snapshot` | rows, for who lacks what logs do not hold any more |
-//! | `repair` | rows that differ though no entry is missing, and damaged ones |
-//! | `heartbeat` | liveness, safe time, staleness |
-//! | `strong` | the coordinator of strong operations: groups, ballots, backoff |
-//! | `delegation` | strong writes in one round trip, through one far replica |
-//! | `kept` | strong writes in one round trip, for who wrote the row last |
-//! | `combining` | contended rows: one coordinator proposes what several are asked for |
-//! | `group` | what a coordinator keeps of one row |
-//! | `strong_answer` | the entry, receipt and answer of what was chosen |
-//! | `strong_read` | the coordinator of strong reads |
-//! | `votes` | the acceptor; shard epochs |
-//! | `reach` | whether and how fast a quorum answers; refusing what it does not |
-//! | `start` | may this start vote? |
-//! | `readmission` | how a node that forgot its votes votes again |
-//! | `settle` | accepted values nobody finished |
-//! | `upkeep` | housekeeping, on a timer of its own |
-//! | `tally` | what is known of all shards together |
+//! | `strong/` | operations at level strong |
+//! | `eventual/` | operations at levels eventual and session |
+//! | `logs/` | how entries reach the other replicas |
+//! | `sessions/` | up to when the writes of others are here, and who waits for that |
+//! | `membership/` | who counts, and how a node comes back |
+//! | `upkeep/` | housekeeping: tombstones, repair, conflicts |
+//! | `turn`, `jobs` | one step at work; open requests |
+//! | `peer`, `shard`, `tally` | what is known of one peer, of one shard, of all shards together |
 //! | `status` | what operators see |
 
-mod atomic;
-mod bundles;
-mod chain;
-mod collection;
-mod combining;
-mod configured;
-mod continued;
-mod delegation;
-mod deleted;
-mod eviction;
-mod exchange;
-mod fence;
-mod group;
-mod heartbeat;
+mod eventual;
 mod jobs;
-mod kept;
-mod ledger;
-mod local;
 mod logs;
-mod merge;
+mod membership;
 mod peer;
 mod random;
-mod reach;
-mod readmission;
-mod recent;
-mod refill;
-mod relay;
-mod repair;
-mod retention;
-mod roster;
 mod sessions;
-mod settle;
 mod shard;
-mod shares;
-mod shipping;
-mod siblings;
-mod snapshot;
-mod start;
 mod status;
 #[cfg(test)]
 mod stream_tests;
 mod strong;
-mod strong_answer;
-mod strong_read;
 mod tally;
-mod time;
 mod trips;
 mod turn;
 mod upkeep;
-mod votes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -123,19 +55,25 @@ use crate::rules::{Mutant, Rules};
 use crate::topology::Topology;
 use crate::version::{Ballot, Origin};
 
-pub use eviction::outliving;
-use group::Coordinator;
+use eventual::{atomic, escrow, local, retries};
 use jobs::{Asker, Job, JobId};
+use logs::truncation;
+pub use logs::truncation::Retention;
+pub use membership::eviction::outliving;
+pub use membership::readmission::Obstacle;
+pub use membership::start::{Standing, next_start};
+use membership::{chain, configured, eviction, fence, readmission, refill, start};
 use peer::Peer;
 use random::Random;
-pub use readmission::Obstacle;
-pub use repair::{PairProgress, RepairProgress};
-pub use retention::Retention;
+use sessions::{heartbeat, time};
 use shard::Shard;
-pub use start::{Standing, next_start};
 pub use status::{PeerStatus, Status, digest};
-use strong_read::StrongRead;
+use strong::group::Coordinator;
+use strong::read::StrongRead;
+use strong::{combining, kept, recovery};
 use turn::Turn;
+pub use upkeep::repair::{PairProgress, RepairProgress};
+use upkeep::{conflicts, repair, tombstones};
 
 /// What a replica is told about itself.
 #[derive(Clone, Debug)]
@@ -257,14 +195,14 @@ pub struct Replica {
     /// How far it came with being readmitted as a voter.
     readmission: Option<readmission::Readmission>,
     /// Whether all logs together are larger than they may be, and whether the own ones are that nobody else has.
-    logs_weight: retention::Weight,
+    logs_weight: truncation::Weight,
     repairs: repair::Repairs,
     /// Deleted rows that are being forgotten.
-    collection: collection::Collection,
+    collection: tombstones::Collection,
     evictions: eviction::Evictions,
     uncommitted: shard::Uncommitted,
     tally: tally::Tally,
-    ledger: ledger::Ledger,
+    ledger: conflicts::Ledger,
     peers: BTreeMap<NodeId, Peer>,
     rosters: fence::Rosters,
     jobs: BTreeMap<JobId, Job>,
@@ -272,7 +210,7 @@ pub struct Replica {
     /// Session requests waiting for entries, by shard. None is empty: it is looked at with every push of a peer.
     sessions: BTreeMap<ShardId, BTreeSet<JobId>>,
     /// Writes that wait for other nodes' shares of a quota.
-    takers: shares::Takers,
+    takers: escrow::Takers,
     /// Requests forwarded, and to whom: our number for it is the job's.
     forwarded: BTreeMap<JobId, NodeId>,
     next_job: u64,
@@ -286,8 +224,8 @@ pub struct Replica {
     proposals: BTreeMap<u64, Row>,
     reads: BTreeMap<u64, StrongRead>,
     next_round: u64,
-    recent: recent::Recent,
-    unsettled: settle::Unsettled,
+    recent: retries::Recent,
+    unsettled: recovery::Unsettled,
     safe_times: heartbeat::SafeTimes,
     /// Promises that were answered without being written. Only a mutant makes any.
     unwritten: BTreeMap<Row, Ballot>,
@@ -324,7 +262,7 @@ impl Replica {
             opened_sure: stored.sure == start::Sure::ALL,
             fresh_origin: false,
             held_back: start::HeldBack::default(),
-            recent: recent::Recent::new(stored.clock),
+            recent: retries::Recent::new(stored.clock),
             me,
             time: time::Time::new(node, &topology, rules, (stored.clock, stored.agreed), now),
             topology,
@@ -339,13 +277,13 @@ impl Replica {
             shards: stored.shards,
             refill: None,
             readmission: None,
-            logs_weight: retention::Weight::default(),
+            logs_weight: truncation::Weight::default(),
             repairs: repair::Repairs::default(),
-            collection: collection::Collection::default(),
+            collection: tombstones::Collection::default(),
             evictions: eviction::Evictions::default(),
             uncommitted: shard::Uncommitted::default(),
             tally: tally::Tally::default(),
-            ledger: ledger::Ledger::load(reader),
+            ledger: conflicts::Ledger::load(reader),
             peers: stored.peers,
             rosters: fence::Rosters::default(),
             jobs: BTreeMap::new(),
@@ -361,7 +299,7 @@ impl Replica {
             proposals: BTreeMap::new(),
             reads: BTreeMap::new(),
             next_round: first_number,
-            unsettled: settle::Unsettled::default(),
+            unsettled: recovery::Unsettled::default(),
             safe_times: heartbeat::SafeTimes::default(),
             unwritten: BTreeMap::new(),
             next_ping: first_number,

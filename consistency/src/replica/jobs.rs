@@ -6,7 +6,7 @@ use crate::clock::Hlc;
 use crate::key::{NodeId, OpId};
 use crate::request::{Applied, Reason, Refusal, Reply, Request};
 
-use super::local::shard_of;
+use super::eventual::local::shard_of;
 use super::turn::Turn;
 use super::{Replica, Timer};
 use crate::effect::{Effect, Note};
@@ -16,11 +16,11 @@ use crate::version::Dot;
 
 /// An open request's number at this replica.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct JobId(pub(super) u64);
+pub(crate) struct JobId(pub(super) u64);
 
 /// Who waits for the outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Asker {
+pub(crate) enum Asker {
     /// A client of this node.
     Client(OpId),
     /// A peer that forwarded the request, under its number for it.
@@ -31,7 +31,7 @@ pub(super) enum Asker {
 
 /// How far a request came: decides what a passed deadline means.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Stage {
+pub(crate) enum Stage {
     /// Nothing of it left this replica or was written.
     Clean,
     /// It waits for its session's causes.
@@ -42,23 +42,23 @@ pub(super) enum Stage {
 
 /// An open request.
 #[derive(Clone, Debug)]
-pub(super) struct Job {
-    pub(super) asker: Asker,
-    pub(super) request: Request,
-    pub(super) stage: Stage,
+pub(crate) struct Job {
+    pub(crate) asker: Asker,
+    pub(crate) request: Request,
+    pub(crate) stage: Stage,
     /// Round trips between regions paid so far.
-    pub(super) round_trips: u8,
+    pub(crate) round_trips: u8,
     /// Whether it may still be forwarded.
-    pub(super) may_forward: bool,
+    pub(crate) may_forward: bool,
     /// The own entry whose durability its reply waits for.
-    pub(super) entry: Option<Dot>,
+    pub(crate) entry: Option<Dot>,
     /// When it is to be forwarded unless it is served here before.
-    pub(super) forward_at: Option<Duration>,
+    pub(crate) forward_at: Option<Duration>,
 }
 
 impl Replica {
     /// Opens a job and sets its deadline.
-    pub(super) fn open_job(&mut self, asker: Asker, request: Request) -> JobId {
+    pub(crate) fn open_job(&mut self, asker: Asker, request: Request) -> JobId {
         self.next_job += 1;
         let id = JobId(self.next_job);
         self.set_timer(request.deadline, Timer::Deadline(id));
@@ -80,7 +80,7 @@ impl Replica {
     }
 
     /// Answers a job and forgets it. A job that is gone (cancelled, expired) gets no answer.
-    pub(super) fn finish(
+    pub(crate) fn finish(
         &mut self,
         turn: &mut Turn<'_>,
         id: JobId,
@@ -136,7 +136,7 @@ impl Replica {
     }
 
     /// Refuses a job with nothing applied.
-    pub(super) fn refuse(
+    pub(crate) fn refuse(
         &mut self,
         turn: &mut Turn<'_>,
         id: JobId,
@@ -147,14 +147,14 @@ impl Replica {
     }
 
     /// Marks a job as possibly applied.
-    pub(super) fn begun(&mut self, id: JobId) {
+    pub(crate) fn begun(&mut self, id: JobId) {
         if let Some(job) = self.jobs.get_mut(&id) {
             job.stage = Stage::Begun;
         }
     }
 
     /// The deadline of a job has come.
-    pub(super) fn on_deadline(&mut self, turn: &mut Turn<'_>, id: JobId) {
+    pub(crate) fn on_deadline(&mut self, turn: &mut Turn<'_>, id: JobId) {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
@@ -189,21 +189,21 @@ impl Replica {
     }
 
     /// The client is gone.
-    pub(super) fn on_cancelled(&mut self, op: OpId) {
+    pub(crate) fn on_cancelled(&mut self, op: OpId) {
         if let Some(id) = self.clients.remove(&op) {
             self.close_job(id);
         }
     }
 
     /// Time left to a job.
-    pub(super) fn time_left(&self, id: JobId, now: Duration) -> Duration {
+    pub(crate) fn time_left(&self, id: JobId, now: Duration) -> Duration {
         self.jobs.get(&id).map_or(Duration::ZERO, |job| {
             job.request.deadline.saturating_sub(now)
         })
     }
 
     /// The clock value a reply carries.
-    pub(super) fn reply_hlc(&mut self, turn: &Turn<'_>) -> Hlc {
+    pub(crate) fn reply_hlc(&mut self, turn: &Turn<'_>) -> Hlc {
         self.clock.read(turn.now)
     }
 }

@@ -15,7 +15,7 @@ use crate::message::{Echo, Place};
 use crate::roster::Version;
 use crate::version::{Origin, Seq};
 
-use super::start::same_start;
+use super::membership::start::same_start;
 use super::tally::{Mark, since};
 use super::trips::Trips;
 
@@ -30,21 +30,21 @@ const PINGS_KEPT: usize = 256;
 
 /// Up to when a peer's writes are known here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Known {
+pub(crate) struct Known {
     /// Everything it wrote with a clock up to this is applied.
-    pub(super) hlc: Hlc,
+    pub(crate) hlc: Hlc,
     /// Everything it had at this local time is applied; `None` before the first echo.
-    pub(super) fresh_at: Option<Duration>,
+    pub(crate) fresh_at: Option<Duration>,
 }
 
 /// A shard in which entries the peer stated are still missing here.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Behind {
-    pub(super) stated: BTreeMap<Origin, Seq>,
+pub(crate) struct Behind {
+    pub(crate) stated: BTreeMap<Origin, Seq>,
     /// The roster of its region without which that is not to be believed.
-    pub(super) roster: Version,
+    pub(crate) roster: Version,
     /// What was known before those were stated.
-    pub(super) known: Known,
+    pub(crate) known: Known,
 }
 
 /// What a peer knows of our own logs, as its echoes prove.
@@ -95,7 +95,7 @@ impl StatedTo {
 
 /// What a pull is for; each purpose has its own allowance.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Purpose {
+pub(crate) enum Purpose {
     /// To catch up.
     Repair,
     /// A session waits.
@@ -114,91 +114,91 @@ struct Pull {
 
 /// One peer.
 #[derive(Clone, Debug)]
-pub(super) struct Peer {
-    pub(super) region: RegionId,
+pub(crate) struct Peer {
+    pub(crate) region: RegionId,
     /// Shards both hold.
-    pub(super) shared: Vec<ShardId>,
-    pub(super) up: bool,
+    pub(crate) shared: Vec<ShardId>,
+    pub(crate) up: bool,
     /// When its stream broke.
-    pub(super) gone_at: Duration,
-    pub(super) heard_at: Option<Duration>,
+    pub(crate) gone_at: Duration,
+    pub(crate) heard_at: Option<Duration>,
     /// When the newest heartbeat of ours was sent that it echoed: proof that both directions work.
-    pub(super) answered_at: Option<Duration>,
-    pub(super) trips: Trips,
+    pub(crate) answered_at: Option<Duration>,
+    pub(crate) trips: Trips,
     /// Its round trip to its nearest majority of regions, as it says.
-    pub(super) quorum: Option<Duration>,
+    pub(crate) quorum: Option<Duration>,
     /// The peer's start and incarnation its newest message came from; 0 before the first.
-    pub(super) start: u64,
-    pub(super) incarnation: u32,
+    pub(crate) start: u64,
+    pub(crate) incarnation: u32,
     /// The lowest start whose messages are taken.
-    pub(super) fence: u64,
+    pub(crate) fence: u64,
     /// The highest store sequence seen in starts before this one.
-    pub(super) seen_before: u64,
+    pub(crate) seen_before: u64,
     /// The highest store sequence seen at all, and whether that is written down.
-    pub(super) seen_sequence: u64,
-    pub(super) seen_stored: bool,
+    pub(crate) seen_sequence: u64,
+    pub(crate) seen_stored: bool,
     /// Whether it told of its store in its present start.
-    pub(super) told: bool,
-    pub(super) votes: bool,
-    pub(super) lost: bool,
+    pub(crate) told: bool,
+    pub(crate) votes: bool,
+    pub(crate) lost: bool,
     /// It saw no more of this node than its store holds.
-    pub(super) has_answered: bool,
+    pub(crate) has_answered: bool,
     /// It had lost data itself when it said so.
-    pub(super) answered_lost: bool,
+    pub(crate) answered_lost: bool,
     /// Though it lost data, what its region decided about logs it knows.
-    pub(super) remembers: bool,
+    pub(crate) remembers: bool,
     /// Whether it has merged in what it had written before its region's last eviction was known there.
-    pub(super) merged: bool,
+    pub(crate) merged: bool,
     /// The number and arrival of its newest heartbeat.
-    pub(super) last_ping: Option<(u64, Duration)>,
+    pub(crate) last_ping: Option<(u64, Duration)>,
     /// Our heartbeats under way: number and sending time.
-    pub(super) pings: VecDeque<(u64, Duration)>,
+    pub(crate) pings: VecDeque<(u64, Duration)>,
     /// Our newest heartbeat it echoed in its present start.
-    pub(super) echoed: u64,
+    pub(crate) echoed: u64,
     /// Which of our own logs it knows.
     stated: StatedTo,
     /// Whether it understands heartbeats that state a part of the logs.
-    pub(super) takes_more: bool,
+    pub(crate) takes_more: bool,
     /// Our newest heartbeat sent to it.
-    pub(super) pinged: u64,
-    pub(super) heartbeat_at: Duration,
-    pub(super) heartbeat_sent_at: Duration,
-    pub(super) digest_sent_at: Option<Duration>,
-    pub(super) busy_until: Duration,
+    pub(crate) pinged: u64,
+    pub(crate) heartbeat_at: Duration,
+    pub(crate) heartbeat_sent_at: Duration,
+    pub(crate) digest_sent_at: Option<Duration>,
+    pub(crate) busy_until: Duration,
     /// Pushes to it since our newest heartbeat, also those that could not be sent.
-    pub(super) pushed: u64,
+    pub(crate) pushed: u64,
     /// Whether its newest heartbeat stated all its logs: else no push says more of them.
     whole: bool,
     /// Its pushes taken since its newest heartbeat, without a gap.
     followed: u64,
     /// Those taken behind a gap, with what they complete: pushes that came over different neighbours pass each other.
     early: BTreeMap<u64, Hlc>,
-    pub(super) known: Known,
-    pub(super) behind: BTreeMap<ShardId, Behind>,
+    pub(crate) known: Known,
+    pub(crate) behind: BTreeMap<ShardId, Behind>,
     /// Delegations in a row on whose way it was and that were not answered in time.
-    pub(super) missed: u8,
+    pub(crate) missed: u8,
     /// Until when no group is delegated to it.
-    pub(super) shunned_until: Duration,
+    pub(crate) shunned_until: Duration,
     /// When one of the two last did not believe the other's clock.
-    pub(super) clock_disputed_at: Option<Duration>,
-    pub(super) exchange_at: Duration,
+    pub(crate) clock_disputed_at: Option<Duration>,
+    pub(crate) exchange_at: Duration,
     /// Digests of the logs' ends in the shards both hold, by groups of shards.
-    pub(super) digests: [u64; EXCHANGE_GROUPS],
+    pub(crate) digests: [u64; EXCHANGE_GROUPS],
     /// Shards in which a log moved here since both had applied the same.
-    pub(super) not_agreed: BTreeSet<ShardId>,
+    pub(crate) not_agreed: BTreeSet<ShardId>,
     pulls: BTreeMap<ShardId, Pull>,
     /// Pulls begun so far.
     pulled: u64,
     /// Shards in which it is ahead and that are not pulled yet, with by how much.
     lags: BTreeMap<ShardId, Seq>,
     /// The last shard whose vectors it was shown in an exchange.
-    pub(super) shown: Option<ShardId>,
+    pub(crate) shown: Option<ShardId>,
     /// The newest requests it forwarded in its present start.
     served: BTreeSet<u64>,
 }
 
 impl Peer {
-    pub(super) fn new(region: RegionId, shared: Vec<ShardId>) -> Peer {
+    pub(crate) fn new(region: RegionId, shared: Vec<ShardId>) -> Peer {
         Peer {
             region,
             shared,
@@ -252,7 +252,7 @@ impl Peer {
     }
 
     /// It did not answer a delegation in time; whether it is shunned for that from now on.
-    pub(super) fn miss(&mut self, now: Duration) -> bool {
+    pub(crate) fn miss(&mut self, now: Duration) -> bool {
         self.missed = self.missed.saturating_add(1);
         let shunned = self.missed >= DELEGATE_MISSES_MAX;
         if shunned {
@@ -262,13 +262,13 @@ impl Peer {
     }
 
     /// It answered a delegation, however late.
-    pub(super) fn answers(&mut self) {
+    pub(crate) fn answers(&mut self) {
         self.missed = 0;
         self.shunned_until = Duration::ZERO;
     }
 
     /// Whether a forwarded request is new; older ones than are remembered count as known.
-    pub(super) fn first_forward(&mut self, number: u64) -> bool {
+    pub(crate) fn first_forward(&mut self, number: u64) -> bool {
         let full = self.served.len() >= SERVED_KEPT;
         if full && self.served.first().is_some_and(|oldest| number < *oldest) {
             return false;
@@ -281,7 +281,7 @@ impl Peer {
     }
 
     /// A new start of the peer: its numbers and our conversation begin again.
-    pub(super) fn begin_start(&mut self, start: u64) {
+    pub(crate) fn begin_start(&mut self, start: u64) {
         self.seen_before = self.seen_before.max(self.seen_sequence);
         self.start = start;
         self.told = false;
@@ -291,19 +291,19 @@ impl Peer {
     }
 
     /// Whether messages are believed to get through both ways.
-    pub(super) fn reachable(&self, now: Duration) -> bool {
+    pub(crate) fn reachable(&self, now: Duration) -> bool {
         let silent = Duration::from_millis(PEER_SILENT_MS);
         let recent = |at: Option<Duration>| at.is_some_and(|at| now <= at + silent);
         self.up && recent(self.heard_at) && recent(self.answered_at)
     }
 
     /// Whether its votes may be counted on: it answers, votes, and agrees on the time.
-    pub(super) fn is_voting(&self, now: Duration) -> bool {
+    pub(crate) fn is_voting(&self, now: Duration) -> bool {
         self.reachable(now) && self.votes && !self.clock_disputed(now)
     }
 
     /// Whether nothing was heard of it for so long that it is taken for dead.
-    pub(super) fn is_gone(&self, now: Duration) -> bool {
+    pub(crate) fn is_gone(&self, now: Duration) -> bool {
         let ms = Duration::from_millis;
         match self.up {
             true => !self.was_heard(now, ms(REPLICA_SILENT_MS)),
@@ -312,25 +312,25 @@ impl Peer {
     }
 
     /// Whether it said something within this time, over a stream that stands.
-    pub(super) fn was_heard(&self, now: Duration, within: Duration) -> bool {
+    pub(crate) fn was_heard(&self, now: Duration, within: Duration) -> bool {
         self.up && self.heard_at.is_some_and(|at| now < at + within)
     }
 
     /// Whether the peer disputes our clock, or we its.
-    pub(super) fn clock_disputed(&self, now: Duration) -> bool {
+    pub(crate) fn clock_disputed(&self, now: Duration) -> bool {
         let silent = Duration::from_millis(PEER_SILENT_MS);
         self.clock_disputed_at.is_some_and(|at| now < at + silent)
     }
 
     /// The round trip, measured or assumed.
-    pub(super) fn round_trip(&self) -> Duration {
+    pub(crate) fn round_trip(&self) -> Duration {
         self.trips
             .average()
             .unwrap_or(Duration::from_millis(ROUND_TRIP_UNKNOWN_MS))
     }
 
     /// Up to when the peer's writes to a shard are known here.
-    pub(super) fn known(&self, shard: ShardId) -> Known {
+    pub(crate) fn known(&self, shard: ShardId) -> Known {
         match self.behind.get(&shard) {
             Some(behind) => behind.known,
             None => self.known,
@@ -338,7 +338,7 @@ impl Peer {
     }
 
     /// What it stated of a shard and is missing here; `before` was known when it did.
-    pub(super) fn behind_in(&mut self, shard: ShardId, before: Known) -> &mut Behind {
+    pub(crate) fn behind_in(&mut self, shard: ShardId, before: Known) -> &mut Behind {
         self.behind.entry(shard).or_insert_with(|| Behind {
             stated: BTreeMap::new(),
             roster: 0,
@@ -347,24 +347,24 @@ impl Peer {
     }
 
     /// Up to when its writes to every shard are known here.
-    pub(super) fn known_everywhere(&self) -> Hlc {
+    pub(crate) fn known_everywhere(&self) -> Hlc {
         let behind = self.behind.values().map(|behind| behind.known.hlc);
         behind.fold(self.known.hlc, Ord::min)
     }
 
     /// From where on our logs are to be stated to it.
-    pub(super) fn stated(&self) -> Mark {
+    pub(crate) fn stated(&self) -> Mark {
         self.stated.upto
     }
 
     /// It knows nothing of our heartbeats.
-    pub(super) fn forget_echo(&mut self) {
+    pub(crate) fn forget_echo(&mut self) {
         self.echoed = 0;
         self.stated.forget();
     }
 
     /// Remembers a heartbeat as sent, and where the next one has to go on if this one does not state all our logs.
-    pub(super) fn sent_ping(&mut self, ping: u64, goes_on: Option<Mark>, now: Duration) {
+    pub(crate) fn sent_ping(&mut self, ping: u64, goes_on: Option<Mark>, now: Duration) {
         self.pinged = ping;
         if let Some(next) = goes_on {
             self.stated.sent_part(ping, next);
@@ -378,7 +378,7 @@ impl Peer {
     }
 
     /// The place of the next push.
-    pub(super) fn next_place(&mut self, complete: Hlc) -> Place {
+    pub(crate) fn next_place(&mut self, complete: Hlc) -> Place {
         self.pushed += 1;
         Place {
             after: self.pinged,
@@ -388,12 +388,12 @@ impl Peer {
     }
 
     /// Something that was to be pushed is left out: what is pushed later shows a gap.
-    pub(super) fn skip_push(&mut self) {
+    pub(crate) fn skip_push(&mut self) {
         self.pushed += 1;
     }
 
     /// Its heartbeat was processed: what it states is known to be missing here, or here.
-    pub(super) fn believe(&mut self, ping: u64, whole: bool, now: Duration) {
+    pub(crate) fn believe(&mut self, ping: u64, whole: bool, now: Duration) {
         self.last_ping = Some((ping, now));
         self.whole = whole;
         self.followed = 0;
@@ -402,7 +402,7 @@ impl Peer {
 
     /// A push of its was applied. If nothing is missing between its newest heartbeat and the push, its
     /// entries of all shards are here up to what the push says; `true` when that is news.
-    pub(super) fn follow(&mut self, place: Place, over_gaps: bool) -> bool {
+    pub(crate) fn follow(&mut self, place: Place, over_gaps: bool) -> bool {
         let heard = self.whole && self.last_ping.map(|(ping, _)| ping) == Some(place.after);
         if !self.votes || !(heard || over_gaps) || place.number <= self.followed {
             return false;
@@ -426,7 +426,7 @@ impl Peer {
 
     /// Takes an echo: when that heartbeat was sent. What an earlier start of ours sent is none of ours: what changed since it is
     /// not known.
-    pub(super) fn take_echo(
+    pub(crate) fn take_echo(
         &mut self,
         ping: u64,
         held: Duration,
@@ -450,7 +450,7 @@ impl Peer {
     }
 
     /// How long ago a heartbeat with this echo left it at most; assumed where it echoes nothing.
-    pub(super) fn trip_of(&self, echo: Option<Echo>, now: Duration) -> Duration {
+    pub(crate) fn trip_of(&self, echo: Option<Echo>, now: Duration) -> Duration {
         let sent = |echo: Echo| {
             let (_, sent_at) = self.pings.iter().find(|(ping, _)| *ping == echo.ping)?;
             Some((now - *sent_at).saturating_sub(Duration::from_micros(echo.held_us)))
@@ -460,7 +460,7 @@ impl Peer {
     }
 
     /// A new life of the peer, or of the link: what was relative to its memory starts over.
-    pub(super) fn forget_conversation(&mut self) {
+    pub(crate) fn forget_conversation(&mut self) {
         self.last_ping = None;
         self.forget_echo();
         self.takes_more = false;
@@ -469,20 +469,20 @@ impl Peer {
     }
 
     /// The peer is ahead in a shard: it is pulled when its turn comes.
-    pub(super) fn lags_in(&mut self, shard: ShardId, lag: Seq) {
+    pub(crate) fn lags_in(&mut self, shard: ShardId, lag: Seq) {
         if self.lags.len() < LAGS_PER_PEER_MAX || self.lags.contains_key(&shard) {
             self.lags.insert(shard, lag);
         }
     }
 
     /// Whether it is ahead in a shard that is not pulled from it yet.
-    pub(super) fn is_ahead_in(&self, shard: ShardId) -> bool {
+    pub(crate) fn is_ahead_in(&self, shard: ShardId) -> bool {
         self.lags.contains_key(&shard)
     }
 
     /// The shards that it was just asked for, to catch up. Half as long as it has for the answer: if none comes, others have their turn
     /// before it is asked again.
-    pub(super) fn repairing(&self, now: Duration) -> impl Iterator<Item = ShardId> {
+    pub(crate) fn repairing(&self, now: Duration) -> impl Iterator<Item = ShardId> {
         let pulls = self.pulls.iter().filter(move |(_, pull)| {
             pull.purpose == Purpose::Repair && now < pull.since + PULL_PATIENCE / 2
         });
@@ -490,7 +490,7 @@ impl Peer {
     }
 
     /// The shard with the largest lag that is not one of these, if one more pull may be under way.
-    pub(super) fn next_lag(&mut self, now: Duration, but: &BTreeSet<ShardId>) -> Option<ShardId> {
+    pub(crate) fn next_lag(&mut self, now: Duration, but: &BTreeSet<ShardId>) -> Option<ShardId> {
         if !self.may_pull(now, Purpose::Repair) {
             return None;
         }
@@ -513,7 +513,7 @@ impl Peer {
     }
 
     /// Counts a pull as under way; `false` when it must not begin now, or has begun.
-    pub(super) fn begin_pull(&mut self, shard: ShardId, now: Duration, purpose: Purpose) -> bool {
+    pub(crate) fn begin_pull(&mut self, shard: ShardId, now: Duration, purpose: Purpose) -> bool {
         if !self.may_pull(now, purpose) || self.pulls.contains_key(&shard) {
             return false;
         }
@@ -529,7 +529,7 @@ impl Peer {
 
     /// A pull was answered: what it was for. Answers come in the order of the questions, so that those to what was asked for
     /// later are still on their way, however long this one took.
-    pub(super) fn end_pull(&mut self, shard: ShardId, now: Duration) -> Option<Purpose> {
+    pub(crate) fn end_pull(&mut self, shard: ShardId, now: Duration) -> Option<Purpose> {
         let ended = self.pulls.remove(&shard)?;
         for pull in self.pulls.values_mut() {
             if pull.number > ended.number {
@@ -540,13 +540,13 @@ impl Peer {
     }
 
     /// Nothing asked for will be answered any more.
-    pub(super) fn stop_pulling(&mut self) {
+    pub(crate) fn stop_pulling(&mut self) {
         self.pulls.clear();
         self.lags.clear();
     }
 
     /// Whether a heartbeat was sent so recently that an urgent one need not be answered yet.
-    pub(super) fn just_sent(&self, now: Duration) -> bool {
+    pub(crate) fn just_sent(&self, now: Duration) -> bool {
         now < self.heartbeat_sent_at + Duration::from_millis(HEARTBEAT_BUSY_MS / 4)
     }
 }

@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
-pub(super) struct Random(u64);
+pub(crate) struct Random(u64);
 
 impl Random {
-    pub(super) fn new(seed: u64) -> Random {
+    pub(crate) fn new(seed: u64) -> Random {
         Random(seed)
     }
 
-    pub(super) fn next(&mut self) -> u64 {
+    pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -20,7 +20,7 @@ impl Random {
     }
 
     /// A factor between 0.5 and 1.5.
-    pub(super) fn jitter(&mut self, around: Duration) -> Duration {
+    pub(crate) fn jitter(&mut self, around: Duration) -> Duration {
         let permille = 500 + self.next() % 1001;
         around * permille as u32 / 1000
     }

@@ -16,37 +16,37 @@ use crate::request::{Refusal, Reply};
 use crate::roster::{Member, Roster, Version};
 use crate::version::{Dot, Origin, Seq, ShardEpoch};
 
-use super::collection::Forgotten;
 use super::jobs::JobId;
+use super::membership::snapshot::Progress;
 use super::peer::Behind;
-use super::snapshot::Progress;
 use super::tally::Count;
+use super::upkeep::tombstones::Forgotten;
 
 /// How far one origin's log of a shard is held here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct LogState {
+pub(crate) struct LogState {
     /// All entries up to here are in the log family, but for dropped ones.
-    pub(super) logged: Seq,
+    pub(crate) logged: Seq,
     /// All entries up to here are committed in their region and applied to the rows.
-    pub(super) applied: Seq,
+    pub(crate) applied: Seq,
     /// The clock of the last applied entry.
-    pub(super) hlc: Hlc,
+    pub(crate) hlc: Hlc,
     /// Entries up to here are not held: what they did is in the rows.
-    pub(super) dropped: Seq,
+    pub(crate) dropped: Seq,
     /// About so many bytes the entries have that are held.
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
     /// The term of its newest entries, as its writer said; only replicas of the writer's region know it.
-    pub(super) term: Version,
+    pub(crate) term: Version,
 }
 
 impl LogState {
     /// Entries that are held.
-    pub(super) fn held(&self) -> Seq {
+    pub(crate) fn held(&self) -> Seq {
         self.logged.saturating_sub(self.dropped)
     }
 
     /// About so many bytes `entries` of them have.
-    pub(super) fn bytes_of(&self, entries: Seq) -> u64 {
+    pub(crate) fn bytes_of(&self, entries: Seq) -> u64 {
         let all = u128::from(self.held().max(1));
         let part = u128::from(self.bytes) * u128::from(entries.min(self.held())) / all;
         u64::try_from(part).unwrap_or(self.bytes)
@@ -55,29 +55,29 @@ impl LogState {
 
 /// How far one origin's logs of neighbouring shards of a keyspace are held: index and state of each that has one.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct LogStates(pub(super) Vec<(u16, LogState)>);
+pub(crate) struct LogStates(pub(super) Vec<(u16, LogState)>);
 
 /// A local reply that waits until an own entry is durable in enough places.
 #[derive(Clone, Debug)]
-pub(super) struct Waiting {
-    pub(super) job: JobId,
+pub(crate) struct Waiting {
+    pub(crate) job: JobId,
     /// Further regions wanted.
-    pub(super) ack_regions: u8,
-    pub(super) result: Result<Reply, Refusal>,
+    pub(crate) ack_regions: u8,
+    pub(crate) result: Result<Reply, Refusal>,
 }
 
 /// How far an own log was pushed to a replica of the region.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Pushed {
+pub(crate) struct Pushed {
     /// Everything up to here was sent.
-    pub(super) upto: Seq,
+    pub(crate) upto: Seq,
     /// Since when no acknowledgement of what is under way brought news.
-    pub(super) waits_since: Duration,
+    pub(crate) waits_since: Duration,
 }
 
 /// Names and sizes of the own entries of all shards that are not committed in the region yet.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Uncommitted {
+pub(crate) struct Uncommitted {
     entries: BTreeMap<(Hlc, ShardId, Origin, Seq), usize>,
     /// How many each log has.
     logs: BTreeMap<(ShardId, Origin), usize>,
@@ -85,7 +85,7 @@ pub(super) struct Uncommitted {
 }
 
 impl Uncommitted {
-    pub(super) fn insert(&mut self, hlc: Hlc, shard: ShardId, dot: Dot, bytes: usize) {
+    pub(crate) fn insert(&mut self, hlc: Hlc, shard: ShardId, dot: Dot, bytes: usize) {
         let name = (hlc, shard, dot.origin, dot.seq);
         match self.entries.insert(name, bytes) {
             Some(before) => self.bytes -= before,
@@ -94,7 +94,7 @@ impl Uncommitted {
         self.bytes += bytes;
     }
 
-    pub(super) fn remove(&mut self, hlc: Hlc, shard: ShardId, dot: Dot) {
+    pub(crate) fn remove(&mut self, hlc: Hlc, shard: ShardId, dot: Dot) {
         let name = (hlc, shard, dot.origin, dot.seq);
         let Some(bytes) = self.entries.remove(&name) else {
             return;
@@ -109,61 +109,61 @@ impl Uncommitted {
     }
 
     /// How many there are.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
     /// The logs that have some.
-    pub(super) fn logs(&self) -> Vec<(ShardId, Origin)> {
+    pub(crate) fn logs(&self) -> Vec<(ShardId, Origin)> {
         self.logs.keys().copied().collect()
     }
 
     /// The clock of the oldest.
-    pub(super) fn oldest(&self) -> Option<Hlc> {
+    pub(crate) fn oldest(&self) -> Option<Hlc> {
         self.entries.first_key_value().map(|((hlc, ..), _)| *hlc)
     }
 
     /// Whether no more may be begun.
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.entries.len() >= UNCOMMITTED_ENTRIES_MAX || self.bytes >= UNCOMMITTED_BYTES_MAX
     }
 }
 
 /// One shard.
 #[derive(Clone, Debug)]
-pub(super) struct Shard {
-    pub(super) voters: Voters,
+pub(crate) struct Shard {
+    pub(crate) voters: Voters,
     /// The epoch of its voters.
-    pub(super) epoch: ShardEpoch,
-    pub(super) logs: BTreeMap<Origin, LogState>,
+    pub(crate) epoch: ShardEpoch,
+    pub(crate) logs: BTreeMap<Origin, LogState>,
     /// Own entries that are logged but not committed in the region yet.
-    pub(super) uncommitted: BTreeMap<(Origin, Seq), Entry>,
+    pub(crate) uncommitted: BTreeMap<(Origin, Seq), Entry>,
     /// How far each replica holds each log durably, as far as it said so.
-    pub(super) acknowledged: BTreeMap<(Origin, NodeId), Seq>,
+    pub(crate) acknowledged: BTreeMap<(Origin, NodeId), Seq>,
     /// How far each own log was pushed to each replica of the region.
-    pub(super) pushed: BTreeMap<(Origin, NodeId), Pushed>,
+    pub(crate) pushed: BTreeMap<(Origin, NodeId), Pushed>,
     /// Replies waiting for an own entry.
-    pub(super) waiting: BTreeMap<(Origin, Seq), Vec<Waiting>>,
+    pub(crate) waiting: BTreeMap<(Origin, Seq), Vec<Waiting>>,
     /// The number of the newest heartbeat made before an own entry was assigned: see heartbeat.rs.
-    pub(super) changed_at: u64,
+    pub(crate) changed_at: u64,
     /// What it counts for in the sums over all shards.
-    pub(super) count: Count,
+    pub(crate) count: Count,
     /// How far a snapshot came, while one is fetched.
-    pub(super) snapshot: Option<Progress>,
+    pub(crate) snapshot: Option<Progress>,
     /// Safe times learned from relays, per node.
-    pub(super) relayed: BTreeMap<NodeId, Hlc>,
+    pub(crate) relayed: BTreeMap<NodeId, Hlc>,
     /// The newest roster of each region's replicas that is known to be chosen; none where nobody was ever closed.
-    pub(super) rosters: BTreeMap<RegionId, Arc<Roster>>,
+    pub(crate) rosters: BTreeMap<RegionId, Arc<Roster>>,
     /// Where the logs end that have ended and are not continued.
-    pub(super) ends: BTreeMap<Origin, Seq>,
+    pub(crate) ends: BTreeMap<Origin, Seq>,
     /// What stands in for rows that are forgotten.
-    pub(super) forgotten: Forgotten,
+    pub(crate) forgotten: Forgotten,
     /// Since when the first of its rows may hold nothing that are deleted or end by themselves; none where there are none.
-    pub(super) deleted: Option<Hlc>,
+    pub(crate) deleted: Option<Hlc>,
 }
 
 impl Shard {
-    pub(super) fn new(voters: Voters) -> Shard {
+    pub(crate) fn new(voters: Voters) -> Shard {
         Shard {
             voters,
             epoch: ShardEpoch::default(),
@@ -184,7 +184,7 @@ impl Shard {
     }
 
     /// How far every log is applied, but for those of which nothing is.
-    pub(super) fn applied_ends(&self) -> Vec<End> {
+    pub(crate) fn applied_ends(&self) -> Vec<End> {
         let end = |(origin, log): (&Origin, &LogState)| End {
             origin: *origin,
             seq: log.applied,
@@ -195,13 +195,13 @@ impl Shard {
     }
 
     /// How far one origin's log is applied.
-    pub(super) fn applied(&self, origin: Origin) -> Seq {
+    pub(crate) fn applied(&self, origin: Origin) -> Seq {
         self.logs.get(&origin).map_or(0, |log| log.applied)
     }
 
     /// Whether a log is applied up to what was stated of it, or up to its end if it ended before that. Of a closed node's
     /// log that no roster names nobody had anything: it ended empty.
-    pub(super) fn has(&self, origin: Origin, stated: Seq) -> bool {
+    pub(crate) fn has(&self, origin: Origin, stated: Seq) -> bool {
         let applied = self.applied(origin);
         applied >= stated
             || match self.ends.get(&origin) {
@@ -211,38 +211,38 @@ impl Shard {
     }
 
     /// Whether everything is here that a node of a region stated.
-    pub(super) fn reaches(&self, region: RegionId, behind: &Behind) -> bool {
+    pub(crate) fn reaches(&self, region: RegionId, behind: &Behind) -> bool {
         let known = self.roster_version(region) >= behind.roster;
         let mut stated = behind.stated.iter();
         known && stated.all(|(origin, seq)| self.has(*origin, *seq))
     }
 
     /// The version of the newest roster of a region that is known to be chosen.
-    pub(super) fn roster_version(&self, region: RegionId) -> Version {
+    pub(crate) fn roster_version(&self, region: RegionId) -> Version {
         let known = self.rosters.get(&region);
         known.map_or(0, |roster| roster.version())
     }
 
     /// Whether safe time does without a node: its logs have ended.
-    pub(super) fn is_closed(&self, node: NodeId) -> bool {
+    pub(crate) fn is_closed(&self, node: NodeId) -> bool {
         let closed = |roster: &Arc<Roster>| roster.members().get(&node) == Some(&Member::Closed);
         self.rosters.values().any(closed)
     }
 
     /// Whether everything is applied of a region's logs that have ended.
-    pub(super) fn ends_reached(&self, nodes: &[NodeId]) -> bool {
+    pub(crate) fn ends_reached(&self, nodes: &[NodeId]) -> bool {
         let mut ends = self.ends.iter();
         ends.all(|(origin, end)| !nodes.contains(&origin.node) || self.applied(*origin) >= *end)
     }
 
     /// The first entry of an own log that is not committed in the region yet.
-    pub(super) fn first_uncommitted(&self, origin: Origin) -> Option<Seq> {
+    pub(crate) fn first_uncommitted(&self, origin: Origin) -> Option<Seq> {
         let mut entries = self.uncommitted.range((origin, 0)..=(origin, Seq::MAX));
         entries.next().map(|((_, seq), _)| *seq)
     }
 
     /// Whether a reply to one of these own entries waits for other regions to hold it.
-    pub(super) fn is_awaited_elsewhere(&self, origin: Origin, seqs: RangeInclusive<Seq>) -> bool {
+    pub(crate) fn is_awaited_elsewhere(&self, origin: Origin, seqs: RangeInclusive<Seq>) -> bool {
         let first = (origin, *seqs.start());
         let waiting = self.waiting.range(first..).map_while(|((of, seq), it)| {
             let within = *of == origin && seq <= seqs.end();
@@ -252,7 +252,7 @@ impl Shard {
     }
 
     /// Own entries up to here were pushed to a replica or need not be, and whether some are under way.
-    pub(super) fn pushed_to(&self, origin: Origin, node: NodeId) -> (Seq, bool) {
+    pub(crate) fn pushed_to(&self, origin: Origin, node: NodeId) -> (Seq, bool) {
         let known = self.acknowledged.get(&(origin, node)).copied();
         let done = known.unwrap_or(0).max(self.applied(origin));
         let upto = self.pushed.get(&(origin, node)).map_or(0, |p| p.upto);
@@ -260,7 +260,7 @@ impl Shard {
     }
 
     /// What replicas were sent or hold behind the applied end of an own log counts no more: those places are used again.
-    pub(super) fn forget_uncommitted(&mut self, origin: Origin) {
+    pub(crate) fn forget_uncommitted(&mut self, origin: Origin) {
         let applied = self.applied(origin);
         let of_log = (origin, NodeId(0))..=(origin, NodeId(u16::MAX));
         for (_, held) in self.acknowledged.range_mut(of_log) {
@@ -270,13 +270,13 @@ impl Shard {
     }
 
     /// What a replica was sent or holds is not known any more.
-    pub(super) fn forget_replica(&mut self, node: NodeId) {
+    pub(crate) fn forget_replica(&mut self, node: NodeId) {
         self.acknowledged.retain(|(_, other), _| *other != node);
         self.pushed.retain(|(_, other), _| *other != node);
     }
 
     /// How far every other log of an origin's node was written, as its node knows.
-    pub(super) fn other_ends(&self, origin: Origin) -> Vec<Prefix> {
+    pub(crate) fn other_ends(&self, origin: Origin) -> Vec<Prefix> {
         self.logs
             .iter()
             .filter(|(other, log)| other.node == origin.node && **other != origin && log.logged > 0)
@@ -290,7 +290,7 @@ impl Shard {
     /// Entries of a node arrived up to `last`: if those and its other logs are applied, everything the
     /// node wrote up to that entry's clock is here. The last applied entry alone would not tell: a node
     /// may have written to another log before.
-    pub(super) fn learn_safe_time(&mut self, origin: Origin, last: Seq, others: &[Prefix]) {
+    pub(crate) fn learn_safe_time(&mut self, origin: Origin, last: Seq, others: &[Prefix]) {
         let complete = |prefix: &Prefix| self.has(prefix.origin, prefix.seq);
         let Some(log) = self.logs.get(&origin).filter(|log| log.applied >= last) else {
             return;

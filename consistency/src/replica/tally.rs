@@ -18,13 +18,13 @@ use super::turn::Turn;
 
 /// A place in the order in which own logs are stated to peers: by the number of the newest heartbeat made before an entry was
 /// last assigned in the shard, then by shard.
-pub(super) type Mark = (u64, ShardId);
+pub(crate) type Mark = (u64, ShardId);
 
 /// What one heartbeat states of own logs: the last seq assigned in each, and where the next heartbeat goes on if there are more.
-pub(super) type Stated = (Vec<(ShardId, Origin, Seq)>, Option<Mark>);
+pub(crate) type Stated = (Vec<(ShardId, Origin, Seq)>, Option<Mark>);
 
 /// Before every shard that changed since the heartbeat with this number was made.
-pub(super) fn since(ping: u64) -> Mark {
+pub(crate) fn since(ping: u64) -> Mark {
     let first = ShardId {
         keyspace: KeyspaceId(0),
         index: 0,
@@ -34,7 +34,7 @@ pub(super) fn since(ping: u64) -> Mark {
 
 /// What a shard counts for in the sums over all shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Count {
+pub(crate) struct Count {
     /// The sum of the digests of its logs' applied ends.
     digest: u64,
     applied: Seq,
@@ -42,7 +42,7 @@ pub(super) struct Count {
 
 /// The sums, and the lists of what is to be done.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Tally {
+pub(crate) struct Tally {
     /// Shards whose logs moved since they were counted.
     moved: BTreeSet<ShardId>,
     /// Entries that are applied, in all shards.
@@ -59,22 +59,22 @@ pub(super) struct Tally {
 
 impl Tally {
     /// Logs of these shards moved.
-    pub(super) fn count_later(&mut self, shards: impl IntoIterator<Item = ShardId>) {
+    pub(crate) fn count_later(&mut self, shards: impl IntoIterator<Item = ShardId>) {
         self.moved.extend(shards);
     }
 
     /// One shard of each set of voters.
-    pub(super) fn examples(&self) -> impl Iterator<Item = ShardId> {
+    pub(crate) fn examples(&self) -> impl Iterator<Item = ShardId> {
         self.examples.iter().copied()
     }
 
     /// How many shards there are, but for the system's own.
-    pub(super) fn shards(&self) -> usize {
+    pub(crate) fn shards(&self) -> usize {
         self.shards
     }
 
     /// The shards to look after within a range.
-    pub(super) fn held_in(
+    pub(crate) fn held_in(
         &self,
         range: impl RangeBounds<ShardId>,
     ) -> impl Iterator<Item = ShardId> {
@@ -84,7 +84,7 @@ impl Tally {
 
 impl Replica {
     /// Finds out which sets of voters there are.
-    pub(super) fn list_voters(&mut self) {
+    pub(crate) fn list_voters(&mut self) {
         let mut voters = BTreeSet::new();
         let new = |(_, held): &(&ShardId, &Shard)| voters.insert(held.voters.clone());
         let examples = self.shards.iter().filter(new);
@@ -94,7 +94,7 @@ impl Replica {
     }
 
     /// Takes up what the store holds.
-    pub(super) fn restore_tally(&mut self) {
+    pub(crate) fn restore_tally(&mut self) {
         let written =
             |(_, held): &(&ShardId, &Shard)| !held.logs.is_empty() || held.snapshot.is_some();
         let written: Vec<ShardId> = self.shards.iter().filter(written).map(|it| *it.0).collect();
@@ -112,7 +112,7 @@ impl Replica {
     }
 
     /// An entry was assigned in an own log of a shard, or such a log ended.
-    pub(super) fn note_assigned(&mut self, shard: ShardId) {
+    pub(crate) fn note_assigned(&mut self, shard: ShardId) {
         if let Some(held) = self.shards.get_mut(&shard) {
             let before = std::mem::replace(&mut held.changed_at, self.next_ping);
             if before != held.changed_at {
@@ -123,7 +123,7 @@ impl Replica {
     }
 
     /// The next heartbeats state the own logs of all shards that have a roster.
-    pub(super) fn state_all_again(&mut self) {
+    pub(crate) fn state_all_again(&mut self) {
         let stated = self.tally.stated.iter().map(|(_, shard)| *shard);
         let shards: Vec<ShardId> = stated.filter(|it| self.keeps_roster(*it)).collect();
         for shard in shards {
@@ -132,7 +132,7 @@ impl Replica {
     }
 
     /// States the own logs of the shards shared with a peer, from this place on, about `most` of them.
-    pub(super) fn assigned(&self, to: NodeId, from: Mark, most: usize) -> Stated {
+    pub(crate) fn assigned(&self, to: NodeId, from: Mark, most: usize) -> Stated {
         let mut assigned = Vec::new();
         for (changed_at, shard) in self.tally.stated.range(from..) {
             let Some(held) = self.shards.get(shard) else {
@@ -154,7 +154,7 @@ impl Replica {
     }
 
     /// Counts the shards that moved, in this step too.
-    pub(super) fn count_moved(&mut self, turn: &Turn<'_>) {
+    pub(crate) fn count_moved(&mut self, turn: &Turn<'_>) {
         self.tally.count_later(turn.moved());
         while let Some(shard) = self.tally.moved.pop_first() {
             self.recount(shard);
@@ -184,13 +184,13 @@ impl Replica {
     }
 
     /// Every set of voters that some shard has.
-    pub(super) fn all_voters(&self) -> impl Iterator<Item = &Voters> {
+    pub(crate) fn all_voters(&self) -> impl Iterator<Item = &Voters> {
         let shards = self.tally.examples.iter();
         shards.filter_map(|shard| Some(&self.shards.get(shard)?.voters))
     }
 
     /// Entries that are applied, in all shards.
-    pub(super) fn entries_applied(&self) -> Seq {
+    pub(crate) fn entries_applied(&self) -> Seq {
         let moved = self.tally.moved.iter();
         let moved = moved.filter_map(|shard| Some((*shard, self.shards.get(shard)?)));
         moved.fold(self.tally.applied, |sum, (shard, held)| {
@@ -199,7 +199,7 @@ impl Replica {
     }
 
     /// A peer lost its store: how far it holds logs has to be learned anew.
-    pub(super) fn disagree(&mut self, with: NodeId) {
+    pub(crate) fn disagree(&mut self, with: NodeId) {
         if let Some(peer) = self.peers.get_mut(&with) {
             let shards = self.shards.iter();
             let shared =
@@ -225,6 +225,6 @@ fn count(shard: ShardId, held: &Shard, rules: Rules) -> Count {
 }
 
 /// The group of shards to which an exchange narrows down a difference in this one.
-pub(super) fn group_of(shard: ShardId) -> usize {
+pub(crate) fn group_of(shard: ShardId) -> usize {
     (usize::from(shard.keyspace.0) * 7 + usize::from(shard.index)) % EXCHANGE_GROUPS
 }

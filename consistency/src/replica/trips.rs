@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// The measured round trips to one peer.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Trips {
+pub(crate) struct Trips {
     average: Option<Duration>,
     /// The last two that were counted, the newer one first.
     last: [Option<Duration>; 2],
@@ -15,7 +15,7 @@ pub(super) struct Trips {
 impl Trips {
     /// Takes up what an echo tells that came now. One is on its way at a time: where the network keeps many heartbeats and echoes
     /// back at once, as in a cut, that counts once.
-    pub(super) fn take(&mut self, sent_at: Duration, now: Duration, trip: Duration) {
+    pub(crate) fn take(&mut self, sent_at: Duration, now: Duration, trip: Duration) {
         if sent_at < self.counted_at {
             return;
         }
@@ -30,12 +30,12 @@ impl Trips {
     }
 
     /// What one takes, about; `None` before the first echo.
-    pub(super) fn average(&self) -> Option<Duration> {
+    pub(crate) fn average(&self) -> Option<Duration> {
         self.average
     }
 
     /// What none takes less than. `None` while one was measured at most: the network may have kept that back.
-    pub(super) fn least(&self) -> Option<Duration> {
+    pub(crate) fn least(&self) -> Option<Duration> {
         let [newer, older] = self.last;
         newer.zip(older).map(|(newer, older)| newer.min(older))
     }

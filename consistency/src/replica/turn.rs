@@ -16,11 +16,11 @@ use crate::port::{Damaged, Family, Reader, Write};
 use crate::version::Origin;
 
 /// The working area of one step. Writes come before everything that is said.
-pub(super) struct Turn<'a> {
+pub(crate) struct Turn<'a> {
     /// The time of the step.
-    pub(super) now: Now,
+    pub(crate) now: Now,
     /// Storage as earlier steps left it.
-    pub(super) reader: &'a dyn Reader,
+    pub(crate) reader: &'a dyn Reader,
     written: BTreeMap<(Family, Bytes), Option<Bytes>>,
     /// Logs of which this step holds more or less than before.
     moved: Vec<(ShardId, Origin)>,
@@ -32,7 +32,7 @@ pub(super) struct Turn<'a> {
 }
 
 impl<'a> Turn<'a> {
-    pub(super) fn new(now: Now, reader: &'a dyn Reader) -> Turn<'a> {
+    pub(crate) fn new(now: Now, reader: &'a dyn Reader) -> Turn<'a> {
         Turn {
             now,
             reader,
@@ -45,7 +45,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Reads, this step's own writes included.
-    pub(super) fn get(&self, family: Family, key: &Bytes) -> Result<Option<Bytes>, Damaged> {
+    pub(crate) fn get(&self, family: Family, key: &Bytes) -> Result<Option<Bytes>, Damaged> {
         match self.written.get(&(family, key.clone())) {
             Some(value) => {
                 self.showed_own.set(true);
@@ -56,7 +56,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Visits the records from `from` to before `to` in order, this step's own writes included.
-    pub(super) fn scan(
+    pub(crate) fn scan(
         &self,
         family: Family,
         (from, to): (&Bytes, &Bytes),
@@ -89,7 +89,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Reads and decodes a record.
-    pub(super) fn load<T: Encode>(
+    pub(crate) fn load<T: Encode>(
         &self,
         family: Family,
         key: &Bytes,
@@ -104,72 +104,72 @@ impl<'a> Turn<'a> {
     }
 
     /// Writes a record.
-    pub(super) fn store<T: Encode>(&mut self, family: Family, key: Bytes, value: &T) {
+    pub(crate) fn store<T: Encode>(&mut self, family: Family, key: Bytes, value: &T) {
         self.put(family, key, value.to_record());
     }
 
     /// Writes bytes.
-    pub(super) fn put(&mut self, family: Family, key: Bytes, value: Bytes) {
+    pub(crate) fn put(&mut self, family: Family, key: Bytes, value: Bytes) {
         self.written.insert((family, key), Some(value));
     }
 
     /// Deletes a record.
-    pub(super) fn delete(&mut self, family: Family, key: Bytes) {
+    pub(crate) fn delete(&mut self, family: Family, key: Bytes) {
         self.written.insert((family, key), None);
     }
 
     /// How far a log is held is written with this step.
-    pub(super) fn move_log(&mut self, shard: ShardId, origin: Origin) {
+    pub(crate) fn move_log(&mut self, shard: ShardId, origin: Origin) {
         self.moved.push((shard, origin));
     }
 
     /// The shards of which a log moved in this step.
-    pub(super) fn moved(&self) -> impl Iterator<Item = ShardId> {
+    pub(crate) fn moved(&self) -> impl Iterator<Item = ShardId> {
         self.moved.iter().map(|(shard, _)| *shard)
     }
 
     /// The logs that moved in this step.
-    pub(super) fn take_moved(&mut self) -> Vec<(ShardId, Origin)> {
+    pub(crate) fn take_moved(&mut self) -> Vec<(ShardId, Origin)> {
         std::mem::take(&mut self.moved)
     }
 
     /// Whether this step read a row that it wrote itself: what it shows is not durable yet.
-    pub(super) fn showed_own(&self) -> bool {
+    pub(crate) fn showed_own(&self) -> bool {
         self.showed_own.get()
     }
 
     /// Whether this step wrote or deleted a record.
-    pub(super) fn wrote(&self, family: Family, key: &Bytes) -> bool {
+    pub(crate) fn wrote(&self, family: Family, key: &Bytes) -> bool {
         self.written.contains_key(&(family, key.clone()))
     }
 
     /// Whether this step wrote anything yet.
-    pub(super) fn has_written(&self) -> bool {
+    pub(crate) fn has_written(&self) -> bool {
         !(self.written.is_empty() && self.moved.is_empty())
     }
 
     /// Whether this step said anything yet.
-    pub(super) fn has_said(&self) -> bool {
+    pub(crate) fn has_said(&self) -> bool {
         !self.said.is_empty()
     }
 
     /// Says something, after the writes.
-    pub(super) fn say(&mut self, effect: Effect) {
+    pub(crate) fn say(&mut self, effect: Effect) {
         self.said.push(effect);
     }
 
     /// Counts a rare path.
-    pub(super) fn note(&mut self, note: Note) {
+    pub(crate) fn note(&mut self, note: Note) {
         self.said.push(Effect::Note(note));
     }
 
     /// A vote that this step writes counts in it: what the step says waits as for a vote that is sent.
-    pub(super) fn count_own_vote(&mut self) {
+    pub(crate) fn count_own_vote(&mut self) {
         self.counted = true;
     }
 
     /// Marks every reply of this step as waiting for durable writes.
-    pub(super) fn make_replies_wait(&mut self) {
+    pub(crate) fn make_replies_wait(&mut self) {
         for effect in &mut self.said {
             if let Effect::Reply { waits, .. } = effect {
                 *waits = true;
@@ -178,7 +178,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Writes first, then what was said.
-    pub(super) fn finish(self, store_sequence: u64, effects: &mut Vec<Effect>) {
+    pub(crate) fn finish(self, store_sequence: u64, effects: &mut Vec<Effect>) {
         if !self.written.is_empty() {
             let writes = self
                 .written
@@ -214,7 +214,7 @@ fn visit_below(
 }
 
 /// A record whose bytes are whole but make no sense: damage all the same.
-pub(super) fn damaged(family: Family, error: &DecodeError) -> Damaged {
+pub(crate) fn damaged(family: Family, error: &DecodeError) -> Damaged {
     Damaged {
         family,
         key: Bytes::new(),

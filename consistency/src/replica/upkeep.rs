@@ -1,5 +1,17 @@
 //! Housekeeping: what keeps a replica small and whole, and has time. It has a timer of its own, because heartbeats go out fifty times
 //! a second while somebody waits for a region that is away.
+//!
+//! | file | what |
+//! | --- | --- |
+//! | `conflicts` | the conflict log: register values that lost to writes that had not seen them |
+//! | `deleted` | which rows were deleted long enough ago |
+//! | `repair` | rows that differ though no entry is missing, and damaged ones |
+//! | `tombstones` | tombstone collection: deletes that are forgotten, and stay deleted |
+
+pub(super) mod conflicts;
+pub(super) mod deleted;
+pub(super) mod repair;
+pub(super) mod tombstones;
 
 use std::time::Duration;
 
@@ -10,7 +22,7 @@ use super::{Replica, Standing, Timer};
 
 impl Replica {
     /// Sets the timer for the next time.
-    pub(super) fn schedule_upkeep(&mut self, turn: &Turn<'_>) {
+    pub(crate) fn schedule_upkeep(&mut self, turn: &Turn<'_>) {
         let pause = match self.standing {
             Standing::Lost => UPKEEP_LOST_MS,
             Standing::Asking { .. } | Standing::Voting => UPKEEP_MS,
@@ -19,7 +31,7 @@ impl Replica {
         self.set_timer(at, Timer::Upkeep);
     }
 
-    pub(super) fn on_upkeep_timer(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn on_upkeep_timer(&mut self, turn: &mut Turn<'_>) {
         self.refill_some(turn);
         self.readmit_some(turn);
         self.settle_some(turn);

@@ -1,0 +1,168 @@
+//! Atomic writes: several rows of one partition key, all changed or none.
+//!
+//! They are one entry of the own log. An entry is applied in one step, which is one batch of the store, wherever it
+//! comes to; so nobody is shown a part of it, and what has gone out in full or not at all needs no protocol of its own.
+//! Rows of one partition key lie in one shard, and so in one log. Strong operations are about one row each, so there is
+//! nothing like it at level strong.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::clock::Hlc;
+use crate::key::{Row, partition_prefix};
+use crate::limits::{ATOMIC_BYTES_MAX, ATOMIC_CHANGES_MAX};
+use crate::record::Change;
+use crate::request::{Answer, Command, Level, Reason, Refusal, Request};
+use crate::rules::Mutant;
+use crate::session::Context;
+use crate::topology::Topology;
+use crate::version::Dot;
+
+use crate::replica::Replica;
+use crate::replica::eventual::local;
+use crate::replica::turn::Turn;
+
+/// Whether each change could be made by itself, and all of them together.
+pub(crate) fn check(
+    topology: &Topology,
+    request: &Request,
+    key: &Row,
+    changes: &[Command],
+) -> Result<(), Refusal> {
+    let refuse = |reason, message: String| Err(Refusal::not_applied(reason, message));
+    if request.level == Level::Strong {
+        let message = "several rows are written at once at level eventual or session: each is its own strong object";
+        return refuse(Reason::LevelNotSupported, message.into());
+    }
+    let count = changes.len();
+    if !(1..=ATOMIC_CHANGES_MAX).contains(&count) {
+        let message = format!("there are {count} changes, 1 to {ATOMIC_CHANGES_MAX} are allowed");
+        return refuse(Reason::Invalid, message);
+    }
+    let mut rows = BTreeSet::new();
+    let mut bytes = 0;
+    for (number, change) in (1..).zip(changes) {
+        let Some(row) = change.row().filter(|_| is_change(change)) else {
+            let message = format!("change {number} is none that can be made together with others");
+            return refuse(Reason::Invalid, message);
+        };
+        if partition_prefix(row.as_bytes()) != partition_prefix(key.as_bytes()) {
+            let message = format!("change {number} is about another partition key than the first");
+            return refuse(Reason::Invalid, message);
+        }
+        if !rows.insert(row) {
+            let message =
+                format!("change {number} is about a row that another one changes already");
+            return refuse(Reason::Invalid, message);
+        }
+        bytes += row.as_bytes().len() + payload(change);
+        local::check(topology, &alone(request, change)).map_err(|it| numbered(number, it))?;
+    }
+    if bytes > ATOMIC_BYTES_MAX {
+        let message = format!(
+            "the changes have {bytes} bytes together, names and values, {ATOMIC_BYTES_MAX} are allowed"
+        );
+        return refuse(Reason::Invalid, message);
+    }
+    // Without a value there is nothing that could end.
+    match request.ttl.is_some() && !changes.iter().any(|change| written(change).is_some()) {
+        true => refuse(
+            Reason::Invalid,
+            "only a value that is written has a time to live".into(),
+        ),
+        false => Ok(()),
+    }
+}
+
+/// Whether a command is a write that needs to know nothing of what its row holds elsewhere.
+fn is_change(command: &Command) -> bool {
+    match command {
+        Command::Put(..)
+        | Command::Delete(_)
+        | Command::Increment(..)
+        | Command::AddElement(_)
+        | Command::RemoveElement(_)
+        | Command::AddItem(..) => true,
+        Command::Get(_)
+        | Command::Scan(_)
+        | Command::CompareAndSet(..)
+        | Command::Alter(..)
+        | Command::Replace(..)
+        | Command::Merge(..)
+        | Command::Atomic(..) => false,
+    }
+}
+
+/// The bytes that a change brings beside its row's name.
+fn payload(change: &Command) -> usize {
+    match change {
+        Command::Put(_, bytes) | Command::AddItem(_, bytes) => bytes.len(),
+        _ => 0,
+    }
+}
+
+/// The value that a change writes.
+fn written(change: &Command) -> Option<&Bytes> {
+    match change {
+        Command::Put(_, value) => Some(value),
+        _ => None,
+    }
+}
+
+/// One change as a request of its own.
+fn alone(request: &Request, change: &Command) -> Request {
+    Request {
+        command: change.clone(),
+        level: request.level,
+        context: Context::new(),
+        request_id: None,
+        retry_of: None,
+        ack_regions: request.ack_regions,
+        ttl: request.ttl.filter(|_| written(change).is_some()),
+        max_staleness: None,
+        deadline: request.deadline,
+    }
+}
+
+/// A refusal that says which change it is about.
+fn numbered(number: usize, refusal: Refusal) -> Refusal {
+    Refusal {
+        message: format!("change {number}: {}", refusal.message),
+        ..refusal
+    }
+}
+
+impl Replica {
+    /// What an atomic write changes, row by row. The first change that can not be made refuses all of them: nothing is
+    /// written yet.
+    pub(crate) fn all_changes(
+        &mut self,
+        turn: &mut Turn<'_>,
+        request: &Request,
+        changes: &[Command],
+        dot: Dot,
+        hlc: Hlc,
+    ) -> Result<(Vec<Change>, Answer), Refusal> {
+        let mut all = Vec::with_capacity(changes.len());
+        for (number, change) in (1..).zip(changes) {
+            // Each has a row: it was checked.
+            let Some(row) = change.row() else {
+                continue;
+            };
+            let hlc = match self.rules.broken(Mutant::AtomicTicks) {
+                true => self.clock.tick(turn.now),
+                false => hlc,
+            };
+            let made = self.row_change(turn, &alone(request, change), row, dot, hlc);
+            let (change, _) = made.map_err(|refusal| numbered(number, refusal))?;
+            all.push(change);
+        }
+        // What a version or a total says of several rows nobody could tell.
+        let answer = Answer::Written {
+            etag: Bytes::new(),
+            total: 0,
+        };
+        Ok((all, answer))
+    }
+}

@@ -1,0 +1,270 @@
+//! Quotas: how much of one a node takes by itself, and where more comes from.
+//!
+//! A write that takes more than this node's share waits while others are asked for theirs, the nearest first, until it is
+//! enough. Who is asked gives that, and of the rest so much that both have the same, so that the next write need not ask. A gift is an entry like any
+//! other: once it is applied here the write goes on. One round trip between regions, as a rule, and none where the share
+//! does. What nodes hold that do not answer is not to be had: nobody can tell how much of it they take meanwhile.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::effect::Note;
+use crate::key::{NodeId, Row, ShardId};
+use crate::limits::SHARES_AGAIN_MS;
+use crate::message::Message;
+use crate::port::Damaged;
+use crate::record::{Change, Entry};
+use crate::request::{Command, Reason, Refusal};
+use crate::rules::Mutant;
+use crate::session::Context;
+use crate::topology::ValueType;
+use crate::value::{Quota, State};
+use crate::version::{Ballot, Origin};
+
+use crate::replica::eventual::local::overflow;
+use crate::replica::jobs::JobId;
+use crate::replica::turn::Turn;
+use crate::replica::{Replica, Standing};
+
+/// Writes that wait for other nodes' shares.
+pub(crate) type Takers = BTreeMap<JobId, Taker>;
+
+/// One of them.
+#[derive(Clone, Debug)]
+pub(crate) struct Taker {
+    /// What it takes, and of which quota.
+    wanted: (Row, u64),
+    asked_at: Duration,
+}
+
+/// Who takes.
+impl Replica {
+    /// Whether this node holds all that a request takes from quotas. If others do, they are asked, and the request waits.
+    pub(crate) fn holds_taken(
+        &mut self,
+        turn: &mut Turn<'_>,
+        id: JobId,
+        command: &Command,
+    ) -> Result<bool, Refusal> {
+        let parts = match command {
+            Command::Atomic(_, parts) => &parts[..],
+            _ => std::slice::from_ref(command),
+        };
+        for part in parts {
+            let Some((row, amount)) = self.taken(part) else {
+                continue;
+            };
+            let quota = self
+                .quota(turn, row)
+                .map_err(|damage| self.meet_damage(turn, damage))?;
+            if self.own_share(row, &quota) < amount {
+                self.ask_for_shares(turn, id, (row.clone(), amount), &quota)?;
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// How much a command takes from which quota.
+    fn taken<'a>(&self, command: &'a Command) -> Option<(&'a Row, u64)> {
+        let Command::Increment(row, amount) = command else {
+            return None;
+        };
+        let takes = *amount < 0 && self.topology.holds(row) == Some(ValueType::Quota);
+        takes.then(|| (row, amount.unsigned_abs()))
+    }
+
+    fn quota(&self, turn: &Turn<'_>, row: &Row) -> Result<Quota, Damaged> {
+        let record = self.record(turn, row)?;
+        Ok(self.logged_quota(row, record.as_ref().map(|it| &it.state)))
+    }
+
+    /// A quota with every own entry counted in, committed in the region or not.
+    pub(crate) fn logged_quota(&self, row: &Row, applied: Option<&State>) -> Quota {
+        let mut state = State::Quota(Quota::default());
+        let logged = self.uncommitted_changes(row).map(|change| &change.state);
+        for part in applied.into_iter().chain(logged) {
+            state.merge(part);
+        }
+        match state {
+            State::Quota(quota) => quota,
+            // It was one from the beginning.
+            _ => Quota::default(),
+        }
+    }
+
+    /// How much of a quota this node may take by itself.
+    fn own_share(&self, row: &Row, quota: &Quota) -> u64 {
+        if self.rules.broken(Mutant::TakesForeignShares) {
+            return quota.share(|_| true);
+        }
+        match self.standing {
+            // What its earlier stores held it may have taken late.
+            Standing::Voting if self.awaits_late_writes() => {
+                let present = |origin: &&Origin| origin.incarnation == self.me.incarnation;
+                let own = self.origins.iter().filter(present);
+                own.map(|origin| quota.share_of(*origin)).sum()
+            }
+            Standing::Voting => quota.share(|node| self.holder(row, node) == Some(self.me.node)),
+            Standing::Asking { .. } if self.rules.broken(Mutant::SharesTakenInDoubt) => {
+                quota.share(|node| node == self.me.node)
+            }
+            // What earlier starts took may have been lost with the end of the log.
+            Standing::Asking { .. } => {
+                let fresh = self.origins.last().filter(|_| self.fresh_origin);
+                fresh.map_or(0, |origin| quota.share_of(*origin))
+            }
+            Standing::Lost => 0,
+        }
+    }
+
+    /// Who holds the share that a node's entries make: that node. Where it is none of the row's replicas, since a backup came
+    /// from another cluster, one of them stands in for it.
+    fn holder(&self, row: &Row, node: NodeId) -> Option<NodeId> {
+        let voters = &self.shards.get(&row.shard())?.voters;
+        if voters.contains(node) {
+            return Some(node);
+        }
+        let place = usize::from(node.0) % voters.nodes().count().max(1);
+        voters.nodes().nth(place)
+    }
+
+    /// Asks others for what is lacking, if they hold so much together.
+    fn ask_for_shares(
+        &mut self,
+        turn: &mut Turn<'_>,
+        id: JobId,
+        (row, amount): (Row, u64),
+        quota: &Quota,
+    ) -> Result<(), Refusal> {
+        let left = quota.left().map_err(overflow)?.unsigned_abs();
+        if left < amount {
+            let message = format!(
+                "{left} are left, {amount} were to be taken; nothing was: take less, or wait until some are added"
+            );
+            return Err(Refusal::not_applied(Reason::BelowZero, message));
+        }
+        if self.awaits_late_writes() {
+            let message = "this node does not know all yet that it took before its region was evicted; nothing was taken: ask another region";
+            return Err(Refusal::not_applied(Reason::SharesUnreachable, message));
+        }
+        let mut lacking = amount - self.own_share(&row, quota);
+        let mut asked = Vec::new();
+        for (node, share) in self.nearest_shares(turn.now.monotonic, &row, quota) {
+            if lacking > 0 {
+                asked.push((node, share.min(lacking)));
+                lacking -= share.min(lacking);
+            }
+        }
+        if lacking > 0 {
+            let message = format!(
+                "{left} are left, but nodes that this one does not reach hold {lacking} of the {amount} that were to be taken; nothing was: take less, ask another region, or retry when they are back"
+            );
+            return Err(Refusal::not_applied(Reason::SharesUnreachable, message));
+        }
+        turn.note(Note::SharesAsked);
+        let far = asked.iter().any(|(node, _)| !self.is_near(*node));
+        if let Some(job) = self.jobs.get_mut(&id) {
+            job.round_trips += u8::from(far);
+        }
+        for (node, amount) in asked {
+            let row = row.clone();
+            self.send(turn, node, Message::AskShare { row, amount });
+        }
+        let taker = Taker {
+            wanted: (row, amount),
+            asked_at: turn.now.monotonic,
+        };
+        self.takers.insert(id, taker);
+        Ok(())
+    }
+
+    /// What the other replicas that answer hold of a quota, the nearest first.
+    fn nearest_shares(&self, now: Duration, row: &Row, quota: &Quota) -> Vec<(NodeId, u64)> {
+        let held = |(node, peer): (&NodeId, &crate::replica::peer::Peer)| {
+            let share = quota.share(|it| self.holder(row, it) == Some(*node));
+            let gives = share > 0 && peer.reachable(now) && !peer.lost;
+            gives.then(|| (peer.round_trip(), *node, share))
+        };
+        let mut shares: Vec<_> = self.peers.iter().filter_map(held).collect();
+        shares.sort_unstable();
+        shares.into_iter().map(|(_, node, it)| (node, it)).collect()
+    }
+
+    /// Entries of a shard came, or with `None` some time has passed: writes go on that need not wait any more, or have waited
+    /// long enough to ask again.
+    pub(crate) fn serve_takers(&mut self, turn: &mut Turn<'_>, shard: Option<ShardId>) {
+        let again = Duration::from_millis(SHARES_AGAIN_MS);
+        let mut ready = Vec::new();
+        for (id, taker) in &self.takers {
+            let (row, amount) = &taker.wanted;
+            if shard.is_some_and(|shard| shard != row.shard()) {
+                continue;
+            }
+            let late = turn.now.monotonic >= taker.asked_at + again;
+            let decided = |quota: Quota| {
+                let gone = quota.left().is_ok_and(|left| left.unsigned_abs() < *amount);
+                gone || self.own_share(row, &quota) >= *amount
+            };
+            if late || self.quota(turn, row).is_ok_and(decided) {
+                ready.push(*id);
+            }
+        }
+        for id in ready {
+            self.takers.remove(&id);
+            self.serve(turn, id);
+        }
+    }
+}
+
+/// Who gives.
+impl Replica {
+    /// A node needs more of a quota than it holds.
+    pub(crate) fn on_ask_share(
+        &mut self,
+        turn: &mut Turn<'_>,
+        from: NodeId,
+        row: Row,
+        amount: u64,
+    ) {
+        let held = self.shards.get(&row.shard());
+        let shared = held.is_some_and(|held| held.voters.contains(from));
+        let is_quota = self.topology.holds(&row) == Some(ValueType::Quota);
+        if !shared || !is_quota || self.standing == Standing::Lost {
+            return;
+        }
+        let origin = self.open_origin(turn);
+        let quota = match self.quota(turn, &row) {
+            Ok(quota) => quota,
+            Err(damage) => {
+                self.meet_damage(turn, damage);
+                return;
+            }
+        };
+        let share = self.own_share(&row, &quota);
+        let theirs = quota.share(|node| self.holder(&row, node) == Some(from));
+        let asked = match self.rules.broken(Mutant::GivesWhatItLacks) {
+            true => amount,
+            false => amount.min(share),
+        };
+        let gift = asked + share.saturating_sub(asked).saturating_sub(theirs) / 2;
+        let Some(change) = quota.giving(origin, from, gift).ok().filter(|_| gift > 0) else {
+            return;
+        };
+        let shard = row.shard();
+        let entry = Entry {
+            hlc: self.clock.tick(turn.now),
+            deps: Context::new(),
+            request: None,
+            changes: vec![Change {
+                row,
+                state: State::Quota(change),
+                chosen: Ballot::ZERO,
+            }],
+            extension: Bytes::new(),
+        };
+        self.append(turn, shard, entry, Vec::new());
+    }
+}

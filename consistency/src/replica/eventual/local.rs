@@ -1,0 +1,683 @@
+//! Levels eventual and session: reads from the local rows, writes to the own log.
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::clock::{ClockAhead, Hlc};
+use crate::codec::Encode;
+use crate::key::{Row, ShardId};
+use crate::limits::{
+    CLOCK_AHEAD_MAX_MS, ELEMENT_BYTES_MAX, SCAN_BYTES_MAX, SCAN_ROWS_MAX, SCAN_VISITED_MAX,
+    TTL_MS_MAX, TTL_MS_MIN, VALUE_BYTES_MAX,
+};
+use crate::port::{Damaged, Family};
+use crate::record::{Change, Entry, Record};
+use crate::request::{
+    Answer, Command, Found, Level, Reason, Receipt, Refusal, Reply, Request, Scan, ScannedRow,
+    usage, usage_of_field,
+};
+use crate::rules::Mutant;
+use crate::session::Context;
+use crate::topology::{Keyspace, Mixing, Topology, ValueType};
+use crate::value::{Actor, Counter, Distinct, Element, Overflow, State};
+use crate::version::{Ballot, Dot, Origin, Seq, Stamp, Tag};
+
+use crate::replica::jobs::JobId;
+use crate::replica::shard::Waiting;
+use crate::replica::turn::{Turn, damaged};
+use crate::replica::{Replica, Standing, eventual::siblings, strong::bundles};
+
+/// The shard a command is about.
+pub(crate) fn shard_of(command: &Command) -> ShardId {
+    match command {
+        Command::Scan(scan) => {
+            let at = |i: usize| {
+                let byte = |i: usize| scan.from.get(i).copied().unwrap_or(0);
+                u16::from_be_bytes([byte(i), byte(i + 1)])
+            };
+            ShardId {
+                keyspace: scan.keyspace,
+                index: at(2),
+            }
+        }
+        Command::Get(row)
+        | Command::Put(row, _)
+        | Command::Delete(row)
+        | Command::Replace(row, ..)
+        | Command::CompareAndSet(row, ..)
+        | Command::Alter(row, _)
+        | Command::Increment(row, _)
+        | Command::AddElement(row)
+        | Command::RemoveElement(row)
+        | Command::AddItem(row, _)
+        | Command::Atomic(row, _)
+        | Command::Merge(row, ..) => row.shard(),
+    }
+}
+
+/// Whether the keyspace knows the command at this level, and every field is in its bounds. Of atomic writes `atomic` knows.
+pub(crate) fn check(topology: &Topology, request: &Request) -> Result<(), Refusal> {
+    let command = &request.command;
+    let refuse = |reason, message: &str| Err(Refusal::not_applied(reason, message));
+    let Some(keyspace) = topology.keyspace(shard_of(command).keyspace) else {
+        return refuse(
+            Reason::UnknownKeyspace,
+            "the topology names no such keyspace",
+        );
+    };
+    let holds = command.row().and_then(|row| keyspace.holds(row));
+    if request.ttl.is_some() && holds != Some(ValueType::Register) {
+        return refuse(
+            Reason::WrongType,
+            "only registers take a time to live: everything else grows together from writes of all regions, and none of those may end",
+        );
+    }
+    if !command.fits(holds) {
+        let field = command.row().and_then(Row::field);
+        let field = field.filter(|_| keyspace.value_type == ValueType::Map);
+        let usage = field.map_or(usage(keyspace.value_type), |it| {
+            usage_of_field(it.field_type)
+        });
+        return refuse(Reason::WrongType, usage);
+    }
+    let others = keyspace.regions.len().saturating_sub(1);
+    if !command.is_read() && usize::from(request.ack_regions) > others {
+        return refuse(
+            Reason::Invalid,
+            "ack_regions asks for more further regions than hold the keyspace",
+        );
+    }
+    if request.max_staleness.is_some() && (!command.is_read() || request.level != Level::Eventual) {
+        return refuse(
+            Reason::LevelNotSupported,
+            "only reads at level eventual take a bound of staleness",
+        );
+    }
+    check_level(keyspace, command, request.level)?;
+    match command {
+        Command::Alter(_, alteration) => bundles::check(alteration)?,
+        _ if keyspace.value_type == ValueType::Multi => siblings::check_value(command)?,
+        _ => {}
+    }
+    check_bounds(request)
+}
+
+fn check_level(keyspace: &Keyspace, command: &Command, level: Level) -> Result<(), Refusal> {
+    let refuse = |reason, message: &str| Err(Refusal::not_applied(reason, message));
+    match (command, level) {
+        // Also where only strong writes are taken: whoever restores has them absorbed.
+        (Command::Merge(..), Level::Eventual) => Ok(()),
+        (Command::Merge(..), Level::Session | Level::Strong) => refuse(
+            Reason::LevelNotSupported,
+            "rows of a backup are merged at level eventual",
+        ),
+        (Command::CompareAndSet(..), Level::Eventual | Level::Session) => refuse(
+            Reason::LevelNotSupported,
+            "compare-and-set is offered at level strong only",
+        ),
+        (Command::Alter(..), Level::Eventual | Level::Session) => refuse(
+            Reason::LevelNotSupported,
+            "the registers of a bundle are one strong object: write them at level strong",
+        ),
+        (Command::Increment(..), Level::Strong) if keyspace.value_type == ValueType::Quota => {
+            refuse(
+                Reason::LevelNotSupported,
+                "no more is taken from a quota than there is, at whatever level: write at level eventual or session",
+            )
+        }
+        (Command::Scan(_), Level::Strong) => refuse(
+            Reason::LevelNotSupported,
+            "scans and whole sets are read at level eventual or session: each key is its own strong object",
+        ),
+        (_, Level::Eventual | Level::Session)
+            if keyspace.mixing == Mixing::StrongOnly && !command.is_read() =>
+        {
+            refuse(
+                Reason::StrongOnly,
+                "the keyspace takes writes at level strong only",
+            )
+        }
+        _ => Ok(()),
+    }
+}
+
+fn check_bounds(request: &Request) -> Result<(), Refusal> {
+    let invalid = |message: String| Err(Refusal::not_applied(Reason::Invalid, message));
+    let command = &request.command;
+    let writes = matches!(
+        command,
+        Command::Put(..) | Command::CompareAndSet(_, _, Some(_))
+    );
+    let lives = request.ttl.map(|ttl| ttl.as_millis());
+    let bounds = u128::from(TTL_MS_MIN)..=u128::from(TTL_MS_MAX);
+    match command {
+        _ if lives.is_some() && !writes => {
+            invalid("only a value that is written has a time to live".into())
+        }
+        _ if lives.is_some_and(|ms| !bounds.contains(&ms)) => invalid(format!(
+            "a value lives for {TTL_MS_MIN} to {TTL_MS_MAX} ms, {} ms were asked for; leave the time out for the keyspace's default",
+            lives.unwrap_or_default()
+        )),
+        Command::Put(_, value) | Command::CompareAndSet(_, _, Some(value))
+            if value.len() > VALUE_BYTES_MAX =>
+        {
+            let bytes = value.len();
+            invalid(format!(
+                "the value is {bytes} bytes long, at most {VALUE_BYTES_MAX} are allowed"
+            ))
+        }
+        Command::AddItem(_, item) if item.len() > ELEMENT_BYTES_MAX => {
+            let bytes = item.len();
+            invalid(format!(
+                "the item is {bytes} bytes long, at most {ELEMENT_BYTES_MAX} are allowed"
+            ))
+        }
+        Command::Scan(scan) if scan.limit == 0 || scan.limit > SCAN_ROWS_MAX => invalid(format!(
+            "a page holds 1 to {SCAN_ROWS_MAX} rows, {} were asked for",
+            scan.limit
+        )),
+        Command::Scan(scan) if scan.from.get(..4) != Some(&shard_of(command).prefix()) => {
+            invalid("the scan's range names no shard of its keyspace".into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// How long the value that a request writes to a register lives; `None` for ever.
+pub(crate) fn ttl_of(topology: &Topology, request: &Request) -> Option<Duration> {
+    let keyspace = topology.keyspace(shard_of(&request.command).keyspace);
+    request.ttl.or(keyspace.and_then(|keyspace| keyspace.ttl))
+}
+
+/// What a reader is told of a row in this state, at this moment.
+pub(crate) fn answer_at(state: Option<&State>, at: Hlc) -> Result<Answer, Refusal> {
+    let shown = state.filter(|state| !state.is_expired(at));
+    Ok(Answer::Read {
+        found: found(shown).map_err(overflow)?,
+        etag: state.map_or_else(Bytes::new, |state| state.etag_of_read(at)),
+        expires_at: shown.map_or(Hlc::ZERO, State::expires_at),
+    })
+}
+
+/// What a state holds that has not expired.
+fn found(state: Option<&State>) -> Result<Found, Overflow> {
+    Ok(match state {
+        None => Found::Nothing,
+        Some(State::Register(_)) => match state.and_then(State::bytes) {
+            Some(bytes) => Found::Value(bytes.clone()),
+            None => Found::Nothing,
+        },
+        Some(state @ (State::Counter(_) | State::Quota(_) | State::Distinct(_))) => {
+            Found::Total(state.total()?)
+        }
+        Some(state @ State::Element(_)) if state.present() => Found::Member,
+        Some(State::Element(_)) => Found::Nothing,
+        Some(State::Siblings(siblings)) if siblings.is_empty() => Found::Nothing,
+        Some(State::Siblings(siblings)) => Found::Siblings(siblings.values()),
+    })
+}
+
+/// The refusal of a request id that was issued at a moment that has not come yet.
+pub(crate) fn from_the_future(ahead: &ClockAhead) -> Refusal {
+    Refusal::not_applied(
+        Reason::Invalid,
+        format!("the request id's `issued` is {ahead}; take it from a reply's server clock"),
+    )
+}
+
+/// The refusal of a counter that leaves its range.
+pub(crate) fn overflow(error: Overflow) -> Refusal {
+    Refusal::not_applied(Reason::Overflow, error.to_string())
+}
+
+impl Replica {
+    /// Serves a request whose session (if any) is covered here.
+    pub(crate) fn serve_local(&mut self, turn: &mut Turn<'_>, id: JobId, shard: ShardId) {
+        let Some(job) = self.jobs.get(&id) else {
+            return;
+        };
+        let request = job.request.clone();
+        let result = match &request.command {
+            Command::Get(row) => self.read_row(turn, &request, row),
+            Command::Scan(scan) => self.read_page(turn, &request, scan, shard),
+            _ => {
+                let admitted = self.admit_merge(&request.command);
+                match admitted.and_then(|()| self.write_row(turn, id, &request, shard)) {
+                    Ok(()) => return,
+                    Err(refusal) => Err(refusal),
+                }
+            }
+        };
+        self.finish(turn, id, result);
+    }
+
+    /// The row of the eventual view.
+    pub(crate) fn record(&self, turn: &Turn<'_>, row: &Row) -> Result<Option<Record>, Damaged> {
+        turn.load(Family::Data, row.as_bytes())
+    }
+
+    fn read_row(
+        &mut self,
+        turn: &mut Turn<'_>,
+        request: &Request,
+        row: &Row,
+    ) -> Result<Reply, Refusal> {
+        let record = self
+            .record_to_tell(turn, row)
+            .map_err(|damage| self.meet_damage(turn, damage))?;
+        let state = record.as_ref().map(|r| &r.state);
+        let moment = self.moment_for(turn, request);
+        let answer = answer_at(state, moment)?;
+        let mut seen = record
+            .as_ref()
+            .map_or_else(Context::new, |r| self.context_of(r));
+        self.pass_on_expiry(&mut seen, state, moment);
+        Ok(self.local_reply(turn, request, answer, &seen, row.shard()))
+    }
+
+    /// Lets a session know that what it was shown as absent had expired: that moment has come, wherever it goes on.
+    pub(crate) fn pass_on_expiry(&self, seen: &mut Context, state: Option<&State>, at: Hlc) {
+        let expired = state.filter(|state| state.is_expired(at));
+        if let Some(state) = expired.filter(|_| !self.rules.broken(Mutant::ExpiryNotInToken)) {
+            seen.pass(state.expires_at());
+        }
+    }
+
+    /// The moment at which a request reads here: not before any that its session has seen to have come.
+    fn moment_for(&self, turn: &Turn<'_>, request: &Request) -> Hlc {
+        // What lies further ahead was a mistake of this node's wall clock, mended since.
+        let latest = Hlc::from_ms(turn.now.wall_ms).plus_ms(CLOCK_AHEAD_MAX_MS);
+        let moment = self.clock.moment(turn.now).min(latest);
+        moment.max(request.context.newest())
+    }
+
+    /// What a session learns by reading a row.
+    pub(crate) fn context_of(&self, record: &Record) -> Context {
+        if !self.rules.broken(Mutant::TokenFromStamp) {
+            return record.context();
+        }
+        match &record.state {
+            State::Register(register) => {
+                let node = match register.marker.tag {
+                    Tag::Strong(ballot, _) => ballot.origin.node,
+                    Tag::Entry(dot) => dot.origin.node,
+                };
+                let region = self.topology.region_of(node).unwrap_or(self.me.region);
+                Context::of(region, register.marker.hlc)
+            }
+            _ => record.context(),
+        }
+    }
+
+    fn read_page(
+        &mut self,
+        turn: &mut Turn<'_>,
+        request: &Request,
+        scan: &Scan,
+        shard: ShardId,
+    ) -> Result<Reply, Refusal> {
+        let mut rows = Vec::new();
+        let mut seen = Context::new();
+        let (mut visited, mut bytes) = (0, 0);
+        let mut next = None;
+        let mut damage = None;
+        let skips = self.rules.broken(Mutant::PageSkipsRow);
+        let teaches = !self.rules.broken(Mutant::PageNotInToken);
+        let moment = self.moment_for(turn, request);
+        let mut visit = |key: &[u8], value: Bytes| {
+            // Most of them may be deleted, and whoever else asks waits meanwhile.
+            if rows.len() >= scan.limit || bytes >= SCAN_BYTES_MAX || visited >= SCAN_VISITED_MAX {
+                let mut from = key.to_vec();
+                from.extend(skips.then_some(0));
+                next = Some(from.into());
+                return ControlFlow::Break(());
+            }
+            visited += 1;
+            bytes += key.len() + value.len();
+            match scanned(key, &value, moment) {
+                Ok((row, record)) => {
+                    if teaches {
+                        seen.join(&record.context());
+                    }
+                    self.pass_on_expiry(&mut seen, Some(&record.state), moment);
+                    rows.extend(row);
+                    ControlFlow::Continue(())
+                }
+                Err(error) => {
+                    damage = Some(error);
+                    ControlFlow::Break(())
+                }
+            }
+        };
+        turn.scan(Family::Data, (&scan.from, &scan.to), &mut visit)
+            .map_err(|damage| self.meet_damage(turn, damage))?;
+        if let Some(damage) = damage {
+            return Err(self.meet_damage(turn, damage));
+        }
+        let answer = Answer::Page { rows, next };
+        Ok(self.local_reply(turn, request, answer, &seen, shard))
+    }
+
+    /// What a reply's context starts from: everything the session had seen before.
+    fn session_base(&self, request: &Request) -> Context {
+        match self.rules.broken(Mutant::TokenReplaced) {
+            true => Context::new(),
+            false => request.context.clone(),
+        }
+    }
+
+    pub(crate) fn local_reply(
+        &mut self,
+        turn: &Turn<'_>,
+        request: &Request,
+        answer: Answer,
+        seen: &Context,
+        shard: ShardId,
+    ) -> Reply {
+        let mut context = self.session_base(request);
+        context.join(seen);
+        Reply {
+            answer,
+            level: request.level,
+            context,
+            // A read must not wait for a sync only because time has passed.
+            hlc: self.clock.within_reserve(),
+            receipt: Receipt {
+                staleness: self.staleness(turn.now.monotonic, shard),
+                replicas: vec![self.me.node],
+                regions: vec![self.me.region],
+                ..Receipt::default()
+            },
+        }
+    }
+
+    fn write_row(
+        &mut self,
+        turn: &mut Turn<'_>,
+        id: JobId,
+        request: &Request,
+        shard: ShardId,
+    ) -> Result<(), Refusal> {
+        // Reads were served before; every other command names a row.
+        let Some(row) = request.command.row().cloned() else {
+            return Ok(());
+        };
+        if self.answer_again(turn, id, request, &row)?
+            || !self.holds_taken(turn, id, &request.command)?
+        {
+            return Ok(());
+        }
+        let origin = self.open_origin(turn);
+        self.take_up(request.context.newest())?;
+        let hlc = self.clock.tick(turn.now);
+        let seq = self.next_seq(shard, origin);
+        let dot = Dot { origin, seq };
+        let (changes, answer) = match &request.command {
+            Command::Atomic(_, parts) => self.all_changes(turn, request, parts, dot, hlc)?,
+            _ => {
+                let (change, answer) = self.row_change(turn, request, &row, dot, hlc)?;
+                (vec![change], answer)
+            }
+        };
+        let mut context = self.session_base(request);
+        context.raise(self.me.region, hlc);
+        if let Some(request_id) = request.request_id {
+            let told = (dot, answer.clone(), context.clone());
+            self.recent.remember_here(row, request_id, told);
+        }
+        let mut entry = self.own_entry(request, hlc, changes);
+        if self.was_deleted(turn, &request.command) {
+            entry.changes.clear();
+        }
+        let reply = Reply {
+            answer,
+            level: request.level,
+            context,
+            hlc,
+            receipt: Receipt {
+                staleness: self.staleness(turn.now.monotonic, shard),
+                ..Receipt::default()
+            },
+        };
+        self.begun(id);
+        let waiting = Waiting {
+            job: id,
+            ack_regions: request.ack_regions,
+            result: Ok(reply),
+        };
+        self.append(turn, shard, entry, vec![waiting]);
+        Ok(())
+    }
+
+    /// What a request changes in one row, and what it is told.
+    pub(crate) fn row_change(
+        &mut self,
+        turn: &mut Turn<'_>,
+        request: &Request,
+        row: &Row,
+        dot: Dot,
+        hlc: Hlc,
+    ) -> Result<(Change, Answer), Refusal> {
+        let record = self
+            .record(turn, row)
+            .map_err(|damage| self.meet_damage(turn, damage))?;
+        let before = record.as_ref().map(|r| &r.state);
+        let state = self.local_change(request, before, dot, hlc)?;
+        let state = match &request.command {
+            Command::Merge(_, cluster, _) if *cluster == self.topology.cluster => {
+                self.merged_at_home(row, record.as_ref(), state, dot)
+            }
+            _ => state,
+        };
+        let (etag, total) = preview(before, &state);
+        let change = Change {
+            row: row.clone(),
+            state,
+            chosen: Ballot::ZERO,
+        };
+        Ok((change, Answer::Written { etag, total }))
+    }
+
+    fn own_entry(&self, request: &Request, hlc: Hlc, changes: Vec<Change>) -> Entry {
+        Entry {
+            hlc,
+            deps: match self.rules.broken(Mutant::DepsOmitted) {
+                true => Context::new(),
+                false => request.context.clone(),
+            },
+            request: request.request_id,
+            changes,
+            extension: Bytes::new(),
+        }
+    }
+
+    /// What a command merges into its row, as a join that needs nothing of what was there.
+    fn local_change(
+        &self,
+        request: &Request,
+        before: Option<&State>,
+        dot: Dot,
+        hlc: Hlc,
+    ) -> Result<State, Refusal> {
+        let register = |value: Option<Bytes>| {
+            let stamp = Stamp {
+                strong_version: before.map_or(0, State::strong_version),
+                hlc,
+                tag: Tag::Entry(dot),
+            };
+            let write = State::written(stamp, value, ttl_of(&self.topology, request));
+            match self.rules.broken(Mutant::LineageOmitted) {
+                true => write,
+                false => write.over(before),
+            }
+        };
+        let value_type = request
+            .command
+            .row()
+            .and_then(|row| self.topology.holds(row));
+        if value_type == Some(ValueType::Multi)
+            && let Some(change) = self.sibling(&request.command, before, dot)
+        {
+            return change;
+        }
+        Ok(match &request.command {
+            Command::Put(_, value) => register(Some(value.clone())),
+            Command::Delete(row) if value_type == Some(ValueType::Counter) => {
+                let observed = before.map_or(Ok(0), State::total).map_err(overflow)?;
+                let amount = observed.checked_neg().ok_or(Overflow).map_err(overflow)?;
+                self.count(before, row, amount, dot.origin)?
+            }
+            Command::Delete(_) => register(None),
+            Command::Increment(row, amount) if value_type == Some(ValueType::Quota) => {
+                let quota = self.logged_quota(row, before);
+                State::Quota(quota.plus(dot.origin, *amount).map_err(overflow)?)
+            }
+            Command::Increment(row, amount) => self.count(before, row, *amount, dot.origin)?,
+            Command::AddElement(_) => State::Element(Element::added(dot)),
+            Command::RemoveElement(_) => State::Element(self.removal(before)),
+            Command::AddItem(_, item) => State::Distinct(Distinct::of(item)),
+            Command::Merge(_, cluster, state) => self.merged_here(*cluster, state),
+            Command::Get(_)
+            | Command::Scan(_)
+            | Command::CompareAndSet(..)
+            | Command::Alter(..)
+            | Command::Replace(..)
+            | Command::Atomic(..) => {
+                return Err(Refusal::not_applied(
+                    Reason::LevelNotSupported,
+                    "not a write of this level",
+                ));
+            }
+        })
+    }
+
+    /// The removal of every add that is seen here.
+    fn removal(&self, before: Option<&State>) -> Element {
+        let Some(State::Element(element)) = before else {
+            return Element::default();
+        };
+        let mut removal = element.remove_observed();
+        if self.rules.broken(Mutant::RemovesUnseen) {
+            removal.remove_unseen();
+        }
+        removal
+    }
+
+    /// The origin's new absolute totals of a counter row.
+    fn count(
+        &self,
+        before: Option<&State>,
+        row: &Row,
+        amount: i64,
+        origin: Origin,
+    ) -> Result<State, Refusal> {
+        let actor = Actor::Origin(origin);
+        let applied = match before {
+            Some(State::Counter(counter)) => counter.totals(actor),
+            _ => (0, 0),
+        };
+        if self.rules.broken(Mutant::AdditiveCounterEntries) {
+            let alone = Counter::plus((0, 0), amount).map_err(overflow)?;
+            return Ok(State::Counter(Counter::of(actor, alone)));
+        }
+        let logged = self.logged_totals(row, actor, applied);
+        let totals = Counter::plus(logged, amount).map_err(overflow)?;
+        let seen = before.map_or(Ok(0), State::total).map_err(overflow)?;
+        seen.checked_add(amount).ok_or(Overflow).map_err(overflow)?;
+        Ok(State::Counter(Counter::of(actor, totals)))
+    }
+
+    /// An actor's totals of a row with every own entry counted in, committed in the region or not. The
+    /// maximum: a strong entry among them may carry older totals of the same actor.
+    fn logged_totals(&self, row: &Row, actor: Actor, applied: (u64, u64)) -> (u64, u64) {
+        let changes = self.uncommitted_changes(row);
+        changes
+            .filter_map(|change| match &change.state {
+                State::Counter(counter) => Some(counter.totals(actor)),
+                _ => None,
+            })
+            .fold(applied, |(up, down), (p, n)| (up.max(p), down.max(n)))
+    }
+
+    /// What own entries change in a row that are not committed in the region yet.
+    pub(crate) fn uncommitted_changes<'a>(
+        &'a self,
+        row: &'a Row,
+    ) -> impl Iterator<Item = &'a Change> {
+        let uncommitted = self.shards.get(&row.shard()).map(|held| &held.uncommitted);
+        let uncommitted = uncommitted.filter(|_| !self.rules.broken(Mutant::UncommittedNotCounted));
+        let entries = uncommitted.into_iter().flat_map(|entries| entries.values());
+        let changes = entries.flat_map(|entry| &entry.changes);
+        changes.filter(move |change| change.row == *row)
+    }
+
+    pub(crate) fn next_seq(&self, shard: ShardId, origin: Origin) -> Seq {
+        let logs = self.shards.get(&shard).map(|s| &s.logs);
+        1 + logs
+            .and_then(|l| l.get(&origin))
+            .map_or(0, |log| log.logged)
+    }
+
+    /// How old what is read here may be: the longest time since any other replica's state was
+    /// known here completely. Rests on no wall clock. Unknown where own writes may be missing.
+    pub(crate) fn staleness(&self, now: Duration, shard: ShardId) -> Option<Duration> {
+        if self.standing != Standing::Voting {
+            return None;
+        }
+        let held = self.shards.get(&shard)?;
+        let mut regions = held.voters.regions().values();
+        if !regions.all(|nodes| held.ends_reached(nodes)) {
+            return None;
+        }
+        let others = held.voters.nodes().filter(|node| *node != self.me.node);
+        others
+            .filter(|node| !held.is_closed(*node))
+            .map(|node| {
+                let peer = self.peers.get(&node)?;
+                let fresh_at = match self.rules.broken(Mutant::FreshWhenHeard) {
+                    true => peer.heard_at?,
+                    false => peer.known(shard).fresh_at?,
+                };
+                Some(now.saturating_sub(fresh_at))
+            })
+            .try_fold(Duration::ZERO, |oldest, age| Some(oldest.max(age?)))
+    }
+}
+
+/// The row's version and total as this replica sees it right after the change.
+fn preview(before: Option<&State>, change: &State) -> (Bytes, i64) {
+    let mut after = before.cloned();
+    match &mut after {
+        Some(state) => {
+            state.merge(change);
+        }
+        none => *none = Some(change.clone()),
+    }
+    // A register's etag names the write itself, also where another one wins.
+    let etag = match change {
+        State::Register(_) => change.etag(),
+        _ => after.as_ref().map_or_else(Bytes::new, State::etag),
+    };
+    let total = after.as_ref().map_or(Ok(0), State::total).unwrap_or(0);
+    (etag, total)
+}
+
+fn scanned(key: &[u8], value: &Bytes, at: Hlc) -> Result<(Option<ScannedRow>, Record), Damaged> {
+    let record = Record::from_record(value).map_err(|error| damaged(Family::Data, &error))?;
+    let row = Row::from_bytes(Bytes::copy_from_slice(key)).ok_or_else(|| Damaged {
+        family: Family::Data,
+        key: Bytes::copy_from_slice(key),
+        what: "a key that names no row".into(),
+    })?;
+    let shown = Some(&record.state).filter(|state| !state.is_expired(at));
+    let found = found(shown).unwrap_or(Found::Nothing);
+    let shown = (found != Found::Nothing).then(|| ScannedRow {
+        row,
+        found,
+        etag: record.state.etag_of_read(at),
+        expires_at: record.state.expires_at(),
+    });
+    Ok((shown, record))
+}

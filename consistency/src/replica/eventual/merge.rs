@@ -1,0 +1,149 @@
+//! Rows of a backup, merged in as ordinary entries of the own log.
+//!
+//! A row's state is a join, so what a backup holds of it can be merged into whatever is there, and again. It keeps its
+//! stamps and dots; what was done strongly in another cluster gets a name of its own here (`value/chains.rs`). What its
+//! writers had seen is not taken along: the rows of a backup are not of one moment.
+
+use crate::clock::Hlc;
+use crate::key::{ClusterId, Row, ShardId};
+use crate::limits::VALUE_BYTES_MAX;
+use crate::record::Record;
+use crate::request::{Command, Reason, Refusal};
+use crate::rules::Mutant;
+use crate::value::{Element, State};
+use crate::version::{Dot, Tag};
+
+use crate::replica::Replica;
+use crate::replica::turn::Turn;
+use crate::replica::upkeep::deleted::ends;
+
+/// No row comes near it, and there is room for as many again.
+const STRONG_VERSION_MAX: u32 = u32::MAX / 2;
+
+impl Replica {
+    /// Whether a row of a backup may come in; any other command may. Later writes of this node lie above its stamp.
+    pub(crate) fn admit_merge(&mut self, command: &Command) -> Result<(), Refusal> {
+        let Command::Merge(_, _, state) = command else {
+            return Ok(());
+        };
+        if state.size() > VALUE_BYTES_MAX {
+            let message = format!("a value has at most {VALUE_BYTES_MAX} bytes");
+            return Err(Refusal::not_applied(Reason::Invalid, message));
+        }
+        if state.strong_version() > STRONG_VERSION_MAX {
+            let message = "the backup holds a row with more strong writes than can be";
+            return Err(Refusal::not_applied(Reason::Invalid, message));
+        }
+        let written = match state {
+            State::Register(register) => register.marker.hlc,
+            State::Counter(_)
+            | State::Quota(_)
+            | State::Element(_)
+            | State::Distinct(_)
+            | State::Siblings(_) => Hlc::ZERO,
+        };
+        self.clock.adopt(written).map_err(|ahead| {
+            let message = format!(
+                "the backup holds a row that was written by {ahead}: mend this node's clock, or restore when its time has come"
+            );
+            Refusal::not_applied(Reason::ClockOutOfBounds, message)
+        })
+    }
+
+    /// Whether a row of a backup holds nothing but what was deleted here since. Where the deletion is forgotten nothing says so any
+    /// more, but all that this cluster had written by then was applied here, save what was lost.
+    pub(crate) fn was_deleted(&self, turn: &Turn<'_>, command: &Command) -> bool {
+        let Command::Merge(row, cluster, state) = command else {
+            return false;
+        };
+        let Some(held) = self.shards.get(&row.shard()) else {
+            return false;
+        };
+        let gone = held.forgotten.retired;
+        let state = &self.merged_here(*cluster, state);
+        let deleted = |it: Record| ends(&it).is_some() && !state.beyond(Some(&it.state));
+        let record = self.record(turn, row).ok().flatten();
+        let is_there = record.is_some();
+        if record.is_some_and(deleted) {
+            return true;
+        }
+        let lost = |hlc| {
+            held.rosters
+                .values()
+                .any(|roster| roster.gaps().iter().any(|gap| gap.holds(hlc)))
+        };
+        let known = match state {
+            State::Register(register) => {
+                let written = register.marker.hlc;
+                let unknown = lost(written) || self.is_late(row.shard(), state);
+                let was_here = match register.marker.tag {
+                    Tag::Entry(dot) => held.applied(dot.origin) >= dot.seq,
+                    // A quorum has it.
+                    Tag::Strong(..) => true,
+                };
+                written <= gone && (was_here || !unknown)
+            }
+            State::Element(element) => {
+                let applied = |dot: Dot| held.applied(dot.origin) >= dot.seq;
+                // A removal of what is there is news.
+                let removes = !element.is_live() && (is_there || !element.removed_are(applied));
+                !removes && element.adds().all(applied) && element.strong_add_before(gone)
+            }
+            State::Counter(_) | State::Quota(_) | State::Distinct(_) | State::Siblings(_) => false,
+        };
+        known && gone > Hlc::ZERO && *cluster == self.topology.cluster
+    }
+
+    /// What a row of this cluster merges in. Where deletions were forgotten since, it must not bring back what they had seen, and what
+    /// they had not seen is a write of its own: its version has to be above theirs, and below all newer ones. What comes from
+    /// an outdated store (`eviction`) is named by the entry that merges it: nobody will ever apply the old one.
+    pub(crate) fn merged_at_home(
+        &self,
+        row: &Row,
+        record: Option<&Record>,
+        state: State,
+        dot: Dot,
+    ) -> State {
+        let shard = row.shard();
+        let gone = self.retired_in(shard);
+        let is_late = self.is_late(shard, &state);
+        match state {
+            State::Register(mut register) => {
+                let forgotten = record.is_none_or(|it| it.retired);
+                let older = register.marker.hlc <= gone && gone > Hlc::ZERO && forgotten;
+                if is_late || older {
+                    register.marker.tag = Tag::Entry(dot);
+                }
+                if older {
+                    register.marker.hlc = Hlc(gone.0 + 1);
+                }
+                State::Register(register)
+            }
+            State::Element(element) => self.element_at_home(shard, element, dot),
+            state => state,
+        }
+    }
+
+    fn element_at_home(&self, shard: ShardId, element: Element, dot: Dot) -> State {
+        let held = self.shards.get(&shard);
+        let applied = |dot: Dot| held.is_some_and(|held| held.applied(dot.origin) >= dot.seq);
+        let late = |dot: Dot| self.came_late(shard, dot);
+        let added = element.adds().any(late);
+        let known = self.retired_in(shard) > Hlc::ZERO;
+        let rest = element.without(|dot| late(dot) || (known && applied(dot)));
+        let mut state = State::Element(rest);
+        if added {
+            state.merge(&State::Element(Element::added(dot)));
+        }
+        state
+    }
+
+    /// What a cluster's state of a row is here.
+    pub(crate) fn merged_here(&self, cluster: ClusterId, state: &State) -> State {
+        let here = match self.rules.broken(Mutant::ForeignChainMerged) {
+            true => cluster,
+            false => self.topology.cluster,
+        };
+        state.clone().moved(cluster, here)
+    }
+}

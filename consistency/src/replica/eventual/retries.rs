@@ -1,0 +1,366 @@
+//! Requests at levels eventual and session that were taken, to answer who repeats them.
+
+use std::collections::BTreeMap;
+
+use crate::clock::{Hlc, Now};
+use crate::effect::Note;
+use crate::key::{NodeId, RegionId, Row, ShardId};
+use crate::limits::CLOCK_AHEAD_MAX_MS;
+use crate::record::RequestId;
+use crate::request::{Answer, Level, Reason, Refusal, Reply, Request};
+use crate::rules::Mutant;
+use crate::session::Context;
+use crate::version::Dot;
+
+use crate::replica::jobs::JobId;
+use crate::replica::shard::Waiting;
+use crate::replica::turn::Turn;
+use crate::replica::{Replica, Standing};
+
+/// Answers that are remembered, at most: of each (session, row) the latest.
+const ANSWERS_MAX: usize = 65_536;
+
+/// Sessions of which only the latest request is remembered whose answer was forgotten, at most. A client has as many as it makes
+/// calls at once, so that those which write often stay.
+const SESSIONS_MAX: usize = 65_536;
+
+/// Requests that other nodes took, at most: those that a client may still repeat here.
+const ELSEWHERE_MAX: usize = 65_536;
+
+/// A map that forgets what was put in longest ago when it is full.
+#[derive(Clone, Debug)]
+struct Latest<K, V> {
+    known: BTreeMap<K, (u64, V)>,
+    /// When each was put in, counted.
+    order: BTreeMap<u64, K>,
+    puts: u64,
+    max: usize,
+}
+
+impl<K: Ord + Clone, V> Latest<K, V> {
+    fn new(max: usize) -> Latest<K, V> {
+        Latest {
+            known: BTreeMap::new(),
+            order: BTreeMap::new(),
+            puts: 0,
+            max,
+        }
+    }
+
+    fn get(&self, key: &K) -> Option<&V> {
+        self.known.get(key).map(|(_, value)| value)
+    }
+
+    fn values_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
+        self.known.iter_mut().map(|(key, (_, value))| (key, value))
+    }
+
+    /// Puts something in, and gives back what had to go for it.
+    fn insert(&mut self, key: K, value: V) -> Option<V> {
+        self.remove(&key);
+        self.puts += 1;
+        self.order.insert(self.puts, key.clone());
+        self.known.insert(key, (self.puts, value));
+        let first = (self.known.len() > self.max).then(|| self.order.pop_first())?;
+        self.known.remove(&first?.1).map(|(_, value)| value)
+    }
+
+    fn remove(&mut self, key: &K) {
+        if let Some((put, _)) = self.known.remove(key) {
+            self.order.remove(&put);
+        }
+    }
+}
+
+/// The requests that may be repeated, so that none takes effect twice: neither one that says it is a retry nor one that does not.
+///
+/// A restart forgets them; one from before is answered `UNKNOWN_OUTCOME`, never executed again.
+#[derive(Clone, Debug)]
+pub(crate) struct Recent {
+    /// The latest request of each (session, row) that this start took.
+    answers: Latest<(u64, Row), Taken>,
+    /// Of those that are forgotten, the highest number of each session, and the newest clock value that any of them named.
+    passed: Latest<u64, (u32, Hlc)>,
+    /// Sessions and numbers of requests that came with the entries of other nodes.
+    elsewhere: Latest<(u64, u32), ()>,
+    /// A request issued before this may have been taken and forgotten.
+    floor: Hlc,
+    /// The same as long as it is not known that the store lost nothing.
+    floor_in_doubt: Hlc,
+}
+
+/// A request that was taken: the entry it became, and what it is told when that is durable.
+#[derive(Clone, Debug)]
+struct Taken {
+    id: RequestId,
+    /// The entry it became and what it is told; `None` when another node was asked to take it.
+    here: Option<(Dot, Answer, Context)>,
+}
+
+/// What is known of a request's past.
+enum Past {
+    /// It was not taken before.
+    New,
+    /// This start took it: the entry, and what it is told.
+    Here(Dot, Answer, Context),
+    /// A later one of its session was taken; so may this one have been.
+    Overtaken,
+    /// It may have been taken; why nobody can tell here.
+    Unclear(&'static str),
+}
+
+impl Recent {
+    pub(crate) fn new(floor: Hlc) -> Recent {
+        Recent {
+            answers: Latest::new(ANSWERS_MAX),
+            passed: Latest::new(SESSIONS_MAX),
+            elsewhere: Latest::new(ELSEWHERE_MAX),
+            floor,
+            floor_in_doubt: floor,
+        }
+    }
+
+    /// A start began: what an earlier one may have taken was issued at most this far ahead of a clock that
+    /// showed less then, however old the store is that this start found. (A clock that was set back by more in
+    /// between, and a store that went back as well, are two faults at once: then a retry may be taken again.)
+    pub(crate) fn begin_start(&mut self, now: Now) {
+        let newest = Hlc::from_ms(now.wall_ms).plus_ms(CLOCK_AHEAD_MAX_MS + 1);
+        self.floor_in_doubt = self.floor.max(newest);
+    }
+
+    /// The store is what it is: what it lost is not remembered, as what was forgotten is not.
+    pub(crate) fn end_doubt(&mut self) {
+        self.floor = self.floor.max(self.floor_in_doubt);
+    }
+
+    /// A request was taken here.
+    pub(crate) fn remember_here(&mut self, row: Row, id: RequestId, told: (Dot, Answer, Context)) {
+        let here = Some(told);
+        self.remember(row, Taken { id, here });
+    }
+
+    /// A request was handed to another node, which may have taken it.
+    pub(crate) fn remember_elsewhere(&mut self, row: Row, id: RequestId) {
+        self.remember(row, Taken { id, here: None });
+    }
+
+    /// The node that was asked to take it surely did not.
+    pub(crate) fn forget_elsewhere(&mut self, row: &Row, id: RequestId) {
+        let key = (id.session, row.clone());
+        let elsewhere = |taken: &Taken| taken.id.seq == id.seq && taken.here.is_none();
+        if self.answers.get(&key).is_some_and(elsewhere) {
+            self.answers.remove(&key);
+        }
+    }
+
+    /// Entries went to another log, under new clock values: who repeats their requests waits for those.
+    pub(crate) fn moved(
+        &mut self,
+        region: RegionId,
+        places: &BTreeMap<(ShardId, Dot), (Dot, Hlc)>,
+    ) {
+        for ((_, row), taken) in self.answers.values_mut() {
+            if let Some((dot, _, context)) = &mut taken.here
+                && let Some((new, hlc)) = places.get(&(row.shard(), *dot))
+            {
+                *dot = *new;
+                context.raise(region, *hlc);
+            }
+        }
+    }
+
+    /// An entry of another node says which request it was.
+    pub(crate) fn taken_elsewhere(&mut self, id: RequestId) {
+        self.elsewhere.insert((id.session, id.seq), ());
+    }
+
+    fn remember(&mut self, row: Row, mut taken: Taken) {
+        let key = (taken.id.session, row);
+        if let Some(before) = self.answers.get(&key) {
+            // When it is forgotten, what stands for it must cover all of them.
+            let issued = taken.id.issued.max(before.id.issued);
+            if before.id.seq > taken.id.seq {
+                taken = before.clone();
+            }
+            taken.id.issued = issued;
+        }
+        if let Some(forgotten) = self.answers.insert(key, taken) {
+            self.pass(forgotten.id);
+        }
+    }
+
+    /// An answer is forgotten, not that there was a request.
+    fn pass(&mut self, id: RequestId) {
+        let (seq, issued) = match self.passed.get(&id.session) {
+            Some((seq, issued)) => (id.seq.max(*seq), id.issued.max(*issued)),
+            None => (id.seq, id.issued),
+        };
+        if let Some((_, issued)) = self.passed.insert(id.session, (seq, issued)) {
+            self.floor = self.floor.max(Hlc(issued.0.saturating_add(1)));
+        }
+    }
+
+    /// What became of a request, as far as memory goes. One that was issued before `floor` may be forgotten.
+    fn past(&self, id: RequestId, row: &Row, floor: Hlc) -> Past {
+        match self.answers.get(&(id.session, row.clone())) {
+            Some(taken) if taken.id.seq == id.seq => match taken.here.clone() {
+                Some((dot, answer, context)) => Past::Here(dot, answer, context),
+                None => Past::Unclear(
+                    "it was handed to another node before; only that can tell the outcome: read, then decide",
+                ),
+            },
+            Some(taken) if taken.id.seq > id.seq => Past::Overtaken,
+            _ if self.elsewhere.get(&(id.session, id.seq)).is_some() => {
+                Past::Unclear("another node took it before: read, then decide")
+            }
+            _ if self
+                .passed
+                .get(&id.session)
+                .is_some_and(|(seq, _)| *seq >= id.seq)
+                || id.issued < floor =>
+            {
+                Past::Unclear(
+                    "the request is older than what this node remembers, and may have been taken: read, then decide; a new one \
+                     names the newest server clock",
+                )
+            }
+            _ => Past::New,
+        }
+    }
+}
+
+impl Replica {
+    /// The node that took the first attempt of a write below strong, where that is another one: only it knows the outcome.
+    pub(crate) fn first_taken_by(&self, request: &Request) -> Option<NodeId> {
+        let (node, _) = request.retry_of?;
+        let elsewhere = node != self.me.node && !self.rules.broken(Mutant::RetryTakenElsewhere);
+        (elsewhere && is_remembered_here(request)).then_some(node)
+    }
+
+    /// Refuses a write that has to wait here or to be handed on, if it may have been taken before.
+    pub(crate) fn refuse_repeated(&mut self, turn: &mut Turn<'_>, id: JobId) -> bool {
+        let Some(request) = self.jobs.get(&id).map(|job| &job.request) else {
+            return true;
+        };
+        let (Some(name), Some(row)) = (request.request_id, request.command.row()) else {
+            return false;
+        };
+        if !is_remembered_here(request) {
+            return false;
+        }
+        let why = match self.recent.past(name, row, self.recall_floor(request)) {
+            Past::New | Past::Here(..) => return false,
+            Past::Overtaken => OVERTAKEN,
+            Past::Unclear(why) => why,
+        };
+        self.finish(turn, id, Err(unknown(why)));
+        true
+    }
+
+    /// Makes a write below strong ready to be handed to a node that has not seen it. That one relies on this node's word that
+    /// it is new, since it can not know its past. Later ones may have been taken while this one waited.
+    pub(crate) fn vouch_for(
+        &mut self,
+        turn: &Turn<'_>,
+        request: &mut Request,
+    ) -> Result<(), Refusal> {
+        let (Some(id), Some(row)) = (request.request_id, request.command.row()) else {
+            return Ok(());
+        };
+        if !is_remembered_here(request) {
+            return Ok(());
+        }
+        match self.recent.past(id, row, self.recall_floor(request)) {
+            Past::New | Past::Overtaken => {}
+            Past::Here(..) => return Err(unknown("it was taken here before: read, then decide")),
+            Past::Unclear(why) => return Err(unknown(why)),
+        }
+        self.recent.remember_elsewhere(row.clone(), id);
+        let issued = self.clock.read(turn.now);
+        request.request_id = Some(RequestId { issued, ..id });
+        request.retry_of = None;
+        Ok(())
+    }
+
+    /// Answers a request that was taken before, when what it wrote is durable where it wants it.
+    pub(crate) fn answer_again(
+        &mut self,
+        turn: &mut Turn<'_>,
+        id: JobId,
+        request: &Request,
+        row: &Row,
+    ) -> Result<bool, Refusal> {
+        let shard = row.shard();
+        let Some((dot, known)) = self.recall(turn, request, row, shard)? else {
+            return Ok(false);
+        };
+        self.begun(id);
+        let waiting = Waiting {
+            job: id,
+            ack_regions: request.ack_regions,
+            result: Ok(known),
+        };
+        self.await_entry(turn, shard, dot, waiting);
+        Ok(true)
+    }
+
+    /// A repeated request, whether it says so or not: answered from memory or not at all, never executed twice.
+    fn recall(
+        &mut self,
+        turn: &mut Turn<'_>,
+        request: &Request,
+        row: &Row,
+        shard: ShardId,
+    ) -> Result<Option<(Dot, Reply)>, Refusal> {
+        if request
+            .retry_of
+            .is_some_and(|(_, level)| level != request.level)
+        {
+            return Err(Refusal::not_applied(Reason::Invalid, OTHER_LEVEL));
+        }
+        let Some(id) = request.request_id else {
+            return Ok(None);
+        };
+        match self.recent.past(id, row, self.recall_floor(request)) {
+            Past::New => Ok(None),
+            Past::Overtaken => Err(unknown(OVERTAKEN)),
+            Past::Unclear(why) => Err(unknown(why)),
+            Past::Here(dot, answer, context) => {
+                turn.note(Note::RequestRecalled);
+                let context = match self.rules.broken(Mutant::RepeatNotInToken) {
+                    true => Context::new(),
+                    false => context,
+                };
+                let reply = self.local_reply(turn, request, answer, &context, shard);
+                Ok(Some((dot, reply)))
+            }
+        }
+    }
+
+    /// A request that was issued before this and is not remembered may have been taken by an earlier start. A store that went
+    /// back in time does not name a floor for what came after it: then only those are taken that are no retries.
+    fn recall_floor(&self, request: &Request) -> Hlc {
+        if request.retry_of.is_none() && self.rules.broken(Mutant::RepetitionTaken) {
+            return Hlc::ZERO;
+        }
+        let sure = self.standing == Standing::Voting || request.retry_of.is_none();
+        match sure || self.rules.broken(Mutant::RetryTakenInDoubt) {
+            true => self.recent.floor,
+            false => self.recent.floor.max(self.recent.floor_in_doubt),
+        }
+    }
+}
+
+const OVERTAKEN: &str = "a later request of this session was taken already";
+
+/// What a retry is told that names another level than it has.
+pub(crate) const OTHER_LEVEL: &str = "a retry must name the level of its first attempt";
+
+pub(crate) fn unknown(why: &str) -> Refusal {
+    Refusal::maybe_applied(Reason::UnknownOutcome, why)
+}
+
+/// Strong writes are remembered with the value that they wrote.
+fn is_remembered_here(request: &Request) -> bool {
+    request.level != Level::Strong && !request.command.is_read()
+}

@@ -1,0 +1,92 @@
+//! Writes to rows that keep concurrent values, at levels eventual and session.
+//!
+//! A client that read nothing replaces nothing: its value becomes a sibling of what is there. One that names what it has read
+//! replaces that, here and wherever the entry comes.
+
+use bytes::Bytes;
+
+use crate::key::ShardId;
+use crate::limits::SIBLINGS_BYTES_MAX;
+use crate::record::Entry;
+use crate::request::{Command, Reason, Refusal};
+use crate::rules::Mutant;
+use crate::value::{Actor, Seen, Siblings, State, Unwritable};
+use crate::version::Dot;
+
+use crate::replica::Replica;
+use crate::replica::turn::Turn;
+
+/// The refusal of a write that the row does not take.
+pub(crate) fn unwritable(error: Unwritable) -> Refusal {
+    let reason = match error {
+        Unwritable::TooMany => Reason::TooManySiblings,
+        Unwritable::FalseContext => Reason::Invalid,
+    };
+    Refusal::not_applied(reason, error.to_string())
+}
+
+/// Whether a value is short enough to have siblings.
+pub(crate) fn check_value(command: &Command) -> Result<(), Refusal> {
+    let value = match command {
+        Command::Put(_, value)
+        | Command::CompareAndSet(_, _, Some(value))
+        | Command::Replace(_, _, Some(value)) => value,
+        _ => return Ok(()),
+    };
+    match value.len() {
+        0..=SIBLINGS_BYTES_MAX => Ok(()),
+        bytes => Err(Refusal::not_applied(
+            Reason::Invalid,
+            format!(
+                "the value is {bytes} bytes long, at most {SIBLINGS_BYTES_MAX} are allowed where concurrent values are kept"
+            ),
+        )),
+    }
+}
+
+impl Replica {
+    /// What a command merges into a row of siblings; `None` when it is no write of theirs.
+    pub(crate) fn sibling(
+        &self,
+        command: &Command,
+        before: Option<&State>,
+        dot: Dot,
+    ) -> Option<Result<State, Refusal>> {
+        let found = || match before {
+            Some(State::Siblings(siblings)) => siblings.seen(),
+            _ => Seen::default(),
+        };
+        let (seen, value): (Seen, Option<Bytes>) = match command {
+            Command::Put(_, value) if self.rules.broken(Mutant::PutReplacesUnread) => {
+                (found(), Some(value.clone()))
+            }
+            Command::Put(_, value) => (Seen::default(), Some(value.clone())),
+            Command::Delete(_) => (found(), None),
+            Command::Replace(_, _, value) if self.rules.broken(Mutant::ReplacesUnread) => {
+                (found(), value.clone())
+            }
+            Command::Replace(_, seen, value) => (seen.clone(), value.clone()),
+            _ => return None,
+        };
+        let name = (Actor::Origin(dot.origin), dot.seq);
+        Some(Siblings::change(before, name, value, &seen).map_err(unwritable))
+    }
+
+    /// An own entry goes to the log that is open now. Nobody has applied it, so its values take the names of their new place: under
+    /// the old ones a reader might seem to have seen what stands before them in the old log.
+    pub(crate) fn rename_siblings(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        from: Dot,
+        entry: &mut Entry,
+    ) {
+        let origin = self.open_origin(turn);
+        let to = (Actor::Origin(origin), self.next_seq(shard, origin));
+        for change in &mut entry.changes {
+            if let State::Siblings(siblings) = &mut change.state {
+                siblings.rename((Actor::Origin(from.origin), from.seq), to);
+            }
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! What carries data crosses a border once: one replica of a region gets it for all of them, and hands it on.
+//!
+//! Entries and proposed values are sent to each replica of another region. Links between regions are slow and paid for by
+//! the byte; those within one are neither. So one of the replicas, the *relay*, gets the message and the names of
+//! the others. It hands them the message as it came, in the first sender's name, at once: nothing of the relay's own
+//! store is claimed by that, and whoever gets it answers the first sender. A relay keeps nothing in mind and is safe to lose: a
+//! lost message is one like any other. Questions are small and go to everybody directly, as does whatever is said again and
+//! whatever somebody waits for in other regions.
+
+use std::time::Duration;
+
+use crate::effect::{Effect, Note};
+use crate::key::NodeId;
+use crate::limits::RELAYS_SHUNNED_MS;
+use crate::message::{Append, Envelope, Message, Place, Receiver};
+
+use crate::replica::Replica;
+use crate::replica::turn::Turn;
+
+impl Replica {
+    /// Sends `message` to nodes of one other region, over one of them if that one answers. A push goes to each with
+    /// a place of its own.
+    pub(crate) fn send_to_region(
+        &mut self,
+        turn: &mut Turn<'_>,
+        mut receivers: Vec<Receiver>,
+        message: &Message,
+    ) {
+        let relay = self.relay_among(turn, &receivers);
+        let Some(relay) = relay.map(|at| receivers.swap_remove(at)) else {
+            return self.send_to_each(turn, receivers, message);
+        };
+        let mut envelope = self.envelope(turn, placed(message, relay.place));
+        envelope.also = receivers;
+        turn.say(Effect::Send {
+            to: relay.node,
+            envelope,
+        });
+    }
+
+    /// The same, directly.
+    pub(crate) fn send_to_each(
+        &mut self,
+        turn: &mut Turn<'_>,
+        receivers: Vec<Receiver>,
+        message: &Message,
+    ) {
+        for receiver in receivers {
+            self.send(turn, receiver.node, placed(message, receiver.place));
+        }
+    }
+
+    /// Which of several receivers gets a message for all. The same one of each region as long as it answers, so that
+    /// what follows each other stays in order; for the nodes of a region different ones, so that all have their share.
+    fn relay_among(&self, turn: &Turn<'_>, receivers: &[Receiver]) -> Option<usize> {
+        let [first, _, ..] = receivers else {
+            return None;
+        };
+        if turn.now.monotonic < self.relays_shunned_until {
+            return None;
+        }
+        let region = self.topology.region_of(first.node)?;
+        let nodes = self.topology.regions.get(&region)?;
+        let (before, from) = nodes.split_at(usize::from(self.me.node.0) % nodes.len().max(1));
+        let answers = |node: &&NodeId| {
+            let peer = self.peers.get(node);
+            let now = turn.now.monotonic;
+            peer.is_some_and(|peer| peer.reachable(now) && !peer.clock_disputed(now))
+        };
+        let mut inclined = from.iter().chain(before).filter(answers);
+        inclined.find_map(|node| receivers.iter().position(|it| it.node == *node))
+    }
+
+    /// A value that went over relays was not accepted in time: perhaps one is cut off from its neighbours.
+    pub(crate) fn shun_relays(&mut self, turn: &Turn<'_>) {
+        let shunned = Duration::from_millis(RELAYS_SHUNNED_MS);
+        self.relays_shunned_until = turn.now.monotonic + shunned;
+    }
+
+    /// Hands on a message that is for others of this region, too.
+    pub(crate) fn hand_on(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) {
+        for receiver in &envelope.also {
+            if receiver.node == self.me.node || !self.is_near(receiver.node) {
+                continue;
+            }
+            let relayed = Envelope {
+                also: Vec::new(),
+                message: placed(&envelope.message, receiver.place),
+                ..*envelope
+            };
+            self.send(turn, receiver.node, Message::Relayed(Box::new(relayed)));
+        }
+    }
+
+    /// What a node of another region said to this one, over one of this region.
+    pub(crate) fn on_relayed(&mut self, turn: &mut Turn<'_>, envelope: Envelope) {
+        let whole = envelope.also.is_empty() && may_be_relayed(&envelope.message);
+        if whole && !self.is_near(envelope.from) {
+            turn.note(Note::Relayed);
+            self.on_received(turn, envelope);
+        }
+    }
+}
+
+/// Whether one node may get it for another.
+fn may_be_relayed(message: &Message) -> bool {
+    matches!(message, Message::Append(_) | Message::Accept { .. })
+}
+
+/// The message as one receiver gets it.
+fn placed(message: &Message, place: Option<Place>) -> Message {
+    match message {
+        Message::Append(append) => Message::Append(Append {
+            place,
+            ..append.clone()
+        }),
+        other => other.clone(),
+    }
+}

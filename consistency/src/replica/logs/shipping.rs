@@ -1,0 +1,132 @@
+//! Committed own entries on their way to other regions. `relay.rs` has them cross each border once.
+
+use bytes::Bytes;
+
+use crate::clock::Hlc;
+use crate::codec::Encode;
+use crate::key::{NodeId, ShardId};
+use crate::layout;
+use crate::message::{Append, Message, Receiver, Run};
+use crate::port::Family;
+use crate::record::Entry;
+use crate::rules::Mutant;
+use crate::version::{Dot, Origin, Seq};
+
+use crate::replica::Replica;
+use crate::replica::logs::append::first_piece;
+use crate::replica::turn::Turn;
+
+impl Replica {
+    /// Asks other regions for an entry that somebody waits for only now: when it was shipped, they were to be silent.
+    pub(crate) fn ship_again(&mut self, turn: &mut Turn<'_>, shard: ShardId, dot: Dot) {
+        let Dot { origin, seq } = dot;
+        let awaited = self.shards.get(&shard).is_some_and(|held| {
+            held.applied(origin) >= seq && held.is_awaited_elsewhere(origin, seq..=seq)
+        });
+        if !awaited {
+            return;
+        }
+        match turn.load::<Entry>(Family::Log, &layout::entry(shard, origin, seq)) {
+            Ok(Some(entry)) => {
+                let record = (entry.hlc, entry.to_record());
+                self.ship(turn, shard, origin, seq, vec![record]);
+            }
+            Ok(None) => {}
+            Err(damage) => {
+                self.meet_damage(turn, damage);
+            }
+        }
+    }
+
+    /// Pushes committed own entries to other regions, and the news of it to the own region. What does not
+    /// fit into one push is left to the receivers: they see the gap, and pull.
+    pub(crate) fn ship(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        origin: Origin,
+        first: Seq,
+        entries: Vec<(Hlc, Bytes)>,
+    ) {
+        let roster = self.newest_accepted(shard);
+        let Some(held) = self.shards.get(&shard) else {
+            return;
+        };
+        let committed = held.applied(origin);
+        let silent = !held.is_awaited_elsewhere(origin, first..=committed);
+        let others = held.other_ends(origin);
+        let far = held.voters.regions().iter();
+        let far = far.filter(|(region, _)| **region != self.me.region);
+        let far: Vec<Vec<NodeId>> = far.map(|(_, nodes)| nodes.clone()).collect();
+        let piece = first_piece(entries.iter().map(|(_, record)| record.clone()));
+        let whole = piece.len() == entries.len();
+        let mut complete = self.complete_up_to(shard, origin);
+        if let Some((last, _)) = entries.get(piece.len() - 1).filter(|_| !whole) {
+            complete = complete.min(*last);
+        }
+        let append = Message::Append(Append {
+            shard,
+            run: Run {
+                origin,
+                first,
+                entries: piece,
+            },
+            committed,
+            silent,
+            others,
+            place: None,
+            term: 0,
+            roster,
+        });
+        for nodes in far {
+            let receivers = nodes.into_iter();
+            let receivers = receivers.filter_map(|node| self.next_push(node, complete, whole));
+            let receivers: Vec<Receiver> = receivers.collect();
+            match silent {
+                true => self.send_to_region(turn, receivers, &append),
+                // Somebody waits for all of them.
+                false => self.send_to_each(turn, receivers, &append),
+            }
+        }
+        self.tell_committed(turn, shard, origin, committed);
+    }
+
+    fn tell_committed(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, seq: Seq) {
+        // Between two terms the roster tells it.
+        let Some(continuation) = self.continuation(shard, origin) else {
+            return;
+        };
+        for node in self.neighbours(shard) {
+            if self.peers.get(&node).is_some_and(|peer| peer.up) {
+                let word = Message::Committed {
+                    shard,
+                    origin,
+                    seq,
+                    continuation,
+                };
+                self.send(turn, node, word);
+            }
+        }
+    }
+
+    /// Counts a push to a node of another region, and that something is left out unless it is `whole`; `None` while there
+    /// is no way to the node.
+    fn next_push(&mut self, node: NodeId, complete: Hlc, whole: bool) -> Option<Receiver> {
+        let peer = self.peers.get_mut(&node)?;
+        let place = Some(peer.next_place(complete));
+        if !whole {
+            peer.skip_push();
+        }
+        peer.up.then_some(Receiver { node, place })
+    }
+
+    /// Every own entry with a clock up to this, in whatever shard, is committed when this one is.
+    fn complete_up_to(&self, shard: ShardId, origin: Origin) -> Hlc {
+        let held = self.shards.get(&shard);
+        let log = held.and_then(|held| held.logs.get(&origin));
+        match self.uncommitted.oldest() {
+            Some(oldest) if !self.rules.broken(Mutant::PushesHideUncommitted) => Hlc(oldest.0 - 1),
+            _ => log.map_or(Hlc::ZERO, |log| log.hlc),
+        }
+    }
+}

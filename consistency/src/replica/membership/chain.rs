@@ -1,0 +1,362 @@
+//! How the next configuration is decided: by one round of Paxos among the deciders of the present one. There is no leader and no log.
+//!
+//! A decider counts with the store that the present version names. On any other it first has that one named, by a quorum of the other
+//! deciders. Before the first version no store is named, so that one takes the votes of all: then one disk that stays is enough.
+//!
+//! What a version means for a replica, and how it spreads, is in `configured`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::configuration::{
+    Chain, Configuration, FORMAT_CONFIGURED, Proposal, StoreName, deciders, may_follow,
+};
+use crate::key::NodeId;
+use crate::layout;
+use crate::limits::{CHAIN_ATTEMPT_MS, CHAIN_REFUSED_MS};
+use crate::message::Message;
+use crate::port::{Damaged, Family, Reader};
+use crate::register::acceptor::Acceptor;
+use crate::rules::Mutant;
+use crate::version::Ballot;
+
+use crate::replica::membership::start::read_meta;
+use crate::replica::turn::Turn;
+use crate::replica::{Replica, Standing, Timer};
+
+/// This node's part in deciding the next version.
+#[derive(Debug, Default)]
+pub(crate) struct Deciding {
+    votes: Votes,
+    /// What somebody has asked this node for.
+    proposal: Option<Proposal>,
+    attempt: Option<Attempt>,
+    /// No attempt begins before.
+    next_at: Duration,
+}
+
+/// What is stored of it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct Votes {
+    /// 0 until it needs a name.
+    store: StoreName,
+    acceptor: Acceptor<Configuration>,
+}
+
+#[derive(Debug)]
+struct Attempt {
+    ballot: Ballot,
+    /// Whether it is to name this node's store.
+    names_store: bool,
+    /// Who promised, with which store.
+    promised: BTreeMap<NodeId, StoreName>,
+    /// What was accepted under the highest ballot among them.
+    newest: Option<(Ballot, Arc<Configuration>)>,
+    /// What they were asked to accept, and who has.
+    asked: Option<(Arc<Configuration>, BTreeSet<NodeId>)>,
+}
+
+impl Deciding {
+    pub(crate) fn load(reader: &dyn Reader) -> Result<Deciding, Damaged> {
+        Ok(Deciding {
+            votes: read_meta(reader, layout::CHAIN)?.unwrap_or_default(),
+            ..Deciding::default()
+        })
+    }
+
+    /// A version is chosen: all that was about it is over.
+    pub(crate) fn begin_next(&mut self, turn: &mut Turn<'_>) {
+        (self.proposal, self.attempt, self.next_at) = (None, None, Duration::ZERO);
+        self.keep(turn, self.votes.store, Acceptor::default());
+    }
+
+    /// The store may have lost votes: it counts no more under its name.
+    pub(crate) fn forget_votes(&mut self, turn: &mut Turn<'_>) {
+        self.attempt = None;
+        self.keep(turn, 0, Acceptor::default());
+    }
+
+    fn keep(&mut self, turn: &mut Turn<'_>, store: StoreName, acceptor: Acceptor<Configuration>) {
+        let votes = Votes { store, acceptor };
+        if votes != self.votes {
+            self.votes = votes;
+            turn.store(Family::Meta, layout::CHAIN.into(), &self.votes);
+        }
+    }
+}
+
+impl Encode for Votes {
+    fn encode(&self, out: &mut Encoder) {
+        out.number(self.store);
+        out.put(&self.acceptor.promised);
+        out.put(&self.acceptor.accepted);
+        out.option(self.acceptor.value.as_ref());
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Votes> {
+        Ok(Votes {
+            store: input.number("store")?,
+            acceptor: Acceptor {
+                promised: input.get()?,
+                accepted: input.get()?,
+                value: input.option()?,
+            },
+        })
+    }
+}
+
+/// Who proposes.
+impl Replica {
+    /// Somebody wants the next version.
+    pub(crate) fn on_propose(&mut self, turn: &mut Turn<'_>, proposal: Proposal) {
+        let fits =
+            proposal.after == self.version() && may_follow(&self.topology, &proposal.topology);
+        if fits && self.may_configure() {
+            self.deciding.proposal = Some(proposal);
+            if self.deciding.attempt.is_none() {
+                self.deciding.next_at = Duration::ZERO;
+            }
+            self.look_after_chain(turn);
+        }
+    }
+
+    /// Whether every node reads a format with configurations.
+    pub(crate) fn may_configure(&self) -> bool {
+        self.configuration.is_some() || self.rosters.format >= u64::from(FORMAT_CONFIGURED)
+    }
+
+    /// The deciders that do not answer or vote, if too few are left to decide the next version.
+    pub(crate) fn deciders_missed(&self, now: Duration) -> Vec<NodeId> {
+        let votes = |node| match self.peers.get(&node) {
+            Some(peer) => peer.is_voting(now),
+            None => self.standing == Standing::Voting,
+        };
+        match self.are_enough(false, votes) {
+            true => Vec::new(),
+            false => deciders(&self.topology)
+                .nodes()
+                .filter(|it| !votes(*it))
+                .collect(),
+        }
+    }
+
+    /// Begins an attempt where one is due: for a proposal, to name this store, or to decide what was accepted and left.
+    pub(crate) fn look_after_chain(&mut self, turn: &mut Turn<'_>) {
+        let now = turn.now.monotonic;
+        if now < self.deciding.next_at {
+            return;
+        }
+        self.deciding.attempt = None;
+        self.deciding.proposal.take_if(|it| now >= it.deadline);
+        let names_store = self.configuration.is_some() && self.is_decider() && !self.is_named();
+        let is_left = self.deciding.votes.acceptor.value.is_some();
+        if !(names_store || is_left || self.deciding.proposal.is_some()) {
+            return;
+        }
+        if names_store {
+            self.name_store(turn);
+        }
+        let (ballot, version) = (self.fresh_ballot(turn), self.version() + 1);
+        self.deciding.attempt = Some(Attempt {
+            ballot,
+            names_store,
+            promised: BTreeMap::new(),
+            newest: None,
+            asked: None,
+        });
+        self.look_at_chain_in(now, CHAIN_ATTEMPT_MS);
+        self.tell_deciders(turn, &Chain::Prepare { version, ballot });
+    }
+
+    /// At a moment drawn by chance, so that two who propose do not outbid each other for ever.
+    fn look_at_chain_in(&mut self, now: Duration, about_ms: u64) {
+        self.timers.remove(&(self.deciding.next_at, Timer::Chain));
+        self.deciding.next_at = now + self.random.jitter(Duration::from_millis(about_ms));
+        self.set_timer(self.deciding.next_at, Timer::Chain);
+    }
+
+    fn tell_deciders(&mut self, turn: &mut Turn<'_>, word: &Chain) {
+        for node in deciders(&self.topology).nodes() {
+            self.send(turn, node, Message::Chain(word.clone()));
+        }
+    }
+
+    fn are_enough(&self, names_store: bool, has: impl Fn(NodeId) -> bool) -> bool {
+        let all = deciders(&self.topology);
+        if self.configuration.is_none() && !self.rules.broken(Mutant::FirstByMajority) {
+            return all.nodes().all(has);
+        }
+        all.reached(&has) || (names_store && all.without(self.me.node).reached(&has))
+    }
+
+    fn on_chain_promised(
+        &mut self,
+        turn: &mut Turn<'_>,
+        (from, store): (NodeId, StoreName),
+        ballot: Ballot,
+        accepted: Option<(Ballot, Arc<Configuration>)>,
+    ) {
+        let waits = |it: &mut Attempt| it.ballot == ballot && it.asked.is_none();
+        let Some(mut attempt) = self.deciding.attempt.take_if(waits) else {
+            return;
+        };
+        attempt.promised.insert(from, store);
+        let ballot_of = |it: &Option<(Ballot, _)>| it.as_ref().map(|(ballot, _)| *ballot);
+        if ballot_of(&accepted) > ballot_of(&attempt.newest)
+            && !self.rules.broken(Mutant::AcceptedVersionIgnored)
+        {
+            attempt.newest = accepted;
+        }
+        if self.are_enough(attempt.names_store, |it| attempt.promised.contains_key(&it)) {
+            let newest = attempt.newest.take().map(|(_, newest)| newest);
+            let Some(next) = newest.or_else(|| self.wanted_version(&attempt)) else {
+                return;
+            };
+            attempt.asked = Some((next.clone(), BTreeSet::new()));
+            // Should one of them forget its promise, this node can tell.
+            self.store_all_seen(turn);
+            self.tell_deciders(turn, &Chain::Accept { ballot, next });
+        }
+        self.deciding.attempt = Some(attempt);
+    }
+
+    /// The version that this node wants, where none was accepted. One that was left at this node alone is decided all the same.
+    fn wanted_version(&self, attempt: &Attempt) -> Option<Arc<Configuration>> {
+        let known = self.configuration.as_deref();
+        let mut next = match (&self.deciding.proposal, known) {
+            (_, Some(known)) if attempt.names_store => known.clone(),
+            (Some(proposal), _) => Configuration {
+                version: 0,
+                topology: proposal.topology.clone(),
+                stores: known.map_or(&attempt.promised, |it| &it.stores).clone(),
+                description: proposal.description.clone(),
+            },
+            (None, _) => return self.deciding.votes.acceptor.value.clone(),
+        };
+        next.version = self.version() + 1;
+        if attempt.names_store {
+            next.stores.insert(self.me.node, self.deciding.votes.store);
+        }
+        Some(Arc::new(next))
+    }
+
+    fn on_chain_accepted(&mut self, turn: &mut Turn<'_>, from: NodeId, ballot: Ballot) {
+        let attempt = self.deciding.attempt.as_mut();
+        let Some(Attempt {
+            names_store,
+            asked: Some((next, accepted)),
+            ..
+        }) = attempt.filter(|it| it.ballot == ballot)
+        else {
+            return;
+        };
+        accepted.insert(from);
+        let (names_store, next, accepted) = (*names_store, next.clone(), accepted.clone());
+        if self.are_enough(names_store, |node| accepted.contains(&node)) {
+            self.store_all_seen(turn);
+            self.learn_configuration(turn, &next);
+        }
+    }
+}
+
+/// Every node.
+impl Replica {
+    /// Somebody says something about the configuration.
+    pub(crate) fn on_chain(&mut self, turn: &mut Turn<'_>, from: NodeId, word: Chain) {
+        match word {
+            Chain::Chosen(chosen) => self.on_chosen_version(turn, from, &chosen),
+            Chain::Prepare { version, ballot } => {
+                self.vote_on_version(turn, from, version, (ballot, None))
+            }
+            Chain::Accept { ballot, next } => {
+                self.vote_on_version(turn, from, next.version, (ballot, Some(&next)));
+            }
+            Chain::Promised {
+                ballot,
+                store,
+                accepted,
+            } => self.on_chain_promised(turn, (from, store), ballot, accepted),
+            Chain::Accepted { ballot } => self.on_chain_accepted(turn, from, ballot),
+            Chain::Refused { ballot } => {
+                if self
+                    .deciding
+                    .attempt
+                    .as_ref()
+                    .is_some_and(|it| it.ballot == ballot)
+                {
+                    self.look_at_chain_in(turn.now.monotonic, CHAIN_REFUSED_MS);
+                }
+            }
+        }
+    }
+
+    /// Promises a ballot, or accepts a version under it.
+    fn vote_on_version(
+        &mut self,
+        turn: &mut Turn<'_>,
+        to: NodeId,
+        version: u64,
+        (ballot, next): (Ballot, Option<&Arc<Configuration>>),
+    ) {
+        if version <= self.version() {
+            return self.tell_configuration(turn, to);
+        }
+        let counts =
+            self.configuration.is_none() || self.is_named() || self.rules.broken(Mutant::AnyDisk);
+        let fits = next.is_none_or(|next| may_follow(&self.topology, &next.topology));
+        if version > self.version() + 1 || !self.is_decider() || !counts || !fits {
+            return;
+        }
+        let store = self.name_store(turn);
+        let mut acceptor = self.deciding.votes.acceptor.clone();
+        let accepted = acceptor.value.clone().map(|it| (acceptor.accepted, it));
+        let answer = match next {
+            None => acceptor.prepare(ballot).map(|()| Chain::Promised {
+                ballot,
+                store,
+                accepted,
+            }),
+            Some(next) => acceptor
+                .accept(ballot, next, self.rules)
+                .map(|_| Chain::Accepted { ballot }),
+        };
+        self.deciding.keep(turn, store, acceptor);
+        if self.deciding.attempt.is_none() && self.deciding.proposal.is_none() {
+            // The one who asks is given the time to finish.
+            self.look_at_chain_in(turn.now.monotonic, 2 * CHAIN_ATTEMPT_MS);
+        }
+        match answer {
+            Ok(answer) => self.send(turn, to, Message::Chain(answer)),
+            // The question came twice.
+            Err(nack) if nack.promised == ballot => {}
+            Err(_) => self.send(turn, to, Message::Chain(Chain::Refused { ballot })),
+        }
+    }
+
+    /// The version that this node has accepted, and does not know to be chosen.
+    pub fn accepted_configuration(&self) -> Option<&Arc<Configuration>> {
+        self.deciding.votes.acceptor.value.as_ref()
+    }
+
+    /// Whether this node is a decider, and remembers its votes as far as anybody knows.
+    fn is_decider(&self) -> bool {
+        self.standing == Standing::Voting && deciders(&self.topology).contains(self.me.node)
+    }
+
+    /// Whether the configuration names this node's store. The only decider has nobody who could name another one.
+    fn is_named(&self) -> bool {
+        let stores = self.configuration.as_ref().map(|it| &it.stores);
+        stores.is_some_and(|stores| stores.get(&self.me.node) == Some(&self.deciding.votes.store))
+            || deciders(&self.topology).nodes().eq([self.me.node])
+    }
+
+    /// The name of this store, which gets one if it has none.
+    fn name_store(&mut self, turn: &mut Turn<'_>) -> StoreName {
+        if self.deciding.votes.store == 0 {
+            let name = self.random.next().max(1);
+            self.deciding.keep(turn, name, Acceptor::default());
+        }
+        self.deciding.votes.store
+    }
+}

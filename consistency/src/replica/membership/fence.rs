@@ -1,0 +1,631 @@
+//! Rosters: where a closed replica's logs end, and how it begins a new term.
+//!
+//! The replicas that hold the same shards in one region are *neighbours* here, and keep one roster. Everybody who holds
+//! such a shard, in whatever region, learns it from heartbeats, keeps it durably and leaves closed replicas out of safe
+//! time. How a roster comes about is in `roster`; why all this is needed, in
+//! `docs/decisions/0013-how-a-dead-nodes-origins-are-closed.md`. Where a region has one replica of a shard there is no roster,
+//! and nothing here does anything, until that one loses its data.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::clock::Hlc;
+use crate::effect::Note;
+use crate::key::{NodeId, RegionId, ShardId};
+use crate::layout;
+use crate::message::Message;
+use crate::port::{Damaged, Family, Reader};
+use crate::quorum::majority;
+use crate::record::Entry;
+use crate::request::{Reason, Refusal};
+use crate::roster::{Acceptor, Decree, Gap, REPLICAS_MIN, Roster, Version};
+use crate::rules::Mutant;
+use crate::session::Context;
+use crate::version::{Dot, Origin, Seq};
+
+use crate::replica::membership::roster::{Proposal, Waits};
+use crate::replica::membership::start::read_named;
+use crate::replica::peer::Peer;
+use crate::replica::shard::{LogState, Waiting};
+use crate::replica::strong::answer::raise;
+use crate::replica::turn::Turn;
+use crate::replica::{Replica, Standing};
+
+/// What is kept of the replicas that hold the same shards in one region.
+#[derive(Clone, Debug)]
+pub(crate) struct Neighbours {
+    /// The newest roster known to be chosen.
+    pub(crate) known: Arc<Roster>,
+    /// The number of the newest heartbeat made before that was known.
+    pub(crate) changed_at: u64,
+    /// What this node promised; nothing where it is none of them.
+    pub(crate) acceptor: Acceptor,
+    /// When it accepted a roster that it does not know to be chosen, and how far its clock was.
+    pub(crate) accepted_at: (Duration, Hlc),
+    pub(crate) proposal: Option<Proposal>,
+    /// A roster to be accepted once the entries up to its ends are here.
+    pub(crate) waits: Option<Waits>,
+    /// Somebody refuses this node's entries: its term is over, or will be.
+    pub(crate) refused: bool,
+    /// Nothing is proposed before.
+    pub(crate) pause_until: Duration,
+}
+
+impl Neighbours {
+    fn first(nodes: &[NodeId]) -> Neighbours {
+        Neighbours {
+            known: Arc::new(Roster::first(nodes.iter().copied())),
+            changed_at: 0,
+            acceptor: Acceptor::default(),
+            accepted_at: (Duration::ZERO, Hlc::ZERO),
+            proposal: None,
+            waits: None,
+            refused: false,
+            pause_until: Duration::ZERO,
+        }
+    }
+}
+
+/// All of them, by their nodes in order.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Rosters {
+    pub(crate) kept: BTreeMap<Vec<NodeId>, Neighbours>,
+    /// The times in which regions may have lost writes, as they say, each region's newest last.
+    gaps: Vec<(RegionId, Gap)>,
+    /// The newest format that every node was heard to read.
+    pub(crate) format: u64,
+    /// When they were looked after last, and since when that happens without a long pause.
+    pub(crate) looked_at: Duration,
+    pub(crate) awake_since: Duration,
+}
+
+impl Rosters {
+    /// A context behind the times in which regions lost writes; `None` where none of it lies within one.
+    pub(crate) fn beyond_gaps(&self, context: &Context) -> Option<Context> {
+        let mut beyond = None;
+        for (region, gap) in &self.gaps {
+            if gap.holds(context.get(*region)) {
+                let beyond = beyond.get_or_insert_with(|| context.clone());
+                beyond.raise(*region, gap.to);
+            }
+        }
+        beyond
+    }
+}
+
+impl Replica {
+    /// Takes up what an earlier start knew and promised.
+    pub(crate) fn restore_rosters(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
+        for held in self.shards.values() {
+            let nodes = held.voters.regions().get(&self.me.region);
+            if let Some(nodes) = nodes.filter(|nodes| nodes.len() >= REPLICAS_MIN) {
+                let kept = self.rosters.kept.entry(nodes.clone());
+                kept.or_insert_with(|| Neighbours::first(nodes));
+            }
+        }
+        let mut rosters = Vec::new();
+        read_named::<Roster>(reader, layout::ROSTER, |_, roster| rosters.push(roster))?;
+        for roster in rosters {
+            let nodes = names(&roster);
+            let roster = Arc::new(roster);
+            for (shard, region) in self.shards_of(&nodes) {
+                self.show_roster(shard, region, &roster);
+            }
+            let region = nodes
+                .first()
+                .and_then(|node| self.topology.region_of(*node));
+            let gaps = roster.gaps().iter().filter_map(|gap| Some((region?, *gap)));
+            self.rosters.gaps.extend(gaps);
+            let kept = self.rosters.kept.entry(nodes);
+            let kept = kept.or_insert_with_key(|nodes| Neighbours::first(nodes));
+            kept.known = roster;
+        }
+        for (nodes, kept) in &mut self.rosters.kept {
+            let key = layout::fence(nodes);
+            // The name of more nodes may begin with that of fewer.
+            read_named::<Acceptor>(reader, &key, |name, acceptor| {
+                if name == &key[..] {
+                    kept.acceptor = acceptor;
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    /// These shards are new here: they go by the rosters of their replicas, of which some may be new, too.
+    pub(crate) fn keep_rosters_of(&mut self, turn: &Turn<'_>, shards: &[ShardId]) {
+        let was_looking = self.keeps_any_roster();
+        for shard in shards {
+            let voters = self.shards.get(shard).map(|held| held.voters.clone());
+            for (region, nodes) in voters.iter().flat_map(|it| it.regions()) {
+                if *region == self.me.region && nodes.len() >= REPLICAS_MIN {
+                    let kept = self.rosters.kept.entry(nodes.clone());
+                    kept.or_insert_with(|| Neighbours::first(nodes));
+                }
+                let known = self.rosters.kept.get(nodes).map(|it| it.known.clone());
+                if let Some(known) = known.filter(|it| it.version() > 0) {
+                    self.show_roster(*shard, *region, &known);
+                }
+            }
+        }
+        if !was_looking {
+            self.begin_looking(turn);
+        }
+    }
+
+    /// Whether this node is among those who keep some roster.
+    pub(crate) fn keeps_any_roster(&self) -> bool {
+        let mut sets = self.rosters.kept.keys();
+        sets.any(|nodes| nodes.contains(&self.me.node))
+    }
+
+    /// The next heartbeats carry all rosters: a peer leaves out those of whose shards it holds none.
+    pub(crate) fn tell_rosters_again(&mut self) {
+        if !self.rules.broken(Mutant::RostersNotToldAgain) {
+            for kept in self.rosters.kept.values_mut() {
+                kept.changed_at = self.next_ping + 1;
+            }
+        }
+    }
+
+    /// The shards that exactly these nodes hold in some region, as far as this node holds them too.
+    pub(crate) fn shards_of(&self, nodes: &[NodeId]) -> Vec<(ShardId, RegionId)> {
+        let region = nodes
+            .first()
+            .and_then(|node| self.topology.region_of(*node));
+        let Some(region) = region else {
+            return Vec::new();
+        };
+        let shards = self.shards.iter();
+        shards
+            .filter(|(_, held)| {
+                held.voters
+                    .regions()
+                    .get(&region)
+                    .is_some_and(|n| n == nodes)
+            })
+            .map(|(shard, _)| (*shard, region))
+            .collect()
+    }
+
+    /// The replicas of a shard in this region.
+    pub(crate) fn region_replicas(&self, shard: ShardId) -> &[NodeId] {
+        let held = self.shards.get(&shard);
+        let nodes = held.and_then(|held| held.voters.regions().get(&self.me.region));
+        nodes.map_or(&[], |nodes| nodes)
+    }
+
+    /// What is kept of them; `None` where there are too few to close one.
+    fn neighbours_of(&self, shard: ShardId) -> Option<&Neighbours> {
+        self.rosters.kept.get(self.region_replicas(shard))
+    }
+
+    /// Whether the replicas of a shard in this region keep a roster.
+    pub(crate) fn keeps_roster(&self, shard: ShardId) -> bool {
+        self.neighbours_of(shard).is_some()
+    }
+
+    /// The term of what this node logs now. What it logs while it is closed goes behind the end of its old logs.
+    pub(crate) fn own_term(&self, shard: ShardId) -> Version {
+        let Some(kept) = self.neighbours_of(shard) else {
+            return 0;
+        };
+        let alone = self.rules.broken(Mutant::OpensUnannounced);
+        let term = kept.known.term(self.me.node);
+        term.unwrap_or(if alone { kept.known.version() } else { 0 })
+    }
+
+    /// The term in which this node may have its entries committed; `None` between two terms.
+    pub(crate) fn open_term(&self, shard: ShardId) -> Option<Version> {
+        let Some(kept) = self.neighbours_of(shard) else {
+            return Some(0);
+        };
+        let alone = self.rules.broken(Mutant::OpensUnannounced);
+        let open = alone || kept.known.term(self.me.node).is_some();
+        let term = self.own_term(shard);
+        (open && !kept.acceptor.refuses(self.me.node, term)).then_some(term)
+    }
+
+    /// The newest roster that this node has accepted: what it states is to be believed by who knows one as new.
+    pub(crate) fn newest_accepted(&self, shard: ShardId) -> Version {
+        let kept = self.neighbours_of(shard);
+        kept.map_or(0, |kept| kept.acceptor.newest(&kept.known))
+    }
+
+    /// Up to when this node may believe itself: while it does not know whether a roster that it accepted is chosen,
+    /// somebody may write behind that moment whom it does not count.
+    pub(crate) fn own_word(&self, shard: ShardId) -> Hlc {
+        let kept = self.neighbours_of(shard);
+        let open = kept.filter(|kept| kept.acceptor.unresolved().is_some());
+        open.map_or(Hlc(u64::MAX), |kept| kept.accepted_at.1)
+    }
+
+    /// Whether this node remembers whose entries it refuses: else its word counts for nothing in its region.
+    pub(crate) fn remembers_fences(&self, shard: ShardId) -> bool {
+        let nodes = self.region_replicas(shard);
+        match &self.standing {
+            _ if !self.keeps_roster(shard) => true,
+            Standing::Voting => true,
+            Standing::Lost => false,
+            Standing::Asking { answered } => {
+                let sure = |node: &&NodeId| **node == self.me.node || answered.contains(node);
+                nodes.iter().filter(sure).count() >= majority(nodes.len())
+            }
+        }
+    }
+
+    /// Whether this node tells the writer of a log how far it holds it: not once it refuses the writer's entries, nor while
+    /// it may have forgotten that.
+    pub(crate) fn may_acknowledge(&self, shard: ShardId, origin: Origin, log: &LogState) -> bool {
+        let kept = self.neighbours_of(shard);
+        let refuses = kept.is_some_and(|kept| kept.acceptor.refuses(origin.node, log.term));
+        !refuses && self.remembers_fences(shard)
+    }
+
+    /// Peers answered what they saw of this node: who waits for its word gets it.
+    pub(crate) fn acknowledge_region(&mut self, turn: &mut Turn<'_>) {
+        let mut logs = Vec::new();
+        for (shard, held) in &self.shards {
+            if self.keeps_roster(*shard) && self.remembers_fences(*shard) {
+                let open = held.logs.iter().filter(|(_, log)| log.logged > log.applied);
+                logs.extend(open.map(|(origin, _)| (*shard, *origin)));
+            }
+        }
+        for (shard, origin) in logs {
+            self.acknowledge(turn, shard, origin);
+        }
+    }
+
+    /// Whether a neighbour's entries may be logged; if its term is over it is told.
+    pub(crate) fn takes_append(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        origin: Origin,
+        term: Version,
+    ) -> bool {
+        let Some(kept) = self.neighbours_of(shard) else {
+            return true;
+        };
+        let node = origin.node;
+        let refused = kept.acceptor.refuses(node, term);
+        let alone = self.rules.broken(Mutant::OpensUnannounced) && term >= kept.known.version();
+        let takes = kept.acceptor.takes(node, term, &kept.known) || (alone && !refused);
+        if takes {
+            let held = self.shards.get_mut(&shard);
+            if let Some(held) = held.filter(|_| term > 0) {
+                held.logs.entry(origin).or_default().term = term;
+            }
+        } else if refused || kept.known.has_ended(node, term) {
+            let fenced = Decree::Fenced { shard, term };
+            self.send(turn, node, Message::Roster(fenced));
+        }
+        takes
+    }
+
+    /// Rosters to be told since a heartbeat.
+    pub(crate) fn rosters_since(&self, since: u64) -> Vec<Arc<Roster>> {
+        let kept = self.rosters.kept.values();
+        let news = |kept: &&Neighbours| since == 0 || kept.changed_at >= since;
+        let changed = kept.filter(|kept| kept.known.version() > 0).filter(news);
+        changed.map(|kept| kept.known.clone()).collect()
+    }
+
+    /// Rosters that this node accepted and does not know to be chosen, each by a shard that the peer holds too.
+    pub(crate) fn accepted_rosters(&self, to: NodeId) -> Vec<(ShardId, Version)> {
+        let shared = self.peers.get(&to).map_or(&[][..], |peer| &peer.shared);
+        let open = |(nodes, kept): (&Vec<NodeId>, &Neighbours)| {
+            let version = kept.acceptor.unresolved()?;
+            let mut shards = shared.iter();
+            let shard = shards.find(|shard| self.region_replicas(**shard) == &nodes[..])?;
+            Some((*shard, version))
+        };
+        self.rosters.kept.iter().filter_map(open).collect()
+    }
+
+    /// The shards of which a peer's word is not to be believed yet, and the roster that is missing.
+    pub(crate) fn unknown_rosters(
+        &self,
+        from: NodeId,
+        accepted: &[(ShardId, Version)],
+    ) -> Vec<(ShardId, Version)> {
+        if self.rules.broken(Mutant::StatementWithoutRoster) {
+            return Vec::new();
+        }
+        let region = self.peers.get(&from).map(|peer| peer.region);
+        let shards = |(shard, version): &(ShardId, Version)| {
+            let held = self.shards.get(shard);
+            let nodes = region.and_then(|region| held?.voters.regions().get(&region));
+            let all = nodes.map_or_else(Vec::new, |nodes| self.shards_of(nodes));
+            let version = *version;
+            let unknown = move |(shard, region): (ShardId, RegionId)| {
+                let known = self.shards.get(&shard)?.roster_version(region);
+                (known < version).then_some((shard, version))
+            };
+            all.into_iter().filter_map(unknown).collect::<Vec<_>>()
+        };
+        accepted.iter().flat_map(shards).collect()
+    }
+
+    /// A roster is chosen: closed replicas count no more, and their logs end where it says.
+    pub(crate) fn learn_roster(&mut self, turn: &mut Turn<'_>, roster: &Arc<Roster>) {
+        let nodes = names(roster);
+        let shards = self.shards_of(&nodes);
+        // What a region has lost matters also to who shares no shard with it: sessions come by.
+        if shards.is_empty() && roster.gaps().is_empty() {
+            return;
+        }
+        let kept = self.rosters.kept.entry(nodes.clone());
+        let kept = kept.or_insert_with_key(|nodes| Neighbours::first(nodes));
+        if roster.version() <= kept.known.version() {
+            return;
+        }
+        let before = std::mem::replace(&mut kept.known, roster.clone());
+        kept.changed_at = self.next_ping;
+        kept.acceptor.learn(roster);
+        (kept.proposal, kept.waits) = (None, None);
+        let region = nodes
+            .first()
+            .and_then(|node| self.topology.region_of(*node));
+        for gap in roster
+            .gaps()
+            .iter()
+            .filter(|gap| !before.gaps().contains(gap))
+        {
+            self.rosters
+                .gaps
+                .extend(region.map(|region| (region, *gap)));
+        }
+        kept.refused &= roster.term(self.me.node) == before.term(self.me.node);
+        turn.store(Family::Meta, layout::roster(&nodes), roster.as_ref());
+        let mine = nodes.contains(&self.me.node);
+        if mine {
+            self.store_acceptor(turn, &nodes);
+        }
+        for (shard, region) in &shards {
+            self.show_roster(*shard, *region, roster);
+            if *region == self.me.region {
+                self.end_logs(turn, *shard, &before, roster);
+            }
+        }
+        if mine {
+            self.follow_roster(turn, &shards, &before, roster);
+        }
+        self.forget_unnamed(&shards, &before, roster);
+        for (shard, _) in shards {
+            self.progressed(turn, shard);
+        }
+    }
+
+    /// A log that the roster does not name was empty when its term ended, whatever its writer had told of it. What is
+    /// told of a new term never comes before the roster.
+    fn forget_unnamed(&mut self, shards: &[(ShardId, RegionId)], before: &Roster, roster: &Roster) {
+        let began = |node: &&NodeId| {
+            let term = roster.term(**node);
+            term.is_some() && term != before.term(**node)
+        };
+        for node in roster.members().keys().filter(began) {
+            let Some(peer) = self.peers.get_mut(node) else {
+                continue;
+            };
+            for (shard, _) in shards {
+                if let Some(behind) = peer.behind.get_mut(shard) {
+                    let named = |origin: &Origin| roster.ends().contains_key(&(*shard, *origin));
+                    behind.stated.retain(|origin, _| named(origin));
+                }
+            }
+        }
+    }
+
+    /// Writes down what this node promised.
+    pub(crate) fn store_acceptor(&self, turn: &mut Turn<'_>, nodes: &[NodeId]) {
+        let Some(kept) = self.rosters.kept.get(nodes) else {
+            return;
+        };
+        let mut stored = kept.acceptor.clone();
+        if self.rules.broken(Mutant::FenceNotDurable) {
+            stored.fences.clear();
+        }
+        turn.store(Family::Meta, layout::fence(nodes), &stored);
+    }
+
+    /// Lets a shard know a roster.
+    fn show_roster(&mut self, shard: ShardId, region: RegionId, roster: &Arc<Roster>) {
+        if let Some(held) = self.shards.get_mut(&shard) {
+            held.rosters.insert(region, roster.clone());
+            held.ends.extend(roster.ends_of(shard));
+            match self.rules.broken(Mutant::ContinuedLogEnds) {
+                true => held.ends.extend(
+                    roster
+                        .continued()
+                        .filter_map(|origin| Some((origin, *roster.ends().get(&(shard, origin))?))),
+                ),
+                false => held.ends.retain(|origin, _| !roster.continues(*origin)),
+            }
+        }
+    }
+
+    /// Logs of this region's replicas end: what lies before an end counts, what lies behind is nowhere any more, but
+    /// with its writer.
+    fn end_logs(&mut self, turn: &mut Turn<'_>, shard: ShardId, before: &Roster, roster: &Roster) {
+        let Some(held) = self.shards.get(&shard) else {
+            return;
+        };
+        // Logs of an ended term that the roster does not name are empty.
+        let unnamed = |(origin, log): (&Origin, &LogState)| {
+            let ended = roster.has_ended(origin.node, log.term) && log.applied == 0;
+            (ended && !held.ends.contains_key(origin)).then_some((*origin, 0))
+        };
+        let mut ends: Vec<(Origin, Seq)> = held.logs.iter().filter_map(unnamed).collect();
+        let new = |(origin, _): &(Origin, Seq)| !before.ends().contains_key(&(shard, *origin));
+        ends.extend(roster.ends_of(shard).filter(new));
+        ends.retain(|(origin, _)| roster.continuation(*origin) == Some(0));
+        for (origin, end) in ends {
+            self.end_log(turn, shard, origin, end);
+        }
+        self.end_continued(turn, shard, before, roster);
+    }
+
+    /// Takes out what lies behind the end of a log.
+    pub(crate) fn cut_log(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        origin: Origin,
+        end: Seq,
+    ) {
+        let held = self.shards.get_mut(&shard);
+        let log = held.and_then(|held| held.logs.get_mut(&origin));
+        let Some(log) = log.filter(|log| log.logged > end) else {
+            return;
+        };
+        let behind = end.max(log.applied) + 1..=log.logged;
+        log.bytes -= log.bytes_of(log.logged - end.max(log.applied));
+        log.logged = end.max(log.applied);
+        for seq in behind {
+            turn.delete(Family::Log, layout::entry(shard, origin, seq));
+        }
+        turn.move_log(shard, origin);
+    }
+
+    /// What a new roster means for this node, which is one of those it names.
+    fn follow_roster(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shards: &[(ShardId, RegionId)],
+        before: &Roster,
+        roster: &Roster,
+    ) {
+        let me = self.me.node;
+        let closed = |roster: &Roster, node: &NodeId| roster.term(*node).is_none();
+        let mut nodes = roster.members().keys();
+        if nodes.any(|node| closed(roster, node) && !closed(before, node)) {
+            turn.note(Note::ReplicaClosed);
+        }
+        let began = roster.term(me).is_some() && roster.term(me) != before.term(me);
+        let alone = self.rules.broken(Mutant::OpensUnannounced) && closed(roster, &me);
+        if (began || alone) && self.standing != Standing::Lost {
+            self.begin_term(turn, shards, roster);
+        }
+    }
+
+    /// Begins a term with what lies behind the ends of the last one: same states, new clock values, so that nobody
+    /// believes to have had them.
+    fn begin_term(&mut self, turn: &mut Turn<'_>, shards: &[(ShardId, RegionId)], roster: &Roster) {
+        turn.note(Note::TermBegun);
+        if !self.origins.last().is_some_and(|it| roster.continues(*it)) {
+            self.renew_origin(turn);
+        }
+        let mut rest = Vec::new();
+        for (shard, _) in shards {
+            for origin in self.origins.clone() {
+                rest.extend(self.take_rest(turn, *shard, origin));
+            }
+            self.note_assigned(*shard);
+        }
+        if self.rules.broken(Mutant::RestDropped) {
+            return;
+        }
+        // Its neighbours take nothing of a term that they do not know.
+        for node in self.region_peers() {
+            self.send_heartbeat(turn, node);
+        }
+        rest.sort_by_key(|(shard, dot, entry, _)| (entry.hlc, *shard, *dot));
+        let mut places = BTreeMap::new();
+        for (shard, dot, mut entry, mut waiting) in rest {
+            entry.hlc = self.clock.tick(turn.now);
+            self.rename_siblings(turn, shard, dot, &mut entry);
+            for waiting in &mut waiting {
+                raise(&mut waiting.result, self.me.region, entry.hlc);
+            }
+            let hlc = entry.hlc;
+            self.append(turn, shard, entry, waiting);
+            let origin = self.open_origin(turn);
+            let seq = held_to(self, shard, origin);
+            places.insert((shard, dot), (Dot { origin, seq }, hlc));
+        }
+        self.recent.moved(self.me.region, &places);
+    }
+
+    /// The other nodes of this region whose streams stand.
+    fn region_peers(&self) -> Vec<NodeId> {
+        let near = |peer: &Peer| peer.up && peer.region == self.me.region;
+        let peers = self.peers.iter().filter(|(_, peer)| near(peer));
+        peers.map(|(node, _)| *node).collect()
+    }
+
+    /// Whether this node logs nothing in a shard: it lost data, and begins no term until it is readmitted.
+    pub(crate) fn logs_nothing(&self, shard: ShardId) -> bool {
+        self.standing == Standing::Lost && self.keeps_roster(shard)
+    }
+
+    /// Gives up what this node logged before it knew of its loss and its region did not commit. What a neighbour holds of it
+    /// counts up to the end of the log.
+    pub(crate) fn give_up_rest(&mut self, turn: &mut Turn<'_>) {
+        let shards = self.shards.iter();
+        let open = shards.filter(|(_, held)| !held.uncommitted.is_empty());
+        let shards: Vec<ShardId> = open.map(|(shard, _)| *shard).collect();
+        for shard in shards {
+            if !self.logs_nothing(shard) {
+                continue;
+            }
+            for origin in self.origins.clone() {
+                self.give_up_log(turn, shard, origin);
+            }
+        }
+    }
+
+    /// Gives up what is not committed of an own log.
+    pub(crate) fn give_up_log(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin) {
+        let rest = self.take_rest(turn, shard, origin);
+        let waiting = rest.into_iter().flat_map(|(.., waiting)| waiting);
+        self.refuse_given_up(turn, waiting);
+    }
+
+    /// Tells who waits for an own entry that this node will not have it committed.
+    pub(crate) fn refuse_given_up(
+        &mut self,
+        turn: &mut Turn<'_>,
+        waiting: impl IntoIterator<Item = Waiting>,
+    ) {
+        for waiting in waiting {
+            let refusal = Refusal::maybe_applied(Reason::AwaitingReadmission, GIVEN_UP);
+            self.finish(turn, waiting.job, Err(refusal));
+        }
+    }
+
+    /// Takes out of an own log that has ended what lies behind its end, with who waits for it.
+    fn take_rest(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin) -> Vec<Rest> {
+        let mut rest = Vec::new();
+        for (seq, entry) in self.take_uncommitted(shard, origin, Seq::MAX) {
+            let held = self.shards.get_mut(&shard);
+            let waiting = held.and_then(|held| held.waiting.remove(&(origin, seq)));
+            let dot = Dot { origin, seq };
+            rest.push((shard, dot, entry, waiting.unwrap_or_default()));
+        }
+        self.cut_log(turn, shard, origin, 0);
+        if let Some(held) = self.shards.get_mut(&shard) {
+            held.forget_uncommitted(origin);
+        }
+        rest
+    }
+}
+
+const GIVEN_UP: &str = "this node found that it had lost data before its region had the write: \
+     read the key at another node, and write it again if it is not there";
+
+/// An own entry that lay behind the end of its log, its old place, and who waits for it.
+type Rest = (ShardId, Dot, Entry, Vec<Waiting>);
+
+/// The replicas that a roster is for.
+pub(crate) fn names(roster: &Roster) -> Vec<NodeId> {
+    roster.members().keys().copied().collect()
+}
+
+/// How far a log is held.
+pub(crate) fn held_to(replica: &Replica, shard: ShardId, origin: Origin) -> Seq {
+    let held = replica.shards.get(&shard);
+    let log = held.and_then(|held| held.logs.get(&origin));
+    log.map_or(0, |log| log.logged)
+}

@@ -1,0 +1,682 @@
+//! How the replicas of a region decide who of them may write: suspicion, and a ballot register for the next roster.
+//!
+//! Suspicion is liveness only. Who proposes to close a replica takes it for dead; who promises does not hear it either,
+//! so that one bad link closes nobody. What makes the end right is that a majority refuses the closed one's entries
+//! before anybody computes it, and that whoever accepts holds the entries up to it (`fence`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::key::{NodeId, ShardId};
+use crate::limits::{
+    PULL_BYTES_MAX, REPLICA_HEARD_MS, ROSTER_ATTEMPT_MS, ROSTER_LOOK_MS, ROSTER_TURN_MS,
+};
+use crate::message::{Message, Run};
+use crate::quorum::majority;
+use crate::roster::{Acceptor, Decree, Ends, Roster, Tail, Version, longest};
+use crate::rules::Mutant;
+use crate::version::{Ballot, Origin, Seq};
+
+use crate::replica::logs::anti_entropy::read_run;
+use crate::replica::membership::fence::{Neighbours, held_to, names};
+use crate::replica::turn::Turn;
+use crate::replica::{Replica, Standing, Timer};
+
+/// What a proposer wants of the next roster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Want {
+    /// Another replica's logs end.
+    Close(NodeId),
+    /// Its own term ends, if it has not, and it begins a new one.
+    Begin,
+    /// Whatever was accepted is to be decided.
+    Settle,
+}
+
+/// A proposal under way.
+#[derive(Clone, Debug)]
+pub(crate) struct Proposal {
+    ballot: Ballot,
+    since: Duration,
+    want: Want,
+    /// Who promised, and what each had accepted.
+    promised: BTreeMap<NodeId, Option<(Ballot, Arc<Roster>)>>,
+    /// How far the logs that are to end are held among them.
+    held: Ends,
+    /// The roster to be accepted, once it is known.
+    roster: Option<Arc<Roster>>,
+    /// Whether everybody was asked to accept it.
+    asked: bool,
+    accepted: BTreeSet<NodeId>,
+}
+
+/// A roster that this node will accept when it holds the entries up to its ends.
+#[derive(Clone, Debug)]
+pub(crate) struct Waits {
+    from: NodeId,
+    ballot: Ballot,
+    roster: Arc<Roster>,
+}
+
+impl Replica {
+    /// Looks after the rosters of this region from now on, if there are any.
+    pub(crate) fn begin_looking(&mut self, turn: &Turn<'_>) {
+        if self.keeps_any_roster() {
+            let now = turn.now.monotonic;
+            (self.rosters.looked_at, self.rosters.awake_since) = (now, now);
+            self.set_timer(now + Duration::from_millis(ROSTER_LOOK_MS), Timer::Roster);
+        }
+    }
+
+    /// Proposes what is due.
+    pub(crate) fn look_after_rosters(&mut self, turn: &mut Turn<'_>) {
+        let now = turn.now.monotonic;
+        let step = Duration::from_millis(ROSTER_LOOK_MS);
+        if now > self.rosters.looked_at + step * 4 {
+            // This node stood still itself: that it heard nobody tells nothing.
+            self.rosters.awake_since = now;
+        }
+        self.rosters.looked_at = now;
+        self.set_timer(now + step, Timer::Roster);
+        // Who did not know this node's roster yet took nothing.
+        self.push_again(turn);
+        if self.standing == Standing::Lost {
+            self.give_up_rest(turn);
+            return;
+        }
+        let mine = |nodes: &&Vec<NodeId>| nodes.contains(&self.me.node);
+        let sets: Vec<Vec<NodeId>> = self.rosters.kept.keys().filter(mine).cloned().collect();
+        for nodes in sets {
+            if let Some(want) = self.due(now, &nodes) {
+                self.propose_roster(turn, &nodes, want);
+            }
+        }
+    }
+
+    /// What this node is to propose of the next roster now.
+    fn due(&self, now: Duration, nodes: &[NodeId]) -> Option<Want> {
+        let kept = self.rosters.kept.get(nodes)?;
+        let attempt = Duration::from_millis(ROSTER_ATTEMPT_MS);
+        let busy = kept
+            .proposal
+            .as_ref()
+            .is_some_and(|p| now < p.since + attempt);
+        if busy || now < kept.pause_until {
+            return None;
+        }
+        let me = self.me.node;
+        let gone = |node: &NodeId| *node != me && self.is_gone(now, *node);
+        // As a rule the first of those that are there proposes, and the others have nothing left to do.
+        let before = nodes.iter().take_while(|node| **node != me);
+        let turn_of = before.filter(|node| !gone(node)).count() as u32;
+        let patience = Duration::from_millis(ROSTER_TURN_MS) * turn_of;
+        if kept.acceptor.unresolved().is_some() {
+            let since = kept.accepted_at.0;
+            return (now >= since + attempt + patience).then_some(Want::Settle);
+        }
+        // Its own promise refuses it, too, should its proposal have come to nothing.
+        let refused = |term| kept.acceptor.refuses(me, term);
+        let closed = kept.known.term(me).is_none_or(refused);
+        if kept.refused || closed && !self.rules.broken(Mutant::OpensUnannounced) {
+            // Before its peers have answered it would put what it had not finished into a fresh log.
+            let is_in_doubt = matches!(self.standing, Standing::Asking { .. })
+                && now < self.held_back.until
+                && !self.rules.broken(Mutant::LetInInDoubt);
+            return (!is_in_doubt).then_some(Want::Begin);
+        }
+        let late = now.saturating_sub(patience);
+        let gone = |node: &&NodeId| gone(node) && self.is_gone(late, **node);
+        let closable = |node: &&NodeId| self.may_close(&kept.known, **node);
+        nodes
+            .iter()
+            .find(|node| gone(node) && closable(node))
+            .map(|node| Want::Close(*node))
+    }
+
+    /// Whether a replica of this region is taken for dead.
+    fn is_gone(&self, now: Duration, node: NodeId) -> bool {
+        // Nothing was heard of anybody before this node ran.
+        let awake = Duration::from_millis(crate::limits::REPLICA_SILENT_MS);
+        let long_awake = now >= self.rosters.awake_since + awake;
+        let gone = |peer: &crate::replica::peer::Peer| peer.lost || long_awake && peer.is_gone(now);
+        self.peers.get(&node).is_some_and(gone)
+    }
+
+    fn may_close(&self, roster: &Roster, node: NodeId) -> bool {
+        let broken = self.rules.broken(Mutant::MajorityClosed) && roster.term(node).is_some();
+        roster.may_close(node) || broken
+    }
+
+    fn propose_roster(&mut self, turn: &mut Turn<'_>, nodes: &[NodeId], want: Want) {
+        let ballot = self.fresh_ballot(turn);
+        let me = self.me.node;
+        let Some(kept) = self.rosters.kept.get_mut(nodes) else {
+            return;
+        };
+        kept.proposal = Some(Proposal {
+            ballot,
+            since: turn.now.monotonic,
+            want,
+            promised: BTreeMap::new(),
+            held: Ends::new(),
+            roster: None,
+            asked: false,
+            accepted: BTreeSet::new(),
+        });
+        // Its own promise comes last: if the others hear who is to be closed, nobody refuses anything.
+        for node in nodes.iter().filter(|node| **node != me) {
+            self.ask_promise(turn, nodes, *node);
+        }
+    }
+
+    fn ask_promise(&mut self, turn: &mut Turn<'_>, nodes: &[NodeId], to: NodeId) {
+        let me = self.me.node;
+        let Some(kept) = self.rosters.kept.get(nodes) else {
+            return;
+        };
+        let Some(proposal) = &kept.proposal else {
+            return;
+        };
+        let prepare = Decree::Prepare {
+            ballot: proposal.ballot,
+            known: kept.known.clone(),
+            closing: match proposal.want {
+                Want::Close(node) => Some(node),
+                Want::Begin => kept.known.term(me).map(|_| me),
+                Want::Settle => None,
+            },
+        };
+        self.send(turn, to, Message::Roster(prepare));
+    }
+
+    /// Another replica of this region says something about the roster.
+    pub(crate) fn on_decree(&mut self, turn: &mut Turn<'_>, from: NodeId, decree: Decree) {
+        if !self.is_near(from) {
+            return;
+        }
+        match decree {
+            Decree::Prepare {
+                ballot,
+                known,
+                closing,
+            } => {
+                self.learn_roster(turn, &known);
+                self.on_roster_prepare(turn, from, ballot, &known, closing);
+            }
+            Decree::Promised {
+                ballot,
+                accepted,
+                held,
+            } => self.on_roster_promised(turn, from, ballot, accepted, held),
+            Decree::Accept { ballot, roster } => {
+                self.on_roster_accept(
+                    turn,
+                    Waits {
+                        from,
+                        ballot,
+                        roster,
+                    },
+                );
+            }
+            Decree::Accepted { ballot } => self.on_roster_accepted(turn, from, ballot),
+            Decree::Refused {
+                ballot,
+                promised,
+                known,
+            } => {
+                self.learn_roster(turn, &known);
+                self.on_roster_refused(turn, ballot, promised);
+            }
+            Decree::Lacks { held } => self.on_lacks(turn, from, &held),
+            Decree::Tails { tails } => self.on_tails(turn, tails),
+            Decree::Fenced { shard, term } => {
+                let own = self.own_term(shard);
+                let nodes = self.region_replicas(shard).to_vec();
+                if let Some(kept) = self.rosters.kept.get_mut(&nodes).filter(|_| own <= term) {
+                    kept.refused = true;
+                }
+            }
+        }
+    }
+
+    /// The proposal that an answer names.
+    fn proposing(&mut self, ballot: Ballot) -> Option<(Vec<NodeId>, &mut Neighbours)> {
+        let named = |kept: &Neighbours| kept.proposal.as_ref().is_some_and(|p| p.ballot == ballot);
+        let mut kept = self.rosters.kept.iter_mut();
+        let (nodes, kept) = kept.find(|(_, kept)| named(kept))?;
+        Some((nodes.clone(), kept))
+    }
+
+    fn on_roster_prepare(
+        &mut self,
+        turn: &mut Turn<'_>,
+        from: NodeId,
+        ballot: Ballot,
+        asked: &Roster,
+        closing: Option<NodeId>,
+    ) {
+        let (now, me) = (turn.now.monotonic, self.me.node);
+        let nodes = names(asked);
+        let heard = Duration::from_millis(REPLICA_HEARD_MS);
+        let hears = |node: NodeId| match self.peers.get(&node) {
+            Some(peer) => !peer.lost && peer.was_heard(now, heard),
+            None => node == me,
+        };
+        let spared = closing.is_some_and(|node| node != from && from != me && hears(node));
+        if spared || self.standing != Standing::Voting || !nodes.contains(&me) {
+            return;
+        }
+        let Some(kept) = self.rosters.kept.get_mut(&nodes) else {
+            return;
+        };
+        let known = kept.known.clone();
+        let version = asked.version() + 1;
+        let accepted = match kept.acceptor.prepare(ballot, version, closing, &known) {
+            Ok(accepted) => accepted,
+            Err(nack) => {
+                self.refuse_roster(turn, from, ballot, nack.promised, known);
+                return;
+            }
+        };
+        self.store_acceptor(turn, &nodes);
+        let held = closing.map_or_else(Ends::new, |node| self.open_logs(&nodes, node));
+        let promised = Decree::Promised {
+            ballot,
+            accepted,
+            held,
+        };
+        self.send(turn, from, Message::Roster(promised));
+    }
+
+    /// Promises a ballot for the roster kept with a shard's other replicas in this region, whatever it is to say: what was
+    /// proposed under a lower one comes to nothing from now on, unless it was accepted here before. Tells all of that.
+    pub(crate) fn promise_next_roster(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        ballot: Ballot,
+    ) -> Option<Acceptor> {
+        let nodes = self.region_replicas(shard).to_vec();
+        let kept = self.rosters.kept.get_mut(&nodes)?;
+        if kept.acceptor.promised < ballot {
+            kept.acceptor.promised = ballot;
+            kept.proposal = kept.proposal.take().filter(|it| it.ballot > ballot);
+            self.store_acceptor(turn, &nodes);
+        }
+        Some(self.rosters.kept.get(&nodes)?.acceptor.clone())
+    }
+
+    /// The newest roster of a shard's replicas in this region that is known to be chosen.
+    pub(crate) fn known_roster(&self, shard: ShardId) -> Option<Arc<Roster>> {
+        let kept = self.rosters.kept.get(self.region_replicas(shard))?;
+        Some(kept.known.clone())
+    }
+
+    /// This node's earlier logs are to end, with the other replicas of this region: it refuses their entries itself, durably, until
+    /// a roster lets it begin new ones.
+    pub(crate) fn refuse_oneself(&mut self, turn: &mut Turn<'_>) {
+        let me = self.me.node;
+        let several = |nodes: &&Vec<NodeId>| nodes.len() > 1 && nodes.contains(&me);
+        let sets: Vec<Vec<NodeId>> = self.rosters.kept.keys().filter(several).cloned().collect();
+        for nodes in sets {
+            if let Some(kept) = self.rosters.kept.get_mut(&nodes) {
+                let fence = kept.acceptor.fences.entry(me).or_default();
+                *fence = (*fence).max(kept.known.version());
+                self.store_acceptor(turn, &nodes);
+            }
+        }
+    }
+
+    /// Takes over what another replica of this region promised, accepted and refuses.
+    pub(crate) fn join_acceptor(&mut self, turn: &mut Turn<'_>, shard: ShardId, other: &Acceptor) {
+        let nodes = self.region_replicas(shard).to_vec();
+        if let Some(kept) = self.rosters.kept.get_mut(&nodes) {
+            let before = kept.acceptor.clone();
+            kept.acceptor.join(other);
+            let known = kept.known.clone();
+            kept.acceptor.learn(&known);
+            if kept.acceptor != before {
+                self.store_acceptor(turn, &nodes);
+            }
+        }
+    }
+
+    fn refuse_roster(
+        &mut self,
+        turn: &mut Turn<'_>,
+        to: NodeId,
+        ballot: Ballot,
+        promised: Ballot,
+        known: Arc<Roster>,
+    ) {
+        let refused = Decree::Refused {
+            ballot,
+            promised,
+            known,
+        };
+        self.send(turn, to, Message::Roster(refused));
+    }
+
+    /// How far a replica's logs are held here that have not ended.
+    fn open_logs(&self, nodes: &[NodeId], of: NodeId) -> Ends {
+        let mut held = Ends::new();
+        for (shard, _) in self.shards_of(nodes) {
+            let Some(here) = self.shards.get(&shard) else {
+                continue;
+            };
+            let open =
+                |(origin, _): &(&Origin, _)| origin.node == of && !here.ends.contains_key(*origin);
+            let logs = here.logs.iter().filter(open);
+            let logs = logs.filter(|(_, log)| log.logged > 0);
+            held.extend(logs.map(|(origin, log)| ((shard, *origin), log.logged)));
+        }
+        held
+    }
+
+    fn on_roster_promised(
+        &mut self,
+        turn: &mut Turn<'_>,
+        from: NodeId,
+        ballot: Ballot,
+        accepted: Option<(Ballot, Arc<Roster>)>,
+        held: Ends,
+    ) {
+        let (me, alone) = (self.me.node, self.rules.broken(Mutant::ClosesAlone));
+        let Some((nodes, kept)) = self.proposing(ballot) else {
+            return;
+        };
+        let Some(proposal) = kept.proposal.as_mut().filter(|p| p.roster.is_none()) else {
+            return;
+        };
+        proposal.promised.insert(from, accepted);
+        proposal.held = longest(std::mem::take(&mut proposal.held).into_iter().chain(held));
+        let closing = match proposal.want {
+            Want::Close(node) => Some(node),
+            Want::Begin | Want::Settle => None,
+        };
+        let promised = proposal.promised.keys();
+        let counted = promised.filter(|node| Some(**node) != closing).count();
+        let needed = match closing {
+            Some(_) if alone => 1,
+            _ => majority(nodes.len()),
+        };
+        if counted >= needed {
+            self.choose_roster(turn, &nodes);
+        } else if counted + 1 == needed && !proposal.promised.contains_key(&me) {
+            self.ask_promise(turn, &nodes, me);
+        }
+    }
+
+    /// A majority promised: goes on with what was accepted already, else with what is wanted.
+    fn choose_roster(&mut self, turn: &mut Turn<'_>, nodes: &[NodeId]) {
+        let Some(kept) = self.rosters.kept.get(nodes) else {
+            return;
+        };
+        let Some(proposal) = &kept.proposal else {
+            return;
+        };
+        // What this node accepted itself counts whether its own promise came by or not: else nobody might settle it.
+        let accepted = proposal.promised.values().flatten();
+        let accepted = accepted.chain(&kept.acceptor.accepted);
+        let newest = accepted.max_by_key(|(ballot, _)| *ballot);
+        let roster = match newest {
+            Some((_, roster)) => Some(roster.clone()),
+            None => self.wanted(nodes, &kept.known, proposal).map(Arc::new),
+        };
+        if let Some(kept) = self.rosters.kept.get_mut(nodes) {
+            match (&mut kept.proposal, roster) {
+                (Some(proposal), Some(roster)) => proposal.roster = Some(roster),
+                (proposal, _) => *proposal = None,
+            }
+        }
+        // Should one of them forget its promise, this node can tell.
+        self.store_all_seen(turn);
+        self.ask_accept(turn, nodes);
+    }
+
+    /// The roster that a proposer wants; `None` when that is not to be had.
+    fn wanted(&self, nodes: &[NodeId], known: &Roster, proposal: &Proposal) -> Option<Roster> {
+        let me = self.me.node;
+        let of = match proposal.want {
+            Want::Settle => return None,
+            Want::Begin => me,
+            Want::Close(node) => node,
+        };
+        let same = |((_, origin), _): &(&(ShardId, Origin), &Seq)| origin.node == of;
+        let held = proposal.held.iter().filter(same);
+        let mut ends: Ends = held.map(|(log, end)| (*log, *end)).collect();
+        if self.rules.broken(Mutant::EndOfOneself) {
+            for ((shard, origin), end) in &mut ends {
+                *end = held_to(self, *shard, *origin);
+            }
+        }
+        if proposal.want != Want::Begin {
+            return self.may_close(known, of).then(|| known.closing(of, ends));
+        }
+        // Who begins again names the logs that nobody heard of: some were told that they are not empty.
+        for log in self.open_logs(nodes, me).into_keys() {
+            ends.entry(log).or_insert(0);
+        }
+        let mut opening = known.opening(me, ends);
+        if self.began_after_eviction() && !self.rules.broken(Mutant::EvictedEndsAwaited) {
+            // Rosters outlive an eviction, entries that only this region held do not: sessions would wait for them for ever.
+            opening = opening.shortened(me, |shard, origin| held_to(self, shard, origin));
+        }
+        Some(self.with_own_log(opening))
+    }
+
+    /// The logs that a roster ends and that are not held here up to there, with how far they are.
+    fn lacking(&self, known: &Roster, roster: &Roster) -> Ends {
+        let here = |((shard, origin), end): (&(ShardId, Origin), &Seq)| {
+            let held = held_to(self, *shard, *origin);
+            (held < *end).then_some(((*shard, *origin), held))
+        };
+        roster.new_ends(known).filter_map(here).collect()
+    }
+
+    /// Asks everybody to accept the proposed roster, once the entries up to its ends are here.
+    fn ask_accept(&mut self, turn: &mut Turn<'_>, nodes: &[NodeId]) {
+        let Some(kept) = self.rosters.kept.get(nodes) else {
+            return;
+        };
+        let Some(proposal) = kept.proposal.as_ref().filter(|p| !p.asked) else {
+            return;
+        };
+        let (Some(roster), ballot) = (proposal.roster.clone(), proposal.ballot) else {
+            return;
+        };
+        let held = self.lacking(&kept.known, &roster);
+        if !held.is_empty() {
+            let others = proposal
+                .promised
+                .keys()
+                .filter(|node| **node != self.me.node);
+            for node in others.copied().collect::<Vec<_>>() {
+                let held = held.clone();
+                self.send(turn, node, Message::Roster(Decree::Lacks { held }));
+            }
+            return;
+        }
+        if let Some(kept) = self.rosters.kept.get_mut(nodes)
+            && let Some(proposal) = &mut kept.proposal
+        {
+            proposal.asked = true;
+        }
+        for node in nodes {
+            let roster = roster.clone();
+            let accept = Decree::Accept { ballot, roster };
+            self.send(turn, *node, Message::Roster(accept));
+        }
+    }
+
+    fn on_roster_accept(&mut self, turn: &mut Turn<'_>, asked: Waits) {
+        let nodes = names(&asked.roster);
+        if self.standing != Standing::Voting || !nodes.contains(&self.me.node) {
+            return;
+        }
+        let Some(kept) = self.rosters.kept.get(&nodes) else {
+            return;
+        };
+        let known = kept.known.clone();
+        let (ballot, version) = (asked.ballot, asked.roster.version());
+        if let Err(nack) = kept.acceptor.check(ballot, version, &known) {
+            self.refuse_roster(turn, asked.from, ballot, nack.promised, known);
+            return;
+        }
+        let held = self.lacking(&known, &asked.roster);
+        let whole = held.is_empty();
+        if !whole {
+            self.send(turn, asked.from, Message::Roster(Decree::Lacks { held }));
+        }
+        let accepted_at = (turn.now.monotonic, self.clock.last());
+        let Some(kept) = self.rosters.kept.get_mut(&nodes) else {
+            return;
+        };
+        if !whole {
+            kept.waits = Some(asked);
+            return;
+        }
+        if kept.acceptor.accept(ballot, &asked.roster, &known).is_err() {
+            return;
+        }
+        kept.accepted_at = accepted_at;
+        self.store_acceptor(turn, &nodes);
+        // What was said before did not name this roster: nobody may go on from there.
+        for peer in self.peers.values_mut() {
+            peer.skip_push();
+        }
+        self.send(
+            turn,
+            asked.from,
+            Message::Roster(Decree::Accepted { ballot }),
+        );
+    }
+
+    fn on_roster_accepted(&mut self, turn: &mut Turn<'_>, from: NodeId, ballot: Ballot) {
+        let Some((nodes, kept)) = self.proposing(ballot) else {
+            return;
+        };
+        let Some(proposal) = &mut kept.proposal else {
+            return;
+        };
+        proposal.accepted.insert(from);
+        let chosen = proposal.accepted.len() >= majority(nodes.len());
+        let Some(roster) = proposal.roster.clone().filter(|_| chosen) else {
+            return;
+        };
+        self.learn_roster(turn, &roster);
+        let up = self.peers.iter().filter(|(_, peer)| peer.up);
+        for node in up.map(|(node, _)| *node).collect::<Vec<_>>() {
+            self.send_heartbeat(turn, node);
+        }
+        self.schedule_heartbeats(turn);
+    }
+
+    /// A proposal was refused: others decide, or it is tried again with a higher ballot.
+    fn on_roster_refused(&mut self, turn: &Turn<'_>, ballot: Ballot, promised: Ballot) {
+        let pause = self.random.jitter(Duration::from_millis(ROSTER_TURN_MS));
+        let now = turn.now.monotonic;
+        if let Some((_, kept)) = self.proposing(ballot).filter(|_| promised > ballot) {
+            kept.proposal = None;
+            kept.pause_until = now + pause;
+        }
+    }
+
+    /// Somebody needs what lies behind these prefixes, committed or not.
+    fn on_lacks(&mut self, turn: &mut Turn<'_>, from: NodeId, lacking: &Ends) {
+        let mut budget = PULL_BYTES_MAX;
+        let mut tails = Vec::new();
+        for ((shard, origin), held) in lacking {
+            let log = self
+                .shards
+                .get(shard)
+                .and_then(|held| held.logs.get(origin));
+            let Some(log) = log.filter(|log| log.logged > *held && budget > 0).copied() else {
+                continue;
+            };
+            let run = match read_run(turn, *shard, *origin, held + 1..=log.logged, &mut budget) {
+                Ok(run) => run,
+                Err(damage) => {
+                    self.meet_damage(turn, damage);
+                    return;
+                }
+            };
+            if run.entries.is_empty() {
+                // Dropped: it gets the shard's rows first.
+                continue;
+            }
+            tails.push(Tail {
+                shard: *shard,
+                origin: *origin,
+                term: log.term,
+                first: run.first,
+                entries: run.entries,
+            });
+        }
+        if !tails.is_empty() {
+            self.send(turn, from, Message::Roster(Decree::Tails { tails }));
+        }
+    }
+
+    /// Entries of logs that are to end: whoever accepts their ends has to hold them. They are not acknowledged.
+    fn on_tails(&mut self, turn: &mut Turn<'_>, tails: Vec<Tail>) {
+        let shards: BTreeSet<ShardId> = tails.iter().map(|tail| tail.shard).collect();
+        for tail in tails {
+            let Tail {
+                shard,
+                origin,
+                term,
+                first,
+                mut entries,
+            } = tail;
+            // Nothing behind the end: its writer may go on, and counts who holds that.
+            let wanted = (self.wanted_end(shard, origin) + 1).saturating_sub(first);
+            entries.truncate(usize::try_from(wanted).unwrap_or(usize::MAX));
+            if self.has_ended(shard, origin, term) || entries.is_empty() {
+                continue;
+            }
+            if let Some(held) = self.shards.get_mut(&shard) {
+                held.logs.entry(origin).or_default().term = term;
+            }
+            let run = Run {
+                origin,
+                first,
+                entries,
+            };
+            self.take_run(turn, shard, run, 0);
+        }
+        let sets: BTreeSet<Vec<NodeId>> = shards
+            .into_iter()
+            .map(|shard| self.region_replicas(shard).to_vec())
+            .collect();
+        for nodes in sets {
+            self.ask_accept(turn, &nodes);
+            let kept = self.rosters.kept.get_mut(&nodes);
+            if let Some(waits) = kept.and_then(|kept| kept.waits.take()) {
+                self.on_roster_accept(turn, waits);
+            }
+        }
+    }
+
+    /// Where the rosters that wait for entries end a log; 0 where none does.
+    fn wanted_end(&self, shard: ShardId, origin: Origin) -> Seq {
+        let Some(kept) = self.rosters.kept.get(self.region_replicas(shard)) else {
+            return 0;
+        };
+        let proposed = kept.proposal.as_ref().and_then(|p| p.roster.as_ref());
+        let waits = kept.waits.as_ref().map(|waits| &waits.roster);
+        let ends = proposed.into_iter().chain(waits);
+        let ends = ends.filter_map(|roster| roster.ends().get(&(shard, origin)));
+        ends.copied().max().unwrap_or(0)
+    }
+
+    /// Whether a log of this region has ended, as far as is known here.
+    fn has_ended(&self, shard: ShardId, origin: Origin, term: Version) -> bool {
+        self.shards.get(&shard).is_none_or(|held| {
+            let roster = held.rosters.get(&self.me.region);
+            held.ends.contains_key(&origin)
+                || roster.is_some_and(|roster| roster.has_ended(origin.node, term))
+        })
+    }
+}

@@ -1,0 +1,450 @@
+//! A shard's rows as they are, for a replica that lacks entries which the logs do not hold any more.
+//!
+//! A log's entries are dropped when every replica holds them, or when too many are kept for one that does not.
+//! What they did is in the rows, and rows are joins. So a replica that asks for dropped entries gets all rows, page by
+//! page, and joins them to its own: whatever else it holds or learns meanwhile is not lost. Each page names how far its
+//! sender has applied every log. When the last page is there, the replica has applied every log as far as the least of those: it
+//! goes on from there with entries.
+//!
+//! Pages come from one peer as long as that one sends them: another one might have applied less of just the log that is
+//! missing. How far it came is written with each page: a restart goes on behind the last one. Until the last page is
+//! there nothing is claimed of the logs, so nobody counts on what came already. All others are asked for entries
+//! meanwhile, as ever.
+//!
+//! Rows of one partition key come in one page where they fit into one, so that who reads meanwhile is not shown a part of
+//! what was written in one piece (`atomic`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::clock::Hlc;
+use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::effect::Note;
+use crate::key::{NodeId, Row, ShardId, partition_prefix};
+use crate::layout;
+use crate::limits::{SNAPSHOT_PAGE_MS, SNAPSHOT_ROW_BYTES};
+use crate::message::{End, Message, Snapshot};
+use crate::port::{Damaged, Family, Reader};
+use crate::record::Record;
+use crate::rules::Mutant;
+use crate::version::{Origin, Seq};
+
+use crate::replica::membership::start::read_named;
+use crate::replica::peer::Purpose;
+use crate::replica::shard::{LogState, Shard};
+use crate::replica::turn::Turn;
+use crate::replica::upkeep::deleted::ends;
+use crate::replica::{Replica, Standing};
+
+/// How far a snapshot of a shard came.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Progress {
+    /// Who sent the last page, and when it came; not known after a restart.
+    from: Option<(NodeId, Duration)>,
+    /// The key of the last row that is here.
+    pub(crate) after: Bytes,
+    /// What all senders so far had applied.
+    pub(crate) ends: BTreeMap<Origin, (Seq, Hlc)>,
+    /// Up to when all senders so far had retired deleted rows.
+    retired: Hlc,
+}
+
+impl Progress {
+    /// Keeps of each log what this sender has applied, too.
+    fn meet(&mut self, ends: &[End]) {
+        let theirs = ends_of(ends);
+        self.ends.retain(|origin, end| {
+            let other = theirs.get(origin);
+            *end = other.map_or(*end, |other| (*end).min(*other));
+            other.is_some()
+        });
+    }
+}
+
+/// No log comes near it: what a peer says beyond that is nonsense, and would not leave room for another entry.
+const SEQ_MAX: Seq = Seq::MAX / 2;
+
+fn ends_of(ends: &[End]) -> BTreeMap<Origin, (Seq, Hlc)> {
+    let ends = ends.iter().filter(|end| end.seq < SEQ_MAX);
+    ends.map(|end| (end.origin, (end.seq, end.hlc))).collect()
+}
+
+impl Encode for Progress {
+    fn encode(&self, out: &mut Encoder) {
+        out.bytes(&self.after);
+        out.put(&self.retired);
+        for (origin, (seq, hlc)) in &self.ends {
+            out.put(origin);
+            out.number(*seq);
+            out.put(hlc);
+        }
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Progress> {
+        let (after, retired) = (input.bytes("row")?, input.get()?);
+        let mut ends = BTreeMap::new();
+        while !input.is_empty() {
+            ends.insert(input.get()?, (input.number("seq")?, input.get()?));
+        }
+        Ok(Progress {
+            from: None,
+            after,
+            ends,
+            retired,
+        })
+    }
+}
+
+/// Snapshots are sent.
+impl Replica {
+    /// Whether a peer lacks entries of a shard that its log does not hold any more.
+    pub(crate) fn lacks_dropped(&self, shard: ShardId, have: &BTreeMap<Origin, Seq>) -> bool {
+        let held = self.shards.get(&shard);
+        let lacks = |(origin, log): (&Origin, &LogState)| {
+            have.get(origin).copied().unwrap_or(0) < log.dropped
+        };
+        held.is_some_and(|held| held.logs.iter().any(lacks))
+    }
+
+    /// Sends a page of a shard's rows: those behind `after`.
+    pub(crate) fn send_snapshot(
+        &mut self,
+        turn: &mut Turn<'_>,
+        to: NodeId,
+        shard: ShardId,
+        after: Bytes,
+    ) {
+        let room = self.retention.page_bytes;
+        let whole = !self.rules.broken(Mutant::SnapshotCutsKeys);
+        let (records, more) = match read_page(turn, Family::Data, shard, &after, room, whole) {
+            Ok(page) => page,
+            Err(damage) => {
+                self.meet_damage(turn, damage);
+                return;
+            }
+        };
+        let row = |(key, record)| Some((Row::from_bytes(key)?, record));
+        let rows = records.into_iter().filter_map(row).collect();
+        let held = self.shards.get(&shard);
+        let ends = held.map_or_else(Vec::new, Shard::applied_ends);
+        let retired = held.map_or(Hlc::ZERO, |held| held.forgotten.retired);
+        let page = Snapshot {
+            shard,
+            after,
+            rows,
+            ends,
+            more,
+            retired,
+        };
+        self.send(turn, to, Message::Snapshot(page));
+    }
+}
+
+/// The records of a shard behind `after`: about `room` bytes, at least one; and whether there are more. Of a family whose keys
+/// begin with rows. Those of one partition key stay together if it is `whole` and they are no more than that.
+pub(crate) fn read_page(
+    turn: &Turn<'_>,
+    family: Family,
+    shard: ShardId,
+    after: &Bytes,
+    mut room: usize,
+    whole: bool,
+) -> Result<(Vec<(Bytes, Bytes)>, bool), Damaged> {
+    let Some((from, to)) = range_behind(shard, after) else {
+        return Ok((Vec::new(), false));
+    };
+    let (mut records, mut more): (Vec<(Bytes, Bytes)>, _) = (Vec::new(), false);
+    // Where the rows of the newest partition key begin, and what may still come to end with all of them.
+    let (mut key_from, mut spare) = (0, room);
+    turn.scan(family, (&from, &to), &mut |key, value| {
+        let bytes = key.len() + value.len();
+        let goes_on = |(last, _): &(Bytes, Bytes)| partition_prefix(last) == partition_prefix(key);
+        if !records.last().is_some_and(goes_on) {
+            key_from = records.len();
+        }
+        if room == 0 {
+            let within = whole && key_from < records.len();
+            if !within || bytes > spare {
+                more = true;
+                // The next page has them all, unless they are too many for any.
+                if within && key_from > 0 {
+                    records.truncate(key_from);
+                }
+                return ControlFlow::Break(());
+            }
+            spare -= bytes;
+        }
+        room = room.saturating_sub(bytes);
+        records.push((Bytes::copy_from_slice(key), value));
+        ControlFlow::Continue(())
+    })?;
+    Ok((records, more))
+}
+
+/// The storage keys of a shard behind `after`; of all when that is empty.
+pub(crate) fn range_behind(shard: ShardId, after: &Bytes) -> Option<(Bytes, Bytes)> {
+    let from = match after.is_empty() {
+        true => shard.prefix().to_vec(),
+        // The least key behind that one.
+        false => [&after[..], &[0]].concat(),
+    };
+    Some((from.into(), Bytes::copy_from_slice(&shard.end()?)))
+}
+
+/// Snapshots are received.
+impl Replica {
+    /// Takes up how far snapshots came in an earlier start.
+    pub(crate) fn restore_snapshots(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
+        read_named::<Progress>(reader, layout::SNAPSHOT, |key, progress| {
+            let held = layout::snapshot_of(key).and_then(|shard| self.shards.get_mut(&shard));
+            if let Some(held) = held {
+                held.snapshot = Some(progress);
+            }
+        })
+    }
+
+    /// Behind which row a peer's next page of a shard is to begin; `None` when another one sends them.
+    pub(crate) fn page_wanted(
+        &self,
+        turn: &Turn<'_>,
+        shard: ShardId,
+        peer: NodeId,
+    ) -> Option<Bytes> {
+        let progress = self
+            .shards
+            .get(&shard)
+            .and_then(|held| held.snapshot.as_ref());
+        let Some(progress) = progress else {
+            return Some(Bytes::new());
+        };
+        let now = turn.now.monotonic;
+        let patience = Duration::from_millis(SNAPSHOT_PAGE_MS);
+        let other = progress.from.filter(|(from, at)| {
+            let answers = self.peers.get(from).is_some_and(|peer| peer.reachable(now));
+            *from != peer && answers && now < *at + patience
+        });
+        other.is_none().then(|| progress.after.clone())
+    }
+
+    /// A page of rows.
+    pub(crate) fn on_snapshot(&mut self, turn: &mut Turn<'_>, from: NodeId, page: Snapshot) {
+        let shard = page.shard;
+        let asked = self
+            .peers
+            .get_mut(&from)
+            .and_then(|peer| peer.end_pull(shard, turn.now.monotonic));
+        // One that was given up, since it took so long, is as good.
+        let purpose = asked.unwrap_or(Purpose::Repair);
+        let Some(held) = self.shards.get(&shard) else {
+            return;
+        };
+        let expected = held.snapshot.as_ref().map(|progress| &progress.after);
+        if expected.unwrap_or(&Bytes::new()) != &page.after || page.retired < held.forgotten.gone {
+            // Somebody else's page was there first, or this one was read when its sender still held what is forgotten here.
+            return;
+        }
+        let news = page.retired > held.forgotten.retired;
+        let mut progress = match held.snapshot.clone() {
+            Some(progress) => progress,
+            None => {
+                turn.note(Note::SnapshotBegun);
+                Progress {
+                    from: None,
+                    after: Bytes::new(),
+                    ends: ends_of(&page.ends),
+                    retired: page.retired,
+                }
+            }
+        };
+        match self.rules.broken(Mutant::SnapshotEndsLate) {
+            true => progress.ends = ends_of(&page.ends),
+            false => progress.meet(&page.ends),
+        }
+        progress.from = Some((from, turn.now.monotonic));
+        progress.retired = progress.retired.min(page.retired);
+        let unfinished = news.then(|| self.delete_forgotten(turn, &page)).flatten();
+        for (row, record) in page.rows {
+            let Ok(record) = Record::from_record(&record) else {
+                // A newer format, or damage on the way: what follows can not be counted on either.
+                turn.note(Note::DamageMet);
+                return;
+            };
+            if let Err(damage) = self.join_row(turn, &row, record, page.retired) {
+                // The own row. It is refilled another way.
+                self.meet_damage(turn, damage);
+            }
+            progress.after = row.as_bytes().clone();
+        }
+        if page.more || unfinished.is_some() {
+            // Rows behind an unfinished deletion come once more, and a join does no harm twice.
+            progress.after = unfinished.unwrap_or(progress.after);
+            turn.store(Family::Meta, layout::snapshot(shard), &progress);
+            self.keep_progress(shard, progress);
+            return self.pull(turn, from, shard, purpose);
+        }
+        turn.note(Note::SnapshotTaken);
+        self.forget_snapshot(turn, shard);
+        self.take_retired(turn, shard, progress.retired);
+        let before = self.applied_in(shard);
+        self.reach_ends(turn, shard, &progress.ends);
+        self.progressed(turn, shard);
+        // One that brought nothing would bring nothing again: the next exchange tries.
+        match self.applied_in(shard) > before {
+            true => self.pull(turn, from, shard, purpose),
+            false => self.ask_others(turn, shard),
+        }
+    }
+
+    /// Entries came. If they brought all that a snapshot under way was to bring, the rest of it is not needed.
+    pub(crate) fn end_needless_snapshot(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+        // A node that lost data also has to learn what the sender has retired, which no entry tells: else it is never readmitted.
+        let awaits_pages = self.standing == Standing::Lost
+            && !self.rules.broken(Mutant::RetiredNotAwaited)
+            && self.page_wanted(turn, shard, self.me.node).is_none();
+        let needless = self.shards.get(&shard).is_some_and(|held| {
+            let reached = |(origin, (seq, _)): (&Origin, &(Seq, Hlc))| held.has(*origin, *seq);
+            held.snapshot.as_ref().is_some_and(|it| {
+                it.ends.iter().all(reached)
+                    && !(awaits_pages && it.retired > held.forgotten.retired)
+            })
+        });
+        if needless {
+            self.forget_snapshot(turn, shard);
+        }
+    }
+
+    fn forget_snapshot(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+        let held = self.shards.get_mut(&shard);
+        if held.and_then(|held| held.snapshot.take()).is_some() {
+            turn.delete(Family::Meta, layout::snapshot(shard));
+        }
+    }
+
+    fn keep_progress(&mut self, shard: ShardId, progress: Progress) {
+        if let Some(held) = self.shards.get_mut(&shard) {
+            held.snapshot = Some(progress);
+        }
+    }
+
+    /// Joins another replica's row to the own one; `true` when that changed its state. What its sender had applied before it
+    /// retired rows, `retired`, it knows better: the own row may be what it has forgotten since.
+    pub(crate) fn join_row(
+        &mut self,
+        turn: &mut Turn<'_>,
+        row: &Row,
+        theirs: Record,
+        retired: Hlc,
+    ) -> Result<bool, Damaged> {
+        let chosen = theirs.chosen;
+        let before = self.record(turn, row)?;
+        let joined = match before.clone() {
+            // Whatever was written since wins over what is about to be forgotten.
+            Some(mine) if theirs.retired && mine.touched.newest() > retired => mine,
+            // Who writes on top of what is retired here has a later clock. This is the same deletion, which its sender has not
+            // retired yet, or what a disk lost the deletion of.
+            Some(mine) if mine.retired && theirs.touched.newest() <= mine.touched.newest() => mine,
+            Some(mine) if !mine.retired && mine.touched.newest() > retired => {
+                self.keep_loser(turn, row, &mine.state, &theirs.state);
+                let mut joined = mine;
+                joined.join(theirs);
+                joined
+            }
+            _ => theirs,
+        };
+        self.unsettled.settle(row, chosen);
+        if let Some(since) = ends(&joined) {
+            self.note_deleted(row.shard(), since);
+        }
+        if before.as_ref() != Some(&joined) {
+            turn.store(Family::Data, row.as_bytes().clone(), &joined);
+        }
+        Ok(before.is_none_or(|before| before.state != joined.state))
+    }
+
+    /// Deletes own rows that a page would hold if its sender had not forgotten them. There may be millions between two of its rows:
+    /// where it stops early, it returns the last one that it looked at.
+    fn delete_forgotten(&mut self, turn: &mut Turn<'_>, page: &Snapshot) -> Option<Bytes> {
+        let (from, end) = range_behind(page.shard, &page.after)?;
+        let last = page.rows.last().filter(|_| page.more);
+        let to = last.map_or(end, |(row, _)| row.as_bytes().clone());
+        let held: BTreeSet<&Bytes> = page.rows.iter().map(|(row, _)| row.as_bytes()).collect();
+        let mut room = held.len()
+            + self
+                .retention
+                .page_bytes
+                .div_ceil(SNAPSHOT_ROW_BYTES)
+                .max(1);
+        let (mut forgotten, mut looked_at, mut is_unfinished) = (Vec::new(), None, false);
+        let scanned = turn.scan(Family::Data, (&from, &to), &mut |key, value| {
+            if room == 0 {
+                is_unfinished = true;
+                return ControlFlow::Break(());
+            }
+            room -= 1;
+            let key = looked_at.insert(Bytes::copy_from_slice(key)).clone();
+            let old = |record: Record| record.touched.newest() <= page.retired;
+            if !held.contains(&key) && Record::from_record(&value).is_ok_and(old) {
+                forgotten.push(key);
+            }
+            ControlFlow::Continue(())
+        });
+        if let Err(damage) = scanned {
+            self.meet_damage(turn, damage);
+        }
+        for key in forgotten {
+            turn.delete(Family::Data, key);
+        }
+        looked_at.filter(|_| is_unfinished)
+    }
+
+    /// All rows are here: what their senders had forgotten is forgotten here, too.
+    fn take_retired(&mut self, turn: &mut Turn<'_>, shard: ShardId, retired: Hlc) {
+        if let Some(mut forgotten) = self.shards.get(&shard).map(|held| held.forgotten) {
+            forgotten.retired = forgotten.retired.max(retired);
+            self.keep_forgotten(turn, shard, forgotten);
+        }
+    }
+
+    /// All rows are here: every log counts as applied so far.
+    fn reach_ends(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        ends: &BTreeMap<Origin, (Seq, Hlc)>,
+    ) {
+        for (origin, (seq, hlc)) in ends {
+            let log = self
+                .shards
+                .get(&shard)
+                .and_then(|held| held.logs.get(origin));
+            let log = log.copied().unwrap_or_default();
+            if log.applied >= *seq {
+                continue;
+            }
+            if origin.node == self.me.node {
+                if log.logged < *seq {
+                    self.meet_own_entries(turn, shard, *origin);
+                }
+                // Others hold more of an own log than was known here: it is committed.
+                match self.may_be_void(shard, *origin) {
+                    true => drop(self.take_uncommitted(shard, *origin, *seq)),
+                    false => self.commit_own(turn, shard, *origin, (*seq).min(log.logged)),
+                }
+            }
+            let Some(held) = self.shards.get_mut(&shard) else {
+                return;
+            };
+            let log = held.logs.entry(*origin).or_default();
+            if log.applied < *seq {
+                log.applied = *seq;
+                log.logged = log.logged.max(*seq);
+                log.hlc = log.hlc.max(*hlc);
+                self.drop_entries(turn, shard, *origin, *seq);
+                self.acknowledge(turn, shard, *origin);
+            }
+            let _ = self.take_clock(*hlc);
+        }
+    }
+}

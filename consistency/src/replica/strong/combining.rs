@@ -1,0 +1,486 @@
+//! Contended rows: coordinators that get into each other's way let one of them propose for all.
+//!
+//! A coordinator whose proposal is refused by the ballot of another one hands its group to that *owner* of the row
+//! instead of fighting for it; the owner combines what it was handed with its own group under its next ballot, and tells
+//! what was chosen. The asker logs the value in its own region and answers, as if it had proposed itself. So a row that
+//! all regions write to has one proposer, every ballot serves all who wait, and nobody starves.
+//!
+//! Only who proposes is decided here, so a wrong guess costs time and nothing else: the group keeps its name, and
+//! whoever proposes it, it takes effect once ([`crate::register::errand`]). An owner that does not answer in time is
+//! given up and the group prepared here.
+//!
+//! Who yields: the one whose proposal was refused, unless it is much nearer to its quorum than the owner. Who has been
+//! handed groups yields only to an owner that ranks before it, and gives them back: their coordinators hand them to that
+//! one. So of two owners that meet one gives way, and a group travels towards the first in rank only.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::clock::Hlc;
+use crate::effect::Note;
+use crate::key::{NodeId, Row};
+use crate::limits::{
+    COMBINE_BYTES_MAX, DELEGATE_BYTES_MAX, GROUP_OPERATIONS_MAX, GROUPS_AWAY_MAX, HANDED_FOR_MS,
+    HANDED_MAX, OWNER_ASKED_MAX, OWNER_ATTEMPTS_MAX, OWNER_KEPT_MS, OWNER_RANK_MS, OWNERS_MAX,
+};
+use crate::message::{Message, Vote};
+use crate::register::{Combined, Errand, Executed};
+use crate::request::Path;
+use crate::rules::Mutant;
+use crate::version::Ballot;
+
+use crate::replica::strong::acceptor::unreported;
+use crate::replica::strong::delegation::bytes_of;
+use crate::replica::strong::group::{Coordinator, Group, Phase, Proposal};
+use crate::replica::turn::Turn;
+use crate::replica::{Replica, Timer};
+
+/// A group that another coordinator handed over.
+#[derive(Clone, Debug)]
+pub(crate) struct Handed {
+    pub(crate) from: NodeId,
+    /// Its conversation about it: the newest, should it have asked again.
+    vote: Vote,
+    pub(crate) errand: Errand,
+    /// Round trips that the group it joined had made before.
+    pub(crate) joined: u8,
+    /// Then it is dropped: its coordinator proposes it itself, or has given it up.
+    pub(crate) until: Duration,
+}
+
+/// Whose ballots won which row a moment ago.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Owners {
+    rows: BTreeMap<Row, (NodeId, Duration)>,
+}
+
+impl Owners {
+    fn of(&self, row: &Row, now: Duration) -> Option<NodeId> {
+        let (owner, until) = self.rows.get(row)?;
+        (now < *until).then_some(*owner)
+    }
+
+    fn keep(&mut self, row: &Row, owner: NodeId, now: Duration) {
+        if self.rows.len() >= OWNERS_MAX {
+            self.rows.retain(|_, (_, until)| now < *until);
+        }
+        // Forgotten is only where to ask first.
+        if self.rows.len() < OWNERS_MAX || self.rows.contains_key(row) {
+            let until = now + Duration::from_millis(OWNER_KEPT_MS);
+            self.rows.insert(row.clone(), (owner, until));
+        }
+    }
+
+    fn forget(&mut self, row: &Row) {
+        self.rows.remove(row);
+    }
+}
+
+impl Replica {
+    /// Whether the row's group, refused by this ballot, goes to the ballot's owner from now on.
+    pub(crate) fn yields(&mut self, turn: &mut Turn<'_>, row: &Row, promised: Ballot) -> bool {
+        let now = turn.now.monotonic;
+        let owner = promised.origin.node;
+        if !self.suits_as_owner(now, owner) {
+            return false;
+        }
+        let combines = |group: &Group| !group.handed.is_empty();
+        if self.group(row).is_some_and(combines) {
+            if !self.ranks_before(now, owner) {
+                return false;
+            }
+            self.hand_back(turn, row, promised);
+        }
+        let Some(group) = self.group_mut(row) else {
+            return false;
+        };
+        // It is alive: should it have been asked before, its answer was late.
+        group.combiners.retain(|asked| *asked != owner);
+        self.owners.keep(row, owner, now);
+        true
+    }
+
+    /// Whether groups may be handed to this node: it answers and votes, and is not much farther from its quorum than this
+    /// node is from its own.
+    fn suits_as_owner(&self, now: Duration, owner: NodeId) -> bool {
+        let Some(peer) = self.peers.get(&owner) else {
+            return false;
+        };
+        let own = self.regions_round_trip(now);
+        let near = |theirs| own.is_none_or(|own| theirs <= own * 5 / 4);
+        let near = peer.quorum.is_some_and(near);
+        peer.is_voting(now) && near && self.may_delegate()
+    }
+
+    /// Whether an owner ranks before this node: nearer to its quorum, or as near and of a lower number. All nodes see
+    /// nearly the same order, so two owners never yield to each other for long.
+    pub(crate) fn ranks_before(&self, now: Duration, owner: NodeId) -> bool {
+        let near = |quorum: Duration| quorum.as_millis() / OWNER_RANK_MS;
+        let theirs = self.peers.get(&owner).and_then(|peer| peer.quorum);
+        let theirs = theirs.map(|quorum| (near(quorum), owner));
+        let own = self.regions_round_trip(now);
+        let own = own.map(|quorum| (near(quorum), self.me.node));
+        theirs.is_some_and(|theirs| own.is_none_or(|own| theirs < own))
+    }
+
+    /// Whether this node, refused by this ballot, tries again at once: others wait for its group, and the ballot's owner
+    /// gives way when it is refused in turn.
+    pub(crate) fn goes_first(&self, now: Duration, row: &Row, promised: Ballot) -> bool {
+        let combines = |group: &Group| !group.handed.is_empty();
+        let attempts = self.coordinators.get(row).map_or(0, |it| it.attempts);
+        self.group(row).is_some_and(combines)
+            && attempts < OWNER_ATTEMPTS_MAX
+            && !self.ranks_before(now, promised.origin.node)
+    }
+
+    /// Gives back what others handed over: the owner of this ballot had better propose it.
+    fn hand_back(&mut self, turn: &mut Turn<'_>, row: &Row, promised: Ballot) {
+        let Some(coordinator) = self.coordinators.get_mut(row) else {
+            return;
+        };
+        let mut handed = std::mem::take(&mut coordinator.handed);
+        if let Some(group) = &mut coordinator.group {
+            handed.append(&mut group.handed);
+        }
+        for Handed { from, vote, .. } in handed {
+            let ballot = Ballot::ZERO;
+            let message = Message::Nack {
+                vote,
+                ballot,
+                promised,
+            };
+            self.send(turn, from, message);
+        }
+    }
+
+    /// The owner gives a group back: it goes to whose ballot this is. Whether the conversation was with an owner.
+    pub(crate) fn on_handed_back(
+        &mut self,
+        turn: &mut Turn<'_>,
+        vote: &Vote,
+        promised: Ballot,
+    ) -> bool {
+        let (now, row) = (turn.now.monotonic, &vote.row);
+        let coordinator = self.coordinators.get_mut(row);
+        let same = |group: &Group| group.round == vote.round;
+        let Some(group) = coordinator.and_then(|c| c.take_away(same)) else {
+            return false;
+        };
+        self.proposals.remove(&vote.round);
+        let _ = self.clock.adopt(Hlc(promised.n));
+        match promised.origin.node == self.me.node {
+            true => self.owners.forget(row),
+            false => self.owners.keep(row, promised.origin.node, now),
+        }
+        if let Some(coordinator) = self.coordinators.get_mut(row) {
+            coordinator.back.push_back(group);
+        }
+        self.next_group(turn, row);
+        true
+    }
+
+    /// Hands the row's group, which somebody waits for, to the row's owner, if it has one; whether it did.
+    pub(crate) fn begin_combining(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
+        let now = turn.now.monotonic;
+        // Whoever gave up meanwhile was told that nothing was applied.
+        self.prune_group(row);
+        let (Some(owner), Some(group)) = (self.owners.of(row, now), self.group(row)) else {
+            return false;
+        };
+        let stays = !group.handed.is_empty()
+            || group.combiners.contains(&owner)
+            || group.operations.is_empty();
+        if stays || !self.suits_as_owner(now, owner) {
+            return false;
+        }
+        let Some((errand, bytes)) = self.what_to_hand_over(turn, row, group) else {
+            return false;
+        };
+        let Some(peer) = self.peers.get(&owner) else {
+            return false;
+        };
+        let (there, far) = (peer.round_trip(), peer.region != self.me.region);
+        let quorum = peer.quorum.unwrap_or_default();
+        let patience = self.owner_patience(now, (row, owner), bytes);
+        let Some(group) = self.group_mut(row) else {
+            return false;
+        };
+        group.combiners.push(owner);
+        group.phase = Phase::Combine(owner);
+        group.round_trips = group.round_trips.saturating_add(u8::from(far));
+        self.fix_group(row);
+        let round = self.next_round_within(turn, row, patience);
+        let vote = self.vote(row, round);
+        self.send(turn, owner, Message::Combine { vote, errand });
+        if let Some(coordinator) = self.coordinators.get_mut(row) {
+            let group = coordinator.group.take();
+            coordinator.away.extend(group);
+            coordinator.paced_until = now + (there + quorum) / GROUPS_AWAY_MAX as u32;
+            let wake = coordinator.paced_until;
+            self.set_timer(wake, Timer::Retry(row.clone()));
+        }
+        self.next_group(turn, row);
+        true
+    }
+
+    /// How long an owner may take: there and back, the ballot under way and the next one.
+    fn owner_patience(
+        &self,
+        now: Duration,
+        (row, owner): (&Row, NodeId),
+        bytes: usize,
+    ) -> Duration {
+        let delegated = bytes < DELEGATE_BYTES_MAX / 2 && !self.ways(now, row.shard()).is_empty();
+        let ballots = if delegated { 2 } else { 4 };
+        let peer = self.peers.get(&owner);
+        let there = peer.map_or(Duration::ZERO, |peer| peer.round_trip());
+        let quorum = peer.and_then(|peer| peer.quorum).unwrap_or_default();
+        Replica::late_after(there + ballots * quorum)
+    }
+
+    /// The time of a conversation with a row's owner is over. One that answers otherwise may not have had its turn yet: it
+    /// is asked again, since whoever goes on without it gets in its way. Whether it was.
+    pub(crate) fn ask_owner_again(&mut self, turn: &mut Turn<'_>, row: &Row, round: u64) -> bool {
+        let now = turn.now.monotonic;
+        let away = self.coordinators.get(row).map(|it| &it.away);
+        let Some(group) = away.and_then(|away| away.iter().find(|it| it.round == round)) else {
+            return false;
+        };
+        let Phase::Combine(owner) = group.phase else {
+            return false;
+        };
+        let asked = group.combiners.iter().filter(|it| **it == owner).count();
+        let waits = group.jobs.iter().any(|id| self.jobs.contains_key(id));
+        if !waits || asked >= OWNER_ASKED_MAX || !self.suits_as_owner(now, owner) {
+            return false;
+        }
+        let Some((errand, bytes)) = self.what_to_hand_over(turn, row, group) else {
+            return false;
+        };
+        let patience = self.owner_patience(now, (row, owner), bytes);
+        self.set_timer(now + patience, Timer::Attempt(row.clone(), round));
+        let away = self.coordinators.get_mut(row).map(|it| &mut it.away);
+        let group = away.and_then(|away| away.iter_mut().find(|it| it.round == round));
+        if let Some(group) = group {
+            group.combiners.push(owner);
+        }
+        let vote = self.vote(row, round);
+        self.send(turn, owner, Message::Combine { vote, errand });
+        true
+    }
+
+    /// A group with what this node has applied of the row, and its bytes. `None` when the record is damaged, or it is too
+    /// much to send.
+    fn what_to_hand_over(
+        &self,
+        turn: &Turn<'_>,
+        row: &Row,
+        group: &Group,
+    ) -> Option<(Errand, usize)> {
+        let (slot, record) = self.load_row(turn, row).ok()?;
+        let errand = Errand {
+            eventual: unreported(record, &slot),
+            ..self.own_errand(row, group)
+        };
+        let bytes = bytes_of(&errand);
+        (bytes <= COMBINE_BYTES_MAX).then_some((errand, bytes))
+    }
+
+    /// A peer hands its group over: it goes out with the next ballot.
+    pub(crate) fn on_combine(
+        &mut self,
+        turn: &mut Turn<'_>,
+        from: NodeId,
+        vote: Vote,
+        errand: Errand,
+    ) {
+        let honest = errand.operations.len() <= GROUP_OPERATIONS_MAX;
+        if !honest || errand.proposer.node != from {
+            return;
+        }
+        if !self.quorum_reachable(turn.now.monotonic, vote.row.shard()) {
+            // The asker, who may reach one, proposes it when this node does not answer.
+            return;
+        }
+        let row = vote.row.clone();
+        let coordinator = self.coordinators.entry(row.clone()).or_default();
+        let handed = Handed {
+            from,
+            vote,
+            errand,
+            joined: 0,
+            until: turn.now.monotonic + Duration::from_millis(HANDED_FOR_MS),
+        };
+        let group = coordinator.group.as_mut();
+        let known = group.and_then(|group| group.known(&handed));
+        if let Some(known) = known {
+            // It asked again about a group that is under way.
+            (known.vote, known.until) = (handed.vote, handed.until);
+            return;
+        }
+        let number = handed.errand.group;
+        coordinator
+            .handed
+            .retain(|other| other.from != from || other.errand.group != number);
+        if coordinator.handed.len() < HANDED_MAX {
+            coordinator.handed.push(handed);
+        }
+        // Its own group may be away, too: each proposes the other's.
+        self.next_group(turn, &row);
+    }
+
+    /// A ballot is chosen: tells those whose groups it carried.
+    pub(crate) fn answer_handed(
+        &mut self,
+        turn: &mut Turn<'_>,
+        row: &Row,
+        group: &Group,
+        proposal: &Proposal,
+    ) {
+        if group.handed.is_empty() {
+            return;
+        }
+        // The votes are used up here, whoever logs the outcome.
+        self.store_all_seen(turn);
+        // Who hands its own groups to somebody else is no owner.
+        let owner = self.owners.of(row, turn.now.monotonic).is_none();
+        let coordinator = self.coordinators.get(row);
+        let others = |node: NodeId| {
+            let waits = coordinator.is_some_and(|c| c.is_wanted_beside(node));
+            let beside = group.handed.iter().any(|handed| handed.from != node);
+            waits || beside || !group.jobs.is_empty()
+        };
+        let busy: Vec<bool> = group
+            .handed
+            .iter()
+            .map(|it| owner && others(it.from))
+            .collect();
+        let mut outcomes = proposal
+            .outcomes
+            .iter()
+            .skip(group.operations.len())
+            .cloned();
+        for (handed, busy) in group.handed.iter().zip(busy) {
+            turn.note(Note::Combined);
+            let count = handed.errand.operations.len();
+            let combined = Combined {
+                executed: Executed {
+                    value: proposal.value.clone(),
+                    outcomes: outcomes.by_ref().take(count).collect(),
+                    absorbed: proposal.absorbed,
+                    recalled: false,
+                    moment: proposal.moment,
+                },
+                voters: proposal.votes.nodes().iter().copied().collect(),
+                round_trips: group.round_trips.saturating_sub(handed.joined),
+                busy,
+            };
+            let answer = Message::Combined {
+                vote: handed.vote.clone(),
+                ballot: proposal.ballot,
+                combined,
+            };
+            self.send(turn, handed.from, answer);
+        }
+    }
+
+    /// The owner combined a group of the row, and it is chosen.
+    pub(crate) fn on_combined(
+        &mut self,
+        turn: &mut Turn<'_>,
+        from: NodeId,
+        vote: &Vote,
+        ballot: Ballot,
+        combined: Combined,
+    ) {
+        let (now, row) = (turn.now.monotonic, &vote.row);
+        let Combined {
+            executed,
+            voters,
+            round_trips,
+            busy,
+        } = combined;
+        let Some(coordinator) = self.coordinators.get_mut(row) else {
+            return;
+        };
+        let asked = |group: &Group| {
+            let to = matches!(group.phase, Phase::Combine(owner) if owner == from);
+            let all = executed.outcomes.len() == group.operations.len();
+            to && all && group.round == vote.round
+        };
+        let Some(mut group) = coordinator.take_away(asked) else {
+            return;
+        };
+        group.round_trips = group.round_trips.saturating_add(round_trips);
+        group.phase = Phase::Accept(Proposal {
+            ballot,
+            value: executed.value,
+            outcomes: executed.outcomes,
+            votes: voters.into_iter().collect(),
+            absorbed: executed.absorbed,
+            moment: executed.moment,
+            path: Path::Combined,
+            along: None,
+        });
+        match busy {
+            true => self.owners.keep(row, from, now),
+            false => self.owners.forget(row),
+        }
+        self.conclude(turn, row, &group);
+        self.next_group(turn, row);
+    }
+
+    /// The time of a conversation with a row's owner is over: the group is proposed here. Whether it was one.
+    pub(crate) fn take_back(&mut self, turn: &mut Turn<'_>, row: &Row, round: u64) -> bool {
+        let coordinator = self.coordinators.get_mut(row);
+        let same = |group: &Group| group.round == round;
+        let Some(mut group) = coordinator.and_then(|c| c.take_away(same)) else {
+            return false;
+        };
+        self.proposals.remove(&round);
+        self.owners.forget(row);
+        group.refused = true;
+        if let Some(coordinator) = self.coordinators.get_mut(row) {
+            coordinator.back.push_back(group);
+        }
+        self.next_group(turn, row);
+        true
+    }
+
+    /// What a row's coordinator handed to a node, or to anybody, is proposed here.
+    pub(crate) fn take_back_all(&mut self, turn: &mut Turn<'_>, row: &Row, from: Option<NodeId>) {
+        let Some(coordinator) = self.coordinators.get(row) else {
+            return;
+        };
+        let handed = |group: &&Group| match group.phase {
+            Phase::Combine(owner) => from.is_none_or(|node| node == owner),
+            _ => false,
+        };
+        let away = coordinator.away.iter().filter(handed);
+        for round in away.map(|group| group.round).collect::<Vec<u64>>() {
+            self.take_back(turn, row, round);
+        }
+    }
+
+    /// A node does not answer any more: what was handed to it is proposed here.
+    pub(crate) fn take_back_combined(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+        let some = |(_, coordinator): &(&Row, &Coordinator)| !coordinator.away.is_empty();
+        let rows = self.coordinators.iter().filter(some);
+        for row in rows.map(|(row, _)| row.clone()).collect::<Vec<Row>>() {
+            self.take_back_all(turn, &row, Some(node));
+        }
+    }
+
+    /// Tells those whose groups a ballot carries before it is chosen. Only a mutant does.
+    pub(crate) fn answer_handed_early(&mut self, turn: &mut Turn<'_>, row: &Row) {
+        if !self.rules.broken(Mutant::CombinedBeforeChosen) {
+            return;
+        }
+        let group = self.group(row).cloned();
+        if let Some(group) = group
+            && let Phase::Accept(proposal) = &group.phase
+        {
+            self.answer_handed(turn, row, &group, proposal);
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Strong writes in one round trip for who wrote the row last, with any number of regions and replicas.
+//!
+//! Every accept that this coordinator asks for names the ballot that it uses next. When a quorum has promised that one
+//! along with the value, it is kept here, and the row's next group goes straight to accept: see
+//! [`crate::register::kept`]. Where a group is delegated to one far replica no ballot is asked for: that takes one round
+//! trip, too, whoever wrote the row last.
+//!
+//! A kept ballot is taken out before it is used, so it serves one group, once. It is older than any that another
+//! coordinator makes meanwhile; so whoever comes by wins, and this coordinator finds out by its own slot, or by a refusal.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::effect::Note;
+use crate::key::{Row, ShardId};
+use crate::layout;
+use crate::limits::{CLOCKS_APART_MAX_MS, KEPT_FOR_MS, KEPT_ROWS_MAX};
+use crate::port::Family;
+use crate::register::{Action, Along, Base, Kept};
+use crate::request::Path;
+use crate::rules::Mutant;
+use crate::version::Ballot;
+
+use crate::replica::strong::group::{Group, Phase};
+use crate::replica::turn::Turn;
+use crate::replica::{Replica, Timer};
+
+/// The ballots kept, by row, in two generations: when the younger one is full, the older one is forgotten.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct KeptBallots {
+    young: BTreeMap<Row, (Kept, Duration)>,
+    old: BTreeMap<Row, (Kept, Duration)>,
+}
+
+impl KeptBallots {
+    fn keep(&mut self, row: &Row, kept: Kept, now: Duration) {
+        if self.young.len() >= KEPT_ROWS_MAX / 2 {
+            self.old = std::mem::take(&mut self.young);
+        }
+        let until = now + Duration::from_millis(KEPT_FOR_MS);
+        self.young.insert(row.clone(), (kept, until));
+    }
+
+    fn has(&self, row: &Row) -> bool {
+        self.young.contains_key(row) || self.old.contains_key(row)
+    }
+
+    fn take(&mut self, row: &Row, now: Duration) -> Option<Kept> {
+        let old = self.old.remove(row);
+        let (kept, until) = self.young.remove(row).or(old)?;
+        (now < until).then_some(kept)
+    }
+
+    /// Forgets a shard's: its epoch changed, and promises of different epochs never count together.
+    pub(crate) fn forget(&mut self, shard: ShardId) {
+        self.young.retain(|row, _| row.shard() != shard);
+        self.old.retain(|row, _| row.shard() != shard);
+    }
+}
+
+/// What the proposal of a group begins with.
+pub(crate) struct Opening {
+    pub(crate) ballot: Ballot,
+    /// The ballot to be promised along with it.
+    pub(crate) next: Ballot,
+    pub(crate) path: Path,
+}
+
+impl Replica {
+    /// A group of this coordinator is chosen: keeps the ballot that its quorum promised along with it.
+    pub(crate) fn keep_ballot(&mut self, now: Duration, row: &Row, group: &Group) {
+        let Phase::Accept(proposal) = &group.phase else {
+            return;
+        };
+        let voters = self.shards.get(&row.shard()).map(|held| &held.voters);
+        let along: Option<&Along> = proposal.along.as_ref();
+        let kept = along.zip(voters);
+        if let Some(kept) = kept.and_then(|(next, voters)| next.keep(proposal.ballot, voters)) {
+            self.kept.keep(row, kept, now);
+        }
+    }
+
+    /// Proposes the row's group under the kept ballot, if there is one and nobody came by; whether it did.
+    pub(crate) fn begin_kept(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
+        let accepted = layout::slot(row, layout::ACCEPTED);
+        if self.kept.has(row) && turn.wrote(Family::Slot, &accepted) {
+            // A step writes one accepted value of a row, and this one's counts. So every vote that counts is written, and
+            // who watches what is written (the simulator) sees them all.
+            if let Some(group) = self.group_mut(row) {
+                group.phase = Phase::Paused;
+            }
+            self.set_timer(turn.now.monotonic, Timer::Retry(row.clone()));
+            return true;
+        }
+        let Some((ballot, base)) = self.take_kept(turn, row) else {
+            return false;
+        };
+        turn.note(Note::BallotKept);
+        let opening = Opening {
+            ballot,
+            next: self.fresh_ballot(turn),
+            path: Path::Repeated,
+        };
+        self.propose(turn, row, opening, base);
+        true
+    }
+
+    /// The kept ballot of a row, and what its group rests on.
+    fn take_kept(&mut self, turn: &Turn<'_>, row: &Row) -> Option<(Ballot, Base)> {
+        let now = turn.now.monotonic;
+        let kept = self.kept.take(row, now)?;
+        if self.rules.broken(Mutant::KeptTwice) {
+            self.kept.keep(row, kept, now);
+        }
+        // A read is proposed to show what a quorum holds: it has to ask one.
+        let errands = self.errands(row);
+        let mut operations = errands.iter().flat_map(|errand| &errand.operations);
+        if !self.may_delegate() || operations.any(|it| it.action == Action::Read) {
+            return None;
+        }
+        let (slot, record) = self.load_row(turn, row).ok()?;
+        if record.is_some_and(|record| record.chosen > slot.accepted) {
+            // Somebody came by, and asked others.
+            return None;
+        }
+        // Nobody is asked what moment has come, and elsewhere it may be later: whoever read that the value has ended is right.
+        let soon = self.clock.moment(turn.now).plus_ms(CLOCKS_APART_MAX_MS);
+        let ends = slot.value.as_ref().is_some_and(|value| value.ends_by(soon));
+        if ends && !self.rules.broken(Mutant::KeptThoughEnding) {
+            return None;
+        }
+        Some((kept.ballot, kept.base(&slot, self.rules)?))
+    }
+}

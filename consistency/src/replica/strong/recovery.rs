@@ -1,0 +1,180 @@
+//! Accepted values nobody finished: their proposer died between choosing and logging.
+//!
+//! An acceptor that holds an accepted value of which it saw no log entry reads the row
+//! strongly after a while: the read helps the value to be chosen if it may be, and logs
+//! it here. So every chosen value reaches the eventual view of every replica.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::codec::Encode;
+use crate::effect::Note;
+use crate::key::{Row, ShardId};
+use crate::layout;
+use crate::limits::{
+    DEADLINE_DEFAULT_MS, SETTLE_AFTER_MS, SETTLE_ROWS_PER_TICK, SETTLE_SLOTS_LOOKED,
+    SETTLE_SLOTS_MS,
+};
+use crate::port::{Damaged, Family};
+use crate::register::acceptor::Accepted;
+use crate::request::{Command, Level, Request};
+use crate::rules::Mutant;
+use crate::session::Context;
+use crate::version::Ballot;
+
+use crate::replica::jobs::{Asker, JobId};
+use crate::replica::turn::{Turn, damaged};
+use crate::replica::{Replica, Standing, Timer};
+
+/// Rows whose accepted value is not known chosen.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Unsettled {
+    rows: BTreeMap<Row, (Ballot, Duration)>,
+}
+
+impl Unsettled {
+    /// A value was accepted.
+    pub(crate) fn accepted(&mut self, row: &Row, ballot: Ballot, now: Duration) {
+        self.rows.insert(row.clone(), (ballot, now));
+    }
+
+    /// An entry with a chosen value was applied.
+    pub(crate) fn settle(&mut self, row: &Row, chosen: Ballot) {
+        if self
+            .rows
+            .get(row)
+            .is_some_and(|(ballot, _)| *ballot <= chosen)
+        {
+            self.rows.remove(row);
+        }
+    }
+
+    /// Nothing is known any more of what was accepted in a shard.
+    pub(crate) fn forget(&mut self, shard: ShardId) {
+        self.rows.retain(|row, _| row.shard() != shard);
+    }
+
+    /// How many there are.
+    pub(crate) fn len(&self) -> usize {
+        self.rows.len()
+    }
+}
+
+impl Replica {
+    /// Looks at the next slots behind `after` that earlier starts left. An accepted value is unsettled unless its row shows that its
+    /// ballot or a later one is chosen. There may be millions: nobody waits for them, and none is held in memory that is settled.
+    pub(crate) fn look_at_slots(&mut self, turn: &mut Turn<'_>, after: &Bytes) {
+        if self.rules.broken(Mutant::AcceptedForgotten) {
+            return;
+        }
+        let (mut last, mut looked, mut found) = (None, 0, Vec::new());
+        let scanned = turn
+            .reader
+            .scan(Family::Slot, after, None, &mut |key, value| {
+                if looked == SETTLE_SLOTS_LOOKED {
+                    // The least key behind the last one.
+                    last = Some(Bytes::copy_from_slice(key));
+                    return ControlFlow::Break(());
+                }
+                looked += 1;
+                if let Some((row, layout::ACCEPTED)) = layout::slot_row(key) {
+                    found.push((row, value));
+                }
+                ControlFlow::Continue(())
+            });
+        let looked = scanned.and_then(|()| {
+            found
+                .into_iter()
+                .try_for_each(|(row, value)| self.look_at_slot(turn, row, &value))
+        });
+        match (looked, last) {
+            (Err(damage), _) => {
+                self.meet_damage(turn, damage);
+            }
+            (Ok(()), Some(next)) => {
+                let at = turn.now.monotonic + Duration::from_millis(SETTLE_SLOTS_MS);
+                self.set_timer(at, Timer::Slots(next));
+            }
+            (Ok(()), None) => {}
+        }
+    }
+
+    fn look_at_slot(&mut self, turn: &Turn<'_>, row: Row, value: &Bytes) -> Result<(), Damaged> {
+        let accepted = Accepted::from_record(value).map_err(|e| damaged(Family::Slot, &e))?;
+        // A damaged row costs a refill, not the vote: it stays unsettled.
+        let chosen = || self.record(turn, &row).ok().flatten().map(|it| it.chosen);
+        if accepted.value.state.is_some() && chosen().is_none_or(|it| it < accepted.ballot) {
+            let known = self.unsettled.rows.entry(row);
+            known.or_insert((accepted.ballot, turn.now.monotonic));
+        }
+        Ok(())
+    }
+
+    /// Looks at rows that have waited long enough.
+    pub(crate) fn settle_some(&mut self, turn: &mut Turn<'_>) {
+        if self.standing != Standing::Voting {
+            return;
+        }
+        let now = turn.now.monotonic;
+        // Replicas take turns, so that as a rule one of them does the work.
+        let turn_of = u64::from(self.me.node.0 % 8) * (SETTLE_AFTER_MS / 2);
+        let patience = Duration::from_millis(SETTLE_AFTER_MS + turn_of);
+        // Rows whose quorum is gone must not take the places of those that can be settled.
+        let mut reachable: BTreeMap<ShardId, bool> = BTreeMap::new();
+        let mut may_settle = |shard: ShardId| {
+            let reached = || self.quorum_reachable(now, shard);
+            *reachable.entry(shard).or_insert_with(reached)
+        };
+        let due: Vec<(Row, Ballot)> = self
+            .unsettled
+            .rows
+            .iter()
+            .filter(|(row, (_, since))| now >= *since + patience && may_settle(row.shard()))
+            .map(|(row, (ballot, _))| (row.clone(), *ballot))
+            .take(SETTLE_ROWS_PER_TICK)
+            .collect();
+        for (row, ballot) in due {
+            match self.record(turn, &row) {
+                Ok(Some(record)) if record.chosen >= ballot => {
+                    self.unsettled.settle(&row, ballot);
+                    continue;
+                }
+                Ok(_) => {}
+                Err(damage) => {
+                    self.meet_damage(turn, damage);
+                    // Once its row is rebuilt it can be settled.
+                    self.unsettled.accepted(&row, ballot, now);
+                    continue;
+                }
+            }
+            turn.note(Note::Settled);
+            self.unsettled.accepted(&row, ballot, now);
+            let job = self.open_own_read(turn, &row);
+            self.begin_read(turn, job, row);
+        }
+    }
+
+    /// Tells the strong register of a deletion at level eventual, by proposing what the quorum knows of the row.
+    pub(crate) fn absorb_deletion(&mut self, turn: &mut Turn<'_>, row: Row) {
+        let job = self.open_own_read(turn, &row);
+        self.enqueue(turn, job, row);
+    }
+
+    fn open_own_read(&mut self, turn: &Turn<'_>, row: &Row) -> JobId {
+        let request = Request {
+            command: Command::Get(row.clone()),
+            level: Level::Strong,
+            context: Context::new(),
+            request_id: None,
+            retry_of: None,
+            ttl: None,
+            max_staleness: None,
+            ack_regions: 0,
+            deadline: turn.now.monotonic + Duration::from_millis(DEADLINE_DEFAULT_MS),
+        };
+        self.open_job(Asker::Settle, request)
+    }
+}

@@ -1,0 +1,296 @@
+//! The ledger of conflicts: register values that lost to writes that had not seen them (`conflict.rs`).
+//!
+//! Every node keeps what meets on it, in the batch that writes the row: no node asks another one, and nothing is done where
+//! writes follow each other. The node that took the losing write finds it in any case, when the winner arrives there; as a
+//! rule the others do, too. So the ledgers of several nodes name one conflict several times, under one id.
+//!
+//! Of a node that was cut off and wrote a row over and over, only what it wrote last lost to the others: what went before
+//! was replaced by its own next write. Here those come one by one. So each takes the place of the one before.
+//!
+//! The ledger is a list of which the oldest go: when it has grown too large, or they too old.
+
+use std::collections::BTreeMap;
+
+use crate::clock::Hlc;
+use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::conflict::Conflict;
+use crate::key::{KeyspaceId, NodeId, Row};
+use crate::layout;
+use crate::limits::{LEDGER_AGE_MS, LEDGER_BYTES_MAX, LEDGER_DROPPED_AT_ONCE};
+use crate::port::{Family, Reader};
+use crate::value::State;
+use crate::version::{Stamp, Tag};
+
+use crate::replica::Replica;
+use crate::replica::turn::Turn;
+
+/// What of the ledger is in memory.
+#[derive(Clone, Debug)]
+pub(crate) struct Ledger {
+    /// What is stored.
+    extent: Extent,
+    /// The oldest was not found before this.
+    oldest: Hlc,
+    /// Conflicts found since the start.
+    pub(crate) found: BTreeMap<KeyspaceId, u64>,
+    /// As much as it may hold.
+    bytes_max: u64,
+}
+
+/// From where to where it goes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct Extent {
+    /// The number of the oldest conflict, or of one before it that is gone.
+    first: u64,
+    /// The number that the next one gets.
+    next: u64,
+    /// Of all that are kept.
+    bytes: u64,
+}
+
+impl Replica {
+    /// Two states of a row meet here: if they are register writes that had not seen each other, the value that loses is kept.
+    pub(crate) fn keep_loser(&mut self, turn: &mut Turn<'_>, row: &Row, a: &State, b: &State) {
+        let found = self.clock.moment(turn.now);
+        if let Some(conflict) = Conflict::between(row, a, b, found) {
+            self.ledger.keep(turn, &conflict, [a, b]);
+        }
+    }
+
+    /// Drops what the ledger need not keep any more.
+    pub(crate) fn shorten_ledger(&mut self, turn: &mut Turn<'_>) {
+        self.ledger.shorten(turn);
+    }
+}
+
+impl Ledger {
+    /// Takes up what an earlier start left. One that can not be read begins anew: nothing rests on it.
+    pub(crate) fn load(reader: &dyn Reader) -> Ledger {
+        let stored = reader.get(Family::Ledger, layout::LEDGER);
+        let extent = stored.ok().flatten().map(|it| Extent::from_record(&it));
+        Ledger {
+            extent: extent.and_then(Result::ok).unwrap_or_default(),
+            oldest: Hlc::ZERO,
+            found: BTreeMap::new(),
+            bytes_max: LEDGER_BYTES_MAX,
+        }
+    }
+
+    /// Adds a conflict of two writes.
+    fn keep(&mut self, turn: &mut Turn<'_>, conflict: &Conflict, writes: [&State; 2]) {
+        let row = &conflict.row;
+        let Some((node, hlc)) = conflict.loser.stamp().and_then(written) else {
+            return;
+        };
+        let known = last(turn, row, node);
+        if known.is_some_and(|(_, lost)| lost.stamp().is_some_and(|lost| lost.hlc >= hlc)) {
+            // It comes again, or after the one that replaced it.
+            return;
+        }
+        for write in writes {
+            self.drop_replaced(turn, row, write);
+        }
+        let number = self.extent.next;
+        let record = conflict.to_record();
+        self.extent.next += 1;
+        self.extent.bytes += record.len() as u64;
+        turn.put(Family::Ledger, layout::conflict(number), record);
+        turn.store(Family::Ledger, layout::conflict_of(row, node), &number);
+        *self.found.entry(row.shard().keyspace).or_default() += 1;
+        self.store_extent(turn);
+        self.shorten(turn);
+    }
+
+    /// What a write's node had lost before did not lose if the node itself had replaced it with this write.
+    fn drop_replaced(&mut self, turn: &mut Turn<'_>, row: &Row, write: &State) {
+        let writer = write.stamp().and_then(written);
+        if let Some((number, lost)) = writer.and_then(|(node, _)| last(turn, row, node))
+            && write.continues(&lost)
+        {
+            self.drop_conflict(turn, number);
+        }
+    }
+
+    /// Drops the oldest conflicts that are too many or too old, some at once.
+    fn shorten(&mut self, turn: &mut Turn<'_>) {
+        let now = Hlc::from_ms(turn.now.wall_ms);
+        let young = |found: Hlc| found.plus_ms(LEDGER_AGE_MS) > now;
+        let before = self.extent;
+        for _ in 0..LEDGER_DROPPED_AT_ONCE {
+            let Extent { first, next, bytes } = self.extent;
+            let too_large = bytes > self.bytes_max;
+            if first == next || (!too_large && young(self.oldest)) {
+                break;
+            }
+            if let Some((oldest, _)) = read(turn, first) {
+                self.oldest = oldest.found;
+                if !too_large && young(oldest.found) {
+                    break;
+                }
+            }
+            self.drop_conflict(turn, first);
+            self.extent.first += 1;
+            if self.extent.first == next {
+                self.extent.bytes = 0;
+            }
+        }
+        if self.extent != before {
+            self.store_extent(turn);
+        }
+    }
+
+    fn store_extent(&self, turn: &mut Turn<'_>) {
+        turn.store(Family::Ledger, layout::LEDGER.into(), &self.extent);
+    }
+
+    /// Takes one out, with its place under its row if that is still its own.
+    fn drop_conflict(&mut self, turn: &mut Turn<'_>, number: u64) {
+        // One that is damaged stays counted until the ledger is empty.
+        if let Some((conflict, bytes)) = read(turn, number) {
+            self.extent.bytes = self.extent.bytes.saturating_sub(bytes);
+            if let Some((node, _)) = conflict.loser.stamp().and_then(written) {
+                let place = layout::conflict_of(&conflict.row, node);
+                if turn.load(Family::Ledger, &place).ok().flatten() == Some(number) {
+                    turn.delete(Family::Ledger, place);
+                }
+            }
+        }
+        turn.delete(Family::Ledger, layout::conflict(number));
+    }
+}
+
+/// The node that took an eventual write, and when. Strong writes lose to none that has not seen them.
+fn written(stamp: &Stamp) -> Option<(NodeId, Hlc)> {
+    match stamp.tag {
+        Tag::Entry(dot) => Some((dot.origin.node, stamp.hlc)),
+        Tag::Strong(..) => None,
+    }
+}
+
+/// The last conflict that a node's write of a row lost: its number and the loser.
+fn last(turn: &Turn<'_>, row: &Row, node: NodeId) -> Option<(u64, State)> {
+    let number = turn.load::<u64>(Family::Ledger, &layout::conflict_of(row, node));
+    let number = number.ok().flatten()?;
+    Some((number, read(turn, number)?.0.loser))
+}
+
+/// A conflict and its length as stored. One that is damaged is as good as gone.
+fn read(turn: &Turn<'_>, number: u64) -> Option<(Conflict, u64)> {
+    let record = turn.get(Family::Ledger, &layout::conflict(number));
+    let record = record.ok().flatten()?;
+    let conflict = Conflict::from_record(&record).ok()?;
+    Some((conflict, record.len() as u64))
+}
+
+impl Encode for Extent {
+    fn encode(&self, out: &mut Encoder) {
+        out.number(self.first);
+        out.number(self.next);
+        out.number(self.bytes);
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Extent> {
+        Ok(Extent {
+            first: input.number("first conflict")?,
+            next: input.number("next conflict")?,
+            bytes: input.number("bytes of conflicts")?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::ControlFlow;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::clock::Now;
+    use crate::port::Damaged;
+    use crate::version::{Dot, Origin};
+
+    /// An empty store.
+    struct Empty;
+
+    impl Reader for Empty {
+        fn get(&self, _: Family, _: &[u8]) -> Result<Option<Bytes>, Damaged> {
+            Ok(None)
+        }
+        fn scan(
+            &self,
+            _: Family,
+            _: &[u8],
+            _: Option<&[u8]>,
+            _: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
+        ) -> Result<(), Damaged> {
+            Ok(())
+        }
+    }
+
+    fn write(node: u16, ms: u64, bytes: usize) -> State {
+        let origin = Origin {
+            node: NodeId(node),
+            incarnation: 1,
+        };
+        let stamp = Stamp {
+            strong_version: 0,
+            hlc: Hlc::from_ms(ms),
+            tag: Tag::Entry(Dot { origin, seq: ms }),
+        };
+        State::register(stamp, Some(vec![node as u8; bytes].into()))
+    }
+
+    /// At this time two nodes' writes of a row meet; the first one's value has so many bytes and loses.
+    fn meet(ledger: &mut Ledger, turn: &mut Turn<'_>, key: u64, bytes: usize) {
+        let ms = turn.now.wall_ms;
+        let row = Row::new(KeyspaceId(0), 1, &key.to_be_bytes(), b"", None).unwrap();
+        let (lost, won) = (write(1, ms, bytes), write(2, ms + 1, 1));
+        let conflict = Conflict::between(&row, &lost, &won, Hlc::from_ms(ms)).unwrap();
+        ledger.keep(turn, &conflict, [&lost, &won]);
+    }
+
+    fn at(wall_ms: u64) -> Now {
+        Now {
+            wall_ms,
+            ..Now::default()
+        }
+    }
+
+    fn kept(turn: &Turn<'_>, numbers: std::ops::Range<u64>) -> Vec<u64> {
+        numbers.filter(|it| read(turn, *it).is_some()).collect()
+    }
+
+    #[test]
+    fn the_oldest_go_when_there_are_too_many() {
+        let mut ledger = Ledger::load(&Empty);
+        ledger.bytes_max = 10_000;
+        let mut turn = Turn::new(at(1000), &Empty);
+        for key in 0..50 {
+            meet(&mut ledger, &mut turn, key, 900);
+            assert!(ledger.extent.bytes <= 10_000);
+        }
+        let all = kept(&turn, 0..50);
+        assert_eq!(all, (50 - all.len() as u64..50).collect::<Vec<_>>());
+        assert!((9..=11).contains(&all.len()), "{all:?}");
+        // One large value takes the place of many, and the same key may lose again.
+        meet(&mut ledger, &mut turn, 0, 9_000);
+        assert_eq!(kept(&turn, 0..51), [50]);
+    }
+
+    #[test]
+    fn the_oldest_go_when_they_are_too_old() {
+        let mut ledger = Ledger::load(&Empty);
+        let mut turn = Turn::new(at(1000), &Empty);
+        meet(&mut ledger, &mut turn, 1, 10);
+        turn.now = at(1000 + LEDGER_AGE_MS / 2);
+        meet(&mut ledger, &mut turn, 2, 10);
+        turn.now = at(999 + LEDGER_AGE_MS);
+        ledger.shorten(&mut turn);
+        assert_eq!(kept(&turn, 0..2), [0, 1]);
+        turn.now = at(1001 + LEDGER_AGE_MS);
+        ledger.shorten(&mut turn);
+        assert_eq!(kept(&turn, 0..2), [1]);
+        turn.now = at(1001 + 2 * LEDGER_AGE_MS);
+        ledger.shorten(&mut turn);
+        assert_eq!((kept(&turn, 0..2), ledger.extent.bytes), (vec![], 0));
+    }
+}

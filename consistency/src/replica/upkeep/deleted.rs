@@ -1,0 +1,233 @@
+//! Which rows were deleted long enough ago to be forgotten (`tombstones`). Shards are looked at when something in them is due, and in
+//! small steps: somebody who reads meanwhile waits for one.
+
+use std::collections::BTreeSet;
+use std::ops::{Bound, ControlFlow};
+
+use bytes::Bytes;
+
+use crate::clock::Hlc;
+use crate::codec::Encode;
+use crate::key::{NodeId, Row, ShardId};
+use crate::limits::{
+    COLLECT_BYTES_SEEN, COLLECT_ROW_BYTES, COLLECT_ROWS_MAX, COLLECT_SHARDS_LOOKED,
+    COLLECT_TRIES_MAX, COLLECT_TURN_MS,
+};
+use crate::port::{Damaged, Family};
+use crate::record::Record;
+use crate::value::State;
+
+use crate::replica::Replica;
+use crate::replica::logs::truncation::oldest_kept;
+use crate::replica::turn::{Turn, damaged};
+
+/// Where a replica looks for deleted rows.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Search {
+    /// Shards with rows that are deleted or end by themselves, by the moment since which the first of them may hold nothing.
+    deleted: BTreeSet<(Hlc, ShardId)>,
+    /// The last of those that was looked at.
+    passed: Option<(Hlc, ShardId)>,
+    /// The last row looked at.
+    pub(crate) seen: Option<(ShardId, Bytes)>,
+    /// Behind which row it found the last ones, and how often it has gone back there.
+    batch: (Option<(ShardId, Bytes)>, u8),
+    /// Votes on some of those were brought in order since: they are worth another look.
+    pub(crate) helped: bool,
+}
+
+pub(crate) type Rows = Vec<(Row, Record)>;
+
+/// Deleted rows of a shard.
+type Deleted = (ShardId, Rows);
+
+/// Deleted rows among those looked at, and the last of these; `None` at the end.
+type Looked = (Rows, Option<Bytes>);
+
+impl Replica {
+    /// Goes back to the rows found last, if they can be forgotten now.
+    pub(crate) fn look_again(&mut self) {
+        let Search {
+            seen,
+            batch: (batch, tries),
+            helped,
+            ..
+        } = &mut self.collection.search;
+        *tries = match std::mem::take(helped) && *tries < COLLECT_TRIES_MAX {
+            true => *tries + 1,
+            false => 0,
+        };
+        if *tries > 0 {
+            seen.clone_from(batch);
+        }
+    }
+
+    /// Looks at the next rows of the shards that have deleted ones, until some were deleted long enough ago.
+    pub(crate) fn find_tombstones(&mut self, turn: &Turn<'_>) -> Result<Option<Deleted>, Damaged> {
+        let mut room = COLLECT_BYTES_SEEN;
+        while room > 0 {
+            let seen = self.collection.search.seen.take();
+            let Some((shard, after)) = seen.or_else(|| self.next_deleted(turn)) else {
+                break;
+            };
+            let (rows, last) = self.find_in(turn, (shard, after.clone()), &mut room)?;
+            // Also a shard without rows takes a search of the store, and after a start all that were ever written are due.
+            room = room.saturating_sub(COLLECT_ROW_BYTES);
+            self.collection.search.seen = last.map(|last| (shard, last));
+            if !rows.is_empty() {
+                self.collection.search.batch.0 = Some((shard, after));
+                return Ok(Some((shard, rows)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The next shard in which something was deleted long enough ago, if it is this replica's turn to lead there.
+    fn next_deleted(&mut self, turn: &Turn<'_>) -> Option<(ShardId, Bytes)> {
+        let before = oldest_kept(turn.now, self.retention.deleted);
+        for _ in 0..COLLECT_SHARDS_LOOKED {
+            let behind = self
+                .collection
+                .search
+                .passed
+                .map_or(Bound::Unbounded, Bound::Excluded);
+            let mut deleted = self
+                .collection
+                .search
+                .deleted
+                .range((behind, Bound::Unbounded));
+            let next = deleted.next().filter(|(since, _)| *since < before);
+            self.collection.search.passed = next.copied();
+            let (_, shard) = self.collection.search.passed?;
+            if self.may_collect(turn, shard) && self.leads(turn, shard) {
+                return Some((shard, Bytes::new()));
+            }
+        }
+        None
+    }
+
+    /// Looks at the rows of one shard behind `after`: the tombstones among them, and the last row, or `None` at the end.
+    fn find_in(
+        &mut self,
+        turn: &Turn<'_>,
+        (shard, after): (ShardId, Bytes),
+        room: &mut usize,
+    ) -> Result<Looked, Damaged> {
+        let mut rows = Vec::new();
+        if !self.may_collect(turn, shard) {
+            // Somebody went away. The rest of the shard is for another time.
+            self.note_deleted(shard, Hlc::ZERO);
+            return Ok((rows, None));
+        }
+        if after.is_empty() {
+            // Those that are found, or are too young, note it again.
+            self.forget_deleted(shard);
+        }
+        let before = oldest_kept(turn.now, self.retention.deleted);
+        let mut first: Option<Hlc> = None;
+        let looked = look_at_rows(turn, (shard, &after), room, &mut |row, record| {
+            if let Some(since) = ends(&record) {
+                first = Some(first.map_or(since, |first| first.min(since)));
+                if since < before {
+                    rows.push((row, record));
+                }
+            }
+            rows.len() < COLLECT_ROWS_MAX
+        });
+        // Behind a damaged row there may be more of them.
+        let first = first.or(looked.is_err().then_some(Hlc::ZERO));
+        if let Some(first) = first {
+            self.note_deleted(shard, first);
+        }
+        Ok((rows, looked?))
+    }
+
+    /// Whether all replicas of a shard are there, so that something can be forgotten.
+    fn may_collect(&self, turn: &Turn<'_>, shard: ShardId) -> bool {
+        let Some(held) = self.shards.get(&shard) else {
+            return false;
+        };
+        let now = turn.now.monotonic;
+        let outdated = |node| self.is_outdated(node);
+        let votes = |node: NodeId| {
+            let peer = self.peers.get(&node);
+            node == self.me.node || outdated(node) || peer.is_some_and(|it| it.is_voting(now))
+        };
+        let enough = held.voters.reached(|node| !outdated(node));
+        held.snapshot.is_none() && enough && held.voters.nodes().all(votes)
+    }
+
+    /// A shard holds a row that may hold nothing since this moment.
+    pub(crate) fn note_deleted(&mut self, shard: ShardId, since: Hlc) {
+        let Some(held) = self.shards.get_mut(&shard) else {
+            return;
+        };
+        if held.deleted.is_none_or(|first| since < first) {
+            if let Some(before) = held.deleted.replace(since) {
+                self.collection.search.deleted.remove(&(before, shard));
+            }
+            self.collection.search.deleted.insert((since, shard));
+        }
+    }
+
+    fn forget_deleted(&mut self, shard: ShardId) {
+        let held = self.shards.get_mut(&shard);
+        if let Some(since) = held.and_then(|held| held.deleted.take()) {
+            self.collection.search.deleted.remove(&(since, shard));
+        }
+    }
+
+    /// Whether it is this replica's turn to lead: one after the other, by their clocks. Where those differ two lead, which does no
+    /// harm, but takes longer.
+    fn leads(&self, turn: &Turn<'_>, shard: ShardId) -> bool {
+        let nodes = self.shards.get(&shard).into_iter();
+        let nodes = nodes.flat_map(|held| held.voters.nodes());
+        let nodes: Vec<NodeId> = nodes.filter(|node| !self.is_outdated(*node)).collect();
+        let turns = turn.now.wall_ms / COLLECT_TURN_MS + u64::from(shard.index);
+        let next = nodes.get((turns % nodes.len().max(1) as u64) as usize);
+        next == Some(&self.me.node)
+    }
+}
+
+/// Since when a row holds nothing, if it is deleted or ends by itself, and may be forgotten then. What siblings remember of replaced
+/// values is needed as long as somebody may write with an old context.
+pub(crate) fn ends(record: &Record) -> Option<Hlc> {
+    let forgettable = matches!(record.state, State::Register(_) | State::Element(_));
+    let ends = forgettable && !record.state.is_found(Hlc(u64::MAX));
+    ends.then(|| record.touched.newest().max(record.state.expires_at()))
+}
+
+/// Shows a shard's rows behind `after` while there is room and `go_on` says so; the last one shown, or `None` at the end.
+fn look_at_rows(
+    turn: &Turn<'_>,
+    (shard, after): (ShardId, &Bytes),
+    room: &mut usize,
+    go_on: &mut dyn FnMut(Row, Record) -> bool,
+) -> Result<Option<Bytes>, Damaged> {
+    let Some((from, to)) = crate::replica::membership::snapshot::range_behind(shard, after) else {
+        return Ok(None);
+    };
+    let (mut last, mut failed) = (None, None);
+    turn.scan(Family::Data, (&from, &to), &mut |key, value| {
+        if *room == 0 || last.as_ref().is_some_and(|(_, more)| !more) {
+            return ControlFlow::Break(());
+        }
+        *room = room.saturating_sub(key.len() + value.len() + COLLECT_ROW_BYTES);
+        let key = Bytes::copy_from_slice(key);
+        match (Row::from_bytes(key.clone()), Record::from_record(&value)) {
+            (Some(row), Ok(record)) => last = Some((key, go_on(row, record))),
+            (None, _) => last = Some((key, true)),
+            (_, Err(error)) => {
+                failed = Some(Damaged {
+                    key,
+                    ..damaged(Family::Data, &error)
+                });
+                return ControlFlow::Break(());
+            }
+        }
+        ControlFlow::Continue(())
+    })?;
+    failed.map_or(Ok(()), Err)?;
+    let ended = *room > 0 && last.as_ref().is_none_or(|(_, more)| *more);
+    Ok(last.filter(|_| !ended).map(|(key, _)| key))
+}

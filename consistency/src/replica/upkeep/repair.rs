@@ -1,0 +1,774 @@
+//! Rows that differ though neither replica lacks an entry: one was lost or damaged on a disk, or an old state came back.
+//!
+//! Logs tell nothing of it, so rows themselves are compared, some shards at a time and peer by peer, once in a while or when
+//! somebody asks. The one who leads asks the other for a sketch of its rows ([`crate::sketch`]), makes its own of the same
+//! shards meanwhile, and finds from both which rows differ. It asks for those that it lacks and sends those that the other
+//! lacks; both join what they get. Reading all rows is also what finds damaged ones (`damaged`).
+//!
+//! A row that is written just then may differ for that reason alone. It is exchanged like the others, which does no harm:
+//! rows are joins.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::clock::Hlc;
+use crate::codec::Encode;
+use crate::effect::Note;
+use crate::key::{NodeId, Row, ShardId};
+use crate::limits::{
+    REPAIR_AGAIN_MS, REPAIR_ENTRIES_TOGETHER, REPAIR_LAG_MAX, REPAIR_PAUSE_MS, REPAIR_SILENT_MS,
+    REPAIR_STEP_MS, REPAIR_STEP_URGENT_MS, REPAIR_SYMBOLS_FIRST, REPAIR_SYMBOLS_MAX,
+    REPAIR_TRIES_MAX, REPAIRS_ANSWERED_MAX, REPAIRS_AT_ONCE,
+};
+use crate::message::{Message, Repair, secret};
+use crate::record::Record;
+use crate::replica::turn::Turn;
+use crate::replica::{Replica, Standing, Timer};
+use crate::rules::Mutant;
+use crate::sketch::{Difference, Differing, Item, Symbols, Undecodable, guess};
+use crate::version::Seq;
+
+mod damaged;
+mod pass;
+mod progress;
+
+use damaged::DamagedRows;
+use pass::{Job, Name, Pass, Sent, hash_of};
+pub use progress::{PairProgress, RepairProgress};
+
+/// What a replica compares, and how far it is.
+#[derive(Debug, Default)]
+pub(crate) struct Repairs {
+    /// What is still to be compared.
+    sweep: Option<Sweep>,
+    /// How often that was begun.
+    begun: u64,
+    /// When everything is compared next; not known before the first heartbeat.
+    next_at: Option<Duration>,
+    /// When the last comparison of everything ended.
+    ended_at: Option<Duration>,
+    /// Comparisons that this replica leads, by number.
+    led: BTreeMap<u64, Led>,
+    /// Those in which it takes part, by who leads them and number.
+    answered: BTreeMap<(NodeId, u64), Answer>,
+    /// Rows to be read, in turns.
+    passes: VecDeque<Pass>,
+    /// Whether the timer for the next step is set.
+    stepping: bool,
+    pairs: BTreeMap<NodeId, PairProgress>,
+    damaged: DamagedRows,
+}
+
+/// Shards that are compared one after the other.
+#[derive(Debug)]
+struct Sweep {
+    /// Whether they are all that there are.
+    whole: bool,
+    /// Whether somebody waits for it.
+    urgent: bool,
+    left: VecDeque<Left>,
+}
+
+/// Shards that are still to be compared.
+#[derive(Debug)]
+struct Left {
+    with: NodeId,
+    shards: Vec<ShardId>,
+    /// Whether what differs is made equal; else it is only counted.
+    mend: bool,
+    /// How often that was put off.
+    tries: u8,
+    /// Not before.
+    at: Duration,
+}
+
+/// Rows as a sketch.
+#[derive(Debug)]
+struct Sketch {
+    rows: u64,
+    symbols: Symbols,
+}
+
+/// When who is silent is given up.
+#[derive(Clone, Copy, Debug)]
+struct Patience {
+    begun: Duration,
+    /// Not while rows are read here.
+    until: Option<Duration>,
+}
+
+impl Patience {
+    fn new(now: Duration) -> Patience {
+        Patience {
+            begun: now,
+            until: None,
+        }
+    }
+
+    /// The other one has the word. It may read slower.
+    fn wait(&mut self, now: Duration) {
+        let silent = Duration::from_millis(REPAIR_SILENT_MS);
+        self.until = Some(now + silent + 4 * (now - self.begun));
+    }
+
+    fn is_over(self, now: Duration) -> bool {
+        self.until.is_some_and(|until| until <= now)
+    }
+}
+
+/// A comparison that this replica leads.
+#[derive(Debug)]
+struct Led {
+    name: Name,
+    shards: Vec<ShardId>,
+    mend: bool,
+    tries: u8,
+    patience: Patience,
+    ours: Option<Sketch>,
+    /// What came while the own rows were still being read.
+    theirs: Option<Sketch>,
+    difference: Difference,
+    /// What the symbols of the difference count.
+    counts: Vec<u8>,
+    /// Whether rows are still to be sent, and to come.
+    sending: bool,
+    getting: bool,
+}
+
+/// A comparison that another replica leads.
+#[derive(Debug)]
+struct Answer {
+    name: Name,
+    shards: Vec<ShardId>,
+    urgent: bool,
+    patience: Patience,
+    /// Once all rows were read, until they are to be sent.
+    sketch: Option<Sketch>,
+}
+
+/// Everything is compared, again and again.
+impl Replica {
+    /// Somebody asks to compare everything with every peer now, and whether to make equal what differs.
+    pub(crate) fn on_repair_wanted(&mut self, turn: &mut Turn<'_>, mend: bool) {
+        self.begin_sweep(turn.now.monotonic, mend, true);
+        self.lead_some(turn);
+    }
+
+    pub(crate) fn begin_sweep(&mut self, now: Duration, mend: bool, urgent: bool) {
+        let me = self.me.node;
+        // Of two nodes one leads, unless somebody waits for what this one finds.
+        let with = self.peers.iter().filter(|(node, _)| urgent || **node > me);
+        let with: Vec<(NodeId, Vec<ShardId>)> = with
+            .map(|(node, peer)| (*node, peer.shared.clone()))
+            .collect();
+        let mut left = VecDeque::new();
+        for (node, shared) in with {
+            let pair = self.repairs.pairs.entry(node).or_default();
+            pair.begin_sweep(shared.len());
+            let together = self.together(&shared).into_iter();
+            left.extend(together.map(|shards| Left {
+                with: node,
+                shards,
+                mend,
+                tries: 0,
+                at: now,
+            }));
+        }
+        let repairs = &mut self.repairs;
+        repairs.led.clear();
+        repairs.passes.retain(|pass| !pass.led);
+        repairs.next_at = Some(now + Duration::from_millis(REPAIR_PAUSE_MS));
+        repairs.begun += 1;
+        repairs.sweep = Some(Sweep {
+            whole: true,
+            urgent,
+            left,
+        });
+    }
+
+    /// A row came that can not be taken as it was read: its shard is compared again soon.
+    fn compare_again(&mut self, now: Duration, with: NodeId, shard: ShardId) {
+        let sweep = self.repairs.sweep.get_or_insert_with(|| Sweep {
+            whole: false,
+            urgent: false,
+            left: VecDeque::new(),
+        });
+        let again = Left {
+            with,
+            shards: vec![shard],
+            mend: true,
+            tries: 0,
+            at: now + Duration::from_millis(REPAIR_AGAIN_MS),
+        };
+        // Once for all rows that came so, and not behind all other shards, which may take hours.
+        let same = |it: &Left| (it.with, &it.shards, it.mend) == (with, &again.shards, true);
+        sweep.left.retain(|it| !same(it));
+        sweep.left.push_front(again);
+    }
+
+    /// Splits shards into those that are compared together.
+    fn together(&self, shards: &[ShardId]) -> Vec<Vec<ShardId>> {
+        let mut all: Vec<Vec<ShardId>> = Vec::new();
+        let mut entries = 0;
+        for shard in shards {
+            let more = self.applied_in(*shard);
+            entries += more;
+            match all.last_mut() {
+                Some(last) if entries <= REPAIR_ENTRIES_TOGETHER => last.push(*shard),
+                _ => {
+                    entries = more;
+                    all.push(vec![*shard]);
+                }
+            }
+        }
+        all
+    }
+
+    /// Once in a while: begins what is due, and gives up who is silent.
+    pub(crate) fn look_after_repairs(&mut self, turn: &mut Turn<'_>) {
+        let now = turn.now.monotonic;
+        let silent = |(number, led): (&u64, &Led)| led.patience.is_over(now).then_some(*number);
+        let silent: Vec<u64> = self.repairs.led.iter().filter_map(silent).collect();
+        for number in silent {
+            self.give_up(now, number);
+        }
+        self.repairs
+            .answered
+            .retain(|_, answer| !answer.patience.is_over(now));
+        let pause = Duration::from_millis(REPAIR_PAUSE_MS);
+        let due = *self.repairs.next_at.get_or_insert(now + pause);
+        if due <= now && self.repairs.sweep.is_none() {
+            self.begin_sweep(now, true, false);
+        }
+        self.fetch_damaged(turn);
+        self.lead_some(turn);
+    }
+
+    /// Begins comparisons, as many as may be under way.
+    fn lead_some(&mut self, turn: &mut Turn<'_>) {
+        let now = turn.now.monotonic;
+        while self.repairs.led.len() < REPAIRS_AT_ONCE
+            && let Some(sweep) = &mut self.repairs.sweep
+        {
+            let urgent = sweep.urgent;
+            let due = sweep.left.iter().position(|left| left.at <= now);
+            let Some(left) = due.and_then(|due| sweep.left.remove(due)) else {
+                if self.repairs.led.is_empty() && sweep.left.is_empty() {
+                    let whole = sweep.whole;
+                    self.repairs.sweep = None;
+                    if whole {
+                        self.repairs.ended_at = Some(now);
+                        self.repairs.next_at = Some(now + Duration::from_millis(REPAIR_PAUSE_MS));
+                    }
+                }
+                return;
+            };
+            let answers = self.peers.get(&left.with);
+            let answers = answers.is_some_and(|peer| peer.reachable(now) && !peer.lost);
+            if !answers || !self.may_compare(&left.shards) {
+                self.put_off(now, left);
+                continue;
+            }
+            let Left {
+                with,
+                shards,
+                mend,
+                tries,
+                ..
+            } = left;
+            let (Some(first), Some(last)) = (shards.first(), shards.last()) else {
+                continue;
+            };
+            let (number, key) = (self.free_number(with), self.random.next());
+            let name = Name {
+                with,
+                number,
+                secret: secret(key),
+            };
+            let ask = Repair::Compare {
+                number,
+                key,
+                shards: (*first, *last),
+                applied: self.applied_in_all(&shards),
+                urgent,
+            };
+            let pass = Pass::led(name, &shards, Job::sketch(), urgent);
+            let led = Led {
+                name,
+                shards,
+                mend,
+                tries,
+                patience: Patience::new(now),
+                ours: None,
+                theirs: None,
+                difference: Difference::new(),
+                counts: Vec::new(),
+                sending: false,
+                getting: false,
+            };
+            self.repairs.led.insert(number, led);
+            self.read_rows(turn, pass);
+            self.say_repair(turn, with, ask);
+        }
+    }
+
+    /// A short number of which no late word is to be expected. Of two nodes that both lead, one has even ones.
+    fn free_number(&mut self, with: NodeId) -> u64 {
+        let odd = u64::from(self.me.node > with);
+        loop {
+            let number = (self.random.next() >> (u64::BITS - 14)) & !1 | odd;
+            if !self.repairs.led.contains_key(&number) {
+                return number;
+            }
+        }
+    }
+
+    /// Whether all of these shards is here that is known to be.
+    fn may_compare(&self, shards: &[ShardId]) -> bool {
+        let whole = |shard: &ShardId| {
+            let held = self.shards.get(shard);
+            held.is_some_and(|held| held.snapshot.is_none())
+                && !self.refilling().contains_key(shard)
+        };
+        self.standing != Standing::Lost && shards.iter().all(whole)
+    }
+
+    fn applied_in_all(&self, shards: &[ShardId]) -> Seq {
+        shards.iter().map(|shard| self.applied_in(*shard)).sum()
+    }
+
+    /// A comparison that can not be made now has its turn again later.
+    fn put_off(&mut self, now: Duration, left: Left) {
+        let sweep = self.repairs.sweep.as_mut();
+        if let Some(sweep) = sweep.filter(|_| left.tries < REPAIR_TRIES_MAX) {
+            sweep.left.push_back(Left {
+                tries: left.tries + 1,
+                at: now + Duration::from_millis(REPAIR_AGAIN_MS),
+                ..left
+            });
+        }
+    }
+
+    /// The same of one that has begun.
+    fn give_up(&mut self, now: Duration, number: u64) {
+        if let Some(led) = self.repairs.led.remove(&number) {
+            let passes = &mut self.repairs.passes;
+            passes.retain(|pass| !(pass.led && pass.name.number == number));
+            let left = Left {
+                with: led.name.with,
+                shards: led.shards,
+                mend: led.mend,
+                tries: led.tries,
+                at: now,
+            };
+            self.put_off(now, left);
+        }
+    }
+}
+
+/// Rows are read.
+impl Replica {
+    /// Rows have to be read, a few at a time.
+    fn read_rows(&mut self, turn: &Turn<'_>, pass: Pass) {
+        self.repairs.passes.push_back(pass);
+        self.set_repair_timer(turn);
+    }
+
+    fn set_repair_timer(&mut self, turn: &Turn<'_>) {
+        if self.repairs.passes.is_empty() || self.repairs.stepping {
+            return;
+        }
+        let pause = match self.repairs.passes.iter().any(|pass| pass.urgent) {
+            true => REPAIR_STEP_URGENT_MS,
+            false => REPAIR_STEP_MS,
+        };
+        self.repairs.stepping = true;
+        let at = turn.now.monotonic + Duration::from_millis(pause);
+        self.set_timer(at, Timer::Repair);
+    }
+
+    /// Time to read some more rows.
+    pub(crate) fn on_repair_timer(&mut self, turn: &mut Turn<'_>) {
+        self.repairs.stepping = false;
+        if let Some(mut pass) = self.repairs.passes.pop_front() {
+            match pass.step(turn, &|shard| self.retired_in(shard)) {
+                Ok(done) => self.after_step(turn, pass, done),
+                Err(damage) => {
+                    match damage.key.is_empty() {
+                        false => self.repairs.passes.push_back(pass),
+                        true if pass.led => self.give_up(turn.now.monotonic, pass.name.number),
+                        true => {
+                            self.repairs
+                                .answered
+                                .remove(&(pass.name.with, pass.name.number));
+                        }
+                    }
+                    self.meet_damage(turn, damage);
+                }
+            }
+        }
+        self.set_repair_timer(turn);
+    }
+
+    fn after_step(&mut self, turn: &mut Turn<'_>, mut pass: Pass, done: bool) {
+        let Name { with, number, .. } = pass.name;
+        if let Some(rows) = pass.take_found(done) {
+            let led = self.repairs.led.get(&number).filter(|_| pass.led);
+            let told = led.is_none_or(|led| led.mend);
+            if pass.led {
+                self.name_rows(with, &rows);
+            }
+            if told {
+                let last = done;
+                self.say_repair(turn, with, Repair::Rows { number, rows, last });
+            }
+        }
+        if !done {
+            return self.repairs.passes.push_back(pass);
+        }
+        let now = turn.now.monotonic;
+        match pass.job {
+            Job::Sketch { rows, symbols } if pass.led => {
+                if let Some(led) = self.repairs.led.get_mut(&number) {
+                    led.patience.wait(now);
+                    led.ours = Some(Sketch { rows, symbols });
+                    self.look_closer(turn, number);
+                }
+            }
+            Job::Sketch { rows, symbols } => {
+                if let Some(answer) = self.repairs.answered.get_mut(&(with, number)) {
+                    answer.patience.wait(now);
+                    answer.sketch = Some(Sketch { rows, symbols });
+                    self.send_symbols(turn, (with, number), 0..REPAIR_SYMBOLS_FIRST);
+                }
+            }
+            Job::Find { .. } if pass.led => {
+                if let Some(led) = self.repairs.led.get_mut(&number) {
+                    led.sending = false;
+                    led.patience.wait(now);
+                }
+                self.end_if_equal(turn, number);
+            }
+            Job::Find { .. } => {
+                self.repairs.answered.remove(&(with, number));
+            }
+        }
+    }
+}
+
+/// A comparison is led.
+impl Replica {
+    /// Takes in the other one's symbols, once there are own ones.
+    fn look_closer(&mut self, turn: &mut Turn<'_>, number: u64) {
+        let Some(led) = self.repairs.led.get_mut(&number) else {
+            return;
+        };
+        let Some(ours) = &led.ours else {
+            return;
+        };
+        let Some(theirs) = led.theirs.take() else {
+            return;
+        };
+        let with = led.name.with;
+        let part = theirs.symbols.minus(&ours.symbols);
+        match led.difference.receive(&part) {
+            Ok(Some(differing)) => self.differs(turn, number, &differing),
+            Ok(None) => {
+                led.counts.extend(part.counts());
+                let first = led.difference.symbols();
+                if first >= REPAIR_SYMBOLS_MAX {
+                    return self.exchange_all(turn, number);
+                }
+                // As a rule three symbols for two items are enough; if not, a quarter more each time.
+                let more = theirs.rows as i64 - ours.rows as i64;
+                let expected = guess(&led.counts, more).saturating_mul(3) / 2;
+                let end = expected.max(first + first / 4) + REPAIR_SYMBOLS_FIRST / 3;
+                let end = end.min(REPAIR_SYMBOLS_MAX);
+                self.say_repair(turn, with, Repair::More { number, first, end });
+            }
+            // Came twice.
+            Err(Undecodable::NotNext { .. }) => {}
+            Err(_) => self.give_up(turn.now.monotonic, number),
+        }
+    }
+
+    /// It is known which rows differ: those are exchanged.
+    fn differs(&mut self, turn: &mut Turn<'_>, number: u64, differing: &Differing) {
+        let hashes =
+            |items: &[Item]| -> BTreeSet<u32> { items.iter().copied().map(hash_of).collect() };
+        let (here, there) = (hashes(&differing.here), hashes(&differing.there));
+        let rows = here.union(&there).count() as u64;
+        self.exchange(turn, number, rows, (Some(here), Some(there)));
+    }
+
+    /// Too many differ to be told apart.
+    fn exchange_all(&mut self, turn: &mut Turn<'_>, number: u64) {
+        let led = self.repairs.led.get(&number);
+        let rows = led
+            .and_then(|led| led.ours.as_ref())
+            .map_or(0, |it| it.rows);
+        self.exchange(turn, number, rows.max(1), (None, None));
+    }
+
+    /// Sends rows `here`, and asks for those `there`: all where none are named.
+    fn exchange(
+        &mut self,
+        turn: &mut Turn<'_>,
+        number: u64,
+        rows: u64,
+        (here, there): (Option<BTreeSet<u32>>, Option<BTreeSet<u32>>),
+    ) {
+        let Some(led) = self.repairs.led.get_mut(&number) else {
+            return;
+        };
+        let (name, shards) = (led.name, led.shards.clone());
+        let with = name.with;
+        let some = |hashes: &Option<BTreeSet<u32>>| hashes.as_ref().is_none_or(|it| !it.is_empty());
+        led.sending = some(&here);
+        led.getting = some(&there);
+        (led.ours, led.difference) = (None, Difference::new());
+        let (sending, getting) = (led.sending, led.getting);
+        let pair = self.repairs.pairs.entry(with).or_default();
+        pair.compared(shards.len(), rows);
+        if sending {
+            let urgent = self.repairs.sweep.as_ref().is_some_and(|it| it.urgent);
+            let pass = Pass::led(name, &shards, Job::find(here), urgent);
+            self.read_rows(turn, pass);
+        }
+        if getting {
+            let rows = there.map(|there| there.into_iter().collect());
+            self.say_repair(turn, with, Repair::Send { number, rows });
+        }
+        self.end_if_equal(turn, number);
+    }
+
+    /// Everything was sent and came.
+    fn end_if_equal(&mut self, turn: &mut Turn<'_>, number: u64) {
+        let led = self.repairs.led.get(&number);
+        if led.is_some_and(|led| led.ours.is_none() && !led.sending && !led.getting) {
+            self.repairs.led.remove(&number);
+            self.lead_some(turn);
+        }
+    }
+}
+
+/// A comparison goes on.
+impl Replica {
+    fn say_repair(&mut self, turn: &mut Turn<'_>, to: NodeId, what: Repair) {
+        let pair = self.repairs.pairs.entry(to).or_default();
+        pair.bytes += what.to_record().len() as u64;
+        self.send(turn, to, Message::Repair(what));
+    }
+
+    /// The comparison with a peer that this replica leads under a number.
+    fn led_with(&mut self, with: NodeId, number: u64) -> Option<&mut Led> {
+        let led = self.repairs.led.get_mut(&number);
+        led.filter(|led| led.name.with == with)
+    }
+
+    /// A peer says something about rows that differ.
+    pub(crate) fn on_repair(&mut self, turn: &mut Turn<'_>, from: NodeId, what: Repair) {
+        let pair = self.repairs.pairs.entry(from).or_default();
+        pair.bytes += what.to_record().len() as u64;
+        match what {
+            Repair::Compare {
+                number,
+                key,
+                shards,
+                applied,
+                urgent,
+            } => {
+                let name = Name {
+                    with: from,
+                    number,
+                    secret: secret(key),
+                };
+                self.on_compare(turn, name, shards, applied, urgent);
+            }
+            Repair::Later { number } => {
+                if self.led_with(from, number).is_some() {
+                    self.give_up(turn.now.monotonic, number);
+                }
+            }
+            Repair::Symbols {
+                number,
+                rows,
+                symbols,
+            } => {
+                let now = turn.now.monotonic;
+                if let Some(led) = self.led_with(from, number) {
+                    led.theirs = Some(Sketch { rows, symbols });
+                    if led.ours.is_some() {
+                        led.patience.wait(now);
+                    }
+                    self.look_closer(turn, number);
+                }
+            }
+            Repair::More { number, first, end } => {
+                self.send_symbols(turn, (from, number), first..end);
+            }
+            Repair::Send { number, rows } => self.send_rows(turn, (from, number), rows),
+            Repair::Rows { number, rows, last } => self.on_rows(turn, (from, number), rows, last),
+            Repair::Fetch { rows } => self.on_fetch(turn, from, rows),
+            Repair::Fetched {
+                rows,
+                ends,
+                retired,
+            } => self.on_fetched(turn, from, rows, (&ends, retired)),
+        }
+    }
+
+    /// Rows that differ.
+    fn on_rows(
+        &mut self,
+        turn: &mut Turn<'_>,
+        (from, number): (NodeId, u64),
+        rows: Vec<Sent>,
+        last: bool,
+    ) {
+        let now = turn.now.monotonic;
+        let mut mend = true;
+        if let Some(led) = self.led_with(from, number) {
+            led.patience.wait(now);
+            led.getting &= !last;
+            mend = led.mend;
+            self.name_rows(from, &rows);
+        }
+        for row in rows.into_iter().filter(|_| mend) {
+            self.mend_row(turn, from, row);
+        }
+        self.end_if_equal(turn, number);
+    }
+
+    /// A peer asks for a sketch.
+    fn on_compare(
+        &mut self,
+        turn: &mut Turn<'_>,
+        name: Name,
+        (first, last): (ShardId, ShardId),
+        applied: Seq,
+        urgent: bool,
+    ) {
+        let Name { with, number, .. } = name;
+        let shared = self.peers.get(&with).map_or(&[][..], |peer| &peer.shared);
+        let within = shared
+            .iter()
+            .filter(|shard| (first..=last).contains(*shard));
+        let shards: Vec<ShardId> = within.copied().collect();
+        let near = self.applied_in_all(&shards).abs_diff(applied) <= REPAIR_LAG_MAX;
+        let room = self.repairs.answered.len() < REPAIRS_ANSWERED_MAX;
+        if !(near && room && self.may_compare(&shards)) {
+            return self.say_repair(turn, with, Repair::Later { number });
+        }
+        if let Some(before) = self.repairs.answered.remove(&(with, number)) {
+            // Said twice, or by another start of its leader.
+            self.repairs
+                .passes
+                .retain(|it| it.led || it.name != before.name);
+        }
+        let pass = Pass::answered(name, &shards, Job::sketch(), urgent);
+        let answer = Answer {
+            name,
+            shards,
+            urgent,
+            patience: Patience::new(turn.now.monotonic),
+            sketch: None,
+        };
+        self.repairs.answered.insert((with, number), answer);
+        self.read_rows(turn, pass);
+    }
+
+    fn send_symbols(
+        &mut self,
+        turn: &mut Turn<'_>,
+        name: (NodeId, u64),
+        range: std::ops::Range<u32>,
+    ) {
+        let Some(answer) = self.repairs.answered.get_mut(&name) else {
+            return;
+        };
+        let Some(sketch) = &answer.sketch else {
+            return;
+        };
+        answer.patience.wait(turn.now.monotonic);
+        let (rows, symbols) = (sketch.rows, sketch.symbols.part(range));
+        let (with, number) = name;
+        if !symbols.range().is_empty() {
+            let answer = Repair::Symbols {
+                number,
+                rows,
+                symbols,
+            };
+            self.say_repair(turn, with, answer);
+        }
+    }
+
+    /// A peer asks for rows.
+    fn send_rows(&mut self, turn: &Turn<'_>, name: (NodeId, u64), rows: Option<Vec<u32>>) {
+        let answer = self.repairs.answered.get_mut(&name);
+        if let Some(answer) = answer.filter(|answer| answer.sketch.is_some()) {
+            answer.sketch = None;
+            answer.patience = Patience::new(turn.now.monotonic);
+            let pass = Pass::answered(answer.name, &answer.shards, Job::find(rows), answer.urgent);
+            self.read_rows(turn, pass);
+        }
+    }
+
+    /// Joins a row that differs at a peer.
+    fn mend_row(&mut self, turn: &mut Turn<'_>, from: NodeId, (row, (retired, record)): Sent) {
+        let Ok(record) = Record::from_record(&record) else {
+            // A newer format, or damage on the way.
+            turn.note(Note::DamageMet);
+            return;
+        };
+        let shard = row.shard();
+        let Some(forgotten) = self.shards.get(&shard).map(|held| held.forgotten) else {
+            return;
+        };
+        if retired < forgotten.gone && !self.rules.broken(Mutant::MendsForgotten) {
+            // It was read when its sender still held what is forgotten here.
+            if !self.rules.broken(Mutant::RefusedForGood) {
+                self.compare_again(turn.now.monotonic, from, shard);
+            }
+            return;
+        }
+        // The sender's row may be the one that a disk lost something of. So it only wins as a whole, as one of a snapshot does,
+        // where it is newer and the own one may really be what the sender has forgotten.
+        let behind = forgotten.retired < retired;
+        let outdated = self.record(turn, &row).is_ok_and(|mine| {
+            mine.is_some_and(|mine| {
+                (mine.retired || behind) && mine.touched.newest() < record.touched.newest()
+            })
+        });
+        let retired = if outdated { retired } else { Hlc::ZERO };
+        // What is still on its way would have come by itself.
+        let missed = self.missing(shard, &record.touched).is_empty();
+        match self.join_row(turn, &row, record, retired) {
+            Ok(true) if missed => self.count_mended(turn, from),
+            Ok(_) => {}
+            Err(damage) => {
+                self.meet_damage(turn, damage);
+            }
+        }
+    }
+
+    /// Remembers some rows that differ.
+    fn name_rows(&mut self, with: NodeId, rows: &[Sent]) {
+        let pair = self.repairs.pairs.entry(with).or_default();
+        rows.iter().for_each(|(row, _)| pair.name(row));
+    }
+
+    fn count_mended(&mut self, turn: &mut Turn<'_>, with: NodeId) {
+        turn.note(Note::RowMended);
+        self.repairs.pairs.entry(with).or_default().mended += 1;
+    }
+
+    /// Remembers a damaged row, so that it is fetched from a peer.
+    pub(crate) fn remember_damaged(&mut self, key: &Bytes) {
+        if let Some(row) = Row::from_bytes(key.clone()) {
+            self.repairs.damaged.insert(row);
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! Damaged rows are fetched from a peer, by name.
+//!
+//! What was in one is not known, but what had been applied to it is: a peer's row contains what that one has applied, and the
+//! entries behind that are in the logs here. So the row is what it had been, whoever sends it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::clock::Hlc;
+use crate::codec::Encode;
+use crate::key::{NodeId, Row, ShardId};
+use crate::layout;
+use crate::limits::{
+    DAMAGED_ROWS_ASKED, DAMAGED_ROWS_MAX, DAMAGED_ROWS_MS, PULL_BYTES_MAX, REPAIR_LAG_MAX,
+};
+use crate::message::{End, Repair};
+use crate::port::Family;
+use crate::record::{Entry, Record};
+use crate::replica::turn::Turn;
+use crate::replica::{Replica, Standing};
+use crate::rules::Mutant;
+use crate::version::{Origin, Seq};
+
+/// Rows whose records are damaged here.
+#[derive(Debug, Default)]
+pub(super) struct DamagedRows {
+    /// Each with how often it was asked for.
+    rows: BTreeMap<Row, usize>,
+    ask_at: Duration,
+}
+
+impl DamagedRows {
+    pub(super) fn insert(&mut self, row: Row) {
+        if self.rows.len() < DAMAGED_ROWS_MAX {
+            self.rows.entry(row).or_default();
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.rows.len()
+    }
+}
+
+impl Replica {
+    /// Asks for damaged rows, another peer each time.
+    pub(super) fn fetch_damaged(&mut self, turn: &mut Turn<'_>) {
+        let now = turn.now.monotonic;
+        if self.repairs.damaged.rows.is_empty() || now < self.repairs.damaged.ask_at {
+            return;
+        }
+        self.repairs.damaged.ask_at = now + Duration::from_millis(DAMAGED_ROWS_MS);
+        let mut asks: BTreeMap<(NodeId, ShardId), Vec<Row>> = BTreeMap::new();
+        let mut rows: Vec<(usize, Row)> = Vec::new();
+        let damaged = self.repairs.damaged.rows.iter();
+        rows.extend(damaged.map(|(row, asked)| (*asked, row.clone())));
+        rows.sort_unstable();
+        for (asked, row) in rows.into_iter().take(DAMAGED_ROWS_ASKED) {
+            let shard = row.shard();
+            let holds = |(node, peer): (&NodeId, &crate::replica::peer::Peer)| {
+                let whole = peer.reachable(now) && !peer.lost;
+                (whole && peer.shared.binary_search(&shard).is_ok()).then_some(*node)
+            };
+            let peers: Vec<NodeId> = self.peers.iter().filter_map(holds).collect();
+            if let Some(node) = asked.checked_rem(peers.len()).map(|at| peers[at]) {
+                self.repairs.damaged.rows.insert(row.clone(), asked + 1);
+                asks.entry((node, shard)).or_default().push(row);
+            }
+        }
+        for ((node, _), rows) in asks {
+            self.say_repair(turn, node, Repair::Fetch { rows });
+        }
+    }
+
+    /// A peer's records of these rows are damaged.
+    pub(super) fn on_fetch(&mut self, turn: &mut Turn<'_>, from: NodeId, rows: Vec<Row>) {
+        let Some(shard) = rows.first().map(Row::shard) else {
+            return;
+        };
+        let Some(held) = self.shards.get(&shard) else {
+            return;
+        };
+        if self.standing == Standing::Lost || self.refilling().contains_key(&shard) {
+            return;
+        }
+        let ends = held.applied_ends();
+        let mut room = PULL_BYTES_MAX;
+        let mut sent = Vec::new();
+        for row in rows.into_iter().filter(|row| row.shard() == shard) {
+            match turn.get(Family::Data, row.as_bytes()) {
+                Ok(record) => {
+                    let record = record.unwrap_or_default();
+                    room = room.saturating_sub(record.len());
+                    sent.push((row, record));
+                }
+                Err(damage) => {
+                    self.meet_damage(turn, damage);
+                }
+            }
+            if room == 0 {
+                break;
+            }
+        }
+        let answer = Repair::Fetched {
+            rows: sent,
+            ends,
+            retired: self.retired_in(shard),
+        };
+        self.say_repair(turn, from, answer);
+    }
+
+    /// A peer sends what it holds of damaged rows.
+    pub(super) fn on_fetched(
+        &mut self,
+        turn: &mut Turn<'_>,
+        from: NodeId,
+        rows: Vec<(Row, Bytes)>,
+        (ends, retired): (&[End], Hlc),
+    ) {
+        let ends: BTreeMap<Origin, Seq> = ends.iter().map(|end| (end.origin, end.seq)).collect();
+        for (row, record) in rows {
+            if !self.repairs.damaged.rows.contains_key(&row) {
+                continue;
+            }
+            let held = self.shards.get(&row.shard());
+            if held.is_none_or(|held| retired < held.forgotten.gone) {
+                // It may be what is forgotten here.
+                continue;
+            }
+            // Whole records of it may be in memory still.
+            let whole = match self.record(turn, &row) {
+                Ok(mine) => Some(mine),
+                Err(_) => self.rebuilt(turn, &row, &record, &ends),
+            };
+            match whole {
+                Some(Some(record)) => turn.store(Family::Data, row.as_bytes().clone(), &record),
+                Some(None) => turn.delete(Family::Data, row.as_bytes().clone()),
+                // Another peer is asked next.
+                None => continue,
+            }
+            self.repairs.damaged.rows.remove(&row);
+            self.count_mended(turn, from);
+        }
+    }
+
+    /// A peer's row, with what only this replica has applied; `None` when that can not be told from the logs.
+    fn rebuilt(
+        &self,
+        turn: &Turn<'_>,
+        row: &Row,
+        theirs: &Bytes,
+        ends: &BTreeMap<Origin, Seq>,
+    ) -> Option<Option<Record>> {
+        let mut record = match theirs.is_empty() {
+            true => None,
+            false => Some(Record::from_record(theirs).ok()?),
+        };
+        if let Some(record) = &mut record {
+            // Here it is retired only if no older write can come.
+            record.retired &= record.touched.newest() <= self.retired_in(row.shard());
+        }
+        if self.rules.broken(Mutant::HealedWithoutRest) {
+            return Some(record);
+        }
+        let shard = row.shard();
+        for (origin, log) in &self.shards.get(&shard)?.logs {
+            let end = ends.get(origin).copied().unwrap_or(0);
+            let rest = log.applied.saturating_sub(end);
+            if rest > 0 && end < log.dropped || rest > REPAIR_LAG_MAX {
+                return None;
+            }
+            let region = self.topology.region_of(origin.node)?;
+            for seq in log.applied - rest + 1..=log.applied {
+                let name = layout::entry(shard, *origin, seq);
+                let entry: Entry = turn.load(Family::Log, &name).ok()??;
+                for change in entry.changes.iter().filter(|change| change.row == *row) {
+                    record = Some(Record::apply(record, region, &entry, change, self.rules).0);
+                }
+            }
+        }
+        Some(record)
+    }
+}

@@ -1,0 +1,631 @@
+//! Deletes are forgotten, and stay deleted.
+//!
+//! A deleted row stays as a *tombstone*: older writes that come late lose to it. It may go when none can come any more, which no
+//! age and no clock can tell. So one replica leads a collection of what it finds deleted, in three steps. Each
+//! takes the word of every replica of the shard; while one is away, nothing is forgotten.
+//!
+//! 1. *Agree*: everybody has just this tombstone. Whoever writes the row from now on does it on top of it. All say how far
+//!    they know every log.
+//! 2. *Retire*: once a replica has applied all that, no older write can reach it. It drops the row's slot, behind a floor
+//!    ([`Floor`]) that keeps every older ballot out, and keeps the row as retired: its own clients still write on
+//!    top of it, but whatever comes wins over it. For soon somebody will write without having known it.
+//! 3. *Forget*: everybody has retired it, so nobody needs it.
+//!
+//! A row that anybody writes strongly meanwhile is left out. Any step may be repeated, and any collection may end in the middle:
+//! what is retired or forgotten at some replicas is found again by another one. Two may lead at once.
+//!
+//! What was forgotten comes back in no other way either. Log entries up to what all had applied are dropped, so that nobody who lost
+//! data applies them alone; and rows that come from another replica (`snapshot`) say up to which clock value it has
+//! retired rows: what is older there and missing was deleted.
+//!
+//! The rules about slots are those of "GC of tombstones" in the `CASPaxos` paper (Rystsov 2018), with one floor instead of a number for
+//! each proposer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::clock::Hlc;
+use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::effect::Note;
+use crate::key::{NodeId, Row, ShardId};
+use crate::layout;
+use crate::limits::{
+    COLLECT_ABSORBED_MAX, COLLECT_AGAIN_MS, COLLECT_LOOK_MS, COLLECT_ROUND_MS, COLLECT_STEP_MS,
+    PULL_BYTES_MAX,
+};
+use crate::message::Message;
+use crate::port::{Damaged, Family, Reader};
+use crate::record::Record;
+use crate::register::{Floor, Slot};
+use crate::rules::Mutant;
+use crate::tombstone::{Collect, Collected, Finding, Step, Tombstone};
+use crate::value::State;
+use crate::version::{Ballot, Origin, Seq};
+
+use crate::replica::logs::truncation::oldest_kept;
+use crate::replica::membership::start::read_named;
+use crate::replica::shard::Shard;
+use crate::replica::turn::Turn;
+use crate::replica::upkeep::deleted::{Rows, Search};
+use crate::replica::{Replica, Standing, Timer};
+
+/// What stands in for the rows of a shard that are forgotten.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Forgotten {
+    pub(crate) floor: Floor,
+    /// Everything that was written up to this clock value is applied here: a row that was not changed since, and is absent, was
+    /// deleted.
+    pub(crate) retired: Hlc,
+    /// Rows up to this one are not here any more. Who has not retired them might send them.
+    pub(crate) gone: Hlc,
+}
+
+/// The collection that this replica leads, and where it looks for the next one.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Collection {
+    /// When its timer is set for.
+    due: Duration,
+    pub(crate) search: Search,
+    round: Option<Round>,
+}
+
+#[derive(Clone, Debug)]
+struct Round {
+    ask: Collect,
+    /// Who has not answered this step.
+    awaited: BTreeSet<NodeId>,
+    /// Of which rows everybody who answered has said that he holds just them.
+    same: Vec<bool>,
+    logged: BTreeMap<Origin, Seq>,
+    /// In which start everybody was when it began: who lost its disk since has forgotten what it said.
+    starts: Vec<u64>,
+    again_at: Duration,
+    until: Duration,
+}
+
+impl Round {
+    fn learn_logged(&mut self, logged: &[(Origin, Seq)]) {
+        for (origin, seq) in logged {
+            let known = self.logged.entry(*origin).or_default();
+            *known = (*known).max(*seq);
+        }
+    }
+
+    /// Goes on with the rows on which all agree.
+    fn narrow(&mut self) {
+        let mut same = std::mem::take(&mut self.same).into_iter();
+        self.ask.rows.retain(|_| same.next() == Some(true));
+        self.same = vec![true; self.ask.rows.len()];
+    }
+}
+
+impl Encode for Forgotten {
+    fn encode(&self, out: &mut Encoder) {
+        out.put(&self.floor);
+        out.put(&self.retired);
+        out.put(&self.gone);
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Forgotten> {
+        Ok(Forgotten {
+            floor: input.get()?,
+            retired: input.get()?,
+            gone: input.get()?,
+        })
+    }
+}
+
+/// Who leads.
+impl Replica {
+    /// Goes on with a collection, or looks at some rows for the next one.
+    pub(crate) fn on_collect_timer(&mut self, turn: &mut Turn<'_>) {
+        self.collect_some(turn);
+        let pause = match (&self.collection.round, &self.collection.search.seen) {
+            (None, Some(_)) => COLLECT_STEP_MS,
+            _ => COLLECT_LOOK_MS,
+        };
+        self.schedule_collection(turn.now.monotonic + Duration::from_millis(pause));
+    }
+
+    /// Sets the timer for the next look.
+    pub(crate) fn schedule_collection(&mut self, at: Duration) {
+        let before = std::mem::replace(&mut self.collection.due, at);
+        self.timers.remove(&(before, Timer::Collect));
+        self.set_timer(at, Timer::Collect);
+    }
+
+    fn collect_some(&mut self, turn: &mut Turn<'_>) {
+        let now = turn.now.monotonic;
+        if self.standing != Standing::Voting {
+            self.collection.round = None;
+            return;
+        }
+        match &self.collection.round {
+            Some(round) if now >= round.until => self.collection.round = None,
+            Some(round) if now >= round.again_at => return self.ask_to_collect(turn),
+            Some(_) => return,
+            None => {}
+        }
+        self.look_again();
+        let found = match self.find_tombstones(turn) {
+            Ok(found) => found,
+            Err(damage) => {
+                self.meet_damage(turn, damage);
+                return;
+            }
+        };
+        if let Some((shard, rows)) = found {
+            self.begin_collection(turn, shard, rows);
+        }
+    }
+
+    fn begin_collection(&mut self, turn: &mut Turn<'_>, shard: ShardId, rows: Rows) {
+        let mut tombstones = Vec::new();
+        let mut promised = Ballot::ZERO;
+        let mut unsettled = Vec::new();
+        for (row, record) in rows {
+            let Ok(slot) = self.load_slot(turn, &row) else {
+                continue;
+            };
+            if !holds_deletion(&slot, Some(&record)) {
+                unsettled.push(row);
+                continue;
+            }
+            promised = promised.max(slot.promised);
+            tombstones.push(Tombstone {
+                row,
+                state: record.state.digest(),
+                accepted: slot.accepted,
+            });
+        }
+        self.absorb_deletions(turn, unsettled);
+        if tombstones.is_empty() {
+            return;
+        }
+        let now = turn.now.monotonic;
+        let mut round = Round {
+            awaited: self.others_of(shard),
+            same: vec![true; tombstones.len()],
+            logged: BTreeMap::new(),
+            starts: self.starts_in(shard),
+            again_at: now,
+            until: now + Duration::from_millis(COLLECT_ROUND_MS),
+            ask: Collect {
+                shard,
+                round: self.fresh_round(),
+                step: Step::Agree,
+                moment: self.clock.read(turn.now),
+                rows: tombstones,
+                promised,
+                without: self.outdated_in(shard),
+                logged: self.applied_of(shard),
+            },
+        };
+        round.learn_logged(&self.logged_in(shard));
+        self.collection.round = Some(round);
+        self.ask_to_collect(turn);
+    }
+
+    fn starts_in(&self, shard: ShardId) -> Vec<u64> {
+        let others = self.others_of(shard).into_iter();
+        let start = |node| self.peers.get(&node).map(|peer| peer.start);
+        others.filter_map(start).collect()
+    }
+
+    fn others_of(&self, shard: ShardId) -> BTreeSet<NodeId> {
+        let held = self.shards.get(&shard).into_iter();
+        let nodes = held.flat_map(|held| held.voters.nodes());
+        let takes_part = |node: &NodeId| *node != self.me.node && !self.is_outdated(*node);
+        nodes.filter(takes_part).collect()
+    }
+
+    fn applied_of(&self, shard: ShardId) -> Vec<(Origin, Seq)> {
+        let prefixes = self.prefixes(shard).into_iter();
+        prefixes.map(|it| (it.origin, it.seq)).collect()
+    }
+
+    /// How far every log of a shard is known here, committed or not.
+    fn logged_in(&self, shard: ShardId) -> Vec<(Origin, Seq)> {
+        let held = self.shards.get(&shard).into_iter();
+        let logs = held.flat_map(|held| &held.logs);
+        logs.map(|(origin, log)| (*origin, log.logged)).collect()
+    }
+
+    /// Some rows were deleted at level eventual, and the strong register does not know it: it has to, before it can be
+    /// forgotten.
+    fn absorb_deletions(&mut self, turn: &mut Turn<'_>, rows: Vec<Row>) {
+        for row in rows.into_iter().take(COLLECT_ABSORBED_MAX) {
+            let retired = |record: Record| record.retired;
+            let is_told = self
+                .record(turn, &row)
+                .is_ok_and(|it| it.is_none_or(retired));
+            if !is_told && !self.coordinators.contains_key(&row) {
+                self.collection.search.helped = true;
+                self.absorb_deletion(turn, row);
+            }
+        }
+    }
+
+    /// Asks whoever has not answered this step; goes on when nobody is left.
+    fn ask_to_collect(&mut self, turn: &mut Turn<'_>) {
+        let now = turn.now.monotonic;
+        let Some(round) = &mut self.collection.round else {
+            return;
+        };
+        round.again_at = now + Duration::from_millis(COLLECT_AGAIN_MS);
+        if round.awaited.is_empty() {
+            return self.next_step(turn);
+        }
+        let (awaited, ask) = (round.awaited.clone(), round.ask.clone());
+        for node in awaited {
+            self.send(turn, node, Message::Collect(ask.clone()));
+        }
+    }
+
+    /// A replica answers a step.
+    pub(crate) fn on_collected(&mut self, turn: &mut Turn<'_>, from: NodeId, answer: Collected) {
+        let Some(round) = &mut self.collection.round else {
+            return;
+        };
+        let asked = (round.ask.shard, round.ask.round, round.ask.step);
+        let fits = asked == (answer.shard, answer.round, answer.step)
+            && answer.findings.len() == round.ask.rows.len();
+        if !fits || !round.awaited.remove(&from) {
+            return;
+        }
+        if answer.step == Step::Agree {
+            round.learn_logged(&answer.logged);
+            round.ask.promised = round.ask.promised.max(answer.promised);
+        }
+        let (mut behind, mut ahead) = (Vec::new(), Vec::new());
+        for ((row, same), finding) in round
+            .ask
+            .rows
+            .iter()
+            .zip(&mut round.same)
+            .zip(answer.findings)
+        {
+            *same &= finding == Finding::Same;
+            match finding {
+                Finding::Same | Finding::Other => {}
+                Finding::Behind => behind.push(row.row.clone()),
+                Finding::Ahead => ahead.push(row.clone()),
+            }
+        }
+        let done = round.awaited.is_empty();
+        let mut room = PULL_BYTES_MAX;
+        for row in behind.into_iter().take(COLLECT_ABSORBED_MAX) {
+            self.send_accepted(turn, from, row, &mut room);
+        }
+        self.propose_again(turn, ahead);
+        if done {
+            self.next_step(turn);
+        }
+    }
+
+    /// A voter has accepted more than the leader had when it asked. Where the leader has, too, by now, it only asks again: two
+    /// leaders that answer each other's proposals with new ones never agree.
+    fn propose_again(&mut self, turn: &mut Turn<'_>, asked: Vec<Tombstone>) {
+        let duels = self.rules.broken(Mutant::LeadersDuel);
+        let has_moved = |asked: &Tombstone| {
+            let slot = self.load_slot(turn, &asked.row);
+            slot.is_ok_and(|slot| slot.accepted > asked.accepted) && !duels
+        };
+        let (moved, same): (Vec<_>, Vec<_>) = asked.into_iter().partition(has_moved);
+        self.collection.search.helped |= !moved.is_empty();
+        self.absorb_deletions(turn, same.into_iter().map(|it| it.row).collect());
+    }
+
+    /// A voter has not accepted a deletion that others have: it gets it once more, as from its proposer.
+    fn send_accepted(&mut self, turn: &mut Turn<'_>, to: NodeId, row: Row, room: &mut usize) {
+        let Ok(Slot {
+            accepted,
+            value: Some(value),
+            ..
+        }) = self.load_slot(turn, &row)
+        else {
+            return;
+        };
+        if *room == 0 {
+            return;
+        }
+        let bytes = value.state.as_ref().and_then(State::bytes);
+        *room = room.saturating_sub(bytes.map_or(0, Bytes::len));
+        let accept = Message::Accept {
+            vote: self.vote(&row, 0),
+            ballot: accepted,
+            value,
+            next: None,
+        };
+        self.collection.search.helped = true;
+        self.send(turn, to, accept);
+    }
+
+    /// Everybody has answered.
+    fn next_step(&mut self, turn: &mut Turn<'_>) {
+        let Some(mut round) = self.collection.round.take() else {
+            return;
+        };
+        let shard = round.ask.shard;
+        round.narrow();
+        let same = self.leaves_out(&round.ask) && round.starts == self.starts_in(shard);
+        if round.ask.rows.is_empty() || !same {
+            return;
+        }
+        if round.ask.step == Step::Agree {
+            round.ask.step = match self.rules.broken(Mutant::ForgottenWhenAgreed) {
+                true => Step::Forget,
+                false => Step::Retire,
+            };
+            round.ask.logged = std::mem::take(&mut round.logged).into_iter().collect();
+            round.awaited = self.others_of(shard);
+            if round.ask.step == Step::Retire && !round.awaited.is_empty() {
+                self.collection.round = Some(round);
+                return self.ask_to_collect(turn);
+            }
+        }
+        if !self.has_all(&round.ask) {
+            // Only this replica is missing something.
+            self.collection.round = Some(round);
+            return;
+        }
+        let Some(findings) = self.inspect_all(turn, &round.ask) else {
+            return;
+        };
+        round.same = findings.iter().map(|it| it.0 == Finding::Same).collect();
+        round.narrow();
+        round.ask.step = Step::Forget;
+        self.retire(turn, &round.ask);
+        self.forget(turn, &round.ask);
+        for node in self.others_of(shard) {
+            self.send(turn, node, Message::Collect(round.ask.clone()));
+        }
+        // There may be more.
+        let soon = Duration::from_millis(COLLECT_STEP_MS);
+        self.schedule_collection(turn.now.monotonic + soon);
+    }
+}
+
+/// Every replica.
+impl Replica {
+    /// Takes up what an earlier start had forgotten.
+    pub(crate) fn restore_forgotten(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
+        read_named::<Forgotten>(reader, layout::FORGOTTEN, |key, forgotten| {
+            let held = layout::forgotten_of(key).and_then(|shard| self.shards.get_mut(&shard));
+            if let Some(held) = held {
+                held.forgotten = forgotten;
+            }
+        })
+    }
+
+    /// Another replica leads a collection.
+    pub(crate) fn on_collect(&mut self, turn: &mut Turn<'_>, from: NodeId, ask: Collect) {
+        let held = self.shards.get(&ask.shard);
+        let takes_part = |held: &Shard| held.voters.contains(from) && held.snapshot.is_none();
+        if self.standing != Standing::Voting || !held.is_some_and(takes_part) {
+            return;
+        }
+        if !self.has_all(&ask) || !self.leaves_out(&ask) {
+            // It is asked again.
+            return;
+        }
+        if ask.step == Step::Forget {
+            return self.forget(turn, &ask);
+        }
+        let Some(findings) = self.inspect_all(turn, &ask) else {
+            return;
+        };
+        if ask.step == Step::Retire {
+            let mut found = findings.iter();
+            let mut agreed = ask.clone();
+            agreed
+                .rows
+                .retain(|_| found.next().is_some_and(|it| it.0 == Finding::Same));
+            self.retire(turn, &agreed);
+        }
+        let answer = Collected {
+            shard: ask.shard,
+            round: ask.round,
+            step: ask.step,
+            promised: findings.iter().map(|it| it.1).max().unwrap_or(Ballot::ZERO),
+            findings: findings.into_iter().map(|it| it.0).collect(),
+            logged: self.logged_in(ask.shard),
+        };
+        self.send(turn, from, Message::Collected(answer));
+    }
+
+    /// Whether those are left out whose stores are outdated as far as is known here, and nobody else.
+    fn leaves_out(&self, ask: &Collect) -> bool {
+        ask.without == self.outdated_in(ask.shard) || self.rules.broken(Mutant::EvictedAlone)
+    }
+
+    /// Whether everything is applied here that anybody had logged when all agreed.
+    fn has_all(&self, ask: &Collect) -> bool {
+        let held = self.shards.get(&ask.shard);
+        let has = |held: &Shard| {
+            ask.logged
+                .iter()
+                .all(|(origin, seq)| held.has(*origin, *seq))
+        };
+        held.is_some_and(has) || self.rules.broken(Mutant::RetiredTooEarly)
+    }
+
+    /// What is found about each row, and the ballot that its slot has promised; `None` when a record is damaged.
+    fn inspect_all(
+        &mut self,
+        turn: &mut Turn<'_>,
+        ask: &Collect,
+    ) -> Option<Vec<(Finding, Ballot)>> {
+        let read: BTreeSet<&Row> = self.reads.values().map(|read| read.row()).collect();
+        let found = ask.rows.iter().map(|tombstone| {
+            let busy =
+                self.coordinators.contains_key(&tombstone.row) || read.contains(&tombstone.row);
+            match busy {
+                true => Ok((Finding::Other, Ballot::ZERO)),
+                false => self.inspect(turn, ask, tombstone),
+            }
+        });
+        match found.collect::<Result<Vec<_>, Damaged>>() {
+            Ok(found) => Some(found),
+            Err(damage) => {
+                self.meet_damage(turn, damage);
+                None
+            }
+        }
+    }
+
+    fn inspect(
+        &self,
+        turn: &Turn<'_>,
+        ask: &Collect,
+        tombstone: &Tombstone,
+    ) -> Result<(Finding, Ballot), Damaged> {
+        let record = self.record(turn, &tombstone.row)?;
+        let slot = self.load_slot(turn, &tombstone.row)?;
+        let moment = self.clock.moment(turn.now);
+        let other = |it: &Record| it.state.is_found(moment) || it.state.digest() != tombstone.state;
+        // An entry that carries the deletion may be under way, or the row was lost with it: then it is proposed once more.
+        let chosen = record.as_ref().map_or(Ballot::ZERO, |it| it.chosen);
+        let unlogged =
+            slot.value.as_ref().is_some_and(|it| it.state.is_some()) && chosen < slot.accepted;
+        // The outcomes of requests that were issued since are not forgotten.
+        let remembered = oldest_kept(turn.now, self.retention.deleted);
+        let young = slot
+            .value
+            .as_ref()
+            .is_some_and(|value| value.floor(slot.promised).issued >= remembered);
+        // A ballot that came by since all agreed may go on with the deleted value.
+        let late = ask.step > Step::Agree && slot.promised > ask.promised;
+        // A failed condition leaves a slot without a state.
+        let is_empty = slot.value.as_ref().is_none_or(|it| it.state.is_none());
+        let gone = record.as_ref().is_none_or(|it| it.retired) && is_empty && !young;
+        let finding = if record.as_ref().is_some_and(other) {
+            Finding::Other
+        } else if gone {
+            // It was retired before. Whoever asks it for a promise since then was told nothing.
+            Finding::Same
+        } else if late || young {
+            Finding::Other
+        } else if slot.accepted < tombstone.accepted && slot.promised <= tombstone.accepted {
+            Finding::Behind
+        } else if unlogged
+            || slot.accepted != tombstone.accepted
+            || !holds_deletion(&slot, record.as_ref())
+        {
+            Finding::Ahead
+        } else {
+            Finding::Same
+        };
+        Ok((finding, slot.promised))
+    }
+
+    /// Drops the slots of these rows behind a floor, and lets whatever comes win over the rows.
+    fn retire(&mut self, turn: &mut Turn<'_>, ask: &Collect) {
+        let Some(mut forgotten) = self.shards.get(&ask.shard).map(|held| held.forgotten) else {
+            return;
+        };
+        forgotten.retired = forgotten.retired.max(ask.moment);
+        let floor = &mut forgotten.floor;
+        floor.ballot = floor.ballot.max(ask.promised);
+        for Tombstone { row, .. } in &ask.rows {
+            let (Ok(slot), Ok(record)) = (self.load_slot(turn, row), self.record(turn, row)) else {
+                continue;
+            };
+            let value = slot.value.unwrap_or_default();
+            forgotten.floor.raise(&value.floor(slot.promised));
+            for part in [layout::PROMISED, layout::ACCEPTED] {
+                let key = layout::slot(row, part);
+                if turn.get(Family::Slot, &key).is_ok_and(|it| it.is_some()) {
+                    turn.delete(Family::Slot, key);
+                }
+            }
+            self.unsettled.settle(row, slot.accepted);
+            let Some(mut record) = record else {
+                continue;
+            };
+            let version = record.state.strong_version();
+            forgotten.floor.strong_version = forgotten.floor.strong_version.max(version);
+            if !record.retired {
+                record.retired = true;
+                turn.store(Family::Data, row.as_bytes().clone(), &record);
+            }
+        }
+        if self.rules.broken(Mutant::NoFloor) {
+            forgotten.floor = Floor::default();
+        }
+        self.keep_forgotten(turn, ask.shard, forgotten);
+    }
+
+    /// Forgets retired rows, and the log entries that everybody had applied before: nobody may apply them alone.
+    fn forget(&mut self, turn: &mut Turn<'_>, ask: &Collect) {
+        let any = self.rules.broken(Mutant::ForgottenWhenAgreed);
+        for Tombstone { row, state, .. } in &ask.rows {
+            let Ok(Some(record)) = self.record(turn, row) else {
+                continue;
+            };
+            let is_read = self.reads.values().any(|read| read.row() == row);
+            let is_used = is_read || self.coordinators.contains_key(row);
+            if (record.retired || any) && record.state.digest() == *state && !is_used {
+                turn.delete(Family::Data, row.as_bytes().clone());
+                turn.note(Note::DeletionForgotten);
+            }
+        }
+        let Some(held) = self.shards.get(&ask.shard) else {
+            return;
+        };
+        let mut forgotten = held.forgotten;
+        forgotten.gone = forgotten.gone.max(ask.moment);
+        let dropped = ask.logged.iter().filter_map(|(origin, seq)| {
+            let log = held.logs.get(origin)?;
+            let upto = (*seq).min(log.applied);
+            (upto > log.dropped).then_some((*origin, upto))
+        });
+        for (origin, upto) in dropped.collect::<Vec<_>>() {
+            self.drop_entries(turn, ask.shard, origin, upto);
+        }
+        self.keep_forgotten(turn, ask.shard, forgotten);
+    }
+
+    /// What stands in for forgotten rows was raised.
+    pub(crate) fn keep_forgotten(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        forgotten: Forgotten,
+    ) {
+        if let Some(held) = self
+            .shards
+            .get_mut(&shard)
+            .filter(|it| it.forgotten != forgotten)
+        {
+            held.forgotten = forgotten;
+            turn.store(Family::Meta, layout::forgotten(shard), &forgotten);
+        }
+    }
+
+    /// Up to when deleted rows of a shard are retired here.
+    pub(crate) fn retired_in(&self, shard: ShardId) -> Hlc {
+        let held = self.shards.get(&shard);
+        held.map_or(Hlc::ZERO, |held| held.forgotten.retired)
+    }
+
+    /// What stands in for the slots of a shard that are absent.
+    pub(crate) fn floor_of(&self, shard: ShardId) -> Floor {
+        let held = self.shards.get(&shard);
+        held.map_or_else(Floor::default, |held| held.forgotten.floor)
+    }
+}
+
+/// Whether a slot holds nothing but the deletion that the row shows.
+fn holds_deletion(slot: &Slot, record: Option<&Record>) -> bool {
+    let Some(value) = &slot.value else {
+        return true;
+    };
+    match (&value.state, record) {
+        (None, None) => true,
+        (None, Some(record)) => record.retired,
+        (Some(state), Some(record)) => state.digest() == record.state.digest(),
+        (Some(_), None) => false,
+    }
+}
