@@ -435,7 +435,11 @@ impl Peer {
         if !same_start(ping, self.pinged) {
             return None;
         }
-        self.echoed = self.echoed.max(ping);
+        // Its link broke, and a late heartbeat was the first that it read then: it takes none that builds on a later one.
+        if ping < self.echoed {
+            self.forget_echo();
+        }
+        self.echoed = ping;
         self.stated.echoed(ping);
         while self.pings.front().is_some_and(|(p, _)| *p < ping) {
             self.pings.pop_front();
@@ -555,6 +559,17 @@ impl Peer {
 mod tests {
     use super::*;
     use crate::key::KeyspaceId;
+
+    #[test]
+    fn a_peer_that_echoes_an_older_heartbeat_is_told_what_changed_since_that_one() {
+        let (mut peer, now) = (Peer::new(RegionId(0), Vec::new()), Duration::ZERO);
+        for ping in [1, 2] {
+            peer.sent_ping(ping, None, now);
+        }
+        peer.take_echo(2, now, now);
+        peer.take_echo(1, now, now);
+        assert_eq!(peer.echoed, 1);
+    }
 
     #[test]
     fn only_an_echo_of_a_whole_heartbeat_proves_that_all_logs_were_stated() {
