@@ -19,7 +19,7 @@ pub use hansa_proto::v1::{
     EraseRequest, EraseStep, HotKey, KeysReply, KeyspaceDigest, KeyspaceInfo, KeyspaceStatus,
     LinkDirection, LinkState, NodeInfo, PeerStatus, RegionInfo, RegionTrip, RepairPair,
     RepairReply, RepairRow, RepairStart, ResidencyReply, Rotate, ShardDigest, ShardPage, Standing,
-    StatusReply, TopologyReply,
+    StatusReply, TopologyMove, TopologyReply,
 };
 
 use crate::dial::{Address, Bearer, Certs, Connection};
@@ -110,7 +110,7 @@ impl Admin {
     /// Changes the topology while the cluster serves, and returns when that is decided. Repeated, it changes nothing more.
     ///
     /// # Errors
-    /// `CHANGE_REFUSED` for what a running cluster does not do; `CONDITION_FAILED` for another epoch than `if_epoch`; when no majority of
+    /// `CHANGE_REFUSED` for what a running cluster does not do, `CHANGE_UNDER_WAY` while data moves for another change; `CONDITION_FAILED` for another epoch than `if_epoch`; when no majority of
     /// regions answers in time: it may be decided later then.
     pub async fn apply_topology(
         &self,

@@ -103,6 +103,7 @@ impl Cluster {
                 .map(|it| (*it, [NodeId(it.0.into())].into()))
                 .collect(),
             system: None,
+            former: BTreeMap::new(),
             keyspaces: vec![Keyspace {
                 value_type: ValueType::Register,
                 regions: all.clone(),

@@ -1,7 +1,7 @@
 //! The configuration: one numbered value that says what a cluster is like. Its next version is decided by the deciders of the
 //! present one (`replica/membership/chain.rs`). Before the first version every node goes by its own topology file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +14,15 @@ use crate::quorum::Voters;
 use crate::topology::{Keyspace, Mixing, Topology, ValueType};
 use crate::version::Ballot;
 
+mod moves;
+mod placement;
+
+pub use moves::{Move, MoveRefused, Moves, Stage, same_places};
+pub use placement::Placement;
+
+/// Set in the encoded version of a configuration once a shard has moved: former nodes and the moves follow its description.
+const HAS_MOVES: u64 = 1 << 63;
+
 /// The format from which on a cluster may have a configuration.
 pub const FORMAT_CONFIGURED: u8 = 2;
 
@@ -25,12 +34,23 @@ pub type StoreName = u64;
 pub struct Configuration {
     /// Its place in the chain, from 1.
     pub version: u64,
-    /// Who there is, and who holds what.
+    /// Who there is, and who holds what, when no move is under way any more.
     pub topology: Arc<Topology>,
     /// The store with which each decider counts for the next version.
     pub stores: BTreeMap<NodeId, StoreName>,
     /// The same topology with its names and addresses. The core does not read it.
     pub description: Bytes,
+    /// How far shards have moved.
+    pub moves: Moves,
+}
+
+impl Configuration {
+    /// The topology with which a node opens a store that may lack this version. It has the shards in which the node may have voted: a store
+    /// without any would not ask its peers what it has lost.
+    pub fn opening_topology(&self, node: NodeId) -> &Arc<Topology> {
+        let from = self.moves.under_way.as_ref().map(|it| &it.from);
+        from.filter(|it| it.has(node)).unwrap_or(&self.topology)
+    }
 }
 
 /// What somebody wants of the next version.
@@ -42,6 +62,8 @@ pub struct Proposal {
     pub topology: Arc<Topology>,
     /// As in [`Configuration`].
     pub description: Bytes,
+    /// Nodes that leave, and are not to be waited for.
+    pub given_up: BTreeSet<NodeId>,
     /// It is not begun again after this, on the monotonic clock. What was accepted by then is still decided.
     pub deadline: Duration,
 }
@@ -102,17 +124,18 @@ pub fn deciders(topology: &Topology) -> Voters {
     Voters::new(topology.regions.iter().map(first).collect())
 }
 
-/// Whether a replica can go from one topology to the next while it serves: no shard moves, and keyspaces are only added.
+/// Whether what is stored under the numbers of one topology means the same in a later one.
 pub fn may_follow(before: &Topology, next: &Topology) -> bool {
     let stays = |(before, next): (&Keyspace, &Keyspace)| {
-        let place = |it: &Keyspace| (it.value_type, it.regions.clone(), it.replicas, it.shards);
-        place(before) == place(next)
+        (before.value_type, before.shards) == (next.value_type, next.shards)
     };
+    let mut known = before.nodes().chain(before.former.keys().copied());
     let is_held = |keyspace: &Keyspace| {
         let known = |region| next.regions.contains_key(region);
         keyspace.shards > 0 && keyspace.replicas > 0 && keyspace.regions.iter().all(known)
     };
-    (before.cluster, &before.regions) == (next.cluster, &next.regions)
+    before.cluster == next.cluster
+        && known.all(|node| before.region_of(node) == next.region_of(node))
         && before.keyspaces.len() <= next.keyspaces.len()
         && before.keyspaces.iter().zip(&next.keyspaces).all(stays)
         && before.system.is_some() <= next.system.is_some()
@@ -176,25 +199,46 @@ impl Encode for Topology {
             regions,
             keyspaces: input.list("keyspaces")?,
             system: input.option()?,
+            former: BTreeMap::new(),
         })
     }
 }
 
 impl Encode for Configuration {
     fn encode(&self, out: &mut Encoder) {
-        out.number(self.version);
+        let has_moves = self.moves != Moves::default();
+        out.number(self.version | if has_moves { HAS_MOVES } else { 0 });
         out.put(self.topology.as_ref());
         let stores = self.stores.iter();
         out.list(stores.map(|(node, store)| (u64::from(node.0), *store)));
         out.bytes(&self.description);
+        if has_moves {
+            let former = self.topology.former.iter();
+            out.list(former.map(|(node, region)| (u64::from(node.0), u64::from(region.0))));
+            out.put(&self.moves);
+        }
     }
     fn decode(input: &mut Decoder) -> Decoded<Configuration> {
         let node = |number| u16::try_from(number).ok().map(NodeId);
+        let version = input.number("configuration version")?;
+        let mut topology: Topology = input.get()?;
+        let stores = BTreeMap::from_iter(input.map("stores", node)?);
+        let (description, mut moves) = (input.bytes("description")?, Moves::default());
+        if version & HAS_MOVES != 0 {
+            let (nodes, regions): (Vec<_>, Vec<_>) = input
+                .map::<_, u64>("former nodes", node)?
+                .into_iter()
+                .unzip();
+            let regions = numbers(regions, "region")?.into_iter().map(RegionId);
+            topology.former = nodes.into_iter().zip(regions).collect();
+            moves = input.get()?;
+        }
         Ok(Configuration {
-            version: input.number("configuration version")?,
-            topology: Arc::new(input.get()?),
-            stores: BTreeMap::from_iter(input.map("stores", node)?),
-            description: input.bytes("description")?,
+            version: version & !HAS_MOVES,
+            topology: Arc::new(topology),
+            stores,
+            description,
+            moves,
         })
     }
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! meta   clock | agreed | format | sequence | sure | lost | readmitted | remembers | late | origins | safe | seen/<node u16> | epoch/<shard> | logs/<shards><origin>
 //!        snapshot/<shard> | forgotten/<shard> | evicted/<region u8> | renewed/<node u16>
-//!        roster/<node u16>* | fence/<node u16>* | configuration | chain
+//!        roster/<node u16>* | fence/<node u16>* | configuration | chain | stage | leaving/<shard>
 //! data   <row>
 //! slot   <row> p (promised)        <row> a (accepted)
 //! log    <shard><origin><seq u64>
@@ -29,6 +29,10 @@ pub const FORMAT: &[u8] = b"format";
 pub const CONFIGURATION: &[u8] = b"configuration";
 /// Under which stand this store's name, and what it promised and accepted of the next configuration.
 pub const CHAIN: &[u8] = b"chain";
+/// Under which stands the newest stage of a move that this store has done.
+pub const STAGE: &[u8] = b"stage";
+/// First byte string of the keys of shards whose records are being deleted.
+pub const LEAVING: &[u8] = b"leaving/";
 /// Under which the store sequence stands.
 pub const SEQUENCE: &[u8] = b"sequence";
 /// Under which stands up to where the store is known to have lost nothing.
@@ -94,6 +98,11 @@ pub fn snapshot(shard: ShardId) -> Bytes {
 /// Where stands what stands in for a shard's forgotten rows.
 pub fn forgotten(shard: ShardId) -> Bytes {
     named(&[FORGOTTEN, &shard.prefix()])
+}
+
+/// Where stands that a shard's records are being deleted.
+pub fn leaving(shard: ShardId) -> Bytes {
+    named(&[LEAVING, &shard.prefix()])
 }
 
 /// Where stands that a region was evicted.
@@ -186,6 +195,11 @@ pub fn snapshot_of(key: &[u8]) -> Option<ShardId> {
 /// The shard of a key made by [`forgotten`].
 pub fn forgotten_of(key: &[u8]) -> Option<ShardId> {
     shard_of(key.strip_prefix(FORGOTTEN)?)
+}
+
+/// The shard of a key made by [`leaving`].
+pub fn leaving_of(key: &[u8]) -> Option<ShardId> {
+    shard_of(key.strip_prefix(LEAVING)?)
 }
 
 fn shard_of(name: &[u8]) -> Option<ShardId> {

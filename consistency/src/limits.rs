@@ -216,6 +216,30 @@ pub const CHAIN_ATTEMPT_MS: u64 = 2000;
 /// About so long after its ballot was refused a node tries again, milliseconds.
 pub const CHAIN_REFUSED_MS: u64 = 600;
 
+/// Messages under a configuration that is not known yet which a node keeps until it is. More are dropped.
+pub const EARLY_MESSAGES_MAX: usize = 128;
+
+/// How often a node looks at its part in a move, milliseconds.
+pub const MOVE_STEP_MS: u64 = 50;
+
+/// When all nodes have done a stage, each decider leaves the one before it so long to propose the next, milliseconds.
+pub const STAGE_TURN_MS: u64 = 1500;
+
+/// Moving shards of which a node asks the other replicas at once.
+pub const TRANSFER_SHARDS_MAX: usize = 64;
+
+/// A page of their votes, bytes, about at most (the record that crosses the bound is still in it).
+pub const TRANSFER_PAGE_BYTES: usize = 64 << 10;
+
+/// Such a page is asked for again after this time, milliseconds.
+pub const TRANSFER_AGAIN_MS: u64 = 2000;
+
+/// Rows that a node proposes anew at once, since it could not take over their votes.
+pub const TRANSFER_PROPOSED_MAX: usize = 64;
+
+/// Records of shards that a node holds no more which it deletes in one step.
+pub const DELETED_AT_ONCE: usize = 1024;
+
 /// Ended logs that all rosters together may name: a heartbeat carries them whole, and has to fit into one message of 4 MiB.
 pub const ENDED_LOGS_MAX: usize = 200_000;
 

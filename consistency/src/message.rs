@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::clock::Hlc;
-use crate::configuration::Chain;
+use crate::configuration::{Chain, StoreName};
 use crate::eviction::{Eviction, Renewed};
 use crate::key::{ClusterId, NodeId, Row, ShardId};
 use crate::register::{
@@ -21,8 +21,10 @@ use crate::version::{Ballot, Origin, Seq, ShardEpoch};
 
 mod keyspaces;
 mod repair;
+mod transfer;
 
 pub use repair::{Repair, secret};
+pub use transfer::{Fetch, Page, Transfer, Voted, Votes};
 
 /// A message with what every one carries.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -38,6 +40,8 @@ pub struct Envelope {
     /// The sender's store sequence; that of its first unanswered start while it asks what it may have lost.
     /// Durable when the message carries a vote, is a heartbeat, or tells of the sender's log.
     pub store_sequence: u64,
+    /// The version of the sender's configuration; 0 before the first. Who knows none as new does not read the message.
+    pub configuration: u64,
     /// The sender's clock.
     pub hlc: Hlc,
     /// Who else of the receiver's region is to get the message from it.
@@ -439,6 +443,8 @@ pub enum Message {
     // --- the configuration
     /// A version of it, or a word on the next one.
     Chain(Chain),
+    /// A word between the replicas of a shard that moves.
+    Transfer(Transfer),
 
     // --- for others of the region
     /// What a node of another region said to the sender for the receiver, too.
@@ -516,8 +522,10 @@ pub struct Heartbeat {
     pub clock_ms: Option<u64>,
     /// The latest time that the sender knows a majority of regions to have shown, milliseconds since 1970; 0 when it knows none.
     pub agreed_ms: u64,
-    /// The version of the sender's configuration; 0 before the first. It may state logs of shards that an older one does not have.
-    pub configuration: u64,
+    /// The newest stage of a move that the sender has done.
+    pub stage_done: u64,
+    /// The name of the sender's store; 0 while it has none.
+    pub store: StoreName,
 }
 
 /// An echoed heartbeat.
@@ -551,6 +559,7 @@ impl Message {
                 | Message::ReadAnswer { .. }
                 | Message::Heartbeat(_)
                 | Message::Handover(_)
+                | Message::Transfer(Transfer::Page(_))
                 | Message::Collected(_)
         )
     }
@@ -569,6 +578,21 @@ impl Message {
                     | Message::Snapshot(_)
                     | Message::Repair(_)
             )
+    }
+
+    /// Whether the message means something only while replicas have the roles that its sender knew.
+    pub fn is_bound_to_roles(&self) -> bool {
+        matches!(
+            self,
+            Message::Prepare { .. }
+                | Message::Accept { .. }
+                | Message::Delegate(_)
+                | Message::Delegated(_)
+                | Message::Combine { .. }
+                | Message::Collect(_)
+                | Message::Readmit(_)
+                | Message::Transfer(_)
+        )
     }
 
     /// The word used in metrics and logs.
@@ -602,6 +626,7 @@ impl Message {
             Message::AskShare { .. } => "ask_share",
             Message::Roster(_) => "roster",
             Message::Chain(_) => "chain",
+            Message::Transfer(_) => "transfer",
             Message::StartAsk => "start_ask",
             Message::StartAnswer { .. } => "start_answer",
             Message::Collect(_) => "collect",

@@ -15,11 +15,18 @@ use crate::key::{NodeId, RegionId};
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Voters {
     regions: Arc<BTreeMap<RegionId, Vec<NodeId>>>,
+    /// While a shard moves: the two sets that these are. A quorum is one of each.
+    joint: Option<Arc<[Voters; 2]>>,
 }
 
 /// How many of `count` are a majority.
 pub fn majority(count: usize) -> usize {
     count / 2 + 1
+}
+
+/// Whether a set holds a majority of these nodes.
+pub fn is_majority(nodes: &[NodeId], has: impl Fn(NodeId) -> bool) -> bool {
+    nodes.iter().filter(|node| has(**node)).count() >= majority(nodes.len())
 }
 
 /// When a majority of so many regions has answered, of which some take these times, shortest first; `None` when they are too few.
@@ -32,7 +39,43 @@ impl Voters {
     pub fn new(regions: BTreeMap<RegionId, Vec<NodeId>>) -> Voters {
         Voters {
             regions: Arc::new(regions),
+            joint: None,
         }
+    }
+
+    /// Two sets together: a quorum of them meets every quorum of either.
+    pub fn joint(old: &Voters, new: &Voters) -> Voters {
+        let mut regions = BTreeMap::clone(&old.regions);
+        for (region, nodes) in new.regions() {
+            let all = regions.entry(*region).or_default();
+            all.extend(nodes);
+            all.sort_unstable();
+            all.dedup();
+        }
+        Voters {
+            regions: Arc::new(regions),
+            joint: Some(Arc::new([old.clone(), new.clone()])),
+        }
+    }
+
+    /// The same nodes with the quorums of some of them. Only mutants call it.
+    pub(crate) fn with_quorums_of(&self, some: &Voters) -> Voters {
+        Voters {
+            joint: Some(Arc::new([some.clone(), some.clone()])),
+            ..self.clone()
+        }
+    }
+
+    /// Whether they are two sets together.
+    pub fn is_joint(&self) -> bool {
+        self.joint.is_some()
+    }
+
+    /// The one set that they are, or the two.
+    fn sets(&self) -> &[Voters] {
+        self.joint
+            .as_ref()
+            .map_or(std::slice::from_ref(self), |it| &it[..])
     }
 
     /// The regions and their replicas.
@@ -71,9 +114,8 @@ impl Voters {
 
     /// Whether a set holds a majority of one region's replicas.
     pub fn region_reached(&self, region: RegionId, has: impl Fn(NodeId) -> bool) -> bool {
-        self.regions
-            .get(&region)
-            .is_some_and(|nodes| nodes.iter().filter(|n| has(**n)).count() >= majority(nodes.len()))
+        let mut sets = self.sets().iter().filter_map(|it| it.regions.get(&region));
+        self.regions.contains_key(&region) && sets.all(|nodes| is_majority(nodes, &has))
     }
 
     /// The regions of whose replicas a set holds a majority.
@@ -87,7 +129,13 @@ impl Voters {
 
     /// Whether a set is a quorum.
     pub fn reached(&self, has: impl Fn(NodeId) -> bool) -> bool {
-        self.regions_reached(has).len() >= majority(self.regions.len())
+        self.sets().iter().all(|set| {
+            let reached = set
+                .regions
+                .values()
+                .filter(|nodes| is_majority(nodes, &has));
+            reached.count() >= majority(set.regions.len())
+        })
     }
 
     /// Whether nobody but these may know of something that was decided: a quorum is among them, or of a region of several replicas,

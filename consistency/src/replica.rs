@@ -60,9 +60,12 @@ use jobs::{Asker, Job, JobId};
 use logs::truncation;
 pub use logs::truncation::Retention;
 pub use membership::eviction::outliving;
+pub use membership::moving::MoveStatus;
 pub use membership::readmission::Obstacle;
 pub use membership::start::{Standing, next_start};
-use membership::{chain, configured, eviction, fence, readmission, refill, start};
+use membership::{
+    chain, configured, eviction, fence, moving, readmission, refill, start, transfer,
+};
 use peer::Peer;
 use random::Random;
 use sessions::{heartbeat, time};
@@ -133,6 +136,8 @@ enum Timer {
     Roster,
     /// Time to try once more to decide the next configuration.
     Chain,
+    /// Time to go on with a move.
+    Move,
     /// Time to read some more rows, to compare them.
     Repair,
     /// Time to look at some more slots of earlier starts, from this key on.
@@ -168,6 +173,10 @@ pub struct Replica {
     topology: Arc<Topology>,
     configuration: Option<Arc<Configuration>>,
     deciding: chain::Deciding,
+    /// Messages under a later configuration.
+    early: Vec<Envelope>,
+    moving: moving::Moving,
+    transfers: transfer::Transfers,
     rules: Rules,
     retention: Retention,
     clock: Clock,
@@ -250,12 +259,11 @@ impl Replica {
         reader: &dyn Reader,
     ) -> Result<Replica, OpenError> {
         let (configuration, topology) = configured::load(reader, config.topology)?;
-        let (node, rules) = (config.node, config.rules);
-        let me = Me::opened(node, &topology, opened)?;
-        let stored = start::Stored::load(&me, &topology, reader)?;
+        let (me, rules) = (Me::opened(config.node, &topology, opened)?, config.rules);
+        let stored = start::Stored::load(&me, &topology, configuration.as_ref(), reader)?;
+        let clocks = moving::established(&topology, configuration.as_ref());
         let first_number = start::first_number(opened.start);
-        let clock = stored.resumed_clock(rules);
-        let mut replica = Replica {
+        let replica = Replica {
             standing: Standing::opened(stored.lost_since(opened), rules),
             opened_sequence: stored.sequence.min(stored.sure.sequence),
             opened_newest: stored.newest.min(stored.sure.newest),
@@ -263,14 +271,17 @@ impl Replica {
             fresh_origin: false,
             held_back: start::HeldBack::default(),
             recent: retries::Recent::new(stored.clock),
+            time: time::Time::new(me.node, clocks, rules, (stored.clock, stored.agreed), now),
+            clock: stored.resumed_clock(rules),
             me,
-            time: time::Time::new(node, &topology, rules, (stored.clock, stored.agreed), now),
             topology,
             configuration,
             deciding: chain::Deciding::load(reader)?,
+            early: Vec::new(),
+            moving: stored.moving,
+            transfers: transfer::Transfers::default(),
             rules,
             retention: config.retention,
-            clock,
             random: Random::new(seed),
             store_sequence: stored.sequence,
             origins: stored.origins,
@@ -308,12 +319,11 @@ impl Replica {
             woken_for: None,
             damage: None,
         };
-        replica.restore(reader)?;
-        Ok(replica)
+        Ok(replica.restored(reader)?)
     }
 
     /// Takes up what an earlier start left, each on top of the one before.
-    fn restore(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
+    fn restored(mut self, reader: &dyn Reader) -> Result<Replica, Damaged> {
         self.list_voters();
         self.restore_evictions(reader)?;
         self.restore_rosters(reader)?;
@@ -322,7 +332,8 @@ impl Replica {
         self.restore_snapshots(reader)?;
         self.restore_forgotten(reader)?;
         self.restore_tally();
-        self.restore_safe_times(reader)
+        self.restore_safe_times(reader)?;
+        Ok(self)
     }
 
     /// The durable store sequence: right after [`Replica::open`], what the store itself says.
@@ -428,6 +439,9 @@ impl Replica {
 
     /// Begins to serve an open job.
     fn serve(&mut self, turn: &mut Turn<'_>, id: JobId) {
+        if !self.admits_stage(turn, id) {
+            return;
+        }
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
@@ -452,7 +466,7 @@ impl Replica {
             self.set_timer(until, Timer::Answered);
             return;
         }
-        if !self.shards.contains_key(&shard) {
+        if !self.serves(shard) {
             if !self.refuse_repeated(turn, id) {
                 self.forward_to_holder(turn, id, shard);
             }
@@ -483,7 +497,7 @@ impl Replica {
         } = envelope;
         if from == self.me.node {
             // What an earlier start said to itself was said before it forgot everything.
-            if envelope.start == self.me.start {
+            if envelope.start == self.me.start && envelope.configuration >= self.moves().since {
                 self.on_message(turn, from, hlc, envelope.message);
             }
             return;
@@ -508,6 +522,9 @@ impl Replica {
         }
         if self.is_refused(from, &envelope.message) {
             turn.note(Note::Fenced);
+            return;
+        }
+        if !self.hear_version(turn, &envelope) {
             return;
         }
         self.hand_on(turn, &envelope);
@@ -557,6 +574,7 @@ impl Replica {
             Message::AskShare { row, amount } => self.on_ask_share(turn, from, row, amount),
             Message::Roster(decree) => self.on_decree(turn, from, decree),
             Message::Chain(word) => self.on_chain(turn, from, word),
+            Message::Transfer(word) => self.on_transfer(turn, from, word),
             Message::StartAsk => self.on_start_ask(turn, from),
             Message::StartAnswer {
                 seen,
@@ -593,6 +611,7 @@ impl Replica {
             start: self.me.start,
             incarnation: self.me.incarnation,
             store_sequence: self.told_sequence(turn),
+            configuration: self.version(),
             hlc: self.clock.read(turn.now),
             also: Vec::new(),
             message,
@@ -646,6 +665,7 @@ impl Replica {
                 Timer::Read(round) => self.on_read_timer(turn, round),
                 Timer::Roster => self.look_after_rosters(turn),
                 Timer::Chain => self.look_after_chain(turn),
+                Timer::Move => self.on_move_timer(turn),
                 Timer::Repair => self.on_repair_timer(turn),
                 Timer::Slots(from) => self.look_at_slots(turn, &from),
             }

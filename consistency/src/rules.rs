@@ -342,7 +342,7 @@ rules! {
     AnyDisk: Script("a_decider_on_a_new_disk_counts_when_it_is_named");
     /// The first configuration, before which no disk is named, is decided by a majority.
     FirstByMajority: Script("the_first_version_takes_every_decider");
-    /// A heartbeat is believed by who does not know its configuration.
+    /// A message is read by who does not know its configuration.
     LinksLate: Script("a_heartbeat_counts_under_its_configuration");
     /// A node that lost its data shows a keyspace that it learns of later without fetching it.
     NewShardsNotRefilled: Script("a_lost_node_fetches_a_keyspace_that_its_file_lacks");
@@ -352,6 +352,30 @@ rules! {
     ReadmittedUninformed: Script("a_lost_node_waits_for_the_deciders");
     /// Who gets its first shard of some replicas is not told their roster.
     RostersNotToldAgain: Script("a_new_keyspace_goes_by_the_rosters_that_there_are");
+    /// A stage of a move ends before every node has done it.
+    LeavesEarly: Script("a_move_waits_for_every_node");
+    /// In stage joint a quorum of the old replicas is enough.
+    OnlyOld: Script("a_joint_shard_needs_a_quorum_of_both");
+    /// In stage joint a quorum of the new replicas is enough.
+    OnlyNew: Script("a_joint_shard_needs_a_quorum_of_both");
+    /// A replica votes on what was asked under an earlier stage.
+    OldStageVotes: Script("nobody_votes_under_an_earlier_stage");
+    /// New replicas take over no votes.
+    VotesEmpty: Script("new_replicas_take_over_the_votes");
+    /// A new replica that has promised more than a vote that it is to take over does without it.
+    PromisedRowsLeftOut: Script("a_row_whose_vote_can_not_be_taken_is_proposed");
+    /// A move ends before the new replicas have what the old ones wrote last.
+    ForgetsLeavers: Script("a_move_ends_with_the_last_entries_of_the_old_replica");
+    /// An old replica tells where its log ends while it may still write to it.
+    LeaverAnswersEarly: Script("an_old_replica_finishes_what_it_began");
+    /// A session is served by a node that knows no stage as new as its token.
+    BareTokens: Script("a_node_that_was_given_up_shows_no_session_the_past");
+    /// A session that may have seen what a node that was given up took along is not told.
+    GivenUpUntold: Script("a_node_that_was_given_up_shows_no_session_the_past");
+    /// A store that has not done a stage which all have done goes on voting.
+    StageSkipped: Script("a_store_that_missed_a_stage_has_lost_data");
+    /// Who takes from the share of a former replica does not write down that it is its own now.
+    InheritedUnbooked: Script("shares_of_former_replicas_are_taken_once");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

@@ -12,7 +12,8 @@
 //! Token format, version 1: version byte | cluster u32 | count u8 | (region u8)* |
 //! newest of the values and the moment u64 | (newest - value) varint per region | check u32;
 //! at most [`TOKEN_BYTES_MAX`] bytes for [`REGIONS_MAX`] regions. The check is keyed by the
-//! cluster: it detects damage and mix-ups, it is no secret.
+//! cluster: it detects damage and mix-ups, it is no secret. Once shards have moved tokens have version 2, with the stage
+//! ([`Context::stage`]) as a varint before the check.
 
 use bytes::Bytes;
 
@@ -24,7 +25,10 @@ use crate::limits::REGIONS_MAX;
 /// Longest token, bytes.
 pub const TOKEN_BYTES_MAX: usize = 160;
 
-const TOKEN_VERSION: u8 = 1;
+const TOKEN_VERSION: u8 = 2;
+
+/// The version of tokens that name no stage.
+const UNSTAGED: u8 = 1;
 
 /// One clock value per region, and the moment that has come for whoever saw all that.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -34,6 +38,8 @@ pub struct Context {
     /// Something was seen to have expired at this moment. Zero unless it is above every region's value: a moment that was
     /// written in has come, too.
     moment: Hlc,
+    /// In tokens only: it is neither stored nor sent between nodes.
+    stage: u64,
 }
 
 /// Stands for the moment where regions stand in an encoding: above them all.
@@ -45,6 +51,7 @@ impl Context {
         Context {
             regions: Vec::new(),
             moment: Hlc::ZERO,
+            stage: 0,
         }
     }
 
@@ -53,6 +60,7 @@ impl Context {
         Context {
             regions: vec![(region, hlc)],
             moment: Hlc::ZERO,
+            stage: 0,
         }
     }
 
@@ -94,6 +102,17 @@ impl Context {
             self.raise(region, hlc);
         }
         self.pass(other.moment);
+        self.stage = self.stage.max(other.stage);
+    }
+
+    /// The newest stage of a move that a node knew which served the session. Who knows none as new may not know all writers.
+    pub fn stage(&self) -> u64 {
+        self.stage
+    }
+
+    /// Names this stage, or with 0 none; returns the one before.
+    pub fn set_stage(&mut self, stage: u64) -> u64 {
+        std::mem::replace(&mut self.stage, stage)
     }
 
     /// The latest moment that has come for whoever saw this: whatever ended by then stays ended.
@@ -169,7 +188,11 @@ impl SessionToken {
         // too high costs a wait at most.
         let full = context.regions.len() == REGIONS_MAX;
         let mut out = Encoder::default();
-        out.u8(TOKEN_VERSION);
+        out.u8(if context.stage > 0 {
+            TOKEN_VERSION
+        } else {
+            UNSTAGED
+        });
         fixed(&mut out, cluster.0, 4);
         out.u8(context.regions.len() as u8);
         for (region, _) in context.iter() {
@@ -183,6 +206,9 @@ impl SessionToken {
                 hlc
             };
             out.number(newest.0 - value.0);
+        }
+        if context.stage > 0 {
+            out.number(context.stage);
         }
         let body = out.finish();
         let mut token = body.to_vec();
@@ -199,7 +225,7 @@ impl SessionToken {
             return Ok(Context::new());
         }
         match token[0] {
-            TOKEN_VERSION => {}
+            UNSTAGED | TOKEN_VERSION => {}
             found if found > TOKEN_VERSION && found < 0x20 => {
                 return Err(TokenError::NewerVersion { found });
             }
@@ -215,7 +241,8 @@ impl SessionToken {
         if token[token.len() - 4..] != check(cluster, &body) {
             return Err(TokenError::Malformed);
         }
-        let mut context = fields(body.slice(5..)).ok_or(TokenError::Malformed)?;
+        let mut context =
+            fields(body.slice(5..), token[0] != UNSTAGED).ok_or(TokenError::Malformed)?;
         // Something ended too early by a clock that was wrong: nobody has to go by that.
         if check_ahead(now, context.moment).is_err() {
             context.moment = Hlc::ZERO;
@@ -225,7 +252,7 @@ impl SessionToken {
     }
 }
 
-fn fields(body: Bytes) -> Option<Context> {
+fn fields(body: Bytes, has_stage: bool) -> Option<Context> {
     let mut input = Decoder::new(&body);
     let count = usize::from(input.u8("count").ok()?);
     if count > REGIONS_MAX {
@@ -244,6 +271,9 @@ fn fields(body: Bytes) -> Option<Context> {
         context.raise(RegionId(region), Hlc(newest.checked_sub(behind)?));
     }
     context.pass(Hlc(newest));
+    if has_stage {
+        context.stage = input.number("stage").ok()?;
+    }
     input.is_empty().then_some(context)
 }
 
@@ -315,6 +345,23 @@ mod tests {
         fn noise_is_refused(bytes in proptest::collection::vec(any::<u8>(), 1..200)) {
             let _ = SessionToken::decode(HERE, late(), &Bytes::from(bytes));
         }
+    }
+
+    #[test]
+    fn a_token_names_a_stage_and_fits_with_all_regions() {
+        let (cluster, wall_ms) = (ClusterId(1), 1_800_000_000_000);
+        let mut context = Context::of(RegionId(0), Hlc::from_ms(wall_ms));
+        for region in 1..REGIONS_MAX as u8 {
+            context.raise(RegionId(region), Hlc::from_ms(wall_ms - 1_000_000_000));
+        }
+        assert_eq!(SessionToken::encode(cluster, &context)[0], UNSTAGED);
+        context.set_stage(u32::MAX.into());
+        let token = SessionToken::encode(cluster, &context);
+        let now = Now {
+            wall_ms,
+            monotonic: std::time::Duration::ZERO,
+        };
+        assert_eq!(SessionToken::decode(cluster, now, &token), Ok(context));
     }
 
     #[test]

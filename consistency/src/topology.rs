@@ -100,15 +100,28 @@ pub struct Topology {
     pub keyspaces: Vec<Keyspace>,
     /// [`KeyspaceId::SYSTEM`], if the cluster has one: of one shard, which lies where the first shard of the first keyspace does.
     pub system: Option<Keyspace>,
+    /// Nodes that have left or are leaving, with their regions. Their numbers are not used again: rows and logs name them.
+    pub former: BTreeMap<NodeId, RegionId>,
 }
 
 impl Topology {
-    /// The region of a node, if the topology names it.
+    /// All nodes, in order of regions.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.regions.values().flatten().copied()
+    }
+
+    /// Whether a node is one of them.
+    pub fn has(&self, node: NodeId) -> bool {
+        self.regions.values().any(|nodes| nodes.contains(&node))
+    }
+
+    /// The region of a node, also of a former one.
     pub fn region_of(&self, node: NodeId) -> Option<RegionId> {
         self.regions
             .iter()
             .find(|(_, nodes)| nodes.contains(&node))
             .map(|(region, _)| *region)
+            .or_else(|| self.former.get(&node).copied())
     }
 
     /// What a row holds; `None` when there is no such row.
@@ -185,6 +198,7 @@ mod tests {
             cluster: ClusterId(1),
             regions,
             system: None,
+            former: BTreeMap::new(),
             keyspaces: vec![Keyspace {
                 value_type: ValueType::Register,
                 regions: vec![RegionId(0), RegionId(1), RegionId(2)],

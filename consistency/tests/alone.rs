@@ -112,6 +112,7 @@ mod alone {
             cluster: ClusterId::of("alone"),
             regions: [(here, [ME].into()), (there, [FAR].into())].into(),
             system: None,
+            former: BTreeMap::new(),
             keyspaces: vec![
                 keyspace(ValueType::Register, &[here, there]),
                 keyspace(ValueType::Register, &[here]),
@@ -147,6 +148,7 @@ mod alone {
             start,
             incarnation: 7,
             store_sequence: 0,
+            configuration: 0,
             hlc: Hlc::ZERO,
             also: Vec::new(),
             message,

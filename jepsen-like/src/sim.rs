@@ -134,7 +134,8 @@ fn simulate(seed: u64, profile: Profile, rules: Rules, planned: &[Planned]) -> R
         }
     }
     let converged = world.converged();
-    let unrepaired = match converged {
+    // It damages rows at any node, and where shards move not all hold them.
+    let unrepaired = match converged && world.profile.move_us == 0 {
         true => repair::demand(&mut world, seed),
         false => Vec::new(),
     };
@@ -171,7 +172,9 @@ fn simulate(seed: u64, profile: Profile, rules: Rules, planned: &[Planned]) -> R
     }
     violations.extend(unrepaired.iter().map(|u| named("repair", u)));
     violations.extend(unanswered.iter().take(3).map(|u| named("liveness", u)));
-    violations.extend(judge(&world.history));
+    // That checker takes all regions of a history for the voters of every key. Where shards move, Q1 is watched instead.
+    let fits = |(name, _): &(String, String)| world.profile.move_us == 0 || name != "receipts";
+    violations.extend(judge(&world.history).into_iter().filter(fits));
     Run {
         seed,
         trace: world.trace(),

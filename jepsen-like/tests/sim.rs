@@ -28,6 +28,12 @@ fn a_few_seeds_are_clean_and_most_of_their_operations_are_done() {
 }
 
 #[test]
+fn a_new_node_votes_though_one_of_two_homes_of_its_shard_has_lost_data() {
+    let run = run_shaped(266, Rules::default(), Some(Shape::Moving), |_| {});
+    assert!(run.violations.is_empty(), "{:?}", run.violations);
+}
+
+#[test]
 fn a_disk_whose_sync_does_nothing_is_noticed() {
     let lying = |seed| {
         run_shaped(seed, Rules::default(), Some(Shape::Crashing), |profile| {

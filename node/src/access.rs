@@ -36,7 +36,7 @@ use crate::store::directory::replace_file;
 
 /// The access rules of one node.
 pub(crate) struct Access {
-    names: Arc<Names>,
+    names: watch::Sender<Arc<Names>>,
     node: NodeId,
     path: PathBuf,
     known: watch::Sender<Known>,
@@ -78,13 +78,18 @@ impl Access {
             }
         };
         Access {
-            names,
+            names: watch::Sender::new(names),
             node,
             path,
             known: watch::Sender::new(known),
             confirmed: RwLock::default(),
             on_disk: Mutex::new(on_disk),
         }
+    }
+
+    /// There may be other nodes and regions.
+    pub(crate) fn go_by(&self, names: &Arc<Names>) {
+        self.names.send_replace(Arc::clone(names));
     }
 
     fn users(&self) -> Option<Arc<Users>> {
@@ -172,7 +177,7 @@ impl Access {
         // A panic elsewhere leaves a whole number.
         let mut on_disk = self.on_disk.lock().unwrap_or_else(PoisonError::into_inner);
         if Some(rules.version) > self.version() {
-            let users = Users::of(rules.clone(), &self.names);
+            let users = Users::of(rules.clone(), &self.names.borrow());
             self.known.send_replace(Known::Rules(Arc::new(users)));
         }
         if let Some(users) = self.users().filter(|it| Some(it.rules.version) > *on_disk) {

@@ -27,7 +27,7 @@ pub struct Certs {
     cluster: String,
     plain: Plain,
     /// The nodes by what their certificates name them.
-    nodes: BTreeMap<String, NodeId>,
+    nodes: RwLock<BTreeMap<String, NodeId>>,
     ready: RwLock<Ready>,
 }
 
@@ -42,6 +42,15 @@ struct Ready {
     peers: Arc<ServerConfig>,
 }
 
+/// Of several nodes with one name the newest.
+fn by_dns_name(names: &Names) -> BTreeMap<String, NodeId> {
+    let nodes = names
+        .nodes()
+        .iter()
+        .map(|it| dns_name(Kind::Node, &it.name, names.cluster_id()));
+    nodes.zip((0..).map(NodeId)).collect()
+}
+
 impl Certs {
     /// Those that the settings name, if they name any.
     ///
@@ -51,17 +60,19 @@ impl Certs {
         let Some(dir) = &settings.certs else {
             return Ok(None);
         };
-        let cluster = names.cluster_id();
-        let named = |node: NodeId| (dns_name(Kind::Node, names.node_name(node), cluster), node);
-        let nodes = (0..names.nodes().len() as u16).map(NodeId).map(named);
         Ok(Some(Arc::new(Certs {
             dir: dir.clone(),
             node: settings.node.clone(),
-            cluster: cluster.to_owned(),
+            cluster: names.cluster_id().to_owned(),
             plain: settings.plain,
-            nodes: nodes.collect(),
+            nodes: RwLock::new(by_dns_name(names)),
             ready: RwLock::new(Ready::read(dir, &settings.node)?),
         })))
+    }
+
+    /// There may be other nodes.
+    pub(crate) fn go_by(&self, names: &Names) {
+        *self.nodes.write().unwrap_or_else(PoisonError::into_inner) = by_dns_name(names);
     }
 
     fn ready(&self) -> Ready {
@@ -133,7 +144,8 @@ impl Certs {
             };
         };
         let names = names_in(shown);
-        let node = names.iter().find_map(|name| self.nodes.get(name));
+        let nodes = self.nodes.read().unwrap_or_else(PoisonError::into_inner);
+        let node = names.iter().find_map(|name| nodes.get(name));
         let mut all = names.iter().map(String::as_str);
         match node {
             Some(node) => Who::Node(*node),

@@ -16,6 +16,7 @@ use std::{fs, io};
 use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Configuration;
+use hansa_consistency::key::NodeId;
 use hansa_consistency::port::Family;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -59,12 +60,17 @@ pub(crate) fn names_of(
         topology,
         protections,
     } = names.described().clone();
-    let configured = Settings {
+    let mut configured = Settings {
         topology,
         protections,
         ..settings.clone()
     };
-    configured.check()?;
+    // A node that is leaving goes on as it was, and so may the files of the others.
+    let is_member = |name: &String| names.node(name).is_some_and(|it| names.topology().has(it));
+    configured.dial.retain(|name, _| is_member(name));
+    if is_member(&settings.node) || names.node(&settings.node).is_none() {
+        configured.check()?;
+    }
     Ok(Arc::new(names))
 }
 
@@ -126,9 +132,10 @@ pub(crate) fn begin_anew(
     Ok(true)
 }
 
-/// Tells every part of a running node that knows keyspaces of each new configuration.
+/// Tells every part of a running node that knows keyspaces or nodes of each new configuration.
 pub(crate) struct Follower {
     pub(crate) settings: Settings,
+    pub(crate) me: NodeId,
     pub(crate) driver: DriverHandle,
     pub(crate) edge: Arc<Edge>,
     pub(crate) outboxes: Arc<Outboxes>,
@@ -141,7 +148,7 @@ pub(crate) struct Follower {
 
 impl Follower {
     /// Catches up with the store, which may hold a newer configuration than its copy, and follows until the driver ends.
-    pub(crate) async fn start(mut self, names: &Names, runtime: &tokio::runtime::Handle) {
+    pub(crate) async fn start(mut self, names: &Arc<Names>, runtime: &tokio::runtime::Handle) {
         self.tell_drift(names);
         self.catch_up().await;
         drop(runtime.spawn(async move {
@@ -160,7 +167,17 @@ impl Follower {
         };
         let is_news = newest.version > seen;
         self.versions.0 = newest.version;
-        match self.keep(&newest).await {
+        let names = names_of(&newest, &self.settings);
+        // A later node has this one's name: by that copy the next start would take this store for that one's.
+        let is_another = names
+            .as_ref()
+            .is_ok_and(|it| it.node(&self.settings.node) != Some(self.me));
+        let kept = if is_another {
+            Ok(())
+        } else {
+            self.keep(&newest).await
+        };
+        match kept {
             Ok(()) => self.versions.1 = newest.version,
             Err(error) if is_news => {
                 tracing::warn!(%error, "the copy of the configuration is not on the disk yet")
@@ -168,7 +185,7 @@ impl Follower {
             Err(_) => {}
         }
         if is_news {
-            match names_of(&newest, &self.settings) {
+            match names {
                 Ok(names) => self.go_by(&names),
                 Err(error) => {
                     tracing::error!(%error, "this node can not go by the newest configuration")
@@ -199,10 +216,15 @@ impl Follower {
         self.outboxes.go_by(names);
         self.greeting.go_by(names);
         self.edge.go_by(names);
+        if !names.takes_part(self.me) {
+            tracing::warn!(
+                "this node was removed from the cluster; to add it again, give it an empty data directory"
+            );
+        }
     }
 
     /// Says how the node's file differs from what it goes by.
-    fn tell_drift(&self, names: &Names) {
+    fn tell_drift(&self, names: &Arc<Names>) {
         if names.version() == 0 {
             // It goes by that file.
             return;
@@ -217,6 +239,7 @@ impl Follower {
             epoch = names.epoch(),
             version = names.version(),
             drift,
+            stage = names.under_way().map(|it| it.stage.name()),
             "going by the cluster's configuration, not by the topology file"
         );
     }
@@ -244,6 +267,7 @@ mod tests {
             .with_values(&added)
             .unwrap();
         let configuration = Configuration {
+            moves: hansa_consistency::configuration::Moves::default(),
             version: 3,
             topology: Arc::clone(next.names().unwrap().topology()),
             stores: [].into(),

@@ -143,7 +143,7 @@ impl Formats {
         // A panic elsewhere leaves whole numbers.
         let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
         learn(&mut heard);
-        let all = heard.newest.len() == self.others;
+        let all = heard.newest.len() >= self.others;
         let common = heard.newest.values().copied().min();
         let written = match all {
             true => common.unwrap_or(u8::MAX).clamp(FORMAT, self.most),

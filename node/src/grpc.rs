@@ -72,7 +72,7 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::configuration::Configuration;
 use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::replica::Opened;
-use hansa_consistency::request::{Applied, Reply, Request};
+use hansa_consistency::request::{Applied, Reason, Reply, Request};
 use hansa_proto::v1;
 use hansa_proto::v1::admin_server::AdminServer;
 use hansa_proto::v1::cluster_server::ClusterServer;
@@ -157,6 +157,8 @@ pub(crate) struct Safeguards {
     pub(crate) keys: Option<Arc<Keyring>>,
     /// That of the store.
     pub(crate) engine: Engine,
+    /// Whether it has no data and waits for a configuration that names it. By its file alone it would begin a cluster of its own.
+    pub(crate) is_joining: bool,
 }
 
 impl Edge {
@@ -252,6 +254,16 @@ impl Edge {
         Arc::clone(&self.names.borrow())
     }
 
+    /// Every later one.
+    pub(crate) fn follow_names(&self) -> watch::Receiver<Arc<Names>> {
+        self.names.subscribe()
+    }
+
+    /// Whether this node waits to be told a configuration that names it.
+    pub(crate) fn is_joining(&self) -> bool {
+        self.safeguards.is_joining
+    }
+
     fn border(&self) -> Arc<Border> {
         Arc::clone(&self.border.borrow())
     }
@@ -259,6 +271,10 @@ impl Edge {
     /// Serves by a newer topology.
     pub(crate) fn go_by(&self, names: &Arc<Names>) {
         self.defaults.go_by(names, || now(&self.driver));
+        self.access.go_by(names);
+        if let Some(certs) = &self.safeguards.certs {
+            certs.go_by(names);
+        }
         if let Some(audit) = &self.audit {
             audit.go_by(names);
         }
@@ -295,6 +311,12 @@ impl Edge {
 
     /// Asks the driver, and ends at the request's deadline even when the driver does not.
     async fn ask(&self, request: Request) -> Result<Reply, Failure> {
+        if self.is_joining() {
+            return Err(Failure::refused(
+                Reason::NotHere,
+                health::Down::Joining.to_string(),
+            ));
+        }
         let late = match request.command.is_read() {
             true => Applied::No,
             false => Applied::Maybe,

@@ -21,6 +21,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Metric, Registry, Unit};
+use tokio::sync::watch;
 
 use crate::driver::{Condition, GroupStats, Observer};
 use crate::limits::KEYSPACES_MAX;
@@ -255,7 +256,7 @@ impl Traffic {
 pub struct Metrics {
     registry: Registry,
     pub(crate) security: SecurityMetrics,
-    names: Arc<Names>,
+    names: watch::Sender<Arc<Names>>,
     owed: Mutex<Owed>,
     /// The keyspaces' names, by number; there is a place for each that may come.
     keyspaces: Vec<OnceLock<Word>>,
@@ -319,7 +320,7 @@ impl Metrics {
             topology_epoch: Gauge::default(),
             configuration_version: Gauge::default(),
             topology_drift: Gauge::default(),
-            names,
+            names: watch::Sender::new(Arc::clone(&names)),
             owed: Mutex::new(Owed {
                 links: BTreeSet::new(),
                 since: Instant::now(),
@@ -364,7 +365,7 @@ impl Metrics {
             repair_bytes: Family::default(),
         };
         metrics.register();
-        metrics.goes_by(&metrics.names, 0);
+        metrics.goes_by(&names, 0);
         metrics.condition(&Condition::Serving);
         for note in Note::ALL {
             drop(metrics.notes.get_or_create(&[("note", note.name())]));
@@ -534,7 +535,7 @@ impl Metrics {
 
     /// Counts messages that go to a peer or come from it.
     pub fn traffic(&self, peer: NodeId, direction: Direction) -> Traffic {
-        let mut labels = peer_labels(&self.names, peer);
+        let mut labels = peer_labels(&self.names.borrow(), peer);
         labels.push(("direction", direction.name().to_owned()));
         Traffic {
             bytes: self.bytes.get_or_create(&labels).clone(),
@@ -551,13 +552,24 @@ impl Metrics {
 
     /// Our stream to a peer stands, or does not.
     pub fn link(&self, peer: NodeId, up: bool) {
-        let labels = peer_labels(&self.names, peer);
+        let labels = peer_labels(&self.names.borrow(), peer);
         self.link_up.get_or_create(&labels).set(i64::from(up));
         self.owed().link(peer, up, Instant::now());
     }
 
+    /// A peer has left the cluster: that it does not answer is no news.
+    pub(crate) fn forget_peer(&self, peer: NodeId) {
+        let labels = peer_labels(&self.names.borrow(), peer);
+        self.link_up.remove(&labels);
+        self.reachable.remove(&labels);
+        self.rtt.remove(&labels);
+        self.staleness.remove(&labels);
+        self.behind.remove(&labels);
+    }
+
     /// The node goes by these names, from which its file differs in so much.
-    pub(crate) fn goes_by(&self, names: &Names, drift: usize) {
+    pub(crate) fn goes_by(&self, names: &Arc<Names>, drift: usize) {
+        self.names.send_replace(Arc::clone(names));
         for (word, keyspace) in self.keyspaces.iter().zip(names.keyspaces()) {
             word.get_or_init(|| Word::Shared(keyspace.name.as_str().into()));
         }
@@ -616,7 +628,7 @@ impl Metrics {
             counter.inner().store(found, Ordering::Relaxed);
         }
         for peer in &status.peers {
-            let labels = peer_labels(&self.names, peer.node);
+            let labels = peer_labels(&self.names.borrow(), peer.node);
             let seconds = |time: Option<Duration>| time.map_or(-1.0, |time| time.as_secs_f64());
             self.reachable
                 .get_or_create(&labels)
@@ -633,7 +645,7 @@ impl Metrics {
         }
         self.damaged_rows.set(status.repair.damaged as i64);
         for (peer, pair) in &status.repair.pairs {
-            let labels = peer_labels(&self.names, *peer);
+            let labels = peer_labels(&self.names.borrow(), *peer);
             for (all, now) in [
                 (&self.repair_rows, pair.mended),
                 (&self.repair_bytes, pair.bytes),

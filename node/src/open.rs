@@ -335,7 +335,11 @@ impl Plan<'_> {
     fn config(&self) -> Config {
         Config {
             node: self.node,
-            topology: Arc::clone(self.names.topology()),
+            topology: Arc::clone(
+                self.names
+                    .configuration()
+                    .map_or(self.names.topology(), |it| it.opening_topology(self.node)),
+            ),
             rules: core_rules(),
             retention: self.retention,
         }

@@ -39,7 +39,7 @@ use crate::settings::{Names, Settings};
 /// The outboxes of all peers: what the driver sends into.
 pub struct Outboxes {
     me: NodeId,
-    boxes: BTreeMap<NodeId, Arc<Outbox>>,
+    boxes: watch::Sender<BTreeMap<NodeId, Arc<Outbox>>>,
     metrics: Arc<Metrics>,
     oversized: Oversized,
     border: watch::Sender<Border>,
@@ -48,23 +48,31 @@ pub struct Outboxes {
 impl Outboxes {
     /// One for each node of the topology but `me`, all closed.
     pub fn new(names: &Names, me: NodeId, metrics: Arc<Metrics>) -> Arc<Outboxes> {
-        let nodes = (0..).map(NodeId).take(names.nodes().len());
-        Arc::new(Outboxes {
-            border: watch::Sender::new(Border::new(Arc::new(names.clone()), me, &metrics)),
+        let names = Arc::new(names.clone());
+        let outboxes = Outboxes {
+            border: watch::Sender::new(Border::new(Arc::clone(&names), me, &metrics)),
             me,
-            boxes: nodes
-                .filter(|node| *node != me)
-                .map(|node| (node, Arc::default()))
-                .collect(),
+            boxes: watch::Sender::default(),
             metrics,
             oversized: Oversized::default(),
-        })
+        };
+        outboxes.go_by(&names);
+        Arc::new(outboxes)
     }
 
-    /// There may be more restricted keyspaces.
+    /// There may be other peers, and more restricted keyspaces.
     pub(crate) fn go_by(&self, names: &Arc<Names>) {
         let border = Border::new(Arc::clone(names), self.me, &self.metrics);
         self.border.send_replace(border);
+        let is_peer = |node: &NodeId| {
+            *node != self.me && names.takes_part(*node) && names.takes_part(self.me)
+        };
+        self.boxes.send_modify(|boxes| {
+            boxes.retain(|node, _| is_peer(node));
+            for node in names.members().map(|(node, _)| node).filter(is_peer) {
+                boxes.entry(node).or_default();
+            }
+        });
     }
 }
 
@@ -101,7 +109,8 @@ impl Oversized {
 
 impl Outbound for Outboxes {
     fn send(&self, to: NodeId, envelope: Envelope) {
-        let Some(outbox) = self.boxes.get(&to) else {
+        let boxes = self.boxes.borrow();
+        let Some(outbox) = boxes.get(&to) else {
             return;
         };
         let kind = envelope.message.name();
@@ -132,6 +141,72 @@ impl Outbound for Outboxes {
     }
 }
 
+/// Has a link for every outbox.
+struct Dialler {
+    settings: Settings,
+    certs: Option<Arc<Certs>>,
+    outboxes: Arc<Outboxes>,
+    driver: DriverHandle,
+    greeting: Arc<Greeting>,
+    edge: Arc<Edge>,
+}
+
+impl Dialler {
+    /// Begins and ends links as nodes come and go, until the future is dropped.
+    async fn keep(self) {
+        let (mut newest, mut links) = (
+            self.edge.follow_names(),
+            BTreeMap::<NodeId, JoinSet<()>>::new(),
+        );
+        loop {
+            let names = Arc::clone(&newest.borrow_and_update());
+            let boxes = self.outboxes.boxes.borrow().clone();
+            let gone: Vec<_> = links
+                .extract_if(.., |peer, _| !boxes.contains_key(peer))
+                .collect();
+            for (peer, mut link) in gone {
+                link.shutdown().await;
+                self.outboxes.metrics.forget_peer(peer);
+            }
+            for (peer, outbox) in boxes {
+                if let Some(link) = self
+                    .link(&names, peer, outbox)
+                    .filter(|_| !links.contains_key(&peer))
+                {
+                    links.entry(peer).or_default().spawn(link.run());
+                }
+            }
+            if newest.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn link(&self, names: &Arc<Names>, peer: NodeId, outbox: Arc<Outbox>) -> Option<Link> {
+        let node = names.node_names(peer)?;
+        let dialled = self.settings.dial.get(&node.name);
+        let in_file = self
+            .settings
+            .topology
+            .nodes()
+            .find(|(_, it)| it.name == node.name);
+        let in_file = in_file.map_or(&node.peer_address, |(_, it)| &it.peer_address);
+        Some(Link {
+            me: self.outboxes.me,
+            peer,
+            address: dialled.unwrap_or(in_file).clone(),
+            is_dialled: dialled.is_some(),
+            certs: self.certs.clone(),
+            names: Arc::clone(names),
+            greeting: Arc::clone(&self.greeting),
+            outbox,
+            edge: Arc::clone(&self.edge),
+            driver: self.driver.clone(),
+            metrics: Arc::clone(&self.outboxes.metrics),
+        })
+    }
+}
+
 /// The running links. Dropped, they end at once.
 pub struct Peers {
     links: JoinSet<()>,
@@ -143,37 +218,22 @@ impl Peers {
     pub fn start(
         runtime: &Handle,
         (settings, certs): (&Settings, Option<&Arc<Certs>>),
-        names: &Arc<Names>,
         outboxes: Arc<Outboxes>,
         driver: &DriverHandle,
         greeting: &Arc<Greeting>,
         edge: &Arc<Edge>,
     ) -> Peers {
         let mut links = JoinSet::new();
-        for (peer, outbox) in &outboxes.boxes {
-            let Some(node) = names.node_names(*peer) else {
-                continue;
-            };
-            let dialled = settings.dial.get(&node.name);
-            let in_file = settings
-                .topology
-                .nodes()
-                .find(|(_, it)| it.name == node.name);
-            let in_file = in_file.map_or(&node.peer_address, |(_, it)| &it.peer_address);
-            let link = Link {
-                me: outboxes.me,
-                peer: *peer,
-                address: dialled.unwrap_or(in_file).clone(),
-                is_dialled: dialled.is_some(),
-                certs: certs.cloned(),
-                names: Arc::clone(names),
-                greeting: Arc::clone(greeting),
-                outbox: Arc::clone(outbox),
-                edge: Arc::clone(edge),
-                driver: driver.clone(),
-                metrics: Arc::clone(&outboxes.metrics),
-            };
-            links.spawn_on(link.run(), runtime);
+        let dialler = Dialler {
+            settings: settings.clone(),
+            certs: certs.cloned(),
+            outboxes: Arc::clone(&outboxes),
+            driver: driver.clone(),
+            greeting: Arc::clone(greeting),
+            edge: Arc::clone(edge),
+        };
+        if !edge.is_joining() {
+            links.spawn_on(dialler.keep(), runtime);
         }
         links.spawn_on(
             trips::tell(Arc::clone(&outboxes), driver.clone(), Arc::clone(edge)),
@@ -184,7 +244,7 @@ impl Peers {
 
     /// Breaks all links and returns when none is left.
     pub async fn stop(mut self) {
-        for outbox in self.outboxes.boxes.values() {
+        for outbox in self.outboxes.boxes.borrow().values() {
             outbox.close();
         }
         self.links.shutdown().await;
@@ -205,7 +265,7 @@ mod tests {
         let (me, peer) = (NodeId(0), NodeId(1));
         let metrics = Arc::new(Metrics::new(names(), me));
         let outboxes = Outboxes::new(&names(), me, metrics.clone());
-        let stream = outboxes.boxes[&peer].open();
+        let stream = Arc::clone(&outboxes.boxes.borrow()[&peer]).open();
         let row = Row::new(KeyspaceId(0), 64, b"k", b"", None).unwrap();
         let long = Message::Snapshot(Snapshot {
             shard: row.shard(),
@@ -222,13 +282,17 @@ mod tests {
                 start: 1,
                 incarnation: 1,
                 store_sequence: 0,
+                configuration: 0,
                 hlc: Hlc::ZERO,
                 also: Vec::new(),
                 message,
             };
             outboxes.send(peer, envelope);
         }
-        let first = outboxes.boxes[&peer].next(stream).await.unwrap();
+        let first = Arc::clone(&outboxes.boxes.borrow()[&peer])
+            .next(stream)
+            .await
+            .unwrap();
         assert_eq!(first.kind, Message::StartAsk.name());
         assert!(
             metrics

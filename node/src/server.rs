@@ -345,7 +345,7 @@ impl Served<'_> {
         } = *self;
         let formats = Formats::new(
             (Arc::clone(self.store), Arc::clone(&metrics)),
-            names.nodes().len() - 1,
+            names.members().count() - usize::from(names.takes_part(me)),
             self.settings.format_max,
         );
         let greeting = Greeting::new(names, me, opened, formats.telling(handle.clone()));
@@ -353,6 +353,7 @@ impl Served<'_> {
         let edge = self.edge(handle, &metrics, self.traces(&rpc)?);
         let follower = Follower {
             settings: self.settings.clone(),
+            me,
             driver: handle.clone(),
             edge: Arc::clone(&edge),
             outboxes: Arc::clone(&outboxes),
@@ -365,7 +366,6 @@ impl Served<'_> {
         let links = Peers::start(
             rpc.handle(),
             (self.settings, self.certs),
-            names,
             outboxes,
             handle,
             &greeting,
@@ -412,6 +412,9 @@ impl Served<'_> {
                 || self.settings.exposed().is_none(),
             keys: self.keys.cloned(),
             engine: self.settings.engine,
+            is_joining: self.settings.join
+                && self.names.version() == 0
+                && configuration::holds_nothing(&**self.store).unwrap_or(false),
         };
         let (names, metrics) = (Arc::clone(self.names), Arc::clone(metrics));
         Edge::guarded(
@@ -447,7 +450,12 @@ impl Running {
         let anew = async {
             let fits = |it: &_| {
                 let is_unused = configuration::holds_nothing(store).unwrap_or(false);
-                is_unused && configuration::names_of(it, settings).is_ok()
+                let names_me = |names: Arc<Names>| {
+                    names
+                        .node(&settings.node)
+                        .is_some_and(|it| names.takes_part(it))
+                };
+                is_unused && configuration::names_of(it, settings).is_ok_and(names_me)
             };
             let end = tokio::select! {
                 eviction = self.handle.outdated() => End::Outdated(eviction),

@@ -13,6 +13,7 @@ mod example;
 mod filter;
 pub(crate) mod lines;
 mod names;
+mod numbers;
 mod problem;
 mod protection;
 mod source;
@@ -264,6 +265,8 @@ pub struct Settings {
     /// Whether a damaged or shortened store is put aside and refilled from the peers. A flag only, never
     /// kept in a file: it is a decision about one start.
     pub rebuild: bool,
+    /// Whether a node without data serves nothing until its peers have told it a configuration that names it. A flag only.
+    pub join: bool,
 }
 
 /// Settings, and where each came from.
@@ -492,6 +495,7 @@ fn build(
             .parse::<Dial>("dial", "write NAME=host:port, separated by commas")?
             .0,
         rebuild: false,
+        join: false,
     })
 }
 

@@ -537,6 +537,9 @@ pub(crate) struct ServeArgs {
     /// Put a damaged or shortened store aside and refill this node from its peers
     #[arg(long)]
     pub(crate) rebuild: bool,
+    /// A new node of a running cluster: without data it serves nothing until `topology apply` has added it
+    #[arg(long)]
+    pub(crate) join: bool,
     /// Stop when standard input ends: how `demo` makes sure that no node outlives it
     #[arg(long, hide = true)]
     pub(crate) parent_pipe: bool,

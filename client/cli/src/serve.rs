@@ -20,6 +20,7 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
     break_a_rule()?;
     let mut settings = load(&args.node)?.settings;
     settings.rebuild = args.rebuild;
+    settings.join = args.join;
     hansa_node::telemetry::init(settings.log_format, &settings.log_level)
         .map_err(|error| Failure::local(error.to_string()))?;
     #[cfg(feature = "mutants")]

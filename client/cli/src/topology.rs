@@ -1,12 +1,14 @@
 //! `hansa topology`: the topology that runs, how a file differs from it, and its changes.
 
 mod apply;
+mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Display, Write as _};
 use std::path::Path;
 
 use hansa_client::Admin;
+use hansa_client::admin::TopologyMove;
 use hansa_node::settings::{Change, Described, Procedure};
 use serde_json::{Value as Json, json};
 
@@ -32,6 +34,7 @@ struct Its {
     /// Of the cluster's configuration; 0 while the node goes by a file of its own.
     version: u64,
     may_apply: bool,
+    moving: Option<TopologyMove>,
 }
 
 /// Runs one command.
@@ -45,6 +48,8 @@ pub(crate) async fn run(args: &TopologyArgs) -> Result<Code, Failure> {
             plan((wanted, file), &running.await?)?
         }
         TopologyCommand::Apply(wanted) => return apply::run(&args.reach, wanted, output).await,
+        TopologyCommand::Status => status::status(&running.await?)?,
+        TopologyCommand::Back => return apply::back(&args.reach, output).await,
         TopologyCommand::Drift { file } => drift(&read(file)?, &running.await?),
     };
     told(output.either(&json, &text), code)
@@ -67,6 +72,7 @@ impl Running {
                 described: described(&reply),
                 version: reply.configuration_version,
                 may_apply: reply.may_apply,
+                moving: reply.moving.clone(),
             };
             // Nodes of 0.1.0 sort the regions of a keyspace, and would refuse a file that has them so.
             let names = its.described.names();
@@ -142,8 +148,11 @@ fn plan(
     let may_apply = newest.may_apply && running.stranger()?.is_none();
     let (changes, procedure, advice) = match newest.described.followed_by(&wanted) {
         Ok((_, changes)) if may_apply && !changes.is_empty() => {
-            let advice =
+            let mut advice =
                 format!("To do it: the same with `hansa topology apply --if-epoch {epoch}`.");
+            if newest.moving.is_some() {
+                advice += "\nData is moving: nodes, regions and the places of keyspaces change when that has ended.";
+            }
             (changes, Procedure::Apply, advice)
         }
         _ if newest.version == 0 => plan_restarts(&wanted, running)?,

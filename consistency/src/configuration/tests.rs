@@ -20,14 +20,130 @@ fn topology(nodes: &[u16]) -> Topology {
         regions: (0..).zip(nodes).map(region).collect(),
         keyspaces: ValueType::ALL.map(keyspace).into(),
         system: Some(keyspace(ValueType::Register)),
+        former: BTreeMap::new(),
     }
+}
+
+/// The same after a node has left.
+fn without(mut topology: Topology, node: u16) -> Topology {
+    let node = NodeId(node);
+    topology
+        .former
+        .insert(node, topology.region_of(node).unwrap());
+    topology
+        .regions
+        .values_mut()
+        .for_each(|nodes| nodes.retain(|it| *it != node));
+    topology
+}
+
+#[test]
+fn nobody_is_given_up_without_whom_the_end_of_the_move_could_not_be_decided() {
+    let (before, after) = (topology(&[2, 1]), without(topology(&[2, 1]), 1));
+    let step = |moves: &Moves, from, given_up: &[NodeId]| {
+        moves.followed_by((from, &after), &given_up.iter().copied().collect(), 4)
+    };
+    let learning = step(&Moves::default(), &before, &[]).unwrap();
+    let moved = learning.next_stage(2).next_stage(3);
+    assert_eq!(moved.under_way.as_ref().unwrap().stage, Stage::Moved);
+    let refused = step(&moved, &after, &[NodeId(1)]);
+    assert_eq!(refused, Err(MoveRefused::NoQuorumLeft));
+}
+
+#[test]
+fn a_move_is_refused_where_it_could_lose_something_or_another_is_under_way() {
+    let (before, after) = (topology(&[3, 1]), without(topology(&[3, 1]), 1));
+    let step = |moves: &Moves, topologies, given_up: &[u16]| {
+        moves.followed_by(
+            topologies,
+            &given_up.iter().copied().map(NodeId).collect(),
+            5,
+        )
+    };
+    let (none, other) = (Moves::default(), without(after.clone(), 2));
+    assert_eq!(step(&none, (&before, &before), &[]), Ok(none.clone()));
+    assert_eq!(
+        step(&none, (&before, &after), &[0]),
+        Err(MoveRefused::Stays(NodeId(0)))
+    );
+    // It is the only replica of some shard.
+    assert_eq!(
+        step(&none, (&before, &after), &[1]),
+        Err(MoveRefused::NoQuorumLeft)
+    );
+    assert_eq!(
+        step(&none, (&after, &before), &[]),
+        Err(MoveRefused::Unrelated)
+    );
+    let (mut several, mut more) = (after.clone(), after.clone());
+    several.keyspaces[1].replicas = 2;
+    let refused = MoveRefused::SeveralReplicas(crate::key::KeyspaceId(1), RegionId(0));
+    assert_eq!(step(&none, (&before, &several), &[]), Err(refused));
+    more.keyspaces.push(more.keyspaces[0].clone());
+    assert_eq!(
+        step(&none, (&before, &more), &[]),
+        Err(MoveRefused::AddsKeyspaces)
+    );
+
+    let learning = step(&none, (&before, &after), &[]).unwrap();
+    assert_eq!(step(&learning, (&after, &after), &[]), Ok(learning.clone()));
+    assert_eq!(
+        step(&learning, (&after, &other), &[]),
+        Err(MoveRefused::UnderWay)
+    );
+    let joint = learning.next_stage(6);
+    assert_eq!(
+        step(&joint, (&after, &before), &[]).unwrap().under_way,
+        None
+    );
+    let moved = joint.next_stage(7);
+    assert_eq!(
+        step(&moved, (&after, &before), &[]),
+        Err(MoveRefused::TooLateToGoBack)
+    );
+    assert_eq!(
+        moved.next_stage(8),
+        Moves {
+            since: 8,
+            done: 7,
+            ..none
+        }
+    );
+}
+
+#[test]
+fn a_region_is_given_up_whole_or_keeps_a_majority_and_is_not_taken_back_late() {
+    let mut before = topology(&[3, 1, 1]);
+    for keyspace in &mut before.keyspaces {
+        (keyspace.regions, keyspace.replicas) = (before.regions.keys().copied().collect(), 3);
+    }
+    let mut after = (0..3).fold(before.clone(), without);
+    after.regions.remove(&RegionId(0));
+    for keyspace in after.keyspaces.iter_mut().chain(&mut after.system) {
+        keyspace.regions = vec![RegionId(1), RegionId(2)];
+    }
+    let giving_up = |count| {
+        Moves::default().followed_by((&before, &after), &(0..count).map(NodeId).collect(), 1)
+    };
+    assert!(giving_up(1).is_ok());
+    assert_eq!(giving_up(2), Err(MoveRefused::MinorityLeft));
+    let back = |moves: &Moves| moves.followed_by((&after, &before), &BTreeSet::new(), 3);
+    let learning = giving_up(3).unwrap();
+    assert!(back(&learning).is_ok());
+    assert_eq!(
+        back(&learning.next_stage(2)),
+        Err(MoveRefused::TooLateToGoBack)
+    );
 }
 
 #[test]
 fn every_message_comes_back_and_no_part_of_one_is_taken() {
+    let (before, after) = (topology(&[2, 1]), without(topology(&[2, 1]), 1));
+    let moves = Moves::default().followed_by((&before, &after), &BTreeSet::new(), 7);
     let next = Arc::new(Configuration {
         version: 7,
-        topology: Arc::new(topology(&[2, 1])),
+        topology: Arc::new(after),
+        moves: moves.unwrap(),
         stores: [(NodeId(0), u64::MAX), (NodeId(2), 1)].into(),
         description: "names".into(),
     });
@@ -58,7 +174,7 @@ fn every_message_comes_back_and_no_part_of_one_is_taken() {
 }
 
 #[test]
-fn a_topology_follows_where_no_shard_moves() {
+fn a_topology_follows_where_numbers_mean_the_same() {
     type Edit = fn(&mut Topology);
     let cases: [(Edit, bool); 9] = [
         (|it| it.keyspaces[0].ttl = None, true),
@@ -67,8 +183,8 @@ fn a_topology_follows_where_no_shard_moves() {
         (|it| it.keyspaces.truncate(1), false),
         (|it| it.keyspaces.swap(0, 1), false),
         (|it| it.keyspaces[0].shards = 8, false),
-        (|it| it.keyspaces[0].regions.push(RegionId(1)), false),
-        (|it| it.regions = topology(&[2, 2]).regions, false),
+        (|it| it.keyspaces[0].regions.push(RegionId(1)), true),
+        (|it| it.regions = topology(&[1, 2]).regions, false),
         (|it| it.system = None, false),
     ];
     for (at, (edit, follows)) in cases.into_iter().enumerate() {

@@ -22,6 +22,7 @@ impl Message {
             Message::Collected(it) => each(it.shard.keyspace),
             Message::Readmit(it) => each(it.shard.keyspace),
             Message::Handover(it) => each(it.shard.keyspace),
+            Message::Transfer(it) => each(it.shard().keyspace),
             Message::Pull { shard, .. } | Message::Entries { shard, .. } => each(shard.keyspace),
             Message::Prepare { vote, .. }
             | Message::Promised { vote, .. }

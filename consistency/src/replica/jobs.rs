@@ -54,11 +54,13 @@ pub(crate) struct Job {
     pub(crate) entry: Option<Dot>,
     /// When it is to be forwarded unless it is served here before.
     pub(crate) forward_at: Option<Duration>,
+    /// The stage of a move that its token names.
+    pub(crate) token_stage: u64,
 }
 
 impl Replica {
     /// Opens a job and sets its deadline.
-    pub(crate) fn open_job(&mut self, asker: Asker, request: Request) -> JobId {
+    pub(crate) fn open_job(&mut self, asker: Asker, mut request: Request) -> JobId {
         self.next_job += 1;
         let id = JobId(self.next_job);
         self.set_timer(request.deadline, Timer::Deadline(id));
@@ -67,6 +69,7 @@ impl Replica {
             self.clients.insert(op, id);
         }
         let job = Job {
+            token_stage: request.context.set_stage(0),
             asker,
             request,
             stage: Stage::Clean,
@@ -98,6 +101,7 @@ impl Replica {
             Asker::Settle => {}
             Asker::Client(op) => {
                 self.clients.remove(&op);
+                self.name_stage(&job, &mut result);
                 let local_read = job.request.command.is_read()
                     && job.request.level != crate::request::Level::Strong;
                 // A session that this step woke may have been shown what this step writes. A refusal of

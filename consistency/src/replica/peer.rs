@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::clock::Hlc;
+use crate::configuration::StoreName;
 use crate::key::{RegionId, ShardId};
 use crate::limits::{
     DELEGATE_MISSES_MAX, DELEGATE_SHUNNED_MS, EARLY_PUSHES_MAX, EXCHANGE_GROUPS, HEARTBEAT_BUSY_MS,
@@ -149,6 +150,9 @@ pub(crate) struct Peer {
     pub(crate) remembers: bool,
     /// Whether it has merged in what it had written before its region's last eviction was known there.
     pub(crate) merged: bool,
+    /// The newest stage of a move that it has done, and the name of its store, as it says.
+    pub(crate) stage_done: u64,
+    pub(crate) store: StoreName,
     /// The number and arrival of its newest heartbeat.
     pub(crate) last_ping: Option<(u64, Duration)>,
     /// Our heartbeats under way: number and sending time.
@@ -221,6 +225,8 @@ impl Peer {
             answered_lost: false,
             remembers: false,
             merged: false,
+            stage_done: 0,
+            store: 0,
             last_ping: None,
             pings: VecDeque::new(),
             echoed: 0,
@@ -249,6 +255,16 @@ impl Peer {
             shown: None,
             served: BTreeSet::new(),
         }
+    }
+
+    /// Both hold these shards from now on. Their digests are to be counted anew.
+    pub(crate) fn share(&mut self, shared: Vec<ShardId>) {
+        let is_shared = |shard: &ShardId| shared.binary_search(shard).is_ok();
+        self.behind.retain(|shard, _| is_shared(shard));
+        self.lags.retain(|shard, _| is_shared(shard));
+        self.not_agreed.clear();
+        self.digests = [0; EXCHANGE_GROUPS];
+        self.shared = shared;
     }
 
     /// It did not answer a delegation in time; whether it is shunned for that from now on.

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
-use crate::key::{NodeId, RegionId, ShardId};
+use crate::configuration::Placement;
+use crate::key::{NodeId, ShardId};
 use crate::limits::{UNCOMMITTED_BYTES_MAX, UNCOMMITTED_ENTRIES_MAX};
 use crate::message::{End, Prefix};
 use crate::quorum::Voters;
@@ -132,7 +133,7 @@ impl Uncommitted {
 /// One shard.
 #[derive(Clone, Debug)]
 pub(crate) struct Shard {
-    pub(crate) voters: Voters,
+    pub(crate) placement: Arc<Placement>,
     /// The epoch of its voters.
     pub(crate) epoch: ShardEpoch,
     pub(crate) logs: BTreeMap<Origin, LogState>,
@@ -152,8 +153,8 @@ pub(crate) struct Shard {
     pub(crate) snapshot: Option<Progress>,
     /// Safe times learned from relays, per node.
     pub(crate) relayed: BTreeMap<NodeId, Hlc>,
-    /// The newest roster of each region's replicas that is known to be chosen; none where nobody was ever closed.
-    pub(crate) rosters: BTreeMap<RegionId, Arc<Roster>>,
+    /// The newest roster of each set of its replicas that is known to be chosen; none where nobody was ever closed.
+    pub(crate) rosters: Vec<Arc<Roster>>,
     /// Where the logs end that have ended and are not continued.
     pub(crate) ends: BTreeMap<Origin, Seq>,
     /// What stands in for rows that are forgotten.
@@ -163,9 +164,9 @@ pub(crate) struct Shard {
 }
 
 impl Shard {
-    pub(crate) fn new(voters: Voters) -> Shard {
+    pub(crate) fn new(placement: Arc<Placement>) -> Shard {
         Shard {
-            voters,
+            placement,
             epoch: ShardEpoch::default(),
             logs: BTreeMap::new(),
             uncommitted: BTreeMap::new(),
@@ -176,11 +177,30 @@ impl Shard {
             count: Count::default(),
             snapshot: None,
             relayed: BTreeMap::new(),
-            rosters: BTreeMap::new(),
+            rosters: Vec::new(),
             ends: BTreeMap::new(),
             forgotten: Forgotten::default(),
             deleted: None,
         }
+    }
+
+    /// Whose quorum decides strong operations.
+    pub(crate) fn voters(&self) -> &Voters {
+        self.placement.voters()
+    }
+
+    /// Who gets its entries.
+    pub(crate) fn holders(&self) -> &Voters {
+        self.placement.holders()
+    }
+
+    /// Its replicas, or their roles, are others now. Who leaves deletes what it held.
+    pub(crate) fn place(&mut self, placement: Arc<Placement>) {
+        let stays = |node| placement.holders().contains(node) && !placement.is_learner(node);
+        self.acknowledged.retain(|(_, node), _| stays(*node));
+        self.rosters
+            .retain(|it| placement.sets().any(|set| it.members().keys().eq(set)));
+        self.placement = placement;
     }
 
     /// How far every log is applied, but for those of which nothing is.
@@ -210,23 +230,29 @@ impl Shard {
             }
     }
 
-    /// Whether everything is here that a node of a region stated.
-    pub(crate) fn reaches(&self, region: RegionId, behind: &Behind) -> bool {
-        let known = self.roster_version(region) >= behind.roster;
+    /// Whether everything is here that a node stated.
+    pub(crate) fn reaches(&self, node: NodeId, behind: &Behind) -> bool {
+        let known = self.roster_version(node) >= behind.roster;
         let mut stated = behind.stated.iter();
         known && stated.all(|(origin, seq)| self.has(*origin, *seq))
     }
 
-    /// The version of the newest roster of a region that is known to be chosen.
-    pub(crate) fn roster_version(&self, region: RegionId) -> Version {
-        let known = self.rosters.get(&region);
-        known.map_or(0, |roster| roster.version())
+    /// The newest roster that names a node and is known to be chosen.
+    pub(crate) fn roster_of(&self, node: NodeId) -> Option<&Arc<Roster>> {
+        self.rosters
+            .iter()
+            .find(|it| it.members().contains_key(&node))
+    }
+
+    /// Its version.
+    pub(crate) fn roster_version(&self, node: NodeId) -> Version {
+        self.roster_of(node).map_or(0, |roster| roster.version())
     }
 
     /// Whether safe time does without a node: its logs have ended.
     pub(crate) fn is_closed(&self, node: NodeId) -> bool {
         let closed = |roster: &Arc<Roster>| roster.members().get(&node) == Some(&Member::Closed);
-        self.rosters.values().any(closed)
+        self.rosters.iter().any(closed)
     }
 
     /// Whether everything is applied of a region's logs that have ended.

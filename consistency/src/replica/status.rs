@@ -15,7 +15,7 @@ use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
 
 use super::turn::damaged;
-use super::{Obstacle, RepairProgress, Replica, Standing, time};
+use super::{MoveStatus, Obstacle, RepairProgress, Replica, Standing, time};
 
 /// One peer, as this replica sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -94,6 +94,8 @@ pub struct Status {
     pub may_configure: bool,
     /// The deciders that do not answer or vote, if too few are left to decide the next configuration.
     pub deciders_missed: Vec<NodeId>,
+    /// How far shards have moved.
+    pub moves: MoveStatus,
     /// Conflicts that were found here since the start, by keyspace.
     pub conflicts: BTreeMap<KeyspaceId, u64>,
     /// The last damaged record met, if any.
@@ -122,7 +124,7 @@ impl Replica {
                 reachable: peer.reachable(monotonic),
                 votes: peer.votes,
                 lost: peer.lost,
-                evicted: self.is_outdated(*node),
+                evicted: self.is_evicted(*node),
                 clock_disputed: peer.clock_disputed(monotonic),
                 round_trip: peer.trips.average(),
                 staleness: fresh_at.map(|at| monotonic.saturating_sub(at)),
@@ -134,11 +136,12 @@ impl Replica {
             region: self.me.region,
             start: self.me.start,
             standing: self.standing.clone(),
-            writable: self.standing != Standing::Lost && !self.is_far_ahead(),
-            strong_available: self
-                .tally
-                .examples()
-                .all(|shard| self.quorum_reachable(monotonic, shard)),
+            writable: self.standing != Standing::Lost && !self.is_far_ahead() && !self.is_removed(),
+            strong_available: !self.is_removed()
+                && self
+                    .tally
+                    .examples()
+                    .all(|shard| self.quorum_reachable(monotonic, shard)),
             store_sequence: self.store_sequence,
             hlc: self.clock.last(),
             present_ms: self.time.present_ms(),
@@ -162,6 +165,7 @@ impl Replica {
             configuration: self.configuration.clone(),
             may_configure: self.may_configure(),
             deciders_missed: self.deciders_missed(monotonic),
+            moves: self.move_status(),
             conflicts: self.ledger.found.clone(),
             damage: self.damage.as_ref().map(ToString::to_string),
             repair: self.repair_progress(monotonic),

@@ -71,6 +71,7 @@ fn topology(nodes: u16, replicas: u16, shards: u16) -> Topology {
         cluster: ClusterId::of("bench"),
         regions: (0..3u8).map(|r| (RegionId(r), of(u16::from(r)))).collect(),
         system: None,
+        former: BTreeMap::new(),
         keyspaces: vec![Keyspace {
             value_type: ValueType::Register,
             regions: (0..3).map(RegionId).collect(),
@@ -194,6 +195,7 @@ impl Bench {
             start: 1,
             incarnation,
             store_sequence: 1,
+            configuration: 0,
             hlc: Hlc::from_ms(self.now.wall_ms),
             also: Vec::new(),
             message,
@@ -241,7 +243,8 @@ impl Bench {
             takes_more: true,
             clock_ms: None,
             agreed_ms: 0,
-            configuration: 0,
+            stage_done: 0,
+            store: 0,
             ping: self.pings,
             echo: Some(Echo {
                 ping: echo,

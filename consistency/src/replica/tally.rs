@@ -86,11 +86,34 @@ impl Replica {
     /// Finds out which sets of voters there are.
     pub(crate) fn list_voters(&mut self) {
         let mut voters = BTreeSet::new();
-        let new = |(_, held): &(&ShardId, &Shard)| voters.insert(held.voters.clone());
+        let new = |(_, held): &(&ShardId, &Shard)| voters.insert(held.placement.clone());
         let examples = self.shards.iter().filter(new);
         self.tally.examples = examples.map(|(shard, _)| *shard).collect();
         let own = |shard: &&ShardId| shard.keyspace != KeyspaceId::SYSTEM;
         self.tally.shards = self.shards.keys().filter(own).count();
+    }
+
+    /// Other shards are held, or with other peers, whose digests begin anew. The own logs of those that changed are stated again.
+    pub(crate) fn count_anew(&mut self, changed: &[ShardId]) {
+        let (tally, shards) = (&mut self.tally, &mut self.shards);
+        tally.applied = 0;
+        tally.held.retain(|shard| shards.contains_key(shard));
+        tally.stated.retain(|(_, shard)| shards.contains_key(shard));
+        for (shard, held) in shards.iter_mut().filter(|(_, held)| !held.logs.is_empty()) {
+            held.count = Count::default();
+            tally.moved.insert(*shard);
+        }
+        for shard in changed {
+            let mut logs = self
+                .shards
+                .get(shard)
+                .into_iter()
+                .flat_map(|held| held.logs.keys());
+            if logs.any(|origin| origin.node == self.me.node) {
+                self.note_assigned(*shard);
+            }
+        }
+        self.list_voters();
     }
 
     /// Takes up what the store holds.
@@ -138,7 +161,7 @@ impl Replica {
             let Some(held) = self.shards.get(shard) else {
                 continue;
             };
-            if !held.voters.contains(to) {
+            if !held.holders().contains(to) {
                 continue;
             }
             if assigned.len() >= most {
@@ -173,7 +196,7 @@ impl Replica {
             false => self.tally.held.remove(&shard),
         };
         self.tally.applied = self.tally.applied.wrapping_sub(before.applied) + now.applied;
-        for node in held.voters.nodes() {
+        for node in held.holders().nodes() {
             if let Some(peer) = self.peers.get_mut(&node) {
                 // A sum does not depend on the order, so neither side needs the other's.
                 let group = &mut peer.digests[group_of(shard)];
@@ -183,10 +206,10 @@ impl Replica {
         }
     }
 
-    /// Every set of voters that some shard has.
+    /// Every set of voters that some shard has; of two that vote together, the one that knows everything.
     pub(crate) fn all_voters(&self) -> impl Iterator<Item = &Voters> {
         let shards = self.tally.examples.iter();
-        shards.filter_map(|shard| Some(&self.shards.get(shard)?.voters))
+        shards.filter_map(|shard| Some(self.shards.get(shard)?.placement.servers()))
     }
 
     /// Entries that are applied, in all shards.
@@ -203,7 +226,7 @@ impl Replica {
         if let Some(peer) = self.peers.get_mut(&with) {
             let shards = self.shards.iter();
             let shared =
-                shards.filter(|(_, held)| held.count.applied > 0 && held.voters.contains(with));
+                shards.filter(|(_, held)| held.count.applied > 0 && held.holders().contains(with));
             peer.not_agreed.extend(shared.map(|(shard, _)| *shard));
         }
     }

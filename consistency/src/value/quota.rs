@@ -5,6 +5,8 @@
 //! shares together are what is left, so what one takes nobody else can. As in a counter, each origin keeps absolute totals
 //! of its own that nobody else writes, and states merge by the maximum.
 
+use std::collections::BTreeSet;
+
 use crdts::VClock;
 
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
@@ -58,6 +60,32 @@ impl Quota {
         Ok(change)
     }
 
+    /// What a node merges in to make the shares of others its own, in their names: those for which it stands in, and which write no more.
+    ///
+    /// # Errors
+    /// [`Overflow`] when the total of such gifts would.
+    pub fn inherited(
+        &self,
+        heir: Origin,
+        stands_in: impl Fn(NodeId) -> bool,
+    ) -> Result<Quota, Overflow> {
+        let added = self.added.dots.keys().map(|origin| origin.node);
+        let owners: BTreeSet<NodeId> = added
+            .chain(self.given.dots.keys().map(|it| it.to))
+            .collect();
+        let mut change = Quota::default();
+        for node in owners
+            .into_iter()
+            .filter(|it| *it != heir.node && stands_in(*it))
+        {
+            let share = self.share(|it| it == node);
+            if share > 0 {
+                change.merge(&self.giving(Origin { node, ..heir }, heir.node, share)?);
+            }
+        }
+        Ok(change)
+    }
+
     /// What is left. Where something was taken is known before what was added for it, that is nothing.
     ///
     /// # Errors
@@ -83,7 +111,7 @@ impl Quota {
     }
 
     /// Whether it differs from what was there.
-    pub(super) fn merge(&mut self, other: &Quota) -> bool {
+    pub(crate) fn merge(&mut self, other: &Quota) -> bool {
         let added = join(&mut self.added, &other.added);
         let taken = join(&mut self.taken, &other.taken);
         join(&mut self.given, &other.given) || added || taken

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::codec::Encode as _;
+use hansa_consistency::configuration::Configuration;
 use hansa_consistency::effect::{Effect, Note};
 use hansa_consistency::event::Event;
 use hansa_consistency::eviction::Eviction;
@@ -58,6 +59,26 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
+    pub(crate) fn new(node: NodeId) -> Machine {
+        Machine {
+            replica: None,
+            disk: Disk::default(),
+            copy: None,
+            skew_ms: 0,
+            frozen: false,
+            incarnation: 1000 + u32::from(node.0),
+            start: 0,
+            lives: 0,
+            lost: false,
+            wake: None,
+            waiting: Vec::new(),
+            outdated: None,
+            aside: Vec::new(),
+            renewed: Hlc::ZERO,
+            merge_at: None,
+        }
+    }
+
     /// Copies the whole data directory.
     pub(crate) fn keep(&mut self) {
         self.copy = Some((self.disk.clone(), self.start));
@@ -87,6 +108,8 @@ pub(crate) type Outcome = (Duration, Result<Reply, Refusal>);
 pub(crate) struct Cluster {
     pub(crate) topology: Arc<Topology>,
     pub(crate) machines: BTreeMap<NodeId, Machine>,
+    /// Nodes that the files do not have, each with the configuration that it starts with.
+    pub(crate) joined: BTreeMap<NodeId, Arc<Configuration>>,
     pub(crate) post: Post,
     pub(crate) now: Duration,
     pub(crate) outcomes: BTreeMap<OpId, Outcome>,
@@ -96,8 +119,8 @@ pub(crate) struct Cluster {
     /// What nodes hear at a start of the format that all read.
     format: u8,
     next_op: u64,
-    rules: Rules,
-    retention: Retention,
+    pub(crate) rules: Rules,
+    pub(crate) retention: Retention,
 }
 
 /// The format that all nodes of a cluster read unless a script says otherwise.
@@ -135,6 +158,7 @@ pub(crate) fn topology(regions: u8, nodes_per_region: u16) -> Topology {
             .map(|r| (RegionId(r), nodes(u16::from(r)).collect()))
             .collect(),
         system: None,
+        former: BTreeMap::new(),
         keyspaces: vec![
             keyspace(ValueType::Register, Mixing::StrongWins),
             keyspace(ValueType::Counter, Mixing::StrongWins),
@@ -174,25 +198,9 @@ impl Cluster {
     ) -> Cluster {
         let topology = Arc::new(topology);
         let nodes: Vec<NodeId> = topology.regions.values().flatten().copied().collect();
-        let machine = |node: &NodeId| Machine {
-            replica: None,
-            disk: Disk::default(),
-            copy: None,
-            skew_ms: 0,
-            frozen: false,
-            incarnation: 1000 + u32::from(node.0),
-            start: 0,
-            lives: 0,
-            lost: false,
-            wake: None,
-            waiting: Vec::new(),
-            outdated: None,
-            aside: Vec::new(),
-            renewed: Hlc::ZERO,
-            merge_at: None,
-        };
         let mut cluster = Cluster {
-            machines: nodes.iter().map(|n| (*n, machine(n))).collect(),
+            machines: nodes.iter().map(|n| (*n, Machine::new(*n))).collect(),
+            joined: BTreeMap::new(),
             topology,
             post: Post::default(),
             now: Duration::from_secs(10),
@@ -214,7 +222,9 @@ impl Cluster {
 
     /// The region of a node.
     pub(crate) fn region_of(&self, node: NodeId) -> RegionId {
-        self.topology
+        self.joined
+            .get(&node)
+            .map_or(&self.topology, |it| &it.topology)
             .region_of(node)
             .expect("a node of the cluster")
     }
@@ -236,7 +246,11 @@ impl Cluster {
     /// Starts a node on what its disk holds, and connects it.
     pub(crate) fn start(&mut self, node: NodeId) {
         let now = self.now_at(node);
-        let topology = self.topology.clone();
+        let joined = self.joined.get(&node).cloned();
+        let topology = joined
+            .as_ref()
+            .map_or(&self.topology, |it| it.opening_topology(node))
+            .clone();
         let machine = self.machines.get_mut(&node).expect("a node of the cluster");
         machine.lives += 1;
         let seed = u64::from(node.0) + 100 * machine.lives;
@@ -255,6 +269,9 @@ impl Cluster {
         let replica = Replica::open(config, opened, seed, now, &machine.disk);
         machine.replica = Some(replica.expect("the disk is whole"));
         self.feed(node, Event::Started);
+        if let Some(joined) = joined {
+            self.feed(node, Event::Configuration(joined));
+        }
         // Only regions with several replicas do anything else in a later format.
         if self.topology.regions.values().any(|nodes| nodes.len() > 1) {
             self.feed(node, Event::Format(self.format));

@@ -4,16 +4,23 @@
 //! cluster keyspaces=1                  the nodes' files have only the first keyspace
 //! propose NODE WORD keyspaces=N        the next version, described by a word, with so many keyspaces; as many as now when not named
 //! configurations                       the version and word that each node knows
+//! found NODE,NODE.. shards=N           after `cluster nodes=N`: start over with these nodes alone, and one replica in each region
+//! move NODE NODE,NODE.. lose=NODE      the first one proposes that these are the nodes, and gives that one up
+//! join NODE                            a new node starts with the newest configuration that anybody knows
+//! until NODE STAGE                     time passes until the node knows this stage, `none` at the end; for 30 s at most
+//! stages                               the stage that each node knows; `*` where it waits for others
 //! ```
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use hansa_consistency::configuration::{Configuration, FORMAT_CONFIGURED, Proposal};
 use hansa_consistency::event::Event;
-use hansa_consistency::key::NodeId;
+use hansa_consistency::key::{NodeId, RegionId};
+use hansa_consistency::topology::Topology;
 
-use super::cluster::{Cluster, topology};
+use super::cluster::{Cluster, Machine, topology};
 use super::words::{self, Words};
 
 /// For so long a node tries to have a proposal decided.
@@ -21,21 +28,108 @@ const PROPOSED_FOR: Duration = Duration::from_secs(5);
 
 /// Runs one of them in a cluster of so many regions, and nodes in each.
 pub(crate) fn run(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) -> Vec<String> {
-    words.allow(&["keyspaces"]);
-    if words.at(0) == "configurations" {
-        let shown = |node: &NodeId| {
-            let name = words::node_name(*node, shape.1);
-            match known(cluster, *node) {
-                Some(it) => format!("{name}={}:{}", it.version, it.description.escape_ascii()),
-                None => format!("{name}=-"),
+    words.allow(&["keyspaces", "lose", "shards"]);
+    let node = || words::node(words.at(1), shape.1);
+    match words.at(0) {
+        "configurations" => return shown(cluster, shape, version),
+        "stages" => return shown(cluster, shape, stage),
+        "found" => {
+            let topology = placed(&topology(shape.0, shape.1), shape, words.at(1));
+            let mut topology = Topology {
+                former: BTreeMap::new(),
+                ..topology
+            };
+            if let Some(count) = words.named("shards") {
+                let count = count.parse().expect("a number");
+                let keyspaces = topology.keyspaces.iter_mut();
+                keyspaces.for_each(|it| it.shards = count);
             }
-        };
-        let all: Vec<String> = cluster.machines.keys().map(shown).collect();
-        return vec![all.join(" ")];
+            *cluster = Cluster::keeping(cluster.retention, cluster.rules, topology);
+        }
+        "join" => {
+            let all = cluster.machines.keys().filter_map(|it| known(cluster, *it));
+            let newest = all.max_by_key(|it| it.version).expect("a configuration");
+            cluster.joined.insert(node(), newest);
+            cluster.machines.insert(node(), Machine::new(node()));
+            cluster.start(node());
+        }
+        "until" => {
+            let end = cluster.now + Duration::from_secs(30);
+            while stage(cluster, node()).trim_end_matches('*') != words.at(2) {
+                if cluster.now >= end {
+                    return vec!["not within 30 s".to_owned()];
+                }
+                cluster.run_until(cluster.now + Duration::from_millis(1));
+            }
+        }
+        _ => propose(cluster, shape, words),
     }
+    Vec::new()
+}
+
+fn shown(cluster: &Cluster, shape: (u8, u16), of: fn(&Cluster, NodeId) -> String) -> Vec<String> {
+    let shown = |node: &NodeId| {
+        format!(
+            "{}={}",
+            words::node_name(*node, shape.1),
+            of(cluster, *node)
+        )
+    };
+    let all: Vec<String> = cluster.machines.keys().map(shown).collect();
+    vec![all.join(" ")]
+}
+
+fn version(cluster: &Cluster, node: NodeId) -> String {
+    match known(cluster, node) {
+        Some(it) => format!("{}:{}", it.version, it.description.escape_ascii()),
+        None => "-".to_owned(),
+    }
+}
+
+fn stage(cluster: &Cluster, node: NodeId) -> String {
+    let Some(replica) = &cluster.machines[&node].replica else {
+        return "-".to_owned();
+    };
+    let moves = replica.status(cluster.now_at(node)).moves;
+    let under_way = replica
+        .configuration()
+        .and_then(|it| it.moves.under_way.as_ref());
+    let waits = if moves.awaited.is_empty() { "" } else { "*" };
+    match under_way {
+        _ if moves.is_removed => "removed".to_owned(),
+        Some(it) => format!("{}{waits}", it.stage.name()),
+        None => "none".to_owned(),
+    }
+}
+
+/// The topology with these nodes, each keyspace once in each of their regions.
+fn placed(before: &Topology, shape: (u8, u16), nodes: &str) -> Topology {
+    let mut next = Topology {
+        regions: BTreeMap::new(),
+        ..before.clone()
+    };
+    for node in nodes.split(',').map(|it| words::node(it, shape.1)) {
+        let region = RegionId((node.0 / shape.1) as u8);
+        next.regions.entry(region).or_default().push(node);
+    }
+    for keyspace in &mut next.keyspaces {
+        (keyspace.regions, keyspace.replicas) = (next.regions.keys().copied().collect(), 1);
+    }
+    let known = before.nodes().chain(before.former.keys().copied());
+    let former = known.filter(|it| !next.has(*it));
+    next.former = former
+        .filter_map(|it| Some((it, before.region_of(it)?)))
+        .collect();
+    next
+}
+
+fn propose(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) {
     let node = words::node(words.at(1), shape.1);
     let known = known(cluster, node);
     let mut next = (**known.as_ref().map_or(&cluster.topology, |it| &it.topology)).clone();
+    if words.at(0) == "move" {
+        next = placed(&next, shape, words.at(2));
+    }
     if let Some(count) = words.named("keyspaces") {
         let all = topology(shape.0, shape.1).keyspaces.into_iter();
         let added = all.take(count.parse().expect("a number"));
@@ -45,12 +139,12 @@ pub(crate) fn run(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) ->
         after: known.map_or(0, |it| it.version),
         topology: Arc::new(next),
         description: words::bytes(words.at(2)),
+        given_up: BTreeSet::from_iter(words.named("lose").map(|it| words::node(it, shape.1))),
         deadline: cluster.now + PROPOSED_FOR,
     };
     cluster.feed(node, Event::Format(FORMAT_CONFIGURED));
     cluster.feed(node, Event::Propose(proposal));
     cluster.run_until(cluster.now);
-    Vec::new()
 }
 
 fn known(cluster: &Cluster, node: NodeId) -> Option<Arc<Configuration>> {

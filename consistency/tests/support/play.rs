@@ -94,7 +94,7 @@ struct Open {
 
 /// A cluster, and what a script remembers.
 pub(crate) struct Play {
-    cluster: Cluster,
+    pub(crate) cluster: Cluster,
     /// Regions, and nodes in each.
     shape: (u8, u16),
     rules: Rules,
@@ -140,7 +140,7 @@ impl Play {
                 self.cluster.upgrade();
                 Vec::new()
             }
-            "propose" | "configurations" => {
+            "propose" | "configurations" | "found" | "move" | "join" | "stages" | "until" => {
                 super::configure::run(&mut self.cluster, self.shape, &words)
             }
             "tick" => self.tick(words::duration(words.at(1))),

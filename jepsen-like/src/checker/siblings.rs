@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Verdict;
 use super::index::{self, Fault, KeyIndex, Operation, Outcome};
 use super::order::must_see;
-use crate::history::{Datum, History, Op, Record};
+use crate::history::{DISK_LOST, Datum, History, Op, Record};
 
 /// Name of the property.
 pub const NAME: &str = "siblings";
@@ -138,8 +138,17 @@ impl<'k, 'h> Row<'k, 'h> {
             let done = earlier.until() < read.begun();
             done && earlier.record.op != Op::Final && must_see(read.record, earlier.record)
         });
-        let shown = before.chain([read]).flat_map(|read| &read.shown);
-        arrived.extend(shown.filter_map(|value| self.by_value.get(value)));
+        let writes_of = |read: &Read<'h>| {
+            read.shown
+                .iter()
+                .filter_map(|it| self.by_value.get(it))
+                .collect::<Vec<_>>()
+        };
+        // What only a lost disk had was shown there, and arrives nowhere else.
+        let is_kept =
+            |at: &&usize| self.writes[**at].operation.record.error.as_deref() != Some(DISK_LOST);
+        arrived.extend(before.flat_map(writes_of).filter(is_kept));
+        arrived.extend(writes_of(read));
         arrived
     }
 
@@ -274,6 +283,14 @@ mod tests {
         let records = [&records[..], &more].concat();
         assert_eq!(ends(&records, &["b", "d"]), Verdict::Ok);
         assert!(!ends(&records, &["a", "b", "d"]).is_ok());
+    }
+
+    #[test]
+    fn a_value_that_was_read_stays_unless_its_only_disk_is_lost() {
+        let mut records = [write("a", None, 10).info(), shows(&["a"], "e1", 30)];
+        assert_violation(&ends(&records, &[]), "value a is gone", &[0, 2]);
+        records[0].error = Some(DISK_LOST.into());
+        assert_eq!(ends(&records, &[]), Verdict::Ok);
     }
 
     #[test]

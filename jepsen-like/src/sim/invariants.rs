@@ -6,6 +6,7 @@
 //! * H1: no hybrid clock runs ahead by more than the bound of what its own wall clock or a majority of them ever did: one
 //!   wrong clock takes nobody along. Clocks that were ahead within two seconds of each other were so together.
 //! * C1: at most one configuration is told as chosen under each version.
+//! * Q1: the replicas that a strong reply names are a quorum of its shard, in some topology that there was.
 //! * A1: a node goes on in the logs that it has: there is a new one only after a start that ended before its peers had
 //!   answered. Only watched where that is sure to happen ([`Profile::stays_connected`](super::profile::Profile)).
 
@@ -37,6 +38,8 @@ pub struct Invariants {
     chosen: BTreeMap<Row, BTreeSet<Bytes>>,
     /// By their versions.
     configurations: BTreeMap<u64, Arc<Configuration>>,
+    /// The topologies before the newest: what a quorum of one of them has accepted may be chosen, too.
+    earlier: Vec<Arc<Topology>>,
     violations: Vec<String>,
 }
 
@@ -85,6 +88,13 @@ impl Invariants {
         }
     }
 
+    /// Shards lay like this until now.
+    pub fn placed(&mut self, topology: &Arc<Topology>) {
+        if self.earlier.last() != Some(topology) {
+            self.earlier.push(topology.clone());
+        }
+    }
+
     fn proposed(&mut self, row: &Row, ballot: Ballot, value: &StrongValue) {
         let digest = xxhash_rust::xxh3::xxh3_128(&value.to_record());
         let proposal = self.proposals.entry((row.clone(), ballot)).or_default();
@@ -122,16 +132,26 @@ impl Invariants {
         let Some(proposal) = self.proposals.get(&(row.clone(), ballot)) else {
             return;
         };
-        let voters = Voters::new(topology.replicas(row.shard()));
-        if let Some((_, etag)) = proposal
-            .value
-            .as_ref()
-            .filter(|_| proposal.votes.reached(&voters))
-        {
+        let is_quorum = self.is_quorum(topology, row.shard(), &proposal.votes);
+        if let Some((_, etag)) = proposal.value.as_ref().filter(|_| is_quorum) {
             self.chosen
                 .entry(row.clone())
                 .or_default()
                 .insert(etag.clone());
+        }
+    }
+
+    fn is_quorum(&self, topology: &Topology, shard: ShardId, votes: &Tally) -> bool {
+        let mut all = self.earlier.iter().map(|it| &**it).chain([topology]);
+        all.any(|it| votes.reached(&Voters::new(it.replicas(shard))))
+    }
+
+    /// Watches the replicas by which a strong operation says that it was decided.
+    pub fn decided(&mut self, topology: &Topology, row: &Row, by: &[NodeId]) {
+        if !self.is_quorum(topology, row.shard(), &by.iter().copied().collect()) {
+            self.violations.push(format!(
+                "Q1: row {row:?} was decided by {by:?}, which are no quorum"
+            ));
         }
     }
 

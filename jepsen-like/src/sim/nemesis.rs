@@ -39,7 +39,7 @@ const NEMESIS_PROCESS: u64 = 2_000_000;
 /// What it has done so far.
 #[derive(Debug, Default)]
 pub struct Nemesis {
-    lost_data: bool,
+    pub(super) lost_data: bool,
 }
 
 impl Nemesis {

@@ -60,6 +60,8 @@ pub struct Profile {
     /// About so often some node proposes the next configuration, microseconds; 0 for never. The nodes' files have one keyspace then,
     /// and configurations add the others.
     pub configure_us: u64,
+    /// About so often some node proposes to move shards, microseconds; 0 for never.
+    pub move_us: u64,
     /// Syncs do nothing. Only a mutant's disks are like that.
     pub lying_sync: bool,
     /// The sequence file is not synced with votes. Only a mutant's.
@@ -114,10 +116,19 @@ impl Profile {
             profile.configure_us = 300_000;
             bent = Shape::drawn(seed);
         }
+        if shape == Some(Shape::Moving) {
+            bent = Shape::drawn(seed);
+        }
         if let Some(shape) = bent {
             shape.bend(&mut profile);
         }
-        if seed.is_multiple_of(4) && !profile.stays_connected && profile.configure_us == 0 {
+        if shape == Some(Shape::Moving) {
+            Shape::shift(&mut profile, seed);
+        }
+        if seed.is_multiple_of(4)
+            && !profile.stays_connected
+            && profile.configure_us + profile.move_us == 0
+        {
             profile.upgraded_us = profile.load_us / 2;
         }
         profile
@@ -167,6 +178,7 @@ impl Profile {
             stays_connected: false,
             upgraded_us: 0,
             configure_us: 0,
+            move_us: 0,
             lying_sync: false,
             sequence_late: false,
             hides_pending: false,
@@ -237,6 +249,8 @@ pub enum Shape {
     Five,
     /// As the seed has it, while nodes compete for the next configuration, and keyspaces are added.
     Configured,
+    /// As the seed has it, while nodes and regions come and go.
+    Moving,
 }
 
 /// Seeds draw among so many shapes, the first ones. One that comes later is only asked for, so that a seed goes on to stand for
@@ -251,6 +265,25 @@ impl Shape {
         let bent = random.chance(500);
         let shape = random.pick(&Shape::value_variants()[..DRAWN]).copied();
         shape.filter(|_| bent)
+    }
+
+    /// A stage waits for every node, so the run is longer and has fewer faults in a second.
+    fn shift(profile: &mut Profile, seed: u64) {
+        profile.move_us = 400_000;
+        profile.load_us = 25_000_000;
+        profile.think_us = profile.think_us.max(60_000);
+        profile.faults.heal *= 3;
+        // Which clocks are a majority, and who is connected, changes with the nodes.
+        profile.faults.astray = 0;
+        profile.stays_connected = false;
+        // A new replica reads the votes of up to fourteen others, a page in a round trip: one vote in each would take minutes.
+        if profile.replicas > 1 {
+            profile.retention.page_bytes = profile.retention.page_bytes.max(1000);
+        }
+        if seed.is_multiple_of(3) {
+            let further = Workload::FURTHER;
+            profile.recipe = further[(seed / 3) as usize % further.len()].recipe();
+        }
     }
 
     fn tear(profile: &mut Profile) {
@@ -461,7 +494,7 @@ impl Shape {
             Shape::Pairs => Shape::pair(profile),
             Shape::Astray => Shape::stray(profile),
             // The seed says the rest: see `Profile::of`.
-            Shape::Types | Shape::Configured => {}
+            Shape::Types | Shape::Configured | Shape::Moving => {}
             Shape::Old => Shape::age(profile),
             Shape::OldNeighbours => Shape::age_neighbours(profile),
             Shape::Five => Shape::crowd(profile),

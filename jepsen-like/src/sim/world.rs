@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use hansa_consistency::effect::{Effect, Note};
 use hansa_consistency::event::Event;
-use hansa_consistency::key::{ClusterId, NodeId, OpId, RegionId};
+use hansa_consistency::key::{NodeId, OpId, RegionId};
 use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
 use hansa_consistency::message::{Envelope, Message, Run};
 use hansa_consistency::quorum::majority;
 use hansa_consistency::request::{Applied, Refusal, Reply, Request};
 use hansa_consistency::roster::FORMAT_CONTINUED;
 use hansa_consistency::rules::Rules;
-use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
+use hansa_consistency::topology::Topology;
 
-use super::client::{self, Asked, Open, Process, SHARDS};
+use super::client::{self, Asked, Open, Process};
 use super::disk::LostEntry;
 use super::faults::{self, Faults};
 use super::invariants::Invariants;
@@ -30,11 +30,12 @@ use crate::history::{History, Record, Status};
 use crate::nemesis::Layout;
 use crate::nemesis::Wire;
 use crate::random::Random;
-use crate::workload::{Generator, keyspaces};
+use crate::workload::Generator;
 
 mod answers;
 mod configure;
 mod end;
+mod moves;
 pub(super) use end::too_many_lost;
 
 /// Something that happens at a moment.
@@ -76,6 +77,8 @@ pub enum Todo {
     Compare,
     /// Some node proposes the next configuration.
     Configure,
+    /// Some node proposes to move shards.
+    Move,
 }
 
 /// Time between a client and a node of its region, microseconds.
@@ -104,7 +107,10 @@ pub struct World {
     pub nodes: BTreeMap<NodeId, Node>,
     /// The network.
     pub network: Network,
+    /// The newest one, and the one that the run began with.
     topology: Arc<Topology>,
+    files: Arc<Topology>,
+    moves: moves::Moves,
     rules: Rules,
     generator: Generator,
     processes: Vec<Process>,
@@ -165,51 +171,12 @@ fn size(message: &Message) -> u64 {
     }
 }
 
-fn topology(profile: &Profile) -> Topology {
-    let regions: Vec<RegionId> = (0..profile.regions).map(RegionId).collect();
-    let nodes = |region: &RegionId| {
-        let first = u16::from(region.0) * profile.replicas;
-        (
-            *region,
-            (first..first + profile.replicas).map(NodeId).collect(),
-        )
-    };
-    let keyspace = |value_type| Keyspace {
-        value_type,
-        regions: regions.clone(),
-        replicas: profile.replicas,
-        shards: SHARDS,
-        mixing: Mixing::StrongWins,
-        ttl: None,
-    };
-    // Where nothing else is used than registers, counters and sets, nothing else is there: what a seed stands for does not
-    // depend on what further types there are.
-    let used = match profile.recipe.keyspaces().len() {
-        keyspaces::FIRST => &keyspaces::ALL[..keyspaces::FIRST],
-        _ => &keyspaces::ALL[..],
-    };
-    let mut keyspaces: Vec<Keyspace> = used.iter().map(|(.., holds)| keyspace(*holds)).collect();
-    if profile.idle_shards > 0 {
-        keyspaces.push(Keyspace {
-            shards: profile.idle_shards,
-            regions: regions.iter().copied().take(profile.idle_regions).collect(),
-            ..keyspace(ValueType::Register)
-        });
-    }
-    Topology {
-        cluster: ClusterId(4711),
-        regions: regions.iter().map(nodes).collect(),
-        system: None,
-        keyspaces,
-    }
-}
-
 impl World {
     /// A world in which everything is about to start.
     #[must_use]
     pub fn new(seed: u64, profile: Profile, rules: Rules) -> World {
         let mut random = Random::new(seed);
-        let topology = Arc::new(topology(&profile));
+        let topology = Arc::new(configure::topology(&profile));
         let layout = Layout {
             regions: profile.regions.into(),
             nodes_per_region: profile.replicas.into(),
@@ -237,6 +204,8 @@ impl World {
             random,
             network: Network::new(profile.weather),
             nodes,
+            files: topology.clone(),
+            moves: moves::Moves::default(),
             topology,
             rules,
             generator: Generator::default(),
@@ -262,7 +231,7 @@ impl World {
     }
 
     fn begin(&mut self) {
-        let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
+        let mut ids: Vec<NodeId> = self.nodes.keys().copied().collect();
         for id in &ids {
             self.after(0, Todo::Restart(*id));
         }
@@ -275,6 +244,14 @@ impl World {
         }
         if self.profile.configure_us > 0 {
             self.after(self.profile.configure_us, Todo::Configure);
+        }
+        if self.profile.move_us > 0 {
+            self.after(self.profile.move_us, Todo::Move);
+            ids.extend(
+                (ids.len() as u16..)
+                    .map(NodeId)
+                    .take(moves::STRUCK_NEW_NODES),
+            );
         }
         for (at, fault) in Nemesis::schedule(&mut self.random, &self.profile, &ids) {
             self.after(at, Todo::Fault(fault));
@@ -354,6 +331,7 @@ impl World {
             Todo::Resume(node) => self.resume(node),
             Todo::Compare => self.compare(),
             Todo::Configure => self.configure(),
+            Todo::Move => self.propose_move(),
             Todo::Link(node, peer, up) => self.feed(
                 node,
                 match up {
@@ -430,7 +408,12 @@ impl World {
                 self.mix_trace(id.0 ^ said);
                 self.after(CLIENT_US, Todo::Answer(id.0, Box::new(result)));
             }
-            Effect::Note(note) => *self.notes.entry(note).or_default() += 1,
+            Effect::Note(note) => {
+                *self.notes.entry(note).or_default() += 1;
+                if note == Note::Configured {
+                    self.follow_configuration(from);
+                }
+            }
             // Nobody evicts a region here: the core's scripts do.
             Effect::Outdated(_) => {}
             Effect::Dispensable {
@@ -572,7 +555,12 @@ impl World {
 
     fn restart(&mut self, id: NodeId) {
         let seed = self.random.below(u64::MAX);
-        let (topology, rules, now) = (self.topology_of_files(), self.rules, self.now_us);
+        let kept = self.configuration_at_start(id);
+        let topology = kept.as_ref().map_or_else(
+            || self.topology_of_files(),
+            |it| it.opening_topology(id).clone(),
+        );
+        let (rules, now) = (self.rules, self.now_us);
         let hides = self.profile.hides_pending;
         let Some(node) = self.nodes.get_mut(&id).filter(|n| n.replica.is_none()) else {
             return;
@@ -592,8 +580,12 @@ impl World {
             return;
         }
         self.feed(id, Event::Started);
+        if let Some(kept) = kept {
+            self.feed(id, Event::Configuration(kept));
+        }
         // Nothing else is different in that format.
-        let differs = self.profile.replicas > 1 || self.profile.configure_us > 0;
+        let differs =
+            self.profile.replicas > 1 || self.profile.configure_us + self.profile.move_us > 0;
         if differs && now >= self.profile.upgraded_us {
             self.feed(id, Event::Format(FORMAT_CONTINUED));
         }

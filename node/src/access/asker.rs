@@ -157,6 +157,11 @@ impl Access {
     /// Who has shown this, under the rules as they are now.
     pub(crate) fn identify(&self, shown: &Credentials, now: Now) -> Asker {
         let rights = match (&*self.known.borrow(), &shown.who) {
+            (_, Who::Node(node))
+                if !self.names.borrow().takes_part(*node) && *node != self.node =>
+            {
+                Rights::Refused(Denial::Unknown)
+            }
             (Known::Rules(users), _) if users.rules.version > 0 => users.rights(shown, now),
             (Known::Rules(_), Who::Nobody) => Rights::None,
             (Known::Rules(_), _) | (Known::Nothing, Who::Anybody) => Rights::All,
@@ -167,13 +172,13 @@ impl Access {
             Who::Anybody | Who::Nobody => (Arc::clone(&NAMELESS), self.node),
             Who::User(label) => (Arc::clone(label), self.node),
             Who::Node(node) => (
-                format!("node:{}", self.names.node_name(*node)).into(),
+                format!("node:{}", self.names.borrow().node_name(*node)).into(),
                 *node,
             ),
         };
         let mut asker = Asker {
             name,
-            region: self.names.region_of(beside),
+            region: self.names.borrow().region_of(beside),
             caller: shown.connection,
             rights,
         };

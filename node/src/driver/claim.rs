@@ -3,7 +3,7 @@
 //! The replica in memory is ahead of the disk by what is under way. A message built from memory may therefore
 //! claim what a crash takes back, even when its own step wrote nothing and read no pending row.
 
-use hansa_consistency::message::Message;
+use hansa_consistency::message::{Message, Transfer};
 use hansa_consistency::request::{Answer, Level, Refusal, Reply};
 
 /// What must be durable before a message leaves, given that its own step wrote and read nothing pending.
@@ -48,6 +48,7 @@ pub(super) fn claim(message: &Message) -> Claim {
         | Message::StartAsk
         | Message::StartAnswer { .. } => Claim::Stored,
         Message::Roster(decree) if !decree.is_vote() => Claim::Stored,
+        Message::Transfer(Transfer::Fetch(_)) => Claim::Nothing,
         Message::Chain(word) if !word.is_vote() => Claim::Stored,
         Message::Forwarded { result, .. } => outcome(result),
         // The group's number must not be given a second time after a crash.
@@ -62,6 +63,7 @@ pub(super) fn claim(message: &Message) -> Claim {
         | Message::Delegated(_)
         | Message::ReadAnswer { .. }
         | Message::Handover(_)
+        | Message::Transfer(Transfer::Page(_))
         | Message::Collected(_) => Claim::Vote,
     }
 }

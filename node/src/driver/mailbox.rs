@@ -441,6 +441,7 @@ mod tests {
             start: 1,
             incarnation: 1,
             store_sequence: 0,
+            configuration: 0,
             hlc: Hlc::ZERO,
             also: Vec::new(),
             message: Message::StartAsk,

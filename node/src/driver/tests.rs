@@ -214,6 +214,7 @@ fn config() -> Config {
             cluster: ClusterId(1),
             regions: [(RegionId(0), vec![NodeId(0)])].into(),
             system: None,
+            former: Default::default(),
             keyspaces: vec![Keyspace {
                 value_type: ValueType::Register,
                 regions: vec![RegionId(0)],

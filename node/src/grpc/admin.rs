@@ -24,7 +24,7 @@ use crate::access::{Asker, Who};
 use crate::driver::Condition;
 use crate::limits::DIGEST_WITHIN;
 use crate::metrics::Health as _;
-use crate::settings::{KEYS_TYPE, mixing_name, value_type_name};
+use crate::settings::{KEYS_TYPE, NodeSettings, mixing_name, value_type_name};
 
 /// The service `hansa.v1.Admin` of a node.
 pub(crate) struct NodeAdmin {
@@ -159,16 +159,12 @@ impl NodeAdmin {
 
     pub(crate) fn topology_reply(&self) -> v1::TopologyReply {
         let names = &self.edge.names();
-        let node_infos = |region: usize| {
-            let nodes = names.nodes().iter();
-            let nodes = nodes.filter(move |node| usize::from(node.region.0) == region);
-            nodes.map(|node| v1::NodeInfo {
-                name: node.name.clone(),
-                peer_address: node.peer_address.clone(),
-                client_address: node.client_address.clone(),
-            })
+        let node_info = |node: &NodeSettings| v1::NodeInfo {
+            name: node.name.clone(),
+            peer_address: node.peer_address.clone(),
+            client_address: node.client_address.clone(),
         };
-        let regions = names.regions().iter().enumerate();
+        let regions = names.described().topology.regions.iter();
         let policies = names.topology().keyspaces.iter().zip(names.keyspaces());
         let policies = (0..).map(KeyspaceId).zip(policies);
         let name_of =
@@ -179,11 +175,12 @@ impl NodeAdmin {
             digest: format!("{:032x}", names.digest()),
             default_levels_version: self.edge.defaults.version(),
             configuration_version: names.version(),
+            moving: self.edge.moving(names),
             may_apply: self.edge.driver.status().may_configure,
             regions: regions
-                .map(|(at, name)| v1::RegionInfo {
-                    name: name.clone(),
-                    nodes: node_infos(at).collect(),
+                .map(|region| v1::RegionInfo {
+                    name: region.name.clone(),
+                    nodes: region.nodes.iter().map(node_info).collect(),
                 })
                 .collect(),
             keyspaces: policies

@@ -79,6 +79,12 @@ pub(super) enum Down {
     #[error("drained: clients are to ask other nodes")]
     Drained,
     #[error(
+        "joining: no level is served before `hansa topology apply` has added this node, and a peer has told it so"
+    )]
+    Joining,
+    #[error("removed from the cluster: no level is served")]
+    Removed,
+    #[error(
         "the driver has said nothing for {} s: no level is served; the log says why",
         STATUS_SILENT_MAX.as_secs()
     )]
@@ -97,6 +103,12 @@ impl Edge {
         }
         if self.drained.load(Ordering::Relaxed) {
             return Err(Down::Drained);
+        }
+        if self.is_joining() {
+            return Err(Down::Joining);
+        }
+        if status.moves.is_removed {
+            return Err(Down::Removed);
         }
         let (disk, answers) = (self.driver.condition(), self.disk_answers());
         Ok(levels(&status, &disk, answers))
@@ -247,6 +259,7 @@ mod tests {
             configuration: None,
             may_configure: false,
             deciders_missed: Vec::new(),
+            moves: hansa_consistency::replica::MoveStatus::default(),
             obstacle: None,
             conflicts: std::collections::BTreeMap::new(),
             damage: None,

@@ -10,6 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use futures_util::{Stream, StreamExt as _, stream};
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::configuration::Configuration;
 use hansa_consistency::key::NodeId;
 use hansa_proto::v1;
 use hansa_proto::v1::peer_server::Peer;
@@ -27,7 +29,7 @@ use crate::greeting::Greeting;
 use crate::limits::{HELLO_WITHIN, REFUSED_PEER_LOG_INTERVAL};
 use crate::metrics::{Direction, Traffic};
 use crate::mutant::{DiskMutant, DiskRules};
-use crate::settings::Names;
+use crate::settings::{Names, Protections};
 
 /// Why a peer is none of ours. Said to both sides.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -105,7 +107,7 @@ pub fn check_hello(names: &Names, me: NodeId, hello: &PeerHello) -> Result<NodeI
             ours: names.cluster_id().to_owned(),
         });
     }
-    check_topology(names, hello)?;
+    check_topology(names, me, hello)?;
     let region = |node: NodeId| names.node_names(node).map(|node| node.region);
     let claimed = names.region(&hello.region);
     match names.node(&hello.node) {
@@ -119,11 +121,14 @@ pub fn check_hello(names: &Names, me: NodeId, hello: &PeerHello) -> Result<NodeI
 }
 
 /// Two files have to be equal. A configuration stands in for a file, and for an older version, whose keyspaces its own begin with.
-fn check_topology(names: &Names, hello: &PeerHello) -> Result<(), HelloError> {
+fn check_topology(names: &Names, me: NodeId, hello: &PeerHello) -> Result<(), HelloError> {
     let (ours, theirs) = (names.layout(), &hello.layout[..]);
     let are_ahead = names.version() > 0 && !theirs.is_empty() && ours.starts_with(theirs);
     let are_behind = !hello.configuration.is_empty() && theirs.starts_with(ours);
-    if are_ahead || are_behind {
+    // A file gives a node that has left and come back its first number.
+    let is_renumbered = names.version() == 0
+        && has_left(me, hello).is_some_and(|it| is_back(names.node_name(me), &it));
+    if (are_ahead || are_behind) && !is_renumbered {
         return Ok(());
     }
     if names.version() > 0 || !hello.configuration.is_empty() {
@@ -136,6 +141,23 @@ fn check_topology(names: &Names, hello: &PeerHello) -> Result<(), HelloError> {
             ours: names.epoch(),
         }),
     }
+}
+
+/// The configuration of a peer, if it says that the node with this number has left the cluster.
+pub(crate) fn has_left(node: NodeId, hello: &PeerHello) -> Option<Arc<Configuration>> {
+    let theirs = Configuration::from_record(&hello.configuration).ok()?;
+    let is_leaving = theirs
+        .moves
+        .under_way
+        .as_ref()
+        .is_some_and(|it| it.from.has(node));
+    (theirs.topology.former.contains_key(&node) && !is_leaving).then(|| Arc::new(theirs))
+}
+
+/// Whether a configuration has a node of this name.
+fn is_back(name: &str, configuration: &Arc<Configuration>) -> bool {
+    let names = Names::configured(configuration, &Protections::new());
+    names.is_ok_and(|names| names.node(name).is_some_and(|it| names.takes_part(it)))
 }
 
 /// Whether the other end of a connection may be the node that its hello names.
@@ -251,6 +273,8 @@ impl Inbound {
                     }
                 }
                 Some(Body::Trips(trips)) => self.edge.trips.heard(self.peer, trips.trips),
+                // It dials again, and the hello tells it that one of the two has left.
+                Some(Body::Known(_)) if !self.both_take_part() => return None,
                 Some(Body::Known(known)) => {
                     if known.access_version > 0 {
                         self.edge.access.note_that_there_are_some();
@@ -261,6 +285,11 @@ impl Inbound {
                 Some(Body::Hello(_)) | None => {}
             }
         }
+    }
+
+    fn both_take_part(&self) -> bool {
+        let names = self.edge.names();
+        names.takes_part(self.peer) && names.takes_part(self.edge.node)
     }
 
     async fn receive(&mut self, envelope: v1::Envelope) -> Result<(), Status> {
@@ -300,6 +329,9 @@ impl Peer for PeerService {
         };
         let (names, me) = (&self.edge.names(), self.edge.node);
         let peer = check_hello(names, me, &hello).and_then(|peer| {
+            if self.edge.is_joining() {
+                return Err(HelloError::OtherLayout);
+            }
             if self.edge.access.denies(&shown) {
                 return Err(HelloError::Denied(hello.node.clone()));
             }
@@ -315,7 +347,9 @@ impl Peer for PeerService {
         let peer = peer.map_err(|error| self.refuse(&hello, &error))?;
         self.refusals.accepted(peer);
         self.edge.heard.greeted(peer);
-        self.greeting.heard(peer, &hello);
+        if names.takes_part(peer) {
+            self.greeting.heard(peer, &hello);
+        }
         tracing::info!(
             peer = hello.node,
             start = hello.start,

@@ -4,7 +4,6 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hansa_consistency::key::NodeId;
 use hansa_consistency::request::{Level, Reason};
 use hansa_proto::v1;
 use tokio::time::sleep;
@@ -156,7 +155,7 @@ impl Edge {
             true => self.safeguards.is_closed,
             false => self.heard.of(node).is_some_and(|it| it.closed),
         };
-        let nodes = (0..).map(NodeId).zip(names.nodes());
+        let nodes = names.members();
         let open: Vec<&str> = nodes
             .filter(|(id, _)| !is_closed(*id))
             .map(|(_, it)| it.name.as_str())

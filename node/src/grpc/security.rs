@@ -90,7 +90,7 @@ impl Edge {
             cluster: names.cluster_id().to_owned(),
             node: names.node_name(self.node).to_owned(),
             region: names.region_name(self.region()).to_owned(),
-            nodes: names.nodes().iter().map(|it| it.name.clone()).collect(),
+            nodes: names.members().map(|(_, it)| it.name.clone()).collect(),
             at,
             since: at.saturating_sub(self.started.elapsed().as_secs()),
             challenge: format!("{challenge:016x}"),

@@ -24,8 +24,9 @@ use crate::limits::{BATCH_REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 pub const DOMAIN: &str = "hansa";
 
 /// Reasons that only the edge of a node gives; the others are [`Reason::ALL`].
-pub const EDGE_REASONS: [&str; 16] = [
+pub const EDGE_REASONS: [&str; 17] = [
     "CHANGE_REFUSED",
+    "CHANGE_UNDER_WAY",
     "TOO_FAR",
     "TOPOLOGY_EPOCH_DIFFERS",
     "SESSION_TOKEN_MALFORMED",
@@ -127,6 +128,11 @@ impl Failure {
     /// The cluster does not make this change of its topology.
     pub fn change_refused(message: impl Into<String>) -> Failure {
         Failure::new(Code::FailedPrecondition, "CHANGE_REFUSED", message)
+    }
+
+    /// Data is moving for another change of the topology.
+    pub fn change_under_way(message: impl Into<String>) -> Failure {
+        Failure::new(Code::FailedPrecondition, "CHANGE_UNDER_WAY", message)
     }
 
     /// The session token can not be used.

@@ -1,12 +1,14 @@
 //! `Cluster.ApplyTopology`: makes the next topology of the newest one, has the core decide it, and begins again where another one came
 //! first. And how a node without data comes to a configuration that does not fit its file.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::configuration::{Configuration, Proposal};
+use hansa_consistency::configuration::{Configuration, MoveRefused, Proposal};
+use hansa_consistency::key::NodeId;
 use hansa_consistency::request::{Applied, Reason};
 use hansa_proto::v1;
 use hansa_proto::v1::cluster_server::Cluster;
@@ -18,7 +20,7 @@ use super::status::Failure;
 use crate::access::Asker;
 use crate::cipher::sha256;
 use crate::limits::{APPLY_WITHIN, TOPOLOGY_BYTES_MAX, TOPOLOGY_VALUES_MAX};
-use crate::settings::{Described, Names, SettingsError};
+use crate::settings::{ChangeRefused, Described, Names, SettingsError};
 
 /// The service `hansa.v1.Cluster` of a node.
 pub(super) struct NodeCluster {
@@ -39,7 +41,8 @@ impl Cluster for NodeCluster {
 
 /// A topology that is to follow another one.
 struct Next {
-    described: Described,
+    names: Names,
+    given_up: BTreeSet<NodeId>,
     reply: v1::ApplyTopologyReply,
 }
 
@@ -49,9 +52,8 @@ fn wrong(field: &'static str) -> impl Fn(SettingsError) -> Failure {
 
 /// What a request makes of the topology that runs.
 fn next_of(names: &Names, request: &v1::ApplyTopologyRequest) -> Result<Next, Failure> {
-    let running = names.decided();
     if request.file.len() + request.set.iter().map(String::len).sum::<usize>() > TOPOLOGY_BYTES_MAX
-        || request.set.len() > TOPOLOGY_VALUES_MAX
+        || request.set.len() + request.accept_loss.len() > TOPOLOGY_VALUES_MAX
     {
         let message = format!(
             "file and values have at most {TOPOLOGY_BYTES_MAX} bytes together, in at most {TOPOLOGY_VALUES_MAX} values"
@@ -65,20 +67,54 @@ fn next_of(names: &Names, request: &v1::ApplyTopologyRequest) -> Result<Next, Fa
         );
         return Err(Failure::refused(Reason::ConditionFailed, message).at("if_epoch"));
     }
-    let file = match request.file.is_empty() {
-        true => running.clone(),
-        false => Described::from_text(Path::new("file"), &request.file).map_err(wrong("file"))?,
+    let file = match (request.file.is_empty(), request.back) {
+        (true, false) => names.decided().clone(),
+        (true, true) => names.before_move(),
+        (false, false) => {
+            Described::from_text(Path::new("file"), &request.file).map_err(wrong("file"))?
+        }
+        (false, true) => return Err(Failure::invalid("back", "name a file or go back, not both")),
     };
     let wanted = file.with_values(&request.set).map_err(wrong("set"))?;
-    let (described, changes) = running
-        .followed_by(&wanted)
+    let (next, changes) = names
+        .applying(&wanted)
         .map_err(|it| Failure::change_refused(it.to_string()))?;
+    let number = |name: &String| {
+        names.node(name).ok_or_else(|| {
+            Failure::invalid(
+                "accept_loss",
+                format!("the topology names no node `{name}`"),
+            )
+        })
+    };
+    let given_up = request
+        .accept_loss
+        .iter()
+        .map(number)
+        .collect::<Result<_, _>>()?;
+    let moves = names.moves().cloned().unwrap_or_default();
+    let moved = moves.followed_by(
+        (names.topology(), next.topology()),
+        &given_up,
+        names.version() + 1,
+    );
+    moved.map_err(|refused| {
+        let why = ChangeRefused::of_move(refused, &next).to_string();
+        match refused {
+            MoveRefused::UnderWay | MoveRefused::TooLateToGoBack => Failure::change_under_way(why),
+            _ => Failure::change_refused(why),
+        }
+    })?;
     let reply = v1::ApplyTopologyReply {
-        epoch: described.topology.epoch,
+        epoch: next.epoch(),
         changes: changes.iter().map(ToString::to_string).collect(),
         configuration_version: names.version(),
     };
-    Ok(Next { described, reply })
+    Ok(Next {
+        names: next,
+        given_up,
+        reply,
+    })
 }
 
 impl Edge {
@@ -93,7 +129,19 @@ impl Edge {
         }
         // What came of it is in the log of every node, as `use_configuration`.
         let asked = [request.file.as_str(), &request.set.join("\n")].concat();
-        let about = format!("sha256 {} of file and values", sha256(asked.as_bytes()));
+        let mut about = format!("sha256 {} of file and values", sha256(asked.as_bytes()));
+        if request.back {
+            about += ", back";
+        }
+        let names = self.names();
+        for node in request
+            .accept_loss
+            .iter()
+            .filter(|it| names.node(it).is_some())
+            .collect::<BTreeSet<_>>()
+        {
+            about = format!("{about}, accepts the loss of {node}");
+        }
         self.recorded(asker, ("apply_topology", None, about), self.decide(request))
             .await
     }
@@ -116,12 +164,18 @@ impl Edge {
         let mut newest = self.names.subscribe();
         loop {
             let before = self.names();
-            let Next { described, reply } = next_of(&before, request)?;
+            let Next {
+                names: next,
+                given_up,
+                reply,
+            } = next_of(&before, request)?;
             self.may_decide()?;
+            self.may_give_up(&before, &given_up)?;
             self.driver.propose(Proposal {
                 after: before.version(),
-                topology: Arc::clone(described.names().map_err(wrong("file"))?.topology()),
-                description: described.to_text().map_err(wrong("file"))?.into(),
+                topology: Arc::clone(next.topology()),
+                description: next.description().map_err(wrong("file"))?.into(),
+                given_up: given_up.clone(),
                 deadline: self.after(deadline.saturating_duration_since(Instant::now())),
             });
             let decided = async {
@@ -137,7 +191,10 @@ impl Edge {
                 ));
             }
             let now = self.names();
-            if *now.decided() == described {
+            let is_given_up = |node: &NodeId| {
+                !now.takes_part(*node) || now.moves().is_some_and(|it| it.gives_up(*node))
+            };
+            if now.decided() == next.decided() && given_up.iter().all(is_given_up) {
                 let configuration_version = now.version();
                 return Ok(v1::ApplyTopologyReply {
                     configuration_version,
@@ -154,9 +211,55 @@ impl Edge {
         }
     }
 
+    /// Nothing has to be lost with a node that answers.
+    fn may_give_up(&self, names: &Names, nodes: &BTreeSet<NodeId>) -> Result<(), Failure> {
+        let status = self.driver.status();
+        let answers = |node: &&NodeId| {
+            **node == self.node
+                || status
+                    .peers
+                    .iter()
+                    .any(|it| it.node == **node && it.reachable)
+        };
+        let is_new = |node: &&NodeId| !names.moves().is_some_and(|it| it.gives_up(**node));
+        match nodes.iter().filter(is_new).find(answers) {
+            Some(node) => Err(Failure::change_refused(format!(
+                "`{}` answers, and can leave with nothing lost: do not accept its loss",
+                names.node_name(*node)
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The move under way.
+    pub(super) fn moving(&self, names: &Names) -> Option<v1::TopologyMove> {
+        let (under_way, status) = (names.under_way()?, self.driver.status());
+        let named = |nodes: &mut dyn Iterator<Item = NodeId>| {
+            nodes.map(|it| names.node_name(it).to_owned()).collect()
+        };
+        Some(v1::TopologyMove {
+            stage: under_way.stage.name().to_owned(),
+            awaited: named(&mut status.moves.awaited.iter().copied()),
+            shards_left: status.moves.shards_left as u64,
+            leaving: named(
+                &mut under_way
+                    .from
+                    .nodes()
+                    .filter(|it| !names.topology().has(*it)),
+            ),
+            given_up: named(&mut under_way.given_up.iter().copied()),
+        })
+    }
+
     /// Refuses at once what can not be decided now.
     fn may_decide(&self) -> Result<(), Failure> {
         let (status, names) = (self.driver.status(), self.names());
+        if status.moves.is_removed || self.is_joining() {
+            return Err(Failure::refused(
+                Reason::QuorumUnreachable,
+                "this node is none of the cluster: ask another one",
+            ));
+        }
         if !status.deciders_missed.is_empty() {
             let missed: Vec<&str> = status
                 .deciders_missed

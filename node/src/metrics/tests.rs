@@ -75,6 +75,7 @@ fn status() -> Status {
         configuration: None,
         may_configure: false,
         deciders_missed: Vec::new(),
+        moves: hansa_consistency::replica::MoveStatus::default(),
         obstacle: None,
         conflicts: [(KeyspaceId(0), 3)].into(),
         damage: None,

@@ -16,7 +16,7 @@ use crate::certs::Certs;
 use crate::driver::DriverHandle;
 use crate::greeting::Greeting;
 use crate::grpc::Edge;
-use crate::grpc::peer::{HelloError, check_hello};
+use crate::grpc::peer::{HelloError, check_hello, has_left};
 use crate::limits::{
     CONNECT_WITHIN, CONNECTION_WINDOW_BYTES, HELLO_WITHIN, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT,
     MESSAGE_BYTES_MAX, RECONNECT_PAUSE_MAX, STREAM_WINDOW_BYTES,
@@ -203,6 +203,10 @@ impl Link {
         let node = check_hello(&self.edge.names(), self.me, theirs)?;
         if node != self.peer {
             return Err(Broken::SomebodyElse(theirs.node.clone()));
+        }
+        if let Some(configuration) = has_left(self.me, theirs).or_else(|| has_left(node, theirs)) {
+            // Who knows that does not dial the other one any more.
+            self.driver.configured(configuration);
         }
         self.greeting.heard(node, theirs);
         Ok(())

@@ -22,7 +22,7 @@ pub(super) async fn tell(outboxes: Arc<Outboxes>, driver: DriverHandle, edge: Ar
             trips: measured(&driver.status()),
         };
         let known = edge.known();
-        for outbox in outboxes.boxes.values() {
+        for outbox in outboxes.boxes.borrow().values() {
             // What is dropped is said again.
             outbox.push(Parcel::of("trips", peer_frame::Body::Trips(trips.clone())));
             outbox.push(Parcel::of("known", peer_frame::Body::Known(known.clone())));

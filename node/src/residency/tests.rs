@@ -93,6 +93,7 @@ fn nor_do_they_pass_inside_another_message() {
             start: 1,
             incarnation: 1,
             store_sequence: 0,
+            configuration: 0,
             hlc: Hlc::ZERO,
             also: Vec::new(),
             message,

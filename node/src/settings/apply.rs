@@ -1,16 +1,23 @@
 //! The topology that follows the one that runs, by what an operator wants: a file, and single values on top of it.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
+use hansa_consistency::configuration::{MoveRefused, Moves};
+use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::limits::REGIONS_MAX;
 use hansa_consistency::request::Level;
 use hansa_consistency::topology::Mixing;
 use toml::{Table, Value};
 
+use super::names::layout;
 use super::{Change, Described, KEYS_TYPE, Names, Place, Problem, SettingsError};
-use crate::limits::{SHARDS_ADDED_MAX, TOPOLOGY_BYTES_MAX};
+use crate::limits::{NODES_MAX, SHARDS_ADDED_MAX, TOPOLOGY_BYTES_MAX};
 
 /// Fields that may change while the cluster serves.
-const CHANGING: [&str; 6] = [
+const CHANGING: [&str; 8] = [
+    "regions",
+    "replicas",
     "peer_address",
     "client_address",
     "ttl",
@@ -48,7 +55,9 @@ impl Described {
 
     /// How a file differs from this configuration, for which its order and its epoch do not count.
     pub fn drift_of(&self, file: &Described) -> Vec<Change> {
-        self.changes_to(&file.in_order_of(self))
+        let mut changes = self.changes_to(&file.in_order_of(self));
+        changes.retain(|it| !it.is_of_order());
+        changes
     }
 
     /// The same with the order and the epoch of the topology that runs: what is new comes last, so that numbers stay.
@@ -73,17 +82,30 @@ impl Described {
     /// The topology that follows this one where `wanted` is applied, and what differs. Its epoch is the next one if anything does.
     ///
     /// # Errors
-    /// [`ChangeRefused`] when data would have to move, or would be less protected.
+    /// [`ChangeRefused`] when data could not follow, or would be less protected.
     pub fn followed_by(
         &self,
         wanted: &Described,
     ) -> Result<(Described, Vec<Change>), ChangeRefused> {
         let mut next = wanted.in_order_of(self);
-        let changes = self.changes_to(&next);
-        let names = |it: &Described| it.names().map_err(|error| ChangeRefused(error.to_string()));
-        let (old, new) = (names(self)?, names(&next)?);
-        if old.cluster_id() != new.cluster_id() || !new.layout().starts_with(old.layout()) {
-            return Err(moves_data(&changes));
+        let changes = self.drift_of(&next);
+        let refused = |error: SettingsError| ChangeRefused(error.to_string());
+        let old = self.names().map_err(refused)?;
+        if old.cluster_id() != next.topology.cluster_id || !next.keeps_keyspaces_of(self) {
+            return Err(not_made(&changes));
+        }
+        let new = old.followed_by(&next).map_err(refused)?;
+        let moved =
+            Moves::default().followed_by((old.topology(), new.topology()), &BTreeSet::new(), 1);
+        moved.map_err(|it| ChangeRefused::of_move(it, &new))?;
+        let mut ids = (0..).map(KeyspaceId).zip(old.keyspaces());
+        if let Some((_, it)) =
+            ids.find(|(id, it)| it.restricted && old.holders(*id) != new.holders(*id))
+        {
+            return Err(ChangeRefused(format!(
+                "keyspace `{}` is restricted to its regions, which no call changes: keep them, or restore a backup into another keyspace",
+                it.name
+            )));
         }
         let mut both = old.keyspaces().iter().zip(new.keyspaces());
         if let Some((it, _)) = both.find(|(old, new)| old.restricted && !new.restricted) {
@@ -107,6 +129,63 @@ impl Described {
         fits((&old, &new), &next)?;
         next.topology.epoch += u64::from(!changes.is_empty());
         Ok((next, changes))
+    }
+
+    /// Whether it begins with the keyspaces of another one, and stores their rows alike, wherever they lie.
+    fn keeps_keyspaces_of(&self, running: &Described) -> bool {
+        let mut unmoved = self.topology.clone();
+        unmoved.regions.clone_from(&running.topology.regions);
+        for (it, old) in unmoved
+            .keyspaces
+            .iter_mut()
+            .zip(&running.topology.keyspaces)
+        {
+            (it.regions, it.replicas) = (old.regions.clone(), old.replicas);
+        }
+        layout(&unmoved, &self.protections)
+            .starts_with(&layout(&running.topology, &running.protections))
+    }
+}
+
+impl Names {
+    /// The names of the topology that follows this one where `wanted` is applied, and what differs.
+    pub(crate) fn applying(
+        &self,
+        wanted: &Described,
+    ) -> Result<(Names, Vec<Change>), ChangeRefused> {
+        let (next, changes) = self.decided().followed_by(wanted)?;
+        let next = self
+            .followed_by(&next)
+            .map_err(|it| ChangeRefused(it.to_string()))?;
+        if next.regions().len() > REGIONS_MAX || next.nodes().len() > NODES_MAX {
+            return Err(ChangeRefused(format!(
+                "a cluster has at most {REGIONS_MAX} names of regions and {NODES_MAX} nodes in its life, former ones included: use the name of a former \
+                 region again, and replace a node by an empty disk under its name"
+            )));
+        }
+        Ok((next, changes))
+    }
+}
+
+impl ChangeRefused {
+    /// What the core refuses, in the names of the topology that was wanted.
+    pub(crate) fn of_move(refused: MoveRefused, next: &Names) -> ChangeRefused {
+        ChangeRefused(match refused {
+            MoveRefused::Unrelated => "a node stays in its region: remove it, and add one of another name".to_owned(),
+            MoveRefused::UnderWay => "data is moving for another change: wait for its end (`hansa topology status`), or take it back (`hansa topology back`)".to_owned(),
+            MoveRefused::TooLateToGoBack => "the new replicas serve already, or have gone on without a node that was given up: wait for the end of the move, then apply the topology from before".to_owned(),
+            MoveRefused::AddsKeyspaces => "one change does not add keyspaces and move data: apply one after the other".to_owned(),
+            MoveRefused::SeveralReplicas(keyspace, region) => format!(
+                "keyspace `{}` has or would have several replicas of a shard in region `{}`, and those come and go only all together: keep the nodes of \
+                 that region and `replicas`, or add a region and remove this one",
+                next.keyspace_name(keyspace),
+                next.region_name(region)
+            ),
+            MoveRefused::Stays(node) => format!("`{}` can not be given up and stay: leave it out of the topology, or start it on an empty disk", next.node_name(node)),
+            MoveRefused::MinorityLeft => "too few replicas of some shard would be left in a region to finish their writes: stop all nodes of it, and accept the loss of all".to_owned(),
+            MoveRefused::NoQuorumLeft => "without the nodes that are given up the cluster or some shard has no majority of regions: start them, also on empty disks, or see \
+                                          `hansa admin recover`".to_owned(),
+        })
     }
 }
 
@@ -137,7 +216,7 @@ fn fits((old, new): (&Names, &Names), next: &Described) -> Result<(), ChangeRefu
     Ok(())
 }
 
-fn moves_data(changes: &[Change]) -> ChangeRefused {
+fn not_made(changes: &[Change]) -> ChangeRefused {
     let is_made = |change: &&Change| {
         let (path, text) = (change.path(), change.to_string());
         let field = path.rsplit('.').next().unwrap_or_default();
@@ -145,7 +224,9 @@ fn moves_data(changes: &[Change]) -> ChangeRefused {
             && path.starts_with("keyspaces.")
             && text.contains("type=")
             && !text.contains("part_of=");
-        CHANGING.contains(&field) || field == "position" || is_added
+        CHANGING.contains(&field)
+            || !(path.starts_with("keyspaces.") || path == "cluster_id")
+            || is_added
     };
     let refused: Vec<String> = changes
         .iter()
@@ -167,9 +248,15 @@ fn sort_like<T>(things: &mut [T], like: &[T], name: impl Fn(&T) -> &String) {
 /// Sets one value of a file.
 fn assign(file: &mut Table, assignment: &str) -> Result<(), Problem> {
     let wrong = |what: String| {
-        let advice = "write keyspaces.NAME.FIELD=VALUE or nodes.NAME.FIELD=VALUE; a new keyspace needs its `type`";
+        let advice = "write keyspaces.NAME.FIELD=VALUE or nodes.NAME.FIELD=VALUE; a new keyspace needs its `type`, a new node first its `region`";
         Problem::new("", what, advice)
     };
+    let leaving = assignment
+        .strip_prefix("nodes.")
+        .and_then(|it| it.strip_suffix("=none"));
+    if leaving.is_some_and(|name| remove_node(file, name).is_some()) {
+        return Ok(());
+    }
     let parts = assignment.split_once('=').and_then(|(path, value)| {
         // Names may have dots, kinds and fields have none.
         let (kind, rest) = path.split_once('.')?;
@@ -180,7 +267,11 @@ fn assign(file: &mut Table, assignment: &str) -> Result<(), Problem> {
         return Err(wrong(format!("`{assignment}` sets nothing")));
     };
     let thing = match kind {
-        "keyspaces" => keyspace_named(file, name),
+        "keyspaces" => named(file, "keyspaces", name),
+        "nodes" if field == "region" => {
+            return add_node(file, name, value)
+                .ok_or_else(|| wrong(format!("`{name}` is a node of another region")));
+        }
         "nodes" => node_named(file, name),
         _ => return Err(wrong(format!("nothing of `{kind}` can be set"))),
     };
@@ -207,16 +298,53 @@ fn is_named(thing: &Value, name: &str) -> bool {
     thing.get("name").and_then(Value::as_str) == Some(name)
 }
 
-/// A keyspace of a file; a new one where it has none of that name.
-fn keyspace_named<'a>(file: &'a mut Table, name: &str) -> Option<&'a mut Table> {
-    let all = file
-        .entry("keyspaces")
+/// One of a list of a table; a new one where it has none of that name.
+fn named<'a>(table: &'a mut Table, list: &str, name: &str) -> Option<&'a mut Table> {
+    let all = table
+        .entry(list)
         .or_insert_with(|| Value::Array(Vec::new()));
     let all = all.as_array_mut()?;
     if !all.iter().any(|it| is_named(it, name)) {
         all.push(Table::from_iter([("name".to_owned(), name.into())]).into());
     }
     all.iter_mut().find(|it| is_named(it, name))?.as_table_mut()
+}
+
+/// Sees to it that a region has a node; `None` where another one has it.
+fn add_node(file: &mut Table, name: &str, region: &str) -> Option<()> {
+    let is_known = node_named(file, name).is_some();
+    let region = named(file, "regions", region)?;
+    let nodes = region.get("nodes").and_then(Value::as_array);
+    if is_known && !nodes.is_some_and(|nodes| nodes.iter().any(|it| is_named(it, name))) {
+        return None;
+    }
+    named(region, "nodes", name).map(drop)
+}
+
+/// Takes a node out of a file, and its region with the last one; `None` where there is no such node.
+fn remove_node(file: &mut Table, name: &str) -> Option<()> {
+    node_named(file, name)?;
+    let mut left = Vec::new();
+    file.get_mut("regions")?
+        .as_array_mut()?
+        .retain_mut(|region| {
+            let nodes = region.get_mut("nodes").and_then(Value::as_array_mut);
+            let stays = nodes.is_none_or(|nodes| {
+                nodes.retain(|it| !is_named(it, name));
+                !nodes.is_empty()
+            });
+            left.extend(region.get("name").cloned().filter(|_| stays));
+            stays
+        });
+    let keyspaces = file.get_mut("keyspaces").and_then(Value::as_array_mut);
+    for regions in keyspaces
+        .into_iter()
+        .flatten()
+        .filter_map(|it| it.get_mut("regions")?.as_array_mut())
+    {
+        regions.retain(|it| left.contains(it));
+    }
+    Some(())
 }
 
 fn node_named<'a>(file: &'a mut Table, name: &str) -> Option<&'a mut Table> {
@@ -285,6 +413,13 @@ mod tests {
             ("keyspaces.people.name=x", "invalid", "sets nothing"),
             ("nodes.z.peer_address=z:1", "invalid", "no `nodes.z`"),
             ("regions.eu.nodes=5", "invalid", "nothing of `regions`"),
+            ("nodes.z.region=us nodes.z.peer_address=z:1 nodes.z.client_address=z:2", "5 + nodes.z: region=us", ""),
+            ("nodes.z.region=us nodes.z.peer_address=z:1 nodes.z.client_address=z:2 \
+              nodes.y.region=eu nodes.y.peer_address=y:1 nodes.y.client_address=y:2 keyspaces.carts.v2.replicas=2", "refused", "only all together"),
+            ("nodes.b=none", "5 - regions.us", "regions: eu,us -> eu"),
+            ("nodes.b=none keyspaces.n.type=set", "refused", "one after the other"),
+            ("nodes.b.region=eu", "invalid", "another region"),
+            ("keyspaces.people.regions=eu,us", "refused", "no call changes"),
             ("ttl", "invalid", "sets nothing"),
         ];
         for (set, begins, says) in cases {
@@ -307,6 +442,21 @@ mod tests {
         let host = "h".repeat(TOPOLOGY_BYTES_MAX);
         let told = applied(&format!("nodes.b.peer_address={host}:1"));
         assert!(told.starts_with("refused the topology would have more"));
+    }
+
+    #[test]
+    fn a_node_that_comes_back_gets_a_new_number_and_its_region_the_old_one() {
+        let first = read(FILE).names().unwrap();
+        let without = first
+            .decided()
+            .with_values(&["nodes.b=none".to_owned()])
+            .unwrap();
+        let (without, _) = first.applying(&without).unwrap();
+        let (again, _) = without.applying(&read(FILE)).unwrap();
+        let (old, new) = (first.node("b").unwrap(), again.node("b").unwrap());
+        assert!(old != new && !again.takes_part(old) && again.takes_part(new));
+        assert_eq!(again.region_of(new), first.region_of(old));
+        assert_eq!(again.layout(), first.layout());
     }
 
     #[test]

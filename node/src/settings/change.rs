@@ -245,6 +245,11 @@ impl Change {
         &self.path
     }
 
+    /// Whether it says no more than that something stands at another place in the file.
+    pub(super) fn is_of_order(&self) -> bool {
+        self.path.ends_with(".position") && self.from.is_some() && self.to.is_some()
+    }
+
     /// Whether something comes that was not there.
     pub(super) fn is_new(&self) -> bool {
         self.from.is_none()

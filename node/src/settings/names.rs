@@ -5,12 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use hansa_consistency::codec::Encoder;
-use hansa_consistency::configuration::Configuration;
+use hansa_consistency::configuration::{Configuration, Move, Moves, same_places};
 use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, RegionId};
 use hansa_consistency::request::Level;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 
 use super::change::Described;
+use super::numbers::Numbers;
 use super::problem::{Problem, SettingsError};
 use super::protection::{KEYS_TYPE, Protections};
 use super::topology::{TopologySettings, level_from, mixing_from, ttl_from, value_type_from};
@@ -49,13 +50,18 @@ pub struct KeyspaceNames {
     pub parts: Vec<KeyspaceId>,
 }
 
-/// The topology by name and by number. Numbers are positions in the file.
+/// Stands between the topology and its [`Numbers`] in the description of a configuration. No TOML text has it.
+const NUMBERS_FOLLOW: char = '\0';
+
+/// The topology by name and by number. Numbers are positions in the file, until nodes have come or gone.
 #[derive(Clone, Debug)]
 pub struct Names {
     described: Described,
     /// The same without what only this node's file restricts.
     decided: Described,
     configuration: Option<Arc<Configuration>>,
+    /// `None` while they are the positions.
+    numbers: Option<Numbers>,
     digest: u128,
     layout: Vec<u64>,
     topology: Arc<Topology>,
@@ -82,29 +88,43 @@ impl Names {
         settings: &TopologySettings,
         protections: &Protections,
     ) -> Result<Names, SettingsError> {
+        Names::numbered(settings, protections, None)
+    }
+
+    pub(super) fn numbered(
+        settings: &TopologySettings,
+        protections: &Protections,
+        numbers: Option<Numbers>,
+    ) -> Result<Names, SettingsError> {
         SettingsError::none_of(settings.problems_with(protections))?;
-        let nodes: Vec<NodeNames> = settings
-            .nodes()
-            .map(|(region, node)| NodeNames {
-                name: node.name.clone(),
-                region: RegionId(region as u8),
-                peer_address: node.peer_address.clone(),
-                client_address: node.client_address.clone(),
-            })
-            .collect();
-        let mut regions: BTreeMap<RegionId, Vec<NodeId>> = BTreeMap::new();
-        for (number, node) in (0..).zip(&nodes) {
-            regions.entry(node.region).or_default().push(NodeId(number));
+        let all = numbers.clone().unwrap_or_else(|| Numbers::of(settings));
+        let (mut nodes, mut regions, mut former) =
+            (Vec::new(), BTreeMap::<_, Vec<_>>::new(), BTreeMap::new());
+        for (id, it) in (0..).map(NodeId).zip(all.nodes) {
+            let region = RegionId(it.region);
+            match it.former {
+                true => drop(former.insert(id, region)),
+                false => regions.entry(region).or_default().push(id),
+            }
+            nodes.push(NodeNames {
+                name: it.node.name,
+                region,
+                peer_address: it.node.peer_address,
+                client_address: it.node.client_address,
+            });
         }
         let (policies, keyspaces): (Vec<_>, Vec<_>) = settings
             .keyspaces
             .iter()
-            .map(|keyspace| policy(settings, protections, keyspace))
+            .map(|keyspace| policy((settings, &all.regions), protections, keyspace))
             .collect::<Option<Vec<_>>>()
             .ok_or_else(|| Problem::new("keyspaces", "an unknown word", "check the file"))?
             .into_iter()
             .unzip();
         let ids = (0..).map(KeyspaceId);
+        let later = layout(settings, protections)
+            .into_iter()
+            .skip(all.layout.len());
         let described = Described {
             topology: settings.clone(),
             protections: protections.clone(),
@@ -114,14 +134,16 @@ impl Names {
             described,
             configuration: None,
             digest: digest(settings, protections),
-            layout: layout(settings, protections),
+            layout: all.layout.iter().copied().chain(later).collect(),
+            numbers,
             topology: Arc::new(Topology {
                 cluster: ClusterId::of(&settings.cluster_id),
                 regions,
                 system: policies.first().map(system),
+                former,
                 keyspaces: policies,
             }),
-            regions: settings.regions.iter().map(|r| r.name.clone()).collect(),
+            regions: all.regions,
             nodes,
             keyspace_ids: keyspaces.iter().map(|k| k.name.clone()).zip(ids).collect(),
             keyspaces,
@@ -134,7 +156,14 @@ impl Names {
         own: &Protections,
     ) -> Result<Names, SettingsError> {
         let text = String::from_utf8_lossy(&configuration.description);
-        let decided = Described::from_text(Path::new("configuration"), &text)?;
+        let (text, numbers) = text
+            .split_once(NUMBERS_FOLLOW)
+            .map_or((&*text, None), |(text, numbers)| (text, Some(numbers)));
+        let numbers = numbers
+            .map(serde_json::from_str)
+            .transpose()
+            .map_err(unreadable)?;
+        let decided = Described::from_text(Path::new("configuration"), text)?;
         let mut described = decided.clone();
         let is_restricted = |name: &String| own.get(name).is_some_and(|it| it.restricted);
         for keyspace in described
@@ -152,8 +181,68 @@ impl Names {
         Ok(Names {
             configuration: Some(Arc::clone(configuration)),
             decided,
-            ..described.names()?
+            ..Names::numbered(&described.topology, &described.protections, numbers)?
         })
+    }
+
+    /// What a configuration with these names says of them.
+    pub(crate) fn description(&self) -> Result<String, SettingsError> {
+        let mut text = self.decided.to_text()?;
+        if let Some(numbers) = &self.numbers {
+            text.push(NUMBERS_FOLLOW);
+            text += &serde_json::to_string(numbers).map_err(unreadable)?;
+        }
+        Ok(text)
+    }
+
+    /// The names of a topology that follows this one, in its order.
+    pub(super) fn followed_by(&self, next: &Described) -> Result<Names, SettingsError> {
+        let numbers = Numbers {
+            layout: self.layout.clone(),
+            ..self.numbers()
+        };
+        let numbers = numbers.followed_by(&next.topology, |node| self.takes_part(node));
+        let names = Names::numbered(&next.topology, &next.protections, Some(numbers))?;
+        match self.numbers.is_none() && same_places(&self.topology, &names.topology) {
+            true => next.names(),
+            false => Ok(names),
+        }
+    }
+
+    fn numbers(&self) -> Numbers {
+        self.numbers
+            .clone()
+            .unwrap_or_else(|| Numbers::of(&self.described.topology))
+    }
+
+    /// What its configuration says of moves.
+    pub(crate) fn moves(&self) -> Option<&Moves> {
+        self.configuration.as_ref().map(|it| &it.moves)
+    }
+
+    /// The move that leads to this topology, while it is under way.
+    pub(crate) fn under_way(&self) -> Option<&Move> {
+        self.moves()?.under_way.as_ref()
+    }
+
+    /// The topology that was decided, with the places that it had before the move under way.
+    pub(crate) fn before_move(&self) -> Described {
+        let mut before = self.decided.clone();
+        if let Some(under_way) = self.under_way() {
+            before.topology = self.numbers().placed_as(&before.topology, &under_way.from);
+        }
+        before
+    }
+
+    /// Whether a node is one of the topology, or is leaving for it.
+    pub(crate) fn takes_part(&self, node: NodeId) -> bool {
+        self.topology.has(node) || self.under_way().is_some_and(|it| it.from.has(node))
+    }
+
+    /// All those.
+    pub(crate) fn members(&self) -> impl Iterator<Item = (NodeId, &NodeNames)> {
+        let all = (0..).map(NodeId).zip(&self.nodes);
+        all.filter(|(node, _)| self.takes_part(*node))
     }
 
     /// The configuration that they are of; `None` for those of a file.
@@ -199,7 +288,7 @@ impl Names {
 
     /// What data is stored under: a digest of the regions and nodes in their order, then one of each
     /// keyspace (name, type, regions, replicas, shards, parts, encryption) in order. Policies, levels and addresses may change
-    /// under stored data; these may not, but for keyspaces appended to the end.
+    /// under stored data; in a file these may not, but for keyspaces appended to the end. A move leaves it as it is.
     pub fn layout(&self) -> &[u64] {
         &self.layout
     }
@@ -209,12 +298,12 @@ impl Names {
         &self.topology
     }
 
-    /// The regions' names, in order of their numbers.
+    /// The regions' names, also of former ones, in order of their numbers.
     pub fn regions(&self) -> &[String] {
         &self.regions
     }
 
-    /// The nodes, in order of their numbers.
+    /// The nodes, also former ones, in order of their numbers.
     pub fn nodes(&self) -> &[NodeNames] {
         &self.nodes
     }
@@ -237,9 +326,9 @@ impl Names {
             .map_or("?", String::as_str)
     }
 
-    /// A node's number.
+    /// The number of the newest node of this name.
     pub fn node(&self, name: &str) -> Option<NodeId> {
-        let at = self.nodes.iter().position(|node| node.name == name)?;
+        let at = self.nodes.iter().rposition(|node| node.name == name)?;
         Some(NodeId(at as u16))
     }
 
@@ -342,6 +431,10 @@ impl Names {
     }
 }
 
+fn unreadable(error: serde_json::Error) -> Problem {
+    Problem::new("configuration", error.to_string(), "run the newest version")
+}
+
 /// What Hansa keeps for itself, with the first keyspace. Files can not change it, so it is in no digest.
 fn system(first: &Keyspace) -> Keyspace {
     Keyspace {
@@ -354,12 +447,12 @@ fn system(first: &Keyspace) -> Keyspace {
 }
 
 fn policy(
-    settings: &TopologySettings,
+    (settings, regions): (&TopologySettings, &[String]),
     protections: &Protections,
     keyspace: &super::KeyspaceSettings,
 ) -> Option<(Keyspace, KeyspaceNames)> {
     let number = |name: &String| {
-        let at = settings.regions.iter().position(|r| r.name == *name)?;
+        let at = regions.iter().position(|it| it == name)?;
         Some(RegionId(at as u8))
     };
     let mut regions: Vec<RegionId> = keyspace.regions.iter().map(number).collect::<Option<_>>()?;
@@ -403,7 +496,7 @@ fn policy(
     Some((policy, names))
 }
 
-fn layout(settings: &TopologySettings, protections: &Protections) -> Vec<u64> {
+pub(super) fn layout(settings: &TopologySettings, protections: &Protections) -> Vec<u64> {
     let hash = |out: Encoder| xxhash_rust::xxh3::xxh3_64(&out.finish());
     let mut places = Encoder::record();
     for region in &settings.regions {

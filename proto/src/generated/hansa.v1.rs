@@ -2010,9 +2010,12 @@ pub struct Envelope {
     /// Who else of the receiver's region is to get the message from it.
     #[prost(message, repeated, tag = "7")]
     pub also: ::prost::alloc::vec::Vec<PeerReceiver>,
+    /// The version of the sender's configuration; 0 before the first. Who knows none as new does not read the message.
+    #[prost(uint64, tag = "8")]
+    pub configuration: u64,
     #[prost(
         oneof = "envelope::Message",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51"
     )]
     pub message: ::core::option::Option<envelope::Message>,
 }
@@ -2090,11 +2093,20 @@ pub mod envelope {
         AskShare(super::PeerAskShare),
         #[prost(message, tag = "50")]
         Chain(super::PeerChain),
+        #[prost(message, tag = "51")]
+        Transfer(super::PeerTransfer),
     }
 }
 /// A version of the configuration, or a word on the next one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerChain {
+    /// In its stored form.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub word: ::prost::bytes::Bytes,
+}
+/// A word between the replicas of a shard that moves.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerTransfer {
     /// In its stored form.
     #[prost(bytes = "bytes", tag = "1")]
     pub word: ::prost::bytes::Bytes,
@@ -2275,9 +2287,15 @@ pub struct PeerHeartbeat {
     /// The latest time that the sender knows a majority of regions to have shown, milliseconds since 1970; 0 when it knows none.
     #[prost(uint64, tag = "18")]
     pub agreed_ms: u64,
-    /// The version of the sender's configuration; 0 before the first. Who knows none as new does not read the heartbeat.
+    /// The same as Envelope.configuration, for builds that know it here alone.
     #[prost(uint64, tag = "19")]
     pub configuration: u64,
+    /// The newest stage of a move that the sender has done, by the version of the configuration that began it.
+    #[prost(uint64, tag = "20")]
+    pub stage_done: u64,
+    /// The name of the sender's store; 0 while it has none.
+    #[prost(fixed64, tag = "21")]
+    pub store: u64,
 }
 /// A roster that the replicas of a shard in the sender's region may choose. Whoever knows none as new must not believe
 /// what the heartbeat says of their shards.
@@ -3741,6 +3759,28 @@ pub struct TopologyReply {
     /// Whether every node runs a version that serves Cluster.ApplyTopology.
     #[prost(bool, tag = "8")]
     pub may_apply: bool,
+    /// Set while data moves to the regions and nodes above.
+    #[prost(message, optional, tag = "9")]
+    pub moving: ::core::option::Option<TopologyMove>,
+}
+/// A change that moves data, as one node sees it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopologyMove {
+    /// `learning`, `joint` or `moved`, in this order. A stage ends when every node has done it.
+    #[prost(string, tag = "1")]
+    pub stage: ::prost::alloc::string::String,
+    /// The nodes that were not heard to have done it.
+    #[prost(string, repeated, tag = "2")]
+    pub awaited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Shards of which this node still has to get something in it.
+    #[prost(uint64, tag = "3")]
+    pub shards_left: u64,
+    /// The nodes that the topology has no more, and that are needed until the move has ended.
+    #[prost(string, repeated, tag = "4")]
+    pub leaving: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Those of them that were given up.
+    #[prost(string, repeated, tag = "5")]
+    pub given_up: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A region.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6260,8 +6300,8 @@ pub struct ApplyTopologyRequest {
     /// The text of a topology file; empty for the topology that runs. Its order and its `epoch` do not count.
     #[prost(string, tag = "1")]
     pub file: ::prost::alloc::string::String,
-    /// Changes on top of that, each PATH=VALUE: keyspaces.NAME.FIELD, nodes.NAME.peer_address, nodes.NAME.client_address. The value `none`
-    /// leaves a field out.
+    /// Changes on top of that, each PATH=VALUE: keyspaces.NAME.FIELD, or nodes.NAME.FIELD, where `region` makes a new node. The value `none` leaves a
+    /// field out, and nodes.NAME=none a node.
     #[prost(string, repeated, tag = "2")]
     pub set: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Only if this is the epoch that runs, else CONDITION_FAILED; 0 for whichever.
@@ -6270,6 +6310,12 @@ pub struct ApplyTopologyRequest {
     /// Only says what would change.
     #[prost(bool, tag = "4")]
     pub plan_only: bool,
+    /// Nodes that leave and do not answer: the move does without them, and what only they have is lost.
+    #[prost(string, repeated, tag = "5")]
+    pub accept_loss: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Instead of `file`: the topology that runs, with the places that it had before the move under way.
+    #[prost(bool, tag = "6")]
+    pub back: bool,
 }
 /// What came of it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6377,8 +6423,9 @@ pub mod cluster_client {
             self
         }
         /// Changes the topology, and returns when that is decided: other nodes go by it a moment later. From the first call on the cluster keeps its topology itself,
-        /// and the nodes' files only tell where their peers are. Keyspaces can be added, and addresses, `ttl`, `default_level` and `mixing` be changed;
-        /// anything else is CHANGE_REFUSED. Needs a majority of regions, the first time all of them. Repeated, it changes nothing more.
+        /// and the nodes' files only tell where their peers are. Nodes, regions and keyspaces' places change by a move of data, which goes on after the call: see
+        /// TopologyReply.moving. A second one meanwhile is CHANGE_UNDER_WAY. Keyspaces can be added and restricted, and addresses, `ttl`, `default_level` and
+        /// `mixing` be changed; anything else is CHANGE_REFUSED. Needs a majority of regions, the first time all of them. Repeated, it changes nothing more.
         pub async fn apply_topology(
             &mut self,
             request: impl tonic::IntoRequest<super::ApplyTopologyRequest>,
@@ -6419,8 +6466,9 @@ pub mod cluster_server {
     #[async_trait]
     pub trait Cluster: std::marker::Send + std::marker::Sync + 'static {
         /// Changes the topology, and returns when that is decided: other nodes go by it a moment later. From the first call on the cluster keeps its topology itself,
-        /// and the nodes' files only tell where their peers are. Keyspaces can be added, and addresses, `ttl`, `default_level` and `mixing` be changed;
-        /// anything else is CHANGE_REFUSED. Needs a majority of regions, the first time all of them. Repeated, it changes nothing more.
+        /// and the nodes' files only tell where their peers are. Nodes, regions and keyspaces' places change by a move of data, which goes on after the call: see
+        /// TopologyReply.moving. A second one meanwhile is CHANGE_UNDER_WAY. Keyspaces can be added and restricted, and addresses, `ttl`, `default_level` and
+        /// `mixing` be changed; anything else is CHANGE_REFUSED. Needs a majority of regions, the first time all of them. Repeated, it changes nothing more.
         async fn apply_topology(
             &self,
             request: tonic::Request<super::ApplyTopologyRequest>,

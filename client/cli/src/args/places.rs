@@ -83,15 +83,30 @@ Examples:
   hansa topology plan topology.toml
   hansa topology plan --set keyspaces.profiles.ttl=30d")]
     Plan(WantedTopology),
-    /// Change the topology while the cluster serves: new keyspaces, ttl, levels, addresses
+    /// Change the topology while the cluster serves: nodes, regions, keyspaces, ttl, levels, addresses
     #[command(after_help = "\
 Returns when the change is decided, which takes a majority of regions, and all of them the first time. From then on the cluster keeps its \
-topology itself: the nodes' files only tell where their peers are. Order and epoch of a file do not count. Repeated, it changes nothing more.
+topology itself: the nodes' files only tell where their peers are. Order and epoch of a file do not count. Repeated, it changes nothing more. \
+Where nodes come or go, data moves after that: start new ones with `hansa serve --join`, and keep those that leave running until it has.
 
 Examples:
   hansa topology apply topology.toml --if-epoch 12
-  hansa topology apply --set keyspaces.drafts.type=register --set keyspaces.drafts.ttl=7d --wait 1m")]
+  hansa topology apply --set keyspaces.drafts.type=register --set keyspaces.drafts.ttl=7d --wait 1m
+  hansa topology apply --set nodes.us-east-3=none --wait 1h")]
     Apply(ApplyTopologyArgs),
+    /// Say how far data has moved for the last change, and what that waits for
+    #[command(after_help = "\
+Example:
+  hansa topology status")]
+    Status,
+    /// Take back the change for which data is moving
+    #[command(after_help = "\
+Nodes and the places of keyspaces are as before that change. Refused once the new replicas serve: apply the topology from before when \
+the move has ended.
+
+Example:
+  hansa topology back")]
+    Back,
     /// Check that every node runs as a file says
     #[command(after_help = "\
 Ends with 1 when a node differs, if only in an address, else with 3 when one does not answer.
@@ -109,7 +124,7 @@ pub(crate) struct WantedTopology {
     /// The topology that is wanted; else the one that runs
     #[arg(required_unless_present = "set")]
     pub(crate) file: Option<PathBuf>,
-    /// A value on top of it: keyspaces.NAME.FIELD=VALUE or nodes.NAME.FIELD=VALUE, `none` to leave it out; may be repeated
+    /// A value on top of it: keyspaces.NAME.FIELD=VALUE or nodes.NAME.FIELD=VALUE, `none` to leave it out, nodes.NAME=none the node; may be repeated
     #[arg(long, value_name = "PATH=VALUE")]
     pub(crate) set: Vec<String>,
 }
@@ -121,7 +136,10 @@ pub(crate) struct ApplyTopologyArgs {
     /// Only if this epoch runs, as `plan` has told it; else exit code 1
     #[arg(long, value_name = "EPOCH", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) if_epoch: Option<u64>,
-    /// Also wait until every node goes by it, for so long at most: 30s, 10m; else exit code 6
+    /// A node that leaves and is gone for good: do without it, and lose what only it has; may be repeated
+    #[arg(long, value_name = "NODE")]
+    pub(crate) accept_loss: Vec<String>,
+    /// Also wait until every node goes by it and all data has moved, for so long at most: 30s, 10m; else exit code 6
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     pub(crate) wait: Option<Duration>,
 }

@@ -1,4 +1,4 @@
-//! `hansa topology apply`: has a node change the topology, and waits for the others.
+//! `hansa topology apply` and `back`: has a node change the topology, and waits for the others.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -7,6 +7,7 @@ use hansa_client::admin::{ApplyTopologyReply, ApplyTopologyRequest};
 use hansa_client::{Admin, Applied, ErrorKind};
 use serde_json::json;
 
+use super::status::stage;
 use super::{Running, lines, read, wrong};
 use crate::args::{ApplyTopologyArgs, Reach};
 use crate::backup::nodes::Nodes;
@@ -31,11 +32,29 @@ pub(super) async fn run(
             .unwrap_or_default(),
         set: args.wanted.set.clone(),
         if_epoch: args.if_epoch.unwrap_or_default(),
-        plan_only: false,
+        accept_loss: args.accept_loss.clone(),
+        ..ApplyTopologyRequest::default()
     };
+    change(reach, (&request, args.wait), output).await
+}
+
+/// Takes back the change for which data is moving.
+pub(super) async fn back(reach: &Reach, output: Output) -> Result<Code, Failure> {
+    let request = ApplyTopologyRequest {
+        back: true,
+        ..ApplyTopologyRequest::default()
+    };
+    change(reach, (&request, None), output).await
+}
+
+async fn change(
+    reach: &Reach,
+    (request, patience): (&ApplyTopologyRequest, Option<Duration>),
+    output: Output,
+) -> Result<Code, Failure> {
     let (nodes, _) = Nodes::find(reach).await?;
-    let reply = ask(&nodes.all(), &request).await?;
-    let behind = match args.wait {
+    let reply = ask(&nodes.all(), request).await?;
+    let behind = match patience {
         Some(time) => wait(reach, reply.configuration_version, time).await,
         None => BTreeMap::new(),
     };
@@ -75,7 +94,7 @@ async fn ask(
     Err(first.map_or_else(none, |error| Failure::Call(error, TOPOLOGY.to_owned())))
 }
 
-/// Returns when all nodes go by this version, or else after this time with those that do not, and why.
+/// Returns when all nodes go by this version and no data moves, or else after this time with those that do not, and why.
 async fn wait(reach: &Reach, version: u64, time: Duration) -> BTreeMap<String, String> {
     let began = Instant::now();
     loop {
@@ -84,9 +103,14 @@ async fn wait(reach: &Reach, version: u64, time: Duration) -> BTreeMap<String, S
                 by_node,
                 mut unchecked,
             }) => {
-                let older = by_node.into_iter().filter(|(_, its)| its.version < version);
-                unchecked
-                    .extend(older.map(|(node, _)| (node, "it has not heard of it".to_owned())));
+                for (node, its) in by_node {
+                    let why = match its.moving {
+                        _ if its.version < version => "it has not heard of it".to_owned(),
+                        Some(moving) => stage(&moving),
+                        None => continue,
+                    };
+                    unchecked.insert(node, why);
+                }
                 unchecked
             }
             Err(failure) => BTreeMap::from([("any node".to_owned(), failure.to_string())]),

@@ -1,5 +1,6 @@
 //! Three regions with a node each, as processes in a folder: `de` and `fr` are at home, `us` is abroad.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -38,6 +39,8 @@ pub(crate) struct Bank {
     /// A loopback address of its own, so that its ports are free, also for a restart.
     host: String,
     nodes: [Option<Child>; 3],
+    /// Nodes that were started later, by name.
+    joined: BTreeMap<String, Child>,
     /// All that was sent to `us` by peers and clients, and by it to its collector of traces.
     pub(crate) sent_abroad: Arc<Mutex<Vec<u8>>>,
 }
@@ -67,6 +70,7 @@ impl Bank {
             dir: tempfile::tempdir().unwrap(),
             host: format!("127.{a}.{b}.{c}"),
             nodes: Default::default(),
+            joined: BTreeMap::new(),
             sent_abroad: Arc::default(),
         };
         let (host, mut topology) = (
@@ -166,7 +170,10 @@ impl Bank {
     }
 
     pub(crate) fn spawn(&mut self, node: usize) {
-        let name = NAMES[node];
+        self.nodes[node] = Some(self.serve(NAMES[node], &[]));
+    }
+
+    fn serve(&self, name: &str, flags: &[&str]) -> Child {
         let log = File::options()
             .append(true)
             .create(true)
@@ -178,13 +185,41 @@ impl Bank {
             "--config",
             &format!("{name}.toml"),
         ]);
-        self.nodes[node] = Some(
-            serve
-                .stdin(Stdio::piped())
-                .stderr(log.unwrap())
-                .spawn()
-                .unwrap(),
+        serve
+            .args(flags)
+            .stdin(Stdio::piped())
+            .stderr(log.unwrap())
+            .spawn()
+            .unwrap()
+    }
+
+    /// Starts a further node on an empty disk, with the topology `next.toml`, at the ports of this number.
+    pub(crate) fn join(&mut self, name: &str, number: usize) {
+        self.kill_joined(name);
+        let _there_was_none = fs::remove_dir_all(self.path(name));
+        self.new_key(&format!("{name}.key"));
+        let (host, certs) = (
+            &self.host,
+            if self.path("certs").exists() {
+                "certs"
+            } else {
+                "off"
+            },
         );
+        let settings = format!(
+            "node = \"{name}\"\ndata_dir = \"{name}\"\ncerts = \"{certs}\"\nkeys = \"file:{name}.key\"\ntopology = \"next.toml\"\n\
+             listen = \"{host}:1710{number}\"\npeer_listen = \"{host}:1720{number}\"\nmetrics_listen = \"{host}:1730{number}\"\n"
+        );
+        self.write(&format!("{name}.toml"), &settings);
+        let child = self.serve(name, &["--join"]);
+        self.joined.insert(name.to_owned(), child);
+    }
+
+    pub(crate) fn kill_joined(&mut self, name: &str) {
+        if let Some(mut child) = self.joined.remove(name) {
+            child.kill().unwrap();
+            child.wait().unwrap();
+        }
     }
 
     /// Starts those that do not run, and returns when all vote and reach each other.
@@ -316,6 +351,9 @@ impl Drop for Bank {
     fn drop(&mut self) {
         for node in [DE, FR, US] {
             self.kill(node);
+        }
+        for name in self.joined.keys().cloned().collect::<Vec<_>>() {
+            self.kill_joined(&name);
         }
     }
 }

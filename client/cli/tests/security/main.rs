@@ -7,6 +7,7 @@ mod at_rest;
 mod audit;
 mod bank;
 mod erasure;
+mod moves;
 mod residency;
 mod stored;
 mod topology;

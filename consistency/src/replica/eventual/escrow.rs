@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::configuration::Stage;
 use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::limits::SHARES_AGAIN_MS;
@@ -20,7 +21,7 @@ use crate::request::{Command, Reason, Refusal};
 use crate::rules::Mutant;
 use crate::session::Context;
 use crate::topology::ValueType;
-use crate::value::{Quota, State};
+use crate::value::{Overflow, Quota, State};
 use crate::version::{Ballot, Origin};
 
 use crate::replica::eventual::local::overflow;
@@ -120,15 +121,40 @@ impl Replica {
         }
     }
 
-    /// Who holds the share that a node's entries make: that node. Where it is none of the row's replicas, since a backup came
-    /// from another cluster, one of them stands in for it.
+    /// A change of a quota, which also makes the shares that this node stands in for its own. So no node ever has less than nothing, and
+    /// another one may stand in after a move.
+    pub(crate) fn with_inherited(
+        &self,
+        mut change: Quota,
+        (row, quota): (&Row, &Quota),
+        origin: Origin,
+    ) -> Result<Quota, Overflow> {
+        let is_sure = self.standing == Standing::Voting && !self.awaits_late_writes();
+        if is_sure && !self.rules.broken(Mutant::InheritedUnbooked) {
+            let stands_in = |node| self.holder(row, node) == Some(self.me.node);
+            change.merge(&quota.inherited(origin, stands_in)?);
+        }
+        Ok(change)
+    }
+
+    /// Whether the replicas of a row are handing over: who stood in for others does no more, and who will does not yet.
+    fn is_handed_over(&self, row: &Row) -> bool {
+        let held = self.shards.get(&row.shard());
+        held.is_some_and(|held| held.placement.stage() > Some(Stage::Learning))
+    }
+
+    /// Who holds the share that a node's entries make: that node. Where it is none of the row's replicas, since it was one
+    /// or a backup came from another cluster, one of them stands in for it.
     fn holder(&self, row: &Row, node: NodeId) -> Option<NodeId> {
-        let voters = &self.shards.get(&row.shard())?.voters;
+        let voters = self.shards.get(&row.shard())?.placement.servers();
         if voters.contains(node) {
             return Some(node);
         }
         let place = usize::from(node.0) % voters.nodes().count().max(1);
-        voters.nodes().nth(place)
+        voters
+            .nodes()
+            .nth(place)
+            .filter(|_| !self.is_handed_over(row))
     }
 
     /// Asks others for what is lacking, if they hold so much together.
@@ -158,7 +184,10 @@ impl Replica {
                 lacking -= share.min(lacking);
             }
         }
-        if lacking > 0 {
+        if lacking > 0 && self.is_handed_over(&row) {
+            // The rest may be at hand when the move has ended.
+            asked.clear();
+        } else if lacking > 0 {
             let message = format!(
                 "{left} are left, but nodes that this one does not reach hold {lacking} of the {amount} that were to be taken; nothing was: take less, ask another region, or retry when they are back"
             );
@@ -230,7 +259,8 @@ impl Replica {
         amount: u64,
     ) {
         let held = self.shards.get(&row.shard());
-        let shared = held.is_some_and(|held| held.voters.contains(from));
+        let shared =
+            held.is_some_and(|held| held.holders().contains(from)) && self.serves(row.shard());
         let is_quota = self.topology.holds(&row) == Some(ValueType::Quota);
         if !shared || !is_quota || self.standing == Standing::Lost {
             return;
@@ -250,7 +280,9 @@ impl Replica {
             false => amount.min(share),
         };
         let gift = asked + share.saturating_sub(asked).saturating_sub(theirs) / 2;
-        let Some(change) = quota.giving(origin, from, gift).ok().filter(|_| gift > 0) else {
+        let change = quota.giving(origin, from, gift);
+        let change = change.and_then(|it| self.with_inherited(it, (&row, &quota), origin));
+        let Some(change) = change.ok().filter(|_| gift > 0) else {
             return;
         };
         let shard = row.shard();

@@ -532,7 +532,11 @@ impl Replica {
             Command::Delete(_) => register(None),
             Command::Increment(row, amount) if value_type == Some(ValueType::Quota) => {
                 let quota = self.logged_quota(row, before);
-                State::Quota(quota.plus(dot.origin, *amount).map_err(overflow)?)
+                let change = quota.plus(dot.origin, *amount).map_err(overflow)?;
+                State::Quota(
+                    self.with_inherited(change, (row, &quota), dot.origin)
+                        .map_err(overflow)?,
+                )
             }
             Command::Increment(row, amount) => self.count(before, row, *amount, dot.origin)?,
             Command::AddElement(_) => State::Element(Element::added(dot)),
@@ -627,11 +631,15 @@ impl Replica {
             return None;
         }
         let held = self.shards.get(&shard)?;
-        let mut regions = held.voters.regions().values();
+        let mut regions = held.placement.writers().regions().values();
         if !regions.all(|nodes| held.ends_reached(nodes)) {
             return None;
         }
-        let others = held.voters.nodes().filter(|node| *node != self.me.node);
+        let others = held
+            .placement
+            .writers()
+            .nodes()
+            .filter(|node| *node != self.me.node);
         others
             .filter(|node| !held.is_closed(*node))
             .map(|node| {

@@ -69,7 +69,7 @@ impl Replica {
         }
         let lost = |hlc| {
             held.rosters
-                .values()
+                .iter()
                 .any(|roster| roster.gaps().iter().any(|gap| gap.holds(hlc)))
         };
         let known = match state {

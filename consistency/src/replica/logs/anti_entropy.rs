@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::clock::Hlc;
+use crate::configuration::Stage;
 use crate::effect::Note;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
@@ -131,9 +132,13 @@ impl Replica {
         from: NodeId,
         lags: impl IntoIterator<Item = (ShardId, Seq)>,
     ) {
-        let now = self.asked_at(turn);
+        let (now, copies) = (self.asked_at(turn), self.stage() == Some(Stage::Learning));
         if let Some(peer) = self.peers.get_mut(&from) {
-            for (shard, lag) in lags {
+            // The first copy of a shard comes from the nearest replica alone.
+            for (shard, lag) in lags
+                .into_iter()
+                .filter(|(it, _)| !(copies && self.transfers.lacks(*it)))
+            {
                 peer.lags_in(shard, lag);
             }
         }
@@ -199,7 +204,7 @@ impl Replica {
             shard,
             have,
             after,
-            retired: known.filter(|_| self.standing == Standing::Lost),
+            retired: known.filter(|_| self.standing == Standing::Lost || self.is_learner(shard)),
         };
         self.send(turn, from, pull);
     }
@@ -210,7 +215,7 @@ impl Replica {
         let Some(held) = self.shards.get(&shard) else {
             return;
         };
-        let nodes: Vec<NodeId> = held.voters.nodes().collect();
+        let nodes: Vec<NodeId> = held.placement.writers().nodes().collect();
         for node in nodes {
             if self.peers.get(&node).is_some_and(|p| p.reachable(now)) {
                 self.pull(turn, node, shard, Purpose::Session);
@@ -293,13 +298,12 @@ impl Replica {
                 .filter(|(origin, _)| origin.node == node)
                 .map(|(origin, log)| (*origin, log.applied))
                 .collect(),
-            roster: match held.voters.region_of(node) {
-                Some(region) if region == self.me.region => self.newest_accepted(shard),
-                Some(region) => held.roster_version(region),
-                None => 0,
+            roster: match self.is_neighbour(shard, node) {
+                true => self.newest_accepted(shard),
+                false => held.roster_version(node),
             },
         };
-        held.voters.nodes().map(statement).collect()
+        held.placement.writers().nodes().map(statement).collect()
     }
 
     /// Entries asked for arrive.
@@ -338,8 +342,7 @@ impl Replica {
                 let reached = |(origin, seq): &(Origin, Seq)| held.has(*origin, *seq);
                 let reached = statement.ends.iter().all(reached);
                 whole &= reached;
-                let region = held.voters.region_of(statement.node);
-                let known = region.map_or(0, |region| held.roster_version(region));
+                let known = held.roster_version(statement.node);
                 let believed = reached && (blind || statement.roster <= known);
                 if believed && statement.node != self.me.node {
                     let known = held.relayed.entry(statement.node).or_default();
@@ -373,9 +376,9 @@ impl Replica {
         let Some(held) = self.shards.get(&shard) else {
             return;
         };
-        for peer in self.peers.values_mut() {
+        for (node, peer) in &mut self.peers {
             let behind = peer.behind.get(&shard);
-            if behind.is_some_and(|behind| held.reaches(peer.region, behind)) {
+            if behind.is_some_and(|behind| held.reaches(*node, behind)) {
                 peer.behind.remove(&shard);
             }
         }
@@ -388,10 +391,10 @@ impl Replica {
         let Some(peer) = self.peers.get_mut(&node) else {
             return;
         };
-        let (shards, region) = (&self.shards, peer.region);
+        let shards = &self.shards;
         let missing = |shard: &ShardId, behind: &mut Behind| {
             let held = shards.get(shard);
-            held.is_some_and(|held| !held.reaches(region, behind))
+            held.is_some_and(|held| !held.reaches(node, behind))
         };
         peer.behind.retain(missing);
     }

@@ -27,7 +27,6 @@ use crate::rules::Mutant;
 use crate::version::{Ballot, Dot, Origin, Seq};
 
 use crate::replica::jobs::{Job, JobId};
-use crate::replica::peer::Peer;
 use crate::replica::shard::{LogStates, Pushed, Shard, Waiting};
 use crate::replica::turn::{Turn, damaged};
 use crate::replica::upkeep::deleted::ends;
@@ -48,7 +47,6 @@ impl Replica {
         }
         let origin = self.open_origin(turn);
         self.note_assigned(shard);
-        let region = self.me.region;
         let me = self.me.node;
         let term = self.own_term(shard);
         let Some(held) = self.shards.get_mut(&shard) else {
@@ -69,8 +67,8 @@ impl Replica {
         for waiting in waiting {
             wait_for(&mut self.jobs, held, dot, waiting);
         }
-        let alone = self.rules.broken(Mutant::CommittedAlone)
-            || held.voters.region_reached(region, |node| node == me);
+        let alone =
+            self.rules.broken(Mutant::CommittedAlone) || held.placement.set_of(me).len() == 1;
         if alone && applied + 1 == seq {
             // Committed as it is written, as most entries are: it need not be remembered first.
             let records = vec![(entry.hlc, record)];
@@ -126,16 +124,18 @@ impl Replica {
 
     /// The region's other replicas of a shard.
     pub(crate) fn neighbours(&self, shard: ShardId) -> Vec<NodeId> {
-        let held = self.shards.get(&shard);
-        let nodes = held.and_then(|held| held.voters.regions().get(&self.me.region));
-        let others = nodes.into_iter().flatten().copied();
+        let others = self.region_replicas(shard).iter().copied();
         others.filter(|node| *node != self.me.node).collect()
+    }
+
+    /// Whether a node commits its logs of a shard together with this one. One of this region that takes the place of this one does not.
+    pub(crate) fn is_neighbour(&self, shard: ShardId, node: NodeId) -> bool {
+        self.region_replicas(shard).contains(&node)
     }
 
     /// What was just appended goes out at once; a backlog piece by piece, as it is acknowledged.
     fn push_to(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, node: NodeId) {
-        let neighbour = |p: &Peer| p.up && p.region == self.me.region;
-        let takes = self.peers.get(&node).is_some_and(neighbour);
+        let takes = self.peers.get(&node).is_some_and(|p| p.up) && self.is_neighbour(shard, node);
         // Between two terms everything waits here.
         let Some(term) = self.open_term(shard).filter(|_| takes) else {
             return;
@@ -187,7 +187,7 @@ impl Replica {
             if let Some(held) = self
                 .shards
                 .get_mut(&shard)
-                .filter(|h| h.voters.contains(node))
+                .filter(|h| h.holders().contains(node))
             {
                 held.pushed.remove(&(origin, node));
                 self.push_to(turn, shard, origin, node);
@@ -296,7 +296,7 @@ impl Replica {
         for seq in seqs {
             let mut regions = durable_regions(held, self.me.region, origin, seq);
             if self.rules.broken(Mutant::RegionsAssumed) {
-                regions = held.voters.regions().keys().copied().collect();
+                regions = held.holders().regions().keys().copied().collect();
             }
             let Some(waiting) = held.waiting.get_mut(&(origin, seq)) else {
                 continue;
@@ -342,8 +342,7 @@ impl Replica {
             return;
         }
         let last = last_of(&run);
-        let region = self.topology.region_of(from);
-        let near = region == Some(self.me.region);
+        let near = self.is_neighbour(shard, from);
         if near && !self.takes_append(turn, shard, origin, term) {
             return;
         }
@@ -356,7 +355,7 @@ impl Replica {
             return;
         };
         let trusted = self.peers.get(&from).is_some_and(|peer| peer.votes);
-        let known = region.map_or(0, |region| held.roster_version(region)) >= roster;
+        let known = held.roster_version(from) >= roster;
         let blind = self.rules.broken(Mutant::StatementWithoutRoster);
         if (trusted || self.rules.broken(Mutant::TrustsWhoeverStarts)) && (known || blind) {
             held.learn_safe_time(origin, last, &others);
@@ -406,14 +405,14 @@ impl Replica {
         origin: Origin,
         seq: Seq,
     ) {
-        let (region, may_be_void) = (self.me.region, self.may_be_void(shard, origin));
+        let may_be_void = self.may_be_void(shard, origin);
         let Some(held) = self.shards.get_mut(&shard) else {
             return;
         };
         let Some(log) = held.logs.get(&origin).copied() else {
             return;
         };
-        if origin.node != self.me.node || !held.voters.contains(from) {
+        if origin.node != self.me.node || !held.holders().contains(from) {
             return;
         }
         let known = held.acknowledged.entry((origin, from)).or_default();
@@ -429,10 +428,9 @@ impl Replica {
             pushed.waits_since = turn.now.monotonic;
         }
         // The highest entry that a majority of the region's replicas hold.
-        let nodes = held.voters.regions().get(&region);
+        let nodes = held.placement.set_of(self.me.node);
         let mut ends: Vec<Seq> = nodes
-            .into_iter()
-            .flatten()
+            .iter()
             .map(|node| match *node == self.me.node {
                 true => log.logged,
                 false => held
@@ -456,7 +454,7 @@ impl Replica {
             return;
         };
         let seq = log.logged;
-        let near = self.is_near(origin.node);
+        let near = self.is_neighbour(shard, origin.node);
         if origin.node != self.me.node
             && (!near || self.may_acknowledge(shard, origin, log))
             && let Some(continuation) = self.continuation(shard, origin)
@@ -539,7 +537,8 @@ impl Replica {
         self.note_assigned(shard);
         let held = self.shards.get(&shard);
         let ended = held.is_some_and(|held| held.ends.contains_key(&origin));
-        if !ended {
+        // A learner gets back what it wrote when it held the shard before.
+        if !ended && !self.is_learner(shard) {
             self.lose_data(turn);
         }
     }
@@ -728,12 +727,12 @@ fn durable_regions(held: &Shard, own: RegionId, origin: Origin, seq: Seq) -> Vec
         known.is_some_and(|end| *end >= seq)
     };
     let committed = held.applied(origin) >= seq;
-    held.voters
+    held.holders()
         .regions()
         .keys()
         .filter(|region| match **region == own {
             true => committed,
-            false => held.voters.region_reached(**region, holds),
+            false => held.voters().region_reached(**region, holds),
         })
         .copied()
         .collect()

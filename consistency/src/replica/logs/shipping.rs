@@ -55,9 +55,16 @@ impl Replica {
         let committed = held.applied(origin);
         let silent = !held.is_awaited_elsewhere(origin, first..=committed);
         let others = held.other_ends(origin);
-        let far = held.voters.regions().iter();
-        let far = far.filter(|(region, _)| **region != self.me.region);
-        let far: Vec<Vec<NodeId>> = far.map(|(_, nodes)| nodes.clone()).collect();
+        let own = held.placement.set_of(self.me.node);
+        let far = held.holders().regions().values();
+        let far = far.map(|nodes| {
+            nodes
+                .iter()
+                .copied()
+                .filter(|it| !own.contains(it))
+                .collect()
+        });
+        let far: Vec<Vec<NodeId>> = far.collect();
         let piece = first_piece(entries.iter().map(|(_, record)| record.clone()));
         let whole = piece.len() == entries.len();
         let mut complete = self.complete_up_to(shard, origin);
@@ -113,7 +120,8 @@ impl Replica {
     /// is no way to the node.
     fn next_push(&mut self, node: NodeId, complete: Hlc, whole: bool) -> Option<Receiver> {
         let peer = self.peers.get_mut(&node)?;
-        let place = Some(peer.next_place(complete));
+        // A node of this region gets entries of other shards as a neighbour, and those have no places.
+        let place = (peer.region != self.me.region).then(|| peer.next_place(complete));
         if !whole {
             peer.skip_push();
         }

@@ -176,7 +176,7 @@ impl Replica {
         let holds = |node| held.acknowledged.get(&(origin, node)).copied().unwrap_or(0);
         // Who has to begin anew gets rows in any case.
         let lacks = |node: &NodeId| *node != self.me.node && !self.is_outdated(*node);
-        let others = || held.voters.nodes().filter(lacks);
+        let others = || held.holders().nodes().filter(lacks);
         // Alone nobody lacks anything.
         Elsewhere {
             everywhere: others().map(holds).min().unwrap_or(Seq::MAX),
@@ -242,7 +242,7 @@ impl Replica {
         let Some(held) = self.shards.get_mut(&shard) else {
             return;
         };
-        if !held.voters.contains(from) || !held.logs.contains_key(&origin) {
+        if !held.holders().contains(from) || !held.logs.contains_key(&origin) {
             return;
         }
         let known = held.acknowledged.entry((origin, from)).or_default();

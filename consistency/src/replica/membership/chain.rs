@@ -11,13 +11,14 @@ use std::time::Duration;
 
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::configuration::{
-    Chain, Configuration, FORMAT_CONFIGURED, Proposal, StoreName, deciders, may_follow,
+    Chain, Configuration, FORMAT_CONFIGURED, Moves, Proposal, StoreName, deciders,
 };
 use crate::key::NodeId;
 use crate::layout;
-use crate::limits::{CHAIN_ATTEMPT_MS, CHAIN_REFUSED_MS};
+use crate::limits::{CHAIN_ATTEMPT_MS, CHAIN_REFUSED_MS, STAGE_TURN_MS};
 use crate::message::Message;
 use crate::port::{Damaged, Family, Reader};
+use crate::quorum::Voters;
 use crate::register::acceptor::Acceptor;
 use crate::rules::Mutant;
 use crate::version::Ballot;
@@ -35,6 +36,8 @@ pub(crate) struct Deciding {
     attempt: Option<Attempt>,
     /// No attempt begins before.
     next_at: Duration,
+    /// Since when all nodes are known to have done the present stage of a move.
+    stage_done_at: Option<Duration>,
 }
 
 /// What is stored of it.
@@ -66,9 +69,15 @@ impl Deciding {
         })
     }
 
+    /// The name of this store; 0 while it has none.
+    pub(crate) fn store(&self) -> StoreName {
+        self.votes.store
+    }
+
     /// A version is chosen: all that was about it is over.
     pub(crate) fn begin_next(&mut self, turn: &mut Turn<'_>) {
         (self.proposal, self.attempt, self.next_at) = (None, None, Duration::ZERO);
+        self.stage_done_at = None;
         self.keep(turn, self.votes.store, Acceptor::default());
     }
 
@@ -110,8 +119,7 @@ impl Encode for Votes {
 impl Replica {
     /// Somebody wants the next version.
     pub(crate) fn on_propose(&mut self, turn: &mut Turn<'_>, proposal: Proposal) {
-        let fits =
-            proposal.after == self.version() && may_follow(&self.topology, &proposal.topology);
+        let fits = proposal.after == self.version() && self.moves_after(&proposal).is_some();
         if fits && self.may_configure() {
             self.deciding.proposal = Some(proposal);
             if self.deciding.attempt.is_none() {
@@ -119,6 +127,42 @@ impl Replica {
             }
             self.look_after_chain(turn);
         }
+    }
+
+    /// What the next version says of moves if it is as proposed; `None` where it can not be.
+    fn moves_after(&self, proposal: &Proposal) -> Option<Moves> {
+        let topologies = (&*self.topology, &*proposal.topology);
+        self.moves()
+            .followed_by(topologies, &proposal.given_up, self.version() + 1)
+            .ok()
+    }
+
+    /// Who decides the next version.
+    pub(crate) fn deciders(&self) -> Voters {
+        deciders(self.established())
+    }
+
+    /// Whether every node has done the present stage of a move.
+    fn is_stage_done(&self) -> bool {
+        let is_done = match self.rules.broken(Mutant::LeavesEarly) {
+            true => self.moving.done() == self.moves().since,
+            false => self.awaited().is_empty(),
+        };
+        self.stage().is_some() && is_done
+    }
+
+    /// Whether this node is to propose the next stage now. As a rule the first decider does, and the others have nothing left to do.
+    fn is_next_stage_due(&mut self, now: Duration) -> bool {
+        if !self.is_stage_done() || !self.is_decider() {
+            return false;
+        }
+        let (me, all) = (self.me.node, self.deciders());
+        let before = all
+            .nodes()
+            .take_while(|it| *it != me)
+            .filter(|it| !self.moves().gives_up(*it));
+        let patience = Duration::from_millis(STAGE_TURN_MS) * before.count() as u32;
+        now >= *self.deciding.stage_done_at.get_or_insert(now) + patience
     }
 
     /// Whether every node reads a format with configurations.
@@ -134,24 +178,25 @@ impl Replica {
         };
         match self.are_enough(false, votes) {
             true => Vec::new(),
-            false => deciders(&self.topology)
-                .nodes()
-                .filter(|it| !votes(*it))
-                .collect(),
+            false => self.deciders().nodes().filter(|it| !votes(*it)).collect(),
         }
     }
 
     /// Begins an attempt where one is due: for a proposal, to name this store, or to decide what was accepted and left.
     pub(crate) fn look_after_chain(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        if now < self.deciding.next_at {
+        if now < self.deciding.next_at || self.is_removed() {
             return;
         }
         self.deciding.attempt = None;
         self.deciding.proposal.take_if(|it| now >= it.deadline);
         let names_store = self.configuration.is_some() && self.is_decider() && !self.is_named();
         let is_left = self.deciding.votes.acceptor.value.is_some();
-        if !(names_store || is_left || self.deciding.proposal.is_some()) {
+        if !(names_store
+            || is_left
+            || self.deciding.proposal.is_some()
+            || self.is_next_stage_due(now))
+        {
             return;
         }
         if names_store {
@@ -177,13 +222,13 @@ impl Replica {
     }
 
     fn tell_deciders(&mut self, turn: &mut Turn<'_>, word: &Chain) {
-        for node in deciders(&self.topology).nodes() {
+        for node in self.deciders().nodes() {
             self.send(turn, node, Message::Chain(word.clone()));
         }
     }
 
     fn are_enough(&self, names_store: bool, has: impl Fn(NodeId) -> bool) -> bool {
-        let all = deciders(&self.topology);
+        let all = self.deciders();
         if self.configuration.is_none() && !self.rules.broken(Mutant::FirstByMajority) {
             return all.nodes().all(has);
         }
@@ -231,7 +276,9 @@ impl Replica {
                 topology: proposal.topology.clone(),
                 stores: known.map_or(&attempt.promised, |it| &it.stores).clone(),
                 description: proposal.description.clone(),
+                moves: self.moves_after(proposal)?,
             },
+            (None, Some(known)) if self.is_stage_done() => self.with_next_stage(known),
             (None, _) => return self.deciding.votes.acceptor.value.clone(),
         };
         next.version = self.version() + 1;
@@ -239,6 +286,25 @@ impl Replica {
             next.stores.insert(self.me.node, self.deciding.votes.store);
         }
         Some(Arc::new(next))
+    }
+
+    /// A version with the next stage. Where that ends the move, it names the stores of those who decide from then on.
+    fn with_next_stage(&self, known: &Configuration) -> Configuration {
+        let mut next = known.clone();
+        next.moves = known.moves.next_stage(known.version + 1);
+        if next.moves.under_way.is_none() {
+            let (old, new) = (self.deciders(), deciders(&self.topology));
+            next.stores
+                .retain(|node, _| old.contains(*node) && new.contains(*node));
+            for node in new.nodes().filter(|it| !old.contains(*it)) {
+                let store = self
+                    .peers
+                    .get(&node)
+                    .map_or(self.deciding.store(), |it| it.store);
+                next.stores.extend((store != 0).then_some((node, store)));
+            }
+        }
+        next
     }
 
     fn on_chain_accepted(&mut self, turn: &mut Turn<'_>, from: NodeId, ballot: Ballot) {
@@ -304,7 +370,7 @@ impl Replica {
         }
         let counts =
             self.configuration.is_none() || self.is_named() || self.rules.broken(Mutant::AnyDisk);
-        let fits = next.is_none_or(|next| may_follow(&self.topology, &next.topology));
+        let fits = next.is_none_or(|next| self.fits(next));
         if version > self.version() + 1 || !self.is_decider() || !counts || !fits {
             return;
         }
@@ -341,18 +407,18 @@ impl Replica {
 
     /// Whether this node is a decider, and remembers its votes as far as anybody knows.
     fn is_decider(&self) -> bool {
-        self.standing == Standing::Voting && deciders(&self.topology).contains(self.me.node)
+        self.standing == Standing::Voting && self.deciders().contains(self.me.node)
     }
 
     /// Whether the configuration names this node's store. The only decider has nobody who could name another one.
     fn is_named(&self) -> bool {
         let stores = self.configuration.as_ref().map(|it| &it.stores);
         stores.is_some_and(|stores| stores.get(&self.me.node) == Some(&self.deciding.votes.store))
-            || deciders(&self.topology).nodes().eq([self.me.node])
+            || self.deciders().nodes().eq([self.me.node])
     }
 
     /// The name of this store, which gets one if it has none.
-    fn name_store(&mut self, turn: &mut Turn<'_>) -> StoreName {
+    pub(crate) fn name_store(&mut self, turn: &mut Turn<'_>) -> StoreName {
         if self.deciding.votes.store == 0 {
             let name = self.random.next().max(1);
             self.deciding.keep(turn, name, Acceptor::default());

@@ -1,24 +1,25 @@
 //! What a replica does with a new configuration, and how that spreads.
 //!
 //! Who learns a version sends it to all peers ahead of anything that it says under it, and again when a link stands or a heartbeat
-//! shows an older one. Nobody needs the versions between. A heartbeat under a version that is not known yet is not read: it says
-//! that nothing is missing but for what it states, and it may state logs of shards that are not here yet.
+//! shows an older one. Nobody needs the versions between. What is said under a version that is not known yet is not read: it may rest
+//! on shards, writers and voters that the reader does not know. Nor is a vote given under an earlier stage of a move than is known.
 //!
 //! A lost store may have voted in keyspaces that the node's file lacks. So a node takes on shards only from a peer that has told what it
 //! saw of its earlier starts, and one that lost data votes again only when the deciders have told it the newest version.
 
 use std::sync::Arc;
 
-use crate::configuration::{Chain, Configuration, deciders, may_follow};
+use crate::configuration::{Chain, Configuration, may_follow, same_places};
 use crate::effect::Note;
-use crate::key::{KeyspaceId, NodeId, ShardId};
+use crate::key::NodeId;
 use crate::layout;
-use crate::message::Message;
+use crate::limits::EARLY_MESSAGES_MAX;
+use crate::message::{Envelope, Message};
 use crate::port::{Damaged, Family, Reader};
 use crate::rules::Mutant;
 use crate::topology::Topology;
 
-use crate::replica::membership::start::{held_among, read_meta};
+use crate::replica::membership::start::read_meta;
 use crate::replica::turn::Turn;
 use crate::replica::{Replica, Standing};
 
@@ -50,12 +51,41 @@ impl Replica {
         }
     }
 
-    /// Whether a heartbeat under this version may be read. A peer that is behind is sent the newest.
-    pub(crate) fn hear_version(&mut self, turn: &mut Turn<'_>, from: NodeId, version: u64) -> bool {
-        if version < self.version() {
+    /// Whether a message may be read now, by the version under which it was said. A peer that is behind is sent the newest.
+    pub(crate) fn hear_version(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) -> bool {
+        let (from, theirs, message) = (envelope.from, envelope.configuration, &envelope.message);
+        let is_heartbeat = matches!(message, Message::Heartbeat(_));
+        if theirs < self.version() && is_heartbeat {
             self.tell_configuration(turn, from);
         }
-        version <= self.version() || self.rules.broken(Mutant::LinksLate)
+        if theirs < self.moves().since && message.is_bound_to_roles() {
+            return self.rules.broken(Mutant::OldStageVotes);
+        }
+        let needs_none = matches!(
+            message,
+            Message::Chain(Chain::Chosen(_))
+                | Message::StartAsk
+                | Message::StartAnswer { .. }
+                | Message::ClockRefused { .. }
+        );
+        if theirs <= self.version() || needs_none || self.rules.broken(Mutant::LinksLate) {
+            return true;
+        }
+        // It may have overtaken the version, which waits for its sender's disk. A heartbeat is of no use later.
+        if !is_heartbeat && self.early.len() < EARLY_MESSAGES_MAX {
+            self.early.push(envelope.clone());
+        }
+        false
+    }
+
+    /// The sender is no peer. Where it has left the cluster, or this node has, it may not know that yet, and have nobody else to tell it.
+    pub(crate) fn tell_former(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) {
+        let is_known = envelope.cluster == self.topology.cluster
+            && self.topology.region_of(envelope.from).is_some();
+        let is_behind = envelope.configuration < self.version();
+        if is_known && is_behind && matches!(envelope.message, Message::Heartbeat(_)) {
+            self.tell_configuration(turn, envelope.from);
+        }
     }
 
     /// A peer says that a version is chosen.
@@ -77,7 +107,7 @@ impl Replica {
 
     /// The deciders whose word this node needs to be sure that it knows every version that a lost store of it knew.
     pub(crate) fn deciders_unheard(&self) -> Vec<NodeId> {
-        let (all, me) = (deciders(&self.topology), self.me.node);
+        let (all, me) = (self.deciders(), self.me.node);
         let read = |node| self.peers.get(&node).filter(|it| it.last_ping.is_some());
         let heard = |node| read(node).is_some() || (node != me && self.is_outdated(node));
         // The first version takes them all, so one can tell that there is none.
@@ -92,57 +122,41 @@ impl Replica {
         all.nodes().filter(|it| *it != me && !heard(*it)).collect()
     }
 
+    /// Whether this node can go by a version. Until shards have moved they lie where its own topology has them.
+    pub(crate) fn fits(&self, later: &Configuration) -> bool {
+        may_follow(&self.topology, &later.topology)
+            && (later.moves.since > 0 || same_places(&self.topology, &later.topology))
+    }
+
     /// A version is chosen.
     pub(crate) fn learn_configuration(&mut self, turn: &mut Turn<'_>, chosen: &Arc<Configuration>) {
         if chosen.version <= self.version() {
             return;
         }
-        if !may_follow(&self.topology, &chosen.topology) {
+        if !self.fits(chosen) {
             // This node's file has keyspaces of its own, under whose numbers rows may be stored.
             turn.note(Note::Fenced);
             return;
         }
         turn.note(Note::Configured);
         turn.store(Family::Meta, layout::CONFIGURATION.into(), chosen);
+        let moves = self.moves().clone();
         self.configuration = Some(chosen.clone());
         self.deciding.begin_next(turn);
         let before = std::mem::replace(&mut self.topology, chosen.topology.clone());
-        self.add_shards(turn, &before);
+        // Also those that it removes.
         let up = self.peers.iter().filter(|(_, peer)| peer.up);
         for node in up.map(|(node, _)| *node).collect::<Vec<_>>() {
             self.tell_configuration(turn, node);
         }
-    }
-
-    /// Holds this node's shards of the keyspaces that an earlier topology did not have.
-    fn add_shards(&mut self, turn: &Turn<'_>, before: &Topology) {
-        let is_new = |shard: &ShardId| before.keyspace(shard.keyspace).is_none();
-        let first = KeyspaceId(before.keyspaces.len() as u16);
-        if self.topology.keyspace(first).is_none() {
-            return;
+        if moves.since != chosen.moves.since {
+            self.follow_moves(turn, &moves);
+            self.serve_held_back(turn);
+        } else if before.keyspaces.len() < chosen.topology.keyspaces.len() {
+            self.place_shards(turn);
         }
-        // Who holds none of them may be the only one to know a roster that others need now.
-        self.tell_rosters_again();
-        let added = held_among(
-            self.me.node,
-            &self.topology,
-            self.topology.shards().filter(is_new),
-        );
-        let shards: Vec<ShardId> = added.keys().copied().collect();
-        if shards.is_empty() {
-            return;
-        }
-        for (node, peer) in &mut self.peers {
-            let shared = added.iter().filter(|(_, held)| held.voters.contains(*node));
-            peer.shared.extend(shared.map(|(shard, _)| *shard));
-            peer.shared.sort();
-        }
-        self.shards.extend(added);
-        self.list_voters();
-        self.keep_rosters_of(turn, &shards);
-        if self.refill_also(&shards) {
-            // Its lost store may have voted in them.
-            self.readmission = None;
+        for envelope in std::mem::take(&mut self.early) {
+            self.on_received(turn, envelope);
         }
     }
 }

@@ -47,7 +47,7 @@ impl Replica {
 
     /// The [`Roster::continuation`] of a log, by what is known here; 0 for logs of other regions.
     pub(crate) fn continuation(&self, shard: ShardId, origin: Origin) -> Option<Version> {
-        let roster = self.shards.get(&shard)?.rosters.get(&self.me.region);
+        let roster = self.shards.get(&shard)?.roster_of(self.me.node);
         roster.map_or(Some(0), |roster| roster.continuation(origin))
     }
 

@@ -154,8 +154,13 @@ impl Replica {
         regions.get(&self.topology.region_of(node)?).copied()
     }
 
-    /// Whether a node's store is outdated since its region was evicted.
+    /// Whether nothing is taken of a node's store, and nobody waits for it.
     pub(crate) fn is_outdated(&self, node: NodeId) -> bool {
+        self.is_evicted(node) || self.moves().gives_up(node)
+    }
+
+    /// Whether a node's store is outdated since its region was evicted.
+    pub(crate) fn is_evicted(&self, node: NodeId) -> bool {
         let eviction = self.eviction_of(node);
         eviction.is_some_and(|it| self.renewed(node) < it.at)
     }
@@ -163,7 +168,7 @@ impl Replica {
     /// The replicas of a shard whose stores are outdated.
     pub(crate) fn outdated_in(&self, shard: ShardId) -> Vec<NodeId> {
         let held = self.shards.get(&shard).into_iter();
-        let nodes = held.flat_map(|held| held.voters.nodes());
+        let nodes = held.flat_map(|held| held.holders().nodes());
         nodes.filter(|node| self.is_outdated(*node)).collect()
     }
 
@@ -189,14 +194,16 @@ impl Replica {
             let counts = |node: NodeId| !replica.is_outdated(node);
             let mut shards = replica.shards.iter();
             shards.all(|(shard, held)| {
-                replica.quorum_reachable(now, *shard) && held.voters.reached(counts)
+                replica.quorum_reachable(now, *shard) && held.voters().reached(counts)
             })
         };
         let nodes = || self.peers.iter().filter(|(_, peer)| peer.region == region);
         let evicted = nodes().all(|(node, _)| self.is_outdated(*node));
         let there = nodes().any(|(_, peer)| peer.reachable(now));
         // A region without peers is the own one, or none.
-        let counts = self.standing == Standing::Voting && !self.is_outdated(self.me.node);
+        let counts = self.standing == Standing::Voting
+            && !self.is_outdated(self.me.node)
+            && self.stage().is_none();
         if evicted || there || !counts || !quorums(self) {
             return;
         }
@@ -360,7 +367,7 @@ impl Replica {
     pub(crate) fn begin_anew(&mut self, turn: &mut Turn<'_>) {
         let me = self.me.node;
         let eviction = self.evictions.regions.get(&self.me.region).copied();
-        let Some(eviction) = eviction.filter(|_| self.is_outdated(me)) else {
+        let Some(eviction) = eviction.filter(|_| self.is_evicted(me) && !self.is_removed()) else {
             return;
         };
         let mut shards = self.shards.values();

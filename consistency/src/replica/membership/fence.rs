@@ -98,9 +98,9 @@ impl Replica {
     /// Takes up what an earlier start knew and promised.
     pub(crate) fn restore_rosters(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
         for held in self.shards.values() {
-            let nodes = held.voters.regions().get(&self.me.region);
-            if let Some(nodes) = nodes.filter(|nodes| nodes.len() >= REPLICAS_MIN) {
-                let kept = self.rosters.kept.entry(nodes.clone());
+            let nodes = held.placement.set_of(self.me.node);
+            if nodes.len() >= REPLICAS_MIN {
+                let kept = self.rosters.kept.entry(nodes.to_vec());
                 kept.or_insert_with(|| Neighbours::first(nodes));
             }
         }
@@ -109,8 +109,8 @@ impl Replica {
         for roster in rosters {
             let nodes = names(&roster);
             let roster = Arc::new(roster);
-            for (shard, region) in self.shards_of(&nodes) {
-                self.show_roster(shard, region, &roster);
+            for (shard, _) in self.shards_of(&nodes) {
+                self.show_roster(shard, &roster);
             }
             let region = nodes
                 .first()
@@ -133,19 +133,19 @@ impl Replica {
         Ok(())
     }
 
-    /// These shards are new here: they go by the rosters of their replicas, of which some may be new, too.
+    /// These shards are new here, or have other replicas: they go by the rosters of their replicas, of which some may be new, too.
     pub(crate) fn keep_rosters_of(&mut self, turn: &Turn<'_>, shards: &[ShardId]) {
         let was_looking = self.keeps_any_roster();
         for shard in shards {
-            let voters = self.shards.get(shard).map(|held| held.voters.clone());
-            for (region, nodes) in voters.iter().flat_map(|it| it.regions()) {
-                if *region == self.me.region && nodes.len() >= REPLICAS_MIN {
+            let placement = self.shards.get(shard).map(|held| held.placement.clone());
+            for nodes in placement.iter().flat_map(|it| it.sets()) {
+                if nodes.contains(&self.me.node) && nodes.len() >= REPLICAS_MIN {
                     let kept = self.rosters.kept.entry(nodes.clone());
                     kept.or_insert_with(|| Neighbours::first(nodes));
                 }
                 let known = self.rosters.kept.get(nodes).map(|it| it.known.clone());
                 if let Some(known) = known.filter(|it| it.version() > 0) {
-                    self.show_roster(*shard, *region, &known);
+                    self.show_roster(*shard, &known);
                 }
             }
         }
@@ -179,21 +179,15 @@ impl Replica {
         };
         let shards = self.shards.iter();
         shards
-            .filter(|(_, held)| {
-                held.voters
-                    .regions()
-                    .get(&region)
-                    .is_some_and(|n| n == nodes)
-            })
+            .filter(|(_, held)| held.placement.sets().any(|set| set == nodes))
             .map(|(shard, _)| (*shard, region))
             .collect()
     }
 
-    /// The replicas of a shard in this region.
+    /// The replicas of a shard in this region that commit their logs together with this one.
     pub(crate) fn region_replicas(&self, shard: ShardId) -> &[NodeId] {
         let held = self.shards.get(&shard);
-        let nodes = held.and_then(|held| held.voters.regions().get(&self.me.region));
-        nodes.map_or(&[], |nodes| nodes)
+        held.map_or(&[], |held| held.placement.set_of(self.me.node))
     }
 
     /// What is kept of them; `None` where there are too few to close one.
@@ -333,14 +327,13 @@ impl Replica {
         if self.rules.broken(Mutant::StatementWithoutRoster) {
             return Vec::new();
         }
-        let region = self.peers.get(&from).map(|peer| peer.region);
         let shards = |(shard, version): &(ShardId, Version)| {
             let held = self.shards.get(shard);
-            let nodes = region.and_then(|region| held?.voters.regions().get(&region));
+            let nodes = held.map(|held| held.placement.set_of(from));
             let all = nodes.map_or_else(Vec::new, |nodes| self.shards_of(nodes));
             let version = *version;
-            let unknown = move |(shard, region): (ShardId, RegionId)| {
-                let known = self.shards.get(&shard)?.roster_version(region);
+            let unknown = move |(shard, _): (ShardId, RegionId)| {
+                let known = self.shards.get(&shard)?.roster_version(from);
                 (known < version).then_some((shard, version))
             };
             all.into_iter().filter_map(unknown).collect::<Vec<_>>()
@@ -383,9 +376,9 @@ impl Replica {
         if mine {
             self.store_acceptor(turn, &nodes);
         }
-        for (shard, region) in &shards {
-            self.show_roster(*shard, *region, roster);
-            if *region == self.me.region {
+        for (shard, _) in &shards {
+            self.show_roster(*shard, roster);
+            if mine && !self.is_learner(*shard) {
                 self.end_logs(turn, *shard, &before, roster);
             }
         }
@@ -431,9 +424,11 @@ impl Replica {
     }
 
     /// Lets a shard know a roster.
-    fn show_roster(&mut self, shard: ShardId, region: RegionId, roster: &Arc<Roster>) {
+    fn show_roster(&mut self, shard: ShardId, roster: &Arc<Roster>) {
         if let Some(held) = self.shards.get_mut(&shard) {
-            held.rosters.insert(region, roster.clone());
+            held.rosters
+                .retain(|it| !it.members().keys().eq(roster.members().keys()));
+            held.rosters.push(roster.clone());
             held.ends.extend(roster.ends_of(shard));
             match self.rules.broken(Mutant::ContinuedLogEnds) {
                 true => held.ends.extend(

@@ -169,7 +169,8 @@ impl Replica {
     /// nothing is missing any more.
     pub(crate) fn readmit_some(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        if self.standing != Standing::Lost || !self.refilling().is_empty() {
+        if self.standing != Standing::Lost || !self.refilling().is_empty() || self.awaits_deletion()
+        {
             return;
         }
         match self.obstacle(now) {
@@ -549,7 +550,7 @@ impl Replica {
     /// A peer forgot its votes. Its epoch is adopted, so that none of them counts any more, and it gets those given here.
     pub(crate) fn on_readmit(&mut self, turn: &mut Turn<'_>, from: NodeId, ask: Readmit) {
         let shard = ask.shard;
-        let shares = |held: &crate::replica::shard::Shard| held.voters.contains(from);
+        let shares = |held: &crate::replica::shard::Shard| held.holders().contains(from);
         if self.standing != Standing::Voting || !self.shards.get(&shard).is_some_and(shares) {
             return;
         }
@@ -592,7 +593,7 @@ impl Replica {
         if more {
             return Ok(());
         }
-        let near = self.is_near(to);
+        let near = self.is_neighbour(ask.shard, to);
         let (logs, tails) = self.logs_of(turn, to, ask, room.saturating_sub(used))?;
         let peer = self.peers.get(&to);
         page.rest = Some(HandoverRest {
@@ -620,7 +621,7 @@ impl Replica {
         ask: &Readmit,
         mut room: usize,
     ) -> Result<(Vec<Prefix>, Vec<Run>), Damaged> {
-        let near = self.is_near(node);
+        let near = self.is_neighbour(ask.shard, node);
         let (mut logs, mut tails) = (BTreeMap::new(), Vec::new());
         let behind = self
             .peers

@@ -362,7 +362,8 @@ impl Replica {
     fn open_logs(&self, nodes: &[NodeId], of: NodeId) -> Ends {
         let mut held = Ends::new();
         for (shard, _) in self.shards_of(nodes) {
-            let Some(here) = self.shards.get(&shard) else {
+            // A learner has written nothing, and holds only a part of what it wrote when it was a replica before.
+            let Some(here) = self.shards.get(&shard).filter(|_| !self.is_learner(shard)) else {
                 continue;
             };
             let open =
@@ -470,7 +471,8 @@ impl Replica {
     fn lacking(&self, known: &Roster, roster: &Roster) -> Ends {
         let here = |((shard, origin), end): (&(ShardId, Origin), &Seq)| {
             let held = held_to(self, *shard, *origin);
-            (held < *end).then_some(((*shard, *origin), held))
+            let is_held = self.shards.contains_key(shard) && !self.is_learner(*shard);
+            (is_held && held < *end).then_some(((*shard, *origin), held))
         };
         roster.new_ends(known).filter_map(here).collect()
     }
@@ -674,7 +676,7 @@ impl Replica {
     /// Whether a log of this region has ended, as far as is known here.
     fn has_ended(&self, shard: ShardId, origin: Origin, term: Version) -> bool {
         self.shards.get(&shard).is_none_or(|held| {
-            let roster = held.rosters.get(&self.me.region);
+            let roster = held.roster_of(self.me.node);
             held.ends.contains_key(&origin)
                 || roster.is_some_and(|roster| roster.has_ended(origin.node, term))
         })

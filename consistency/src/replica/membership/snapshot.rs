@@ -299,8 +299,8 @@ impl Replica {
 
     /// Entries came. If they brought all that a snapshot under way was to bring, the rest of it is not needed.
     pub(crate) fn end_needless_snapshot(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
-        // A node that lost data also has to learn what the sender has retired, which no entry tells: else it is never readmitted.
-        let awaits_pages = self.standing == Standing::Lost
+        // A node that lost data or is new also has to learn what the sender has retired, which no entry tells: else it never votes.
+        let awaits_pages = (self.standing == Standing::Lost || self.is_learner(shard))
             && !self.rules.broken(Mutant::RetiredNotAwaited)
             && self.page_wanted(turn, shard, self.me.node).is_none();
         let needless = self.shards.get(&shard).is_some_and(|held| {

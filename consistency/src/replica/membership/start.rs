@@ -24,12 +24,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::clock::{Clock, Hlc};
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::configuration::Configuration;
 use crate::effect::Note;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
@@ -44,6 +46,7 @@ use crate::version::{Origin, ShardEpoch};
 
 use crate::replica::eventual::local::shard_of;
 use crate::replica::jobs::JobId;
+use crate::replica::membership::moving::{Moving, moves_of, peers_of, placed_at};
 use crate::replica::peer::Peer;
 use crate::replica::shard::{LogStates, Shard};
 use crate::replica::turn::{Turn, damaged};
@@ -179,6 +182,7 @@ pub(crate) struct Stored {
     pub(crate) origins: Vec<Origin>,
     pub(crate) shards: BTreeMap<ShardId, Shard>,
     pub(crate) peers: BTreeMap<NodeId, Peer>,
+    pub(crate) moving: Moving,
 }
 
 impl Stored {
@@ -200,10 +204,28 @@ impl Stored {
     pub(crate) fn load(
         me: &Me,
         topology: &Topology,
+        configuration: Option<&Arc<Configuration>>,
         reader: &dyn Reader,
     ) -> Result<Stored, Damaged> {
-        let mut shards = held_among(me.node, topology, topology.shards());
-        let mut peers = peers_of(me.node, topology, &shards);
+        let moves = moves_of(configuration);
+        let moving = Moving::load(reader)?;
+        let placed = placed_at(me.node, topology, moves).into_iter();
+        let placed = placed.filter(|(shard, _)| !moving.is_deleting(*shard));
+        let mut shards: BTreeMap<_, _> =
+            placed.map(|(shard, it)| (shard, Shard::new(it))).collect();
+        let peer = |(node, region)| {
+            let shared = shards
+                .iter()
+                .filter(|(_, held)| held.holders().contains(node));
+            (
+                node,
+                Peer::new(region, shared.map(|(shard, _)| *shard).collect()),
+            )
+        };
+        let mut peers: BTreeMap<_, _> = peers_of(me.node, topology, moves)
+            .into_iter()
+            .map(peer)
+            .collect();
         let mut newest = Hlc::ZERO;
         read_named::<LogStates>(reader, layout::LOGS, |key, states| {
             let Some((first, origin)) = layout::log_states_of(key) else {
@@ -244,6 +266,7 @@ impl Stored {
                 .0,
             shards,
             peers,
+            moving,
         })
     }
 }
@@ -311,46 +334,6 @@ pub(crate) fn read_named<T: Encode>(
     failed.map_or(Ok(()), Err)
 }
 
-/// Those of some shards that a node holds, with nothing in them.
-pub(crate) fn held_among(
-    node: NodeId,
-    topology: &Topology,
-    shards: impl Iterator<Item = ShardId>,
-) -> BTreeMap<ShardId, Shard> {
-    let mut known = BTreeSet::new();
-    let mut voters = |shard| {
-        let voters = Voters::new(topology.replicas(shard));
-        if let Some(same) = known.get(&voters) {
-            return Voters::clone(same);
-        }
-        known.insert(voters.clone());
-        voters
-    };
-    let shards = shards.map(|shard| (shard, voters(shard)));
-    let held = shards.filter(|(_, voters)| voters.contains(node));
-    held.map(|(shard, voters)| (shard, Shard::new(voters)))
-        .collect()
-}
-
-fn peers_of(
-    node: NodeId,
-    topology: &Topology,
-    shards: &BTreeMap<ShardId, Shard>,
-) -> BTreeMap<NodeId, Peer> {
-    let others = topology
-        .regions
-        .iter()
-        .flat_map(|(region, nodes)| nodes.iter().map(move |n| (*n, *region)))
-        .filter(|(n, _)| *n != node);
-    others
-        .map(|(n, region)| {
-            let shared = shards.iter().filter(|(_, held)| held.voters.contains(n));
-            let shared = shared.map(|(shard, _)| *shard).collect();
-            (n, Peer::new(region, shared))
-        })
-        .collect()
-}
-
 impl Replica {
     /// The first event of a start.
     pub(crate) fn on_started(&mut self, turn: &mut Turn<'_>) {
@@ -359,6 +342,7 @@ impl Replica {
             turn.note(Note::DataLost);
             turn.store(Family::Meta, layout::LOST.into(), &1u64);
             self.deciding.forget_votes(turn);
+            self.forget_stage(turn);
             self.begin_refill();
         }
         if matches!(self.standing, Standing::Asking { .. }) {
@@ -377,6 +361,7 @@ impl Replica {
         self.schedule_collection(turn.now.monotonic);
         self.set_timer(turn.now.monotonic, Timer::Slots(Bytes::new()));
         self.begin_looking(turn);
+        self.begin_stage(turn);
     }
 
     /// The store sequence up to which peers have to remember this store. The first write makes a store one
@@ -571,7 +556,7 @@ impl Replica {
     }
 
     /// Votes from now on, if a quorum of every shard answered, or all that is left of one.
-    fn settle_standing(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn settle_standing(&mut self, turn: &mut Turn<'_>) {
         let Standing::Asking { answered } = &self.standing else {
             return;
         };
@@ -582,8 +567,8 @@ impl Replica {
             let mut wider = self
                 .all_voters()
                 .filter(|it| it.regions().len() > voters.regions().len());
-            // An empty store has nothing to be vouched for: then all that the shard held is gone.
-            self.opened_sequence > 1
+            // An empty store has nothing to be vouched for: then all that the shard held is gone, unless the shard is only on its way here.
+            (self.opened_sequence > 1 || !voters.contains(me))
                 && voters.nodes().all(has_told)
                 && wider.any(|it| it.reached(sure))
                 && !self.rules.broken(Mutant::LostPeerAwaited)
@@ -631,6 +616,7 @@ impl Replica {
         turn.note(Note::DataLost);
         turn.store(Family::Meta, layout::LOST.into(), &1u64);
         self.deciding.forget_votes(turn);
+        self.forget_stage(turn);
         self.refuse_unreachable(turn);
     }
 

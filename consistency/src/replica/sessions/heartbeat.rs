@@ -96,6 +96,7 @@ impl Replica {
         let cluster = self.topology.cluster;
         let Some(peer) = self.peers.get_mut(&envelope.from) else {
             turn.note(Note::Fenced);
+            self.tell_former(turn, envelope);
             return false;
         };
         if envelope.cluster != cluster || envelope.start < peer.fence.max(peer.start) {
@@ -270,7 +271,8 @@ impl Replica {
                 false => self.time.told(now).clock_ms,
             }),
             agreed_ms: self.time.told(now).agreed_ms,
-            configuration: self.version(),
+            stage_done: self.moving.done(),
+            store: self.deciding.store(),
         };
         let ping = heartbeat.ping;
         if let Some(peer) = self.peers.get_mut(&to) {
@@ -312,8 +314,7 @@ impl Replica {
     ) {
         let now = turn.now.monotonic;
         let last = self.peers.get(&from).and_then(|peer| peer.last_ping);
-        let is_old = last.is_some_and(|(last, _)| heartbeat.ping <= last);
-        if is_old || !self.hear_version(turn, from, heartbeat.configuration) {
+        if last.is_some_and(|(last, _)| heartbeat.ping <= last) {
             return;
         }
         if !self.hear_evictions(turn, from, heartbeat) {
@@ -339,6 +340,7 @@ impl Replica {
         let newly_lost = heartbeat.lost && !peer.lost;
         peer.lost = heartbeat.lost;
         peer.remembers = heartbeat.remembers;
+        (peer.stage_done, peer.store) = (heartbeat.stage_done, heartbeat.store);
         peer.takes_more = heartbeat.takes_more;
         // Relative to a heartbeat we never saw: neither believed nor echoed, so that the next lists all.
         if heartbeat.since <= processed {
@@ -386,7 +388,7 @@ impl Replica {
                 continue;
             };
             // A log may have ended before what was stated of it earlier. A store that came back shorter takes nothing back.
-            let may_end = heartbeat.votes && held.rosters.contains_key(&peer.region);
+            let may_end = heartbeat.votes && held.roster_of(from).is_some();
             let behind = peer.behind.get_mut(shard).filter(|_| may_end);
             if let Some(stated) = behind.and_then(|b| b.stated.get_mut(origin)) {
                 ended |= *stated > *seq;

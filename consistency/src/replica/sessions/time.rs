@@ -170,6 +170,11 @@ impl Time {
         time
     }
 
+    /// The clocks of these nodes count from now on.
+    pub(crate) fn go_by_regions(&mut self, topology: &Topology) {
+        self.regions = topology.regions.values().cloned().collect();
+    }
+
     /// A peer tells the time at which its word left, at most `trip` ago. True when it completes the first majority.
     pub(crate) fn hear(&mut self, peer: NodeId, told: Told, trip: Duration, now: Now) -> bool {
         let offset_of = |wall_ms| offset(Now { wall_ms, ..now });

@@ -27,6 +27,8 @@ use crate::replica::{Replica, Standing, Timer};
 const LOST: &str = "a region lost its disk and with it what it had acknowledged last, which this session may have seen: \
      read again what matters; this is said once, and the session goes on";
 
+const REMOVED: &str = "this node was removed from the cluster; ask another node";
+
 impl Replica {
     /// Up to which clock value a node's writes to a shard are applied here.
     pub(crate) fn safe_time(&self, shard: ShardId, node: NodeId) -> Hlc {
@@ -50,6 +52,10 @@ impl Replica {
                 Standing::Voting => before,
             };
         }
+        if held.placement.is_learner(self.me.node) {
+            // Peers have not stated what they wrote before they knew of this replica.
+            return Hlc::ZERO;
+        }
         let relayed = held.relayed.get(&node).copied().unwrap_or(Hlc::ZERO);
         let known = self
             .peers
@@ -64,7 +70,7 @@ impl Replica {
             return Vec::new();
         };
         let covered = |region: RegionId, hlc: Hlc| {
-            let nodes = held.voters.regions().get(&region);
+            let nodes = held.placement.writers().regions().get(&region);
             // A region that does not hold the keyspace wrote nothing to it.
             nodes.is_none_or(|nodes| {
                 let mut open = nodes.iter().filter(|node| !held.is_closed(**node));
@@ -79,7 +85,8 @@ impl Replica {
 
     /// Whether the causes a job's session carries are applied here, and an answer is as fresh as it is wanted.
     pub(crate) fn covers_for(&self, now: Duration, id: JobId, shard: ShardId) -> bool {
-        let Some(job) = self.jobs.get(&id) else {
+        // What is not served here any more waits for nothing here.
+        let Some(job) = self.jobs.get(&id).filter(|_| self.serves(shard)) else {
             return true;
         };
         let put = matches!(job.request.command, Command::Put(..));
@@ -109,7 +116,11 @@ impl Replica {
         }
         let stale = |why: String| Refusal::not_applied(Reason::TooStale, why);
         let held = self.shards.get(&shard)?;
-        let others = held.voters.nodes().filter(|node| *node != self.me.node);
+        let others = held
+            .placement
+            .writers()
+            .nodes()
+            .filter(|node| *node != self.me.node);
         let others = others.filter(|node| !held.is_closed(*node));
         let mut farthest = Duration::ZERO;
         for peer in others.filter_map(|node| self.peers.get(&node)) {
@@ -149,6 +160,58 @@ impl Replica {
             context,
             ..Refusal::not_applied(Reason::SessionLost, LOST)
         })
+    }
+
+    /// Whether the stage that a client's token names lets its job go on. Of a later one than is known here, others may have written
+    /// than this node thinks: the job waits. Of one before a node was given up, the session may have seen what is lost, and is told once.
+    pub(crate) fn admits_stage(&mut self, turn: &mut Turn<'_>, id: JobId) -> bool {
+        let Some(job) = self
+            .jobs
+            .get(&id)
+            .filter(|it| matches!(it.asker, Asker::Client(_)))
+        else {
+            return true;
+        };
+        let (stage, context, moves) = (job.token_stage, &job.request.context, self.moves());
+        let is_held_to_it =
+            job.request.level != Level::Eventual && !self.rules.broken(Mutant::BareTokens);
+        let is_early = stage > moves.since && is_held_to_it;
+        let saw = |(region, at): (&RegionId, &u64)| stage < *at && context.get(*region) > Hlc::ZERO;
+        if moves.losses.iter().any(saw) && !self.rules.broken(Mutant::GivenUpUntold) {
+            let context = context.clone();
+            turn.note(Note::SessionLost);
+            self.finish(
+                turn,
+                id,
+                Err(Refusal {
+                    context,
+                    ..Refusal::not_applied(Reason::SessionLost, LOST)
+                }),
+            );
+            return false;
+        }
+        if let Some(job) = self.jobs.get_mut(&id).filter(|it| it.stage != Stage::Begun) {
+            job.stage = if is_early {
+                Stage::Session
+            } else {
+                Stage::Clean
+            };
+        }
+        if is_early {
+            self.held_back.jobs.insert(id);
+        }
+        !is_early
+    }
+
+    /// Lets a client's token name the newest stage that it or this node knows.
+    pub(crate) fn name_stage(&self, job: &Job, result: &mut Result<Reply, Refusal>) {
+        let context = match result {
+            Ok(reply) => &mut reply.context,
+            Err(refusal) => &mut refusal.context,
+        };
+        if !context.is_empty() {
+            context.set_stage(job.token_stage.max(self.moves().since));
+        }
     }
 
     /// What was lost with a disk is no cause of what a session is shown, unless it may have seen it itself.
@@ -246,7 +309,13 @@ impl Replica {
 
     /// The reachable replica of a shard in a region that answers soonest.
     fn nearest_in(&self, now: Duration, region: RegionId, shard: ShardId) -> Option<NodeId> {
-        let nodes = self.shards.get(&shard)?.voters.regions().get(&region)?;
+        let nodes = self
+            .shards
+            .get(&shard)?
+            .placement
+            .servers()
+            .regions()
+            .get(&region)?;
         let round_trip = |node: &NodeId| self.serves_others(now, *node).map(|time| (time, *node));
         nodes
             .iter()
@@ -338,9 +407,11 @@ impl Replica {
     /// Hands a job to a node of its keyspace when this one holds no replica of the shard.
     pub(crate) fn forward_to_holder(&mut self, turn: &mut Turn<'_>, id: JobId, shard: ShardId) {
         let now = turn.now.monotonic;
-        let holders = self.topology.replicas(shard);
+        let placement = self.placement_of(shard);
         let own = self.me.region;
-        let target = holders
+        let target = placement
+            .servers()
+            .regions()
             .iter()
             .flat_map(|(region, nodes)| nodes.iter().map(move |n| (*region != own, *n)))
             .filter_map(|(far, node)| {
@@ -349,8 +420,9 @@ impl Replica {
             })
             .min();
         let may_forward = self.jobs.get(&id).is_some_and(|job| job.may_forward);
-        match target.filter(|_| may_forward) {
+        match target.filter(|_| may_forward && !self.is_removed()) {
             Some((_, _, node)) => self.forward(turn, id, node),
+            None if self.is_removed() => self.refuse(turn, id, Reason::NotHere, REMOVED),
             None => self.refuse(
                 turn,
                 id,
@@ -459,6 +531,14 @@ impl Replica {
         }
     }
 
+    /// Whether the node to which a job was forwarded serves its shard no more, and another one may be asked.
+    fn has_moved_on(&self, id: JobId, from: NodeId) -> bool {
+        self.jobs.get(&id).is_some_and(|job| {
+            let placement = self.placement_of(shard_of(&job.request.command));
+            !placement.servers().contains(from) && self.first_taken_by(&job.request).is_none()
+        })
+    }
+
     /// A forwarded request came back.
     pub(crate) fn on_forwarded(
         &mut self,
@@ -474,6 +554,16 @@ impl Replica {
         }
         self.forwarded.remove(&id);
         self.forget_elsewhere(id, &result);
+        if result
+            .as_ref()
+            .is_err_and(|it| it.reason == Reason::NotHere)
+            && self.has_moved_on(id, from)
+        {
+            if let Some(job) = self.jobs.get_mut(&id) {
+                job.stage = Stage::Clean;
+            }
+            return self.serve(turn, id);
+        }
         let far = self
             .peers
             .get(&from)

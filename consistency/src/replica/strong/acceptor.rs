@@ -4,6 +4,7 @@
 //! effect behind the write) leaves when it is durable. A node that is not sure to
 //! remember all its votes gives none.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -137,8 +138,12 @@ impl Replica {
     /// Whether this node votes on a question of this epoch; an older one is told the newer.
     fn may_vote(&mut self, turn: &mut Turn<'_>, from: NodeId, vote: &Vote) -> bool {
         let shard = vote.row.shard();
-        let Some(epoch) = self
-            .epoch_of(shard)
+        let held = self
+            .shards
+            .get(&shard)
+            .filter(|it| it.voters().contains(self.me.node));
+        let Some(epoch) = held
+            .map(|it| it.epoch)
             .filter(|_| self.standing == Standing::Voting)
         else {
             return false;
@@ -169,6 +174,20 @@ impl Replica {
         self.kept.forget(shard);
         self.restart_proposals(turn, shard);
         self.restart_reads(turn, shard);
+    }
+
+    /// Replicas have other roles: all that runs starts over, and no ballot or owner is counted on.
+    pub(crate) fn restart_strong(&mut self, turn: &mut Turn<'_>) {
+        (self.kept, self.owners) = Default::default();
+        let rows = self
+            .coordinators
+            .keys()
+            .chain(self.reads.values().map(|it| it.row()));
+        for shard in rows.map(Row::shard).collect::<BTreeSet<_>>() {
+            self.restart_proposals(turn, shard);
+            self.restart_reads(turn, shard);
+        }
+        self.refuse_unreachable(turn);
     }
 
     /// The acceptor's record of a row.

@@ -66,8 +66,8 @@ impl Replica {
         path: Path,
     ) -> Receipt {
         let held = self.shards.get(&row.shard());
-        let regions = held.map_or_else(Vec::new, |h| h.voters.regions_reached(|n| votes.has(n)));
-        let far = held.is_some_and(|h| h.voters.regions().len() > 1);
+        let regions = held.map_or_else(Vec::new, |h| h.voters().regions_reached(|n| votes.has(n)));
+        let far = held.is_some_and(|h| h.voters().regions().len() > 1);
         Receipt {
             staleness: Some(Duration::ZERO),
             replicas: votes.nodes().iter().copied().collect(),
@@ -97,8 +97,9 @@ impl Replica {
             true => self.rules.broken(Mutant::ReadWithoutEntry),
             false => self.rules.broken(Mutant::ReplyBeforeEntry),
         };
-        let Some(state) = value.state.clone().filter(|_| !skipped) else {
-            // A row that was never written has nothing to log.
+        let logs = !skipped && !self.is_learner(row.shard());
+        let Some(state) = value.state.clone().filter(|_| logs) else {
+            // A row that was never written has nothing to log. A learner answers no client, and the voters see to its entry.
             for (id, mut result) in results {
                 if skipped {
                     raise(&mut result, self.me.region, stamp_hlc(value.state.as_ref()));

@@ -316,7 +316,7 @@ impl Replica {
     /// Asks every voter of a shard, this node included.
     pub(crate) fn ask_voters(&mut self, turn: &mut Turn<'_>, shard: ShardId, message: &Message) {
         let held = self.shards.get(&shard);
-        let voters: Vec<NodeId> = held.map_or_else(Vec::new, |h| h.voters.nodes().collect());
+        let voters: Vec<NodeId> = held.map_or_else(Vec::new, |h| h.voters().nodes().collect());
         for node in voters {
             self.ask_voter(turn, node, message.clone());
         }
@@ -325,7 +325,7 @@ impl Replica {
     /// The same, with one message for each other region.
     fn ask_regions(&mut self, turn: &mut Turn<'_>, shard: ShardId, message: &Message) {
         let held = self.shards.get(&shard);
-        let regions = held.map(|held| held.voters.regions().clone());
+        let regions = held.map(|held| held.voters().regions().clone());
         for (region, nodes) in regions.into_iter().flatten() {
             if region == self.me.region {
                 for node in nodes {
@@ -359,7 +359,7 @@ impl Replica {
         let Some(row) = self.proposals.get(&vote.round).cloned() else {
             return;
         };
-        let Some(voters) = self.shards.get(&row.shard()).map(|h| h.voters.clone()) else {
+        let Some(voters) = self.shards.get(&row.shard()).map(|h| h.voters().clone()) else {
             return;
         };
         let Some(group) = self.group_mut(&row) else {
@@ -554,7 +554,7 @@ impl Replica {
         along: bool,
     ) {
         let (rules, here) = (self.rules, self.me.region);
-        let Some(voters) = self.shards.get(&row.shard()).map(|h| h.voters.clone()) else {
+        let Some(voters) = self.shards.get(&row.shard()).map(|h| h.voters().clone()) else {
             return;
         };
         let Some(group) = self.group_mut(row) else {

@@ -45,12 +45,15 @@ pub(crate) struct Way {
 
 impl Replica {
     /// The ways to a quorum that answers, nearest region first. None while this node may not vote, and none where more
-    /// than two regions are needed.
+    /// than two regions or two quorums are needed.
     pub(crate) fn ways(&self, now: Duration, shard: ShardId) -> Vec<Way> {
         let Some(held) = self.shards.get(&shard).filter(|_| self.may_delegate()) else {
             return Vec::new();
         };
-        let regions = held.voters.regions();
+        if held.voters().is_joint() || !held.voters().contains(self.me.node) {
+            return Vec::new();
+        }
+        let regions = held.voters().regions();
         let own = regions.get(&self.me.region);
         let beside = own.and_then(|nodes| self.nearest(now, nodes, majority(nodes.len()) - 1));
         let Some(beside) = beside.filter(|_| majority(regions.len()) == 2) else {
@@ -200,7 +203,7 @@ impl Replica {
         let Some(held) = self.shards.get(&group.vote.row.shard()) else {
             return;
         };
-        let voters = held.voters.clone();
+        let voters = held.voters().clone();
         let place = self.place(turn, &group.vote.row, group.ballot);
         let own = (self.me.node, promise_of(slot.clone(), record));
         let back = group.promises.by.clone();

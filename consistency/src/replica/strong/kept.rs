@@ -72,7 +72,7 @@ impl Replica {
         let Phase::Accept(proposal) = &group.phase else {
             return;
         };
-        let voters = self.shards.get(&row.shard()).map(|held| &held.voters);
+        let voters = self.shards.get(&row.shard()).map(|held| held.voters());
         let along: Option<&Along> = proposal.along.as_ref();
         let kept = along.zip(voters);
         if let Some(kept) = kept.and_then(|(next, voters)| next.keep(proposal.ballot, voters)) {

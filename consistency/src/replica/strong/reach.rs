@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::effect::Note;
 use crate::key::{NodeId, RegionId, Row, ShardId};
 use crate::limits::{ATTEMPT_MS_MIN, ATTEMPT_ROUND_TRIPS, DELEGATE_HEDGE_MS};
-use crate::quorum::majority_time;
+use crate::quorum::{is_majority, majority_time};
 use crate::request::{Reason, Refusal};
 
 use crate::replica::jobs::{Asker, JobId};
@@ -39,9 +39,7 @@ impl Replica {
             });
             node == self.me.node || up
         };
-        self.shards
-            .get(&shard)
-            .is_some_and(|held| held.voters.region_reached(self.me.region, takes))
+        is_majority(self.region_replicas(shard), takes)
     }
 
     /// Whether a quorum of a shard's voters answers and votes: enough to read what is logged here.
@@ -55,7 +53,7 @@ impl Replica {
         };
         self.shards
             .get(&shard)
-            .is_some_and(|held| held.voters.reached(votes))
+            .is_some_and(|held| held.voters().reached(votes))
     }
 
     /// The round trip to the nearest quorum of a shard; to the farthest region that answers where none does.
@@ -63,7 +61,7 @@ impl Replica {
         let Some(held) = self.shards.get(&shard) else {
             return Duration::ZERO;
         };
-        let regions = held.voters.regions();
+        let regions = held.voters().regions();
         let trips = self.round_trips(now, regions);
         let majority = majority_time(&trips, regions.len());
         majority.or(trips.last().copied()).unwrap_or(Duration::ZERO)
@@ -71,7 +69,7 @@ impl Replica {
 
     /// The round trip to the nearest majority of all regions; `None` while none answers.
     pub(crate) fn regions_round_trip(&self, now: Duration) -> Option<Duration> {
-        let regions = &self.topology.regions;
+        let regions = &self.established().regions;
         majority_time(&self.round_trips(now, regions), regions.len())
     }
 

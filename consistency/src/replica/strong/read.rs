@@ -117,7 +117,11 @@ impl Replica {
         vote: &Vote,
         mut answer: ReadAnswer,
     ) {
-        let Some(voters) = self.shards.get(&vote.row.shard()).map(|h| h.voters.clone()) else {
+        let Some(voters) = self
+            .shards
+            .get(&vote.row.shard())
+            .map(|h| h.voters().clone())
+        else {
             return;
         };
         let Some(read) = self.reads.get_mut(&vote.round) else {
@@ -152,7 +156,7 @@ impl Replica {
         let own = self.me.region;
         let held = self.shards.get(&read.row.shard());
         let near = held.is_some_and(|held| {
-            let voters = &held.voters;
+            let voters = held.voters();
             voters.reached(|node| votes.has(node) || voters.region_of(node) == Some(own))
         });
         read.round_trips += u8::from(!near);
@@ -170,7 +174,7 @@ impl Replica {
         }
         let vote = self.vote(&row, round);
         let held = self.shards.get(&row.shard());
-        let voters: Vec<NodeId> = held.map_or_else(Vec::new, |h| h.voters.nodes().collect());
+        let voters: Vec<NodeId> = held.map_or_else(Vec::new, |h| h.voters().nodes().collect());
         for node in voters.into_iter().filter(|node| !votes.has(*node)) {
             let message = Message::Accept {
                 vote: vote.clone(),
@@ -193,7 +197,7 @@ impl Replica {
         let Some(read) = self.reads.get_mut(&round) else {
             return;
         };
-        let Some(voters) = self.shards.get(&read.row.shard()).map(|h| &h.voters) else {
+        let Some(voters) = self.shards.get(&read.row.shard()).map(|h| h.voters()) else {
             return;
         };
         let Some(helped) = read.helped.as_mut().filter(|h| h.ballot == ballot) else {

@@ -106,7 +106,11 @@ impl Replica {
         let accepted = Accepted::from_record(value).map_err(|e| damaged(Family::Slot, &e))?;
         // A damaged row costs a refill, not the vote: it stays unsettled.
         let chosen = || self.record(turn, &row).ok().flatten().map(|it| it.chosen);
-        if accepted.value.state.is_some() && chosen().is_none_or(|it| it < accepted.ballot) {
+        let is_held = self.shards.contains_key(&row.shard());
+        if is_held
+            && accepted.value.state.is_some()
+            && chosen().is_none_or(|it| it < accepted.ballot)
+        {
             let known = self.unsettled.rows.entry(row);
             known.or_insert((accepted.ballot, turn.now.monotonic));
         }
@@ -125,7 +129,7 @@ impl Replica {
         // Rows whose quorum is gone must not take the places of those that can be settled.
         let mut reachable: BTreeMap<ShardId, bool> = BTreeMap::new();
         let mut may_settle = |shard: ShardId| {
-            let reached = || self.quorum_reachable(now, shard);
+            let reached = || self.serves(shard) && self.quorum_reachable(now, shard);
             *reachable.entry(shard).or_insert_with(reached)
         };
         let due: Vec<(Row, Ballot)> = self
@@ -157,8 +161,8 @@ impl Replica {
         }
     }
 
-    /// Tells the strong register of a deletion at level eventual, by proposing what the quorum knows of the row.
-    pub(crate) fn absorb_deletion(&mut self, turn: &mut Turn<'_>, row: Row) {
+    /// Proposes what the quorum knows of a row, under a fresh ballot.
+    pub(crate) fn propose_row(&mut self, turn: &mut Turn<'_>, row: Row) {
         let job = self.open_own_read(turn, &row);
         self.enqueue(turn, job, row);
     }

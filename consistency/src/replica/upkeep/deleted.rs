@@ -142,7 +142,7 @@ impl Replica {
         Ok((rows, looked?))
     }
 
-    /// Whether all replicas of a shard are there, so that something can be forgotten.
+    /// Whether all replicas of a shard are there and stay, so that something can be forgotten.
     fn may_collect(&self, turn: &Turn<'_>, shard: ShardId) -> bool {
         let Some(held) = self.shards.get(&shard) else {
             return false;
@@ -153,8 +153,9 @@ impl Replica {
             let peer = self.peers.get(&node);
             node == self.me.node || outdated(node) || peer.is_some_and(|it| it.is_voting(now))
         };
-        let enough = held.voters.reached(|node| !outdated(node));
-        held.snapshot.is_none() && enough && held.voters.nodes().all(votes)
+        let enough = held.holders().reached(|node| !outdated(node));
+        let is_whole = held.snapshot.is_none() && held.placement.stage().is_none();
+        is_whole && enough && held.holders().nodes().all(votes)
     }
 
     /// A shard holds a row that may hold nothing since this moment.
@@ -170,7 +171,7 @@ impl Replica {
         }
     }
 
-    fn forget_deleted(&mut self, shard: ShardId) {
+    pub(crate) fn forget_deleted(&mut self, shard: ShardId) {
         let held = self.shards.get_mut(&shard);
         if let Some(since) = held.and_then(|held| held.deleted.take()) {
             self.collection.search.deleted.remove(&(since, shard));
@@ -181,7 +182,7 @@ impl Replica {
     /// harm, but takes longer.
     fn leads(&self, turn: &Turn<'_>, shard: ShardId) -> bool {
         let nodes = self.shards.get(&shard).into_iter();
-        let nodes = nodes.flat_map(|held| held.voters.nodes());
+        let nodes = nodes.flat_map(|held| held.holders().nodes());
         let nodes: Vec<NodeId> = nodes.filter(|node| !self.is_outdated(*node)).collect();
         let turns = turn.now.wall_ms / COLLECT_TURN_MS + u64::from(shard.index);
         let next = nodes.get((turns % nodes.len().max(1) as u64) as usize);

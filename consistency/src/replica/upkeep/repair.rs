@@ -329,7 +329,7 @@ impl Replica {
     fn may_compare(&self, shards: &[ShardId]) -> bool {
         let whole = |shard: &ShardId| {
             let held = self.shards.get(shard);
-            held.is_some_and(|held| held.snapshot.is_none())
+            held.is_some_and(|held| held.snapshot.is_none() && held.placement.stage().is_none())
                 && !self.refilling().contains_key(shard)
         };
         self.standing != Standing::Lost && shards.iter().all(whole)

@@ -85,6 +85,13 @@ struct Round {
     until: Duration,
 }
 
+impl Collection {
+    /// Ends the collection that this replica leads: others have to agree now.
+    pub(crate) fn abandon(&mut self) {
+        self.round = None;
+    }
+}
+
 impl Round {
     fn learn_logged(&mut self, logged: &[(Origin, Seq)]) {
         for (origin, seq) in logged {
@@ -215,7 +222,7 @@ impl Replica {
 
     fn others_of(&self, shard: ShardId) -> BTreeSet<NodeId> {
         let held = self.shards.get(&shard).into_iter();
-        let nodes = held.flat_map(|held| held.voters.nodes());
+        let nodes = held.flat_map(|held| held.holders().nodes());
         let takes_part = |node: &NodeId| *node != self.me.node && !self.is_outdated(*node);
         nodes.filter(takes_part).collect()
     }
@@ -226,7 +233,7 @@ impl Replica {
     }
 
     /// How far every log of a shard is known here, committed or not.
-    fn logged_in(&self, shard: ShardId) -> Vec<(Origin, Seq)> {
+    pub(crate) fn logged_in(&self, shard: ShardId) -> Vec<(Origin, Seq)> {
         let held = self.shards.get(&shard).into_iter();
         let logs = held.flat_map(|held| &held.logs);
         logs.map(|(origin, log)| (*origin, log.logged)).collect()
@@ -242,7 +249,7 @@ impl Replica {
                 .is_ok_and(|it| it.is_none_or(retired));
             if !is_told && !self.coordinators.contains_key(&row) {
                 self.collection.search.helped = true;
-                self.absorb_deletion(turn, row);
+                self.propose_row(turn, row);
             }
         }
     }
@@ -402,7 +409,11 @@ impl Replica {
     /// Another replica leads a collection.
     pub(crate) fn on_collect(&mut self, turn: &mut Turn<'_>, from: NodeId, ask: Collect) {
         let held = self.shards.get(&ask.shard);
-        let takes_part = |held: &Shard| held.voters.contains(from) && held.snapshot.is_none();
+        let takes_part = |held: &Shard| {
+            held.holders().contains(from)
+                && held.snapshot.is_none()
+                && held.placement.stage().is_none()
+        };
         if self.standing != Standing::Voting || !held.is_some_and(takes_part) {
             return;
         }

@@ -47,8 +47,17 @@ impl World {
         self.processes[index].open.take()
     }
 
-    /// Watches the version that a weak read of one register showed.
+    /// Watches who decided a strong operation, and the version that a weak read of one register showed.
     pub(super) fn watch(&mut self, open: &Open, result: &Result<Reply, Refusal>) {
+        if let (Asked::One(request), Ok(reply)) = (&open.asked, result)
+            && let Some(row) = request
+                .command
+                .row()
+                .filter(|_| reply.level == Level::Strong)
+        {
+            self.invariants
+                .decided(&self.topology, row, &reply.receipt.replicas);
+        }
         if let (Asked::One(request), Ok(reply)) = (&open.asked, result)
             && let Command::Get(row) = &request.command
             && request.level != Level::Strong

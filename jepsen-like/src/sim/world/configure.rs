@@ -1,24 +1,69 @@
-//! Nodes compete for the next configuration, and add the keyspaces that their files lack.
+//! The topology of a run. Nodes compete for the next configuration, and add the keyspaces that their files lack.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use hansa_consistency::configuration::Proposal;
 use hansa_consistency::event::Event;
-use hansa_consistency::key::NodeId;
+use hansa_consistency::key::{ClusterId, NodeId, RegionId};
 use hansa_consistency::replica::Status;
-use hansa_consistency::topology::Topology;
+use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 
 use super::{Todo, World};
+use crate::sim::client::SHARDS;
+use crate::sim::profile::Profile;
+use crate::workload::keyspaces;
 
 /// For so long a node tries to have a proposal decided.
-const PROPOSED_FOR: Duration = Duration::from_secs(3);
+pub(super) const PROPOSED_FOR: Duration = Duration::from_secs(3);
+
+/// The cluster of a run, with all its keyspaces.
+pub(super) fn topology(profile: &Profile) -> Topology {
+    let regions: Vec<RegionId> = (0..profile.regions).map(RegionId).collect();
+    let nodes = |region: &RegionId| {
+        let first = u16::from(region.0) * profile.replicas;
+        (
+            *region,
+            (first..first + profile.replicas).map(NodeId).collect(),
+        )
+    };
+    let keyspace = |value_type| Keyspace {
+        value_type,
+        regions: regions.clone(),
+        replicas: profile.replicas,
+        shards: SHARDS,
+        mixing: Mixing::StrongWins,
+        ttl: None,
+    };
+    // Where nothing else is used than registers, counters and sets, nothing else is there: what a seed stands for does not
+    // depend on what further types there are.
+    let used = match profile.recipe.keyspaces().len() {
+        keyspaces::FIRST => &keyspaces::ALL[..keyspaces::FIRST],
+        _ => &keyspaces::ALL[..],
+    };
+    let mut keyspaces: Vec<Keyspace> = used.iter().map(|(.., holds)| keyspace(*holds)).collect();
+    if profile.idle_shards > 0 {
+        keyspaces.push(Keyspace {
+            shards: profile.idle_shards,
+            regions: regions.iter().copied().take(profile.idle_regions).collect(),
+            ..keyspace(ValueType::Register)
+        });
+    }
+    Topology {
+        cluster: ClusterId(4711),
+        regions: regions.iter().map(nodes).collect(),
+        system: None,
+        former: BTreeMap::new(),
+        keyspaces,
+    }
+}
 
 impl World {
     /// What the nodes start with.
     pub(super) fn topology_of_files(&self) -> Arc<Topology> {
         match self.profile.configure_us {
-            0 => self.topology.clone(),
+            0 => self.files.clone(),
             _ => self.with_keyspaces(1),
         }
     }
@@ -51,6 +96,7 @@ impl World {
             after: known.map_or(0, |it| it.version),
             topology: self.with_keyspaces(keyspaces + usize::from(adds)),
             description: self.now_us.to_string().into(),
+            given_up: BTreeSet::new(),
             deadline: node.now(self.now_us).monotonic + PROPOSED_FOR,
         };
         self.feed(node.id, Event::Propose(proposal));

@@ -8,6 +8,7 @@ use hansa_consistency::topology::ValueType;
 use super::{FINAL_PROCESS, World};
 use crate::history::{self, Datum, Op, Record, Status};
 use crate::sim::client;
+use crate::sim::node::Node;
 use crate::workload::keyspaces::holds;
 
 /// Whether a node does not vote again because others lost their data, too.
@@ -34,13 +35,16 @@ impl World {
         statuses.len() == self.nodes.len()
             && statuses.iter().all(quiet)
             && self.is_configured(&statuses)
+            && self.has_moved(&statuses)
             && self.topology.shards().all(|shard| {
-                let mut digests = self
+                let digest = |node: &Node| replica::digest(&node.disk, shard);
+                let (holders, others): (Vec<_>, Vec<_>) = self
                     .nodes
                     .values()
-                    .map(|node| replica::digest(&node.disk, shard));
+                    .partition(|it| self.is_to_hold(it.id, shard));
+                let mut digests = holders.into_iter().map(digest);
                 let first = digests.next();
-                digests.all(|digest| Some(&digest) == first.as_ref())
+                digests.all(|it| Some(it) == first) && others.iter().all(|it| digest(it) == Ok(0))
             })
     }
 
@@ -62,7 +66,11 @@ impl World {
             let Some(node) = self.nodes.get(id) else {
                 continue;
             };
-            for shard in self.topology.shards() {
+            let held = self
+                .topology
+                .shards()
+                .filter(|it| self.is_to_hold(*id, *it));
+            for shard in held.collect::<Vec<_>>() {
                 let digest = replica::digest(&node.disk, shard);
                 let mut record = Record::event(FINAL_PROCESS, Op::Digest, at);
                 record.node = Some(format!("n{}", id.0));

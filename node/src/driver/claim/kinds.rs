@@ -8,10 +8,12 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::configuration::Chain;
 use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
 use hansa_consistency::message::{
-    Append, Delegate, Delegated, Envelope, Handover, Heartbeat, Message, Readmit, Repair, Run,
-    Snapshot, Vote,
+    Append, Delegate, Delegated, Envelope, Handover, Heartbeat, Message, Page, Readmit, Repair,
+    Run, Snapshot, Transfer, Vote,
 };
-use hansa_consistency::register::{Combined, Errand, Executed, Promise, Promises, ReadAnswer};
+use hansa_consistency::register::{
+    Combined, Errand, Executed, Floor, Promise, Promises, ReadAnswer,
+};
 use hansa_consistency::request::{Command, Level, Reason, Refusal, Request};
 use hansa_consistency::roster::Decree;
 use hansa_consistency::session::Context;
@@ -61,7 +63,8 @@ fn heartbeat() -> Message {
         takes_more: true,
         clock_ms: None,
         agreed_ms: 0,
-        configuration: 0,
+        stage_done: 0,
+        store: 0,
     })
 }
 
@@ -144,6 +147,7 @@ fn relayed() -> Message {
         start: 1,
         incarnation: 1,
         store_sequence: 1,
+        configuration: 0,
         hlc: Hlc(1),
         also: Vec::new(),
         message: append(),
@@ -315,6 +319,15 @@ fn next_of_pages(message: &Message) -> Option<Message> {
             amount: 1,
         },
         Message::AskShare { .. } => Message::Chain(Chain::Accepted { ballot }),
+        Message::Chain(_) => Message::Transfer(Transfer::Page(Page {
+            shard: vote().row.shard(),
+            round: 1,
+            votes: Vec::new(),
+            next: None,
+            logs: Vec::new(),
+            floor: Floor::default(),
+            retired: Hlc::ZERO,
+        })),
         _ => return None,
     })
 }

@@ -26,6 +26,7 @@ pub(super) fn pair(near: bool) -> Config {
             cluster: ClusterId(1),
             regions: regions.into_iter().collect(),
             system: None,
+            former: Default::default(),
             keyspaces: vec![keyspace],
         }),
         ..one
@@ -39,6 +40,7 @@ fn from_peer(message: Message) -> Envelope {
         start: 1,
         incarnation: 3,
         store_sequence: 0,
+        configuration: 0,
         hlc: Hlc::from_ms(now().wall_ms),
         also: Vec::new(),
         message,

@@ -33,6 +33,7 @@ fn message(node: &Running, from: u16) -> Body {
         start: 1,
         incarnation: 1,
         store_sequence: 0,
+        configuration: 0,
         hlc: Hlc(1),
         also: Vec::new(),
         message: Message::StartAsk,

@@ -46,15 +46,20 @@ pub(super) fn row(bytes: Bytes) -> Read<Row> {
 
 /// A message as it goes over a link.
 pub fn envelope_to_wire(envelope: Envelope) -> v1::Envelope {
+    let mut message = body_to(envelope.message);
+    if let Some(Body::Heartbeat(heartbeat)) = &mut message {
+        heartbeat.configuration = envelope.configuration;
+    }
     v1::Envelope {
         cluster: envelope.cluster.0,
         from: u32::from(envelope.from.0),
         start: envelope.start,
         incarnation: envelope.incarnation,
         store_sequence: envelope.store_sequence,
+        configuration: envelope.configuration,
         hlc: envelope.hlc.0,
         also: envelope.also.into_iter().map(receiver_to).collect(),
-        message: body_to(envelope.message),
+        message,
     }
 }
 
@@ -63,12 +68,17 @@ pub fn envelope_to_wire(envelope: Envelope) -> v1::Envelope {
 /// # Errors
 /// [`WireError`] when it is none.
 pub fn envelope_from_wire(envelope: v1::Envelope) -> Result<Envelope, WireError> {
+    let configuration = match &envelope.message {
+        Some(Body::Heartbeat(heartbeat)) => envelope.configuration.max(heartbeat.configuration),
+        _ => envelope.configuration,
+    };
     Ok(Envelope {
         cluster: ClusterId(envelope.cluster),
         from: node(envelope.from)?,
         start: envelope.start,
         incarnation: envelope.incarnation,
         store_sequence: envelope.store_sequence,
+        configuration,
         hlc: Hlc(envelope.hlc),
         also: envelope
             .also
@@ -126,6 +136,9 @@ fn body_to(message: Message) -> Option<Body> {
         Message::AskShare { row, amount } => Body::AskShare(v1::PeerAskShare {
             row: row.as_bytes().clone(),
             amount,
+        }),
+        Message::Transfer(word) => Body::Transfer(v1::PeerTransfer {
+            word: word.to_record(),
         }),
         Message::Chain(word) => Body::Chain(v1::PeerChain {
             word: word.to_record(),
@@ -344,6 +357,7 @@ fn body_from(body: Body) -> Read<Message> {
             row: row(body.row)?,
             amount: body.amount,
         },
+        Body::Transfer(body) => Message::Transfer(stored(&body.word, "word")?),
         Body::Chain(body) => Message::Chain(stored(&body.word, "word")?),
         Body::Roster(body) => Message::Roster(stored(&body.decree, "decree")?),
         Body::Collect(body) => Message::Collect(stored(&body.step, "step")?),

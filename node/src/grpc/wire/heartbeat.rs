@@ -40,7 +40,9 @@ pub(super) fn heartbeat_to(heartbeat: Heartbeat) -> v1::PeerHeartbeat {
         takes_more: heartbeat.takes_more,
         clock_ms: heartbeat.clock_ms,
         agreed_ms: heartbeat.agreed_ms,
-        configuration: heartbeat.configuration,
+        configuration: 0,
+        stage_done: heartbeat.stage_done,
+        store: heartbeat.store,
     }
 }
 
@@ -83,6 +85,7 @@ pub(super) fn heartbeat_from(body: v1::PeerHeartbeat) -> Read<Heartbeat> {
         takes_more: body.takes_more,
         clock_ms: body.clock_ms,
         agreed_ms: body.agreed_ms,
-        configuration: body.configuration,
+        stage_done: body.stage_done,
+        store: body.store,
     })
 }

@@ -7,8 +7,9 @@ use hansa_consistency::configuration::Chain;
 use hansa_consistency::eviction::{Eviction, Renewed};
 use hansa_consistency::key::{ClusterId, RegionId, ShardId};
 use hansa_consistency::message::{
-    Append, Delegate, Delegated, Echo, End, Envelope, Handover, HandoverRest, Heartbeat, Message,
-    Place, Prefix, Readmit, Receiver, Repair, Run, Snapshot, Statement, Vote, secret,
+    Append, Delegate, Delegated, Echo, End, Envelope, Fetch, Handover, HandoverRest, Heartbeat,
+    Message, Place, Prefix, Readmit, Receiver, Repair, Run, Snapshot, Statement, Transfer, Vote,
+    Votes, secret,
 };
 use hansa_consistency::register::proposer::Eventual;
 use hansa_consistency::register::{
@@ -262,10 +263,11 @@ fn number(message: &Message) -> usize {
         Message::Repair(_) => 32,
         Message::AskShare { .. } => 33,
         Message::Chain(_) => 34,
+        Message::Transfer(_) => 35,
     }
 }
 
-const KINDS: usize = 35;
+const KINDS: usize = 36;
 
 fn collect_messages() -> [Message; 2] {
     let (shard, origin) = (shard(), origin());
@@ -372,6 +374,15 @@ fn log_messages() -> Vec<Message> {
             continuation: 4,
         },
         Message::Chain(Chain::Accepted { ballot: ballot(2) }),
+        Message::Transfer(Transfer::Fetch(Fetch {
+            shard: ShardId {
+                keyspace: KeyspaceId(1),
+                index: 2,
+            },
+            round: 3,
+            votes: Votes::Values,
+            after: "row".into(),
+        })),
         Message::ExchangeRequest {
             digests: vec![0, u64::MAX],
         },
@@ -652,7 +663,8 @@ fn messages() -> Vec<Message> {
         takes_more: true,
         clock_ms: Some(1_700_000_000_000),
         agreed_ms: 1_699_999_999_950,
-        configuration: 3,
+        stage_done: 3,
+        store: 3,
     };
     let quiet = Heartbeat {
         echo: None,
@@ -709,6 +721,7 @@ fn envelope(message: Message) -> Envelope {
         start: 2,
         incarnation: 3,
         store_sequence: 4,
+        configuration: 0,
         hlc: Hlc(5),
         also: receivers.into(),
         message,
@@ -901,7 +914,7 @@ fn tokens_that_can_not_be_used_are_refused_by_kind() {
     assert_eq!(options.context.get(RegionId(2)), Hlc::from_ms(999_000));
 
     let mut newer = good.to_vec();
-    newer[0] += 1;
+    newer[0] = 3;
     let early = Hlc::from_ms(1);
     let cases = [
         (good.slice(1..), "SESSION_TOKEN_MALFORMED"),

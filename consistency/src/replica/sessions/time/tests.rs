@@ -26,6 +26,7 @@ impl Clocks {
             cluster: ClusterId(1),
             regions: regions.collect(),
             system: None,
+            former: Default::default(),
             keyspaces: Vec::new(),
         });
         let now = at(Duration::ZERO, WALL_MS as i64);

@@ -81,7 +81,8 @@ impl Replica {
         let Some(held) = self.shards.get(&shard) else {
             return;
         };
-        if self.standing == Standing::Lost || self.refilling().contains_key(&shard) {
+        let lacks = self.refilling().contains_key(&shard) || self.is_learner(shard);
+        if self.standing == Standing::Lost || lacks {
             return;
         }
         let ends = held.applied_ends();

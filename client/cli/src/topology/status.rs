@@ -1,0 +1,72 @@
+//! `hansa topology status`: how far a change that moves data has come, and what it waits for.
+
+use hansa_client::admin::TopologyMove;
+use serde_json::json;
+
+use super::{Running, Shown, lines};
+use crate::exit::{Code, Failure};
+
+pub(super) fn status(running: &Running) -> Result<Shown, Failure> {
+    let (_, newest) = running.newest()?;
+    let epoch = newest.described.topology.epoch;
+    let Some(moving) = &newest.moving else {
+        let json =
+            json!({"epoch": epoch, "stage": null, "waits_for": {}, "leaving": [], "given_up": []});
+        return Ok((
+            json,
+            format!("epoch {epoch}: no data is moving\n{}", running.gaps("")),
+            Code::Ok,
+        ));
+    };
+    let waits_for = moving
+        .awaited
+        .iter()
+        .map(|node| (node.clone(), why(running, node)));
+    let waits_for: std::collections::BTreeMap<String, String> = waits_for.collect();
+    let leaving = moving
+        .leaving
+        .iter()
+        .map(|node| match moving.given_up.contains(node) {
+            true => format!("given up: {node}"),
+            false => format!("leaving, to be kept running until the end: {node}"),
+        });
+    let text = format!(
+        "epoch {epoch}: {}\n{}{}",
+        stage(moving),
+        lines(
+            waits_for
+                .iter()
+                .map(|(node, why)| format!("waits for {node}: {why}"))
+        ),
+        lines(leaving)
+    );
+    let json = json!({"epoch": epoch, "stage": moving.stage, "waits_for": waits_for, "leaving": moving.leaving, "given_up": moving.given_up});
+    Ok((json, text, Code::Ok))
+}
+
+/// The stage of a move, and what happens in it.
+pub(super) fn stage(moving: &TopologyMove) -> String {
+    let (number, what) = match &*moving.stage {
+        "learning" => (1, "new replicas copy rows"),
+        "joint" => (2, "new replicas take over votes"),
+        _ => (
+            3,
+            "new replicas serve, and fetch the last writes of the old ones",
+        ),
+    };
+    format!("stage {number} of 3, {}: {what}", moving.stage)
+}
+
+/// Why a node has not done the stage, as far as it tells.
+fn why(running: &Running, node: &str) -> String {
+    match running.by_node.get(node).map(|its| its.moving.as_ref()) {
+        Some(Some(its)) if its.shards_left > 0 => {
+            format!("{} shards are not complete there", its.shards_left)
+        }
+        Some(Some(_)) => {
+            "the others have not heard that it is done, or it does not vote yet".to_owned()
+        }
+        Some(None) => "it has not heard of the change".to_owned(),
+        None => "it does not answer here: see that it runs, and reaches the others".to_owned(),
+    }
+}

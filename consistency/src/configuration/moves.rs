@@ -1,0 +1,267 @@
+//! How shards get from the replicas of one topology to those of the next: what the configuration says of that.
+//!
+//! All shards of a change pass three [`Stage`]s together. A stage ends when every node has done what it asks, so no node that counts is
+//! ever more than one stage behind. One change moves data at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::{deciders, may_follow};
+use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
+use crate::key::{KeyspaceId, NodeId, RegionId};
+use crate::quorum::{Voters, is_majority};
+use crate::topology::{Keyspace, Topology};
+
+/// How far a move has come.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Stage {
+    /// New replicas copy rows and logs. Nobody counts on them.
+    Learning,
+    /// A strong operation needs a quorum of the old replicas and one of the new, which take over the votes of the old.
+    Joint,
+    /// The new replicas vote and serve. They fetch what the old ones wrote last.
+    Moved,
+}
+
+impl Stage {
+    const ALL: [Stage; 3] = [Stage::Learning, Stage::Joint, Stage::Moved];
+
+    /// The word used in status, metrics and docs.
+    pub fn name(self) -> &'static str {
+        match self {
+            Stage::Learning => "learning",
+            Stage::Joint => "joint",
+            Stage::Moved => "moved",
+        }
+    }
+}
+
+/// A move that is under way. It leads to the topology of its configuration.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Move {
+    /// The topology before, without its former nodes.
+    pub from: Arc<Topology>,
+    /// The version that began it.
+    pub begun: u64,
+    /// How far it has come.
+    pub stage: Stage,
+    /// Nodes that leave and are not waited for. Nothing is taken from them any more.
+    pub given_up: BTreeSet<NodeId>,
+}
+
+impl Move {
+    /// Nodes that were given up would miss a stage that all have done, and take themselves for lost.
+    fn may_go_back(&self) -> bool {
+        self.stage == Stage::Learning || (self.stage == Stage::Joint && self.given_up.is_empty())
+    }
+}
+
+/// What a configuration says of moves; the default before the first one.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Moves {
+    /// The one that is under way.
+    pub under_way: Option<Move>,
+    /// The version since which the roles of all replicas are as they are. It names the stage.
+    pub since: u64,
+    /// The newest stage that every node has done.
+    pub done: u64,
+    /// The version in which a node of each region was given up last.
+    pub losses: BTreeMap<RegionId, u64>,
+}
+
+/// Why one topology can not follow another. Nothing was changed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MoveRefused {
+    /// It numbers things otherwise, or a keyspace has another type or other shards.
+    Unrelated,
+    /// Another move is under way.
+    UnderWay,
+    /// The new replicas serve already, or a stage was done without nodes that were given up.
+    TooLateToGoBack,
+    /// It adds keyspaces and moves data.
+    AddsKeyspaces,
+    /// Several replicas of a shard in this region would be other ones, or be more or fewer.
+    SeveralReplicas(KeyspaceId, RegionId),
+    /// This node is given up and does not leave.
+    Stays(NodeId),
+    /// Those that are given up may be the only ones to know something that was decided, or are needed to decide the next version.
+    NoQuorumLeft,
+    /// Those that are left of the replicas in a region could not commit what they have begun.
+    MinorityLeft,
+}
+
+/// Whether both have the same nodes, and the keyspaces that both have lie on the same.
+pub fn same_places(one: &Topology, other: &Topology) -> bool {
+    let same =
+        |(a, b): (&Keyspace, &Keyspace)| (&a.regions, a.replicas) == (&b.regions, b.replicas);
+    one.regions == other.regions && one.keyspaces.iter().zip(&other.keyspaces).all(same)
+}
+
+impl Moves {
+    /// What `version` says of moves, if it has the topology `next` after `before`, and gives these nodes up. The places from which a
+    /// move began take it back.
+    ///
+    /// # Errors
+    /// [`MoveRefused`] when there can be no such version.
+    pub fn followed_by(
+        &self,
+        (before, next): (&Topology, &Topology),
+        given_up: &BTreeSet<NodeId>,
+        version: u64,
+    ) -> Result<Moves, MoveRefused> {
+        if !may_follow(before, next) {
+            return Err(MoveRefused::Unrelated);
+        }
+        let mut moves = self.clone();
+        let adds = next.keyspaces.len() > before.keyspaces.len();
+        match (&self.under_way, same_places(before, next)) {
+            (Some(_), _) if adds => return Err(MoveRefused::UnderWay),
+            (_, true) => {}
+            (None, false) if adds => return Err(MoveRefused::AddsKeyspaces),
+            (None, false) => {
+                may_move(before, next)?;
+                moves.since = version;
+                moves.under_way = Some(Move {
+                    from: Arc::new(Topology {
+                        former: BTreeMap::new(),
+                        ..before.clone()
+                    }),
+                    begun: version,
+                    stage: Stage::Learning,
+                    given_up: BTreeSet::new(),
+                });
+            }
+            (Some(it), false) if !same_places(&it.from, next) => return Err(MoveRefused::UnderWay),
+            (Some(it), false) if !it.may_go_back() => {
+                return Err(MoveRefused::TooLateToGoBack);
+            }
+            (Some(_), false) => (moves.under_way, moves.since) = (None, version),
+        }
+        moves.give_up(next, given_up, version)?;
+        Ok(moves)
+    }
+
+    fn give_up(
+        &mut self,
+        next: &Topology,
+        nodes: &BTreeSet<NodeId>,
+        version: u64,
+    ) -> Result<(), MoveRefused> {
+        if let Some(node) = nodes.iter().find(|node| next.has(**node)) {
+            return Err(MoveRefused::Stays(*node));
+        }
+        let Some(under_way) = &mut self.under_way else {
+            return Ok(());
+        };
+        let from = under_way.from.clone();
+        for node in nodes.iter().filter(|node| from.has(**node)) {
+            if under_way.given_up.insert(*node) {
+                // What was done under the stage so far may have counted on it.
+                self.since = version;
+                let region = from.region_of(*node);
+                self.losses.extend(region.map(|it| (it, version)));
+            }
+        }
+        let stays = |node| !under_way.given_up.contains(&node);
+        let is_stuck =
+            |nodes: &Vec<NodeId>| nodes.iter().any(|it| stays(*it)) && !is_majority(nodes, stays);
+        if !nodes.is_empty()
+            && from
+                .shards()
+                .any(|it| from.replicas(it).values().any(is_stuck))
+        {
+            return Err(MoveRefused::MinorityLeft);
+        }
+        let has_quorum = |shard| Voters::new(from.replicas(shard)).reached(stays);
+        let is_known = || under_way.stage == Stage::Moved || from.shards().all(has_quorum);
+        // The deciders from before also decide the end of the move.
+        match nodes.is_empty() || (deciders(&from).reached(stays) && is_known()) {
+            true => Ok(()),
+            false => Err(MoveRefused::NoQuorumLeft),
+        }
+    }
+
+    /// What `version` says when every node has done the present stage.
+    #[must_use]
+    pub fn next_stage(&self, version: u64) -> Moves {
+        let next = |it: &Move| {
+            let stage = *Stage::ALL.get(it.stage as usize + 1)?;
+            Some(Move {
+                stage,
+                ..it.clone()
+            })
+        };
+        Moves {
+            under_way: self.under_way.as_ref().and_then(next),
+            since: version,
+            done: self.since,
+            losses: self.losses.clone(),
+        }
+    }
+
+    /// Whether the move under way does without a node.
+    pub fn gives_up(&self, node: NodeId) -> bool {
+        let under_way = self.under_way.as_ref();
+        under_way.is_some_and(|it| it.given_up.contains(&node))
+    }
+}
+
+/// Several replicas of a region keep a roster of who may write, and that knows one fixed set of nodes. So they come and go together.
+fn may_move(before: &Topology, next: &Topology) -> Result<(), MoveRefused> {
+    if next.nodes().any(|node| before.former.contains_key(&node)) {
+        return Err(MoveRefused::Unrelated);
+    }
+    let keyspaces = before.keyspaces.iter().zip(&next.keyspaces);
+    for (id, (old, new)) in (0..).map(KeyspaceId).zip(keyspaces) {
+        for region in old.regions.iter().filter(|it| new.regions.contains(it)) {
+            let [old, new] = [(before, old), (next, new)].map(|(topology, keyspace)| {
+                let nodes = topology.regions.get(region).map_or(&[][..], |it| it);
+                (nodes.len().min(keyspace.replicas.into()), nodes)
+            });
+            if old != new && old.0.max(new.0) > 1 {
+                return Err(MoveRefused::SeveralReplicas(id, *region));
+            }
+        }
+    }
+    Ok(())
+}
+
+impl Encode for Move {
+    fn encode(&self, out: &mut Encoder) {
+        out.put(self.from.as_ref());
+        out.number(self.begun);
+        out.u8(self.stage as u8);
+        out.list(self.given_up.iter().map(|node| u64::from(node.0)));
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Move> {
+        let (from, begun) = (Arc::new(input.get()?), input.number("version")?);
+        let what = "stage of a move";
+        let stage = Stage::ALL.get(usize::from(input.u8(what)?));
+        let given_up = super::numbers(input.list("nodes")?, "node")?;
+        Ok(Move {
+            from,
+            begun,
+            stage: *stage.ok_or(DecodeError::Malformed { what })?,
+            given_up: given_up.into_iter().map(NodeId).collect(),
+        })
+    }
+}
+
+impl Encode for Moves {
+    fn encode(&self, out: &mut Encoder) {
+        out.option(self.under_way.as_ref());
+        out.number(self.since);
+        out.number(self.done);
+        let losses = self.losses.iter();
+        out.list(losses.map(|(region, version)| (u64::from(region.0), *version)));
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Moves> {
+        let region = |number| u8::try_from(number).ok().map(RegionId);
+        Ok(Moves {
+            under_way: input.option()?,
+            since: input.number("version")?,
+            done: input.number("version")?,
+            losses: BTreeMap::from_iter(input.map("losses", region)?),
+        })
+    }
+}

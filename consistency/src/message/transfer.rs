@@ -1,0 +1,147 @@
+//! What the replicas of a moving shard ask each other: see `replica/membership/transfer.rs`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::clock::Hlc;
+use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
+use crate::key::{Row, ShardId};
+use crate::register::{Floor, StrongValue};
+use crate::version::{Ballot, Origin, Seq};
+
+/// What is asked of a shard's votes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Votes {
+    /// Nothing.
+    None,
+    /// The ballots under which values were accepted.
+    Ballots,
+    /// Those, and the values.
+    Values,
+}
+
+/// A question.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Fetch {
+    /// About which shard.
+    pub shard: ShardId,
+    /// The asker's number for it.
+    pub round: u64,
+    /// Which votes are wanted.
+    pub votes: Votes,
+    /// Those behind this storage key.
+    pub after: Bytes,
+}
+
+/// What a replica has accepted of a row.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Voted {
+    /// Which row.
+    pub row: Row,
+    /// Under which ballot.
+    pub ballot: Ballot,
+    /// The value, if that was asked for.
+    pub value: Option<Arc<StrongValue>>,
+}
+
+/// An answer.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Page {
+    /// About which shard.
+    pub shard: ShardId,
+    /// To which question.
+    pub round: u64,
+    /// In order of rows.
+    pub votes: Vec<Voted>,
+    /// Behind which storage key there are more; `None` on the last page.
+    pub next: Option<Bytes>,
+    /// How far the sender holds every log.
+    pub logs: Vec<(Origin, Seq)>,
+    /// What stands in for the slots that it has dropped.
+    pub floor: Floor,
+    /// Up to when it has retired deleted rows.
+    pub retired: Hlc,
+}
+
+/// A word of a transfer.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Transfer {
+    /// What do you hold?
+    Fetch(Fetch),
+    /// This.
+    Page(Page),
+}
+
+impl Transfer {
+    /// Which shard it is about.
+    pub fn shard(&self) -> ShardId {
+        match self {
+            Transfer::Fetch(it) => it.shard,
+            Transfer::Page(it) => it.shard,
+        }
+    }
+}
+
+impl Encode for Voted {
+    fn encode(&self, out: &mut Encoder) {
+        out.put(&self.row);
+        out.put(&self.ballot);
+        out.option(self.value.as_deref());
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Voted> {
+        Ok(Voted {
+            row: input.get()?,
+            ballot: input.get()?,
+            value: input.option()?.map(Arc::new),
+        })
+    }
+}
+
+impl Encode for Transfer {
+    fn encode(&self, out: &mut Encoder) {
+        out.put(&self.shard());
+        match self {
+            Transfer::Fetch(it) => {
+                out.number(it.round);
+                out.u8(it.votes as u8);
+                out.bytes(&it.after);
+            }
+            Transfer::Page(it) => {
+                out.number(it.round);
+                out.u8(PAGE);
+                out.list(it.votes.iter().cloned());
+                out.option(it.next.as_ref());
+                out.list(it.logs.iter().copied());
+                out.put(&it.floor);
+                out.put(&it.retired);
+            }
+        }
+    }
+
+    fn decode(input: &mut Decoder) -> Decoded<Transfer> {
+        let what = "word of a transfer";
+        let (shard, round, kind) = (input.get()?, input.number("round")?, input.u8(what)?);
+        if kind == PAGE {
+            return Ok(Transfer::Page(Page {
+                shard,
+                round,
+                votes: input.list("votes")?,
+                next: input.option()?,
+                logs: input.list("logs")?,
+                floor: input.get()?,
+                retired: input.get()?,
+            }));
+        }
+        let votes = [Votes::None, Votes::Ballots, Votes::Values].get(usize::from(kind));
+        Ok(Transfer::Fetch(Fetch {
+            shard,
+            round,
+            votes: *votes.ok_or(DecodeError::Malformed { what })?,
+            after: input.bytes("row")?,
+        }))
+    }
+}
+
+/// Stands where a question says which votes it wants.
+const PAGE: u8 = 0x80;

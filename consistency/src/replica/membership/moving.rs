@@ -1,0 +1,437 @@
+//! A node's part in a move: which shards it holds in which role, what it reports, and how it gets rid of shards that it holds no more.
+//!
+//! A node writes down that it has done a stage, and says so in its heartbeats. Who hears that of all proposes the next one (`chain`).
+//! So a store that learns of a stage done by all, and has not done it, is not the one that did: it has lost data.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::configuration::{Configuration, Moves, Placement, Stage};
+use crate::key::{NodeId, RegionId, ShardId};
+use crate::layout;
+use crate::limits::{DELETED_AT_ONCE, MOVE_STEP_MS};
+use crate::port::{Damaged, Family, Reader};
+use crate::replica::membership::snapshot::range_behind;
+use crate::replica::membership::start::{read_meta, read_named};
+use crate::replica::membership::transfer::Transfers;
+use crate::replica::peer::Peer;
+use crate::replica::shard::Shard;
+use crate::replica::turn::Turn;
+use crate::replica::{Replica, Standing, Timer};
+use crate::rules::Mutant;
+use crate::topology::Topology;
+
+/// The families in which a shard has records, in the order in which they are deleted.
+const FAMILIES: [Family; 3] = [Family::Data, Family::Slot, Family::Log];
+
+/// What this node has done of moves.
+#[derive(Debug, Default)]
+pub(crate) struct Moving {
+    /// The newest stage that this store has done.
+    done: u64,
+    /// Shards whose records are being deleted, each with the family and the key that this has come to. None is held before that ends.
+    leaving: BTreeMap<ShardId, (usize, Bytes)>,
+    /// When the timer is set for.
+    due: Duration,
+}
+
+/// How a move is doing, as one node sees it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct MoveStatus {
+    /// The nodes that were not heard to have done the present stage.
+    pub awaited: Vec<NodeId>,
+    /// Shards of which this node still has to get something in it.
+    pub shards_left: usize,
+    /// Shards that it holds no more, and whose records it is deleting.
+    pub shards_deleting: usize,
+    /// Whether it is no node of the cluster any more, or was given up.
+    pub is_removed: bool,
+}
+
+impl Moving {
+    pub(crate) fn load(reader: &dyn Reader) -> Result<Moving, Damaged> {
+        let mut moving = Moving {
+            done: read_meta(reader, layout::STAGE)?.unwrap_or(0),
+            ..Moving::default()
+        };
+        read_named::<u64>(reader, layout::LEAVING, |key, _| {
+            let shard = layout::leaving_of(key);
+            moving
+                .leaving
+                .extend(shard.map(|it| (it, (0, Bytes::new()))));
+        })?;
+        Ok(moving)
+    }
+
+    /// The newest stage that this store has done.
+    pub(crate) fn done(&self) -> u64 {
+        self.done
+    }
+
+    /// Whether the records of a shard are being deleted.
+    pub(crate) fn is_deleting(&self, shard: ShardId) -> bool {
+        self.leaving.contains_key(&shard)
+    }
+
+    fn keep_done(&mut self, turn: &mut Turn<'_>, stage: u64) {
+        if std::mem::replace(&mut self.done, stage) != stage {
+            turn.store(Family::Meta, layout::STAGE.into(), &stage);
+        }
+    }
+}
+
+/// What a configuration says of moves, or the lack of one.
+pub(crate) fn moves_of(configuration: Option<&Arc<Configuration>>) -> &Moves {
+    static NONE: Moves = Moves {
+        under_way: None,
+        since: 0,
+        done: 0,
+        losses: BTreeMap::new(),
+    };
+    configuration.map_or(&NONE, |it| &it.moves)
+}
+
+/// The topology whose nodes decide versions and agree on the time: new ones do when the move has ended.
+pub(crate) fn established<'a>(
+    topology: &'a Topology,
+    configuration: Option<&'a Arc<Configuration>>,
+) -> &'a Topology {
+    let under_way = moves_of(configuration).under_way.as_ref();
+    under_way.map_or(topology, |it| &it.from)
+}
+
+/// The nodes that take part: those of a topology, and those that are leaving for it.
+fn members(topology: &Topology, moves: &Moves) -> BTreeSet<NodeId> {
+    let leaving = moves.under_way.iter().flat_map(|it| it.from.nodes());
+    topology.nodes().chain(leaving).collect()
+}
+
+/// The peers of a node, with their regions; none for one that takes no part.
+pub(crate) fn peers_of(
+    me: NodeId,
+    topology: &Topology,
+    moves: &Moves,
+) -> BTreeMap<NodeId, RegionId> {
+    let mut members = members(topology, moves);
+    let takes_part = members.remove(&me);
+    let others = members.into_iter().filter(|_| takes_part);
+    others
+        .filter_map(|it| Some((it, topology.region_of(it)?)))
+        .collect()
+}
+
+/// The shards that a node is to hold. Those with the same replicas share their placement.
+pub(crate) fn placed_at(
+    me: NodeId,
+    topology: &Topology,
+    moves: &Moves,
+) -> BTreeMap<ShardId, Arc<Placement>> {
+    let (mut known, mut placed) = (BTreeSet::<Arc<Placement>>::new(), BTreeMap::new());
+    for shard in topology.shards() {
+        let placement = Placement::of(topology, moves.under_way.as_ref(), shard);
+        if placement.holders().contains(me) {
+            let shared = known.get(&placement).cloned();
+            let shared = shared.unwrap_or_else(|| Arc::new(placement));
+            known.insert(shared.clone());
+            placed.insert(shard, shared);
+        }
+    }
+    placed
+}
+
+/// Who has which role.
+impl Replica {
+    pub(crate) fn moves(&self) -> &Moves {
+        moves_of(self.configuration.as_ref())
+    }
+
+    /// How far the move under way has come.
+    pub(crate) fn stage(&self) -> Option<Stage> {
+        self.moves().under_way.as_ref().map(|it| it.stage)
+    }
+
+    /// See [`established`].
+    pub(crate) fn established(&self) -> &Topology {
+        established(&self.topology, self.configuration.as_ref())
+    }
+
+    /// The replicas of a shard, held here or not.
+    pub(crate) fn placement_of(&self, shard: ShardId) -> Placement {
+        Placement::of(&self.topology, self.moves().under_way.as_ref(), shard)
+    }
+
+    /// Whether this node reads and writes a shard for clients.
+    pub(crate) fn serves(&self, shard: ShardId) -> bool {
+        let serves = |it: &Placement| it.stage().is_none() || it.servers().contains(self.me.node);
+        self.shards
+            .get(&shard)
+            .is_some_and(|held| serves(&held.placement))
+            && !self.moves().gives_up(self.me.node)
+    }
+
+    /// Whether a shard is new here, and may lack anything.
+    pub(crate) fn is_learner(&self, shard: ShardId) -> bool {
+        let held = self.shards.get(&shard);
+        held.is_some_and(|held| held.placement.is_learner(self.me.node))
+    }
+
+    /// Whether this node is none of the cluster any more, or was given up.
+    pub(crate) fn is_removed(&self) -> bool {
+        let me = self.me.node;
+        !(self.topology.has(me) || self.established().has(me)) || self.moves().gives_up(me)
+    }
+
+    /// The nodes that were not heard to have done the present stage.
+    pub(crate) fn awaited(&self) -> Vec<NodeId> {
+        let moves = self.moves();
+        let done = |node: &NodeId| match self.peers.get(node) {
+            Some(peer) => peer.stage_done,
+            None => self.moving.done,
+        };
+        let members = moves
+            .under_way
+            .iter()
+            .flat_map(|_| members(&self.topology, moves));
+        members
+            .filter(|it| done(it) < moves.since && !moves.gives_up(*it))
+            .collect()
+    }
+
+    pub(crate) fn move_status(&self) -> MoveStatus {
+        MoveStatus {
+            awaited: self.awaited(),
+            shards_left: self.transfers.shards_left(),
+            shards_deleting: self.moving.leaving.len(),
+            is_removed: self.is_removed(),
+        }
+    }
+}
+
+/// Roles change.
+impl Replica {
+    /// The configuration has other moves than `before`.
+    pub(crate) fn follow_moves(&mut self, turn: &mut Turn<'_>, before: &Moves) {
+        let begun = |moves: &Moves| moves.under_way.as_ref().map(|it| it.begun);
+        if begun(before) != begun(self.moves()) {
+            // That move was taken back. Deletions may have been forgotten since without this node, should it hold them again.
+            let learned = self
+                .shards
+                .keys()
+                .copied()
+                .filter(|it| self.is_learner(*it));
+            for shard in learned.collect::<Vec<_>>() {
+                self.release_shard(turn, shard);
+            }
+        }
+        self.meet_peers();
+        let clocks = established(&self.topology, self.configuration.as_ref());
+        self.time.go_by_regions(clocks);
+        self.place_shards(turn);
+        let is_new = !self.established().has(self.me.node) && self.stage() == Some(Stage::Learning);
+        let skipped = self.moves().done > before.done.max(self.moving.done);
+        if skipped && !is_new && !self.is_removed() && !self.rules.broken(Mutant::StageSkipped) {
+            self.lose_data(turn);
+        }
+        self.settle_standing(turn);
+        self.readmission = None;
+        self.collection.abandon();
+        self.restart_strong(turn);
+        self.wake_all_sessions(turn);
+        self.begin_stage(turn);
+    }
+
+    fn meet_peers(&mut self) {
+        let peers = peers_of(self.me.node, &self.topology, self.moves());
+        self.peers.retain(|node, _| peers.contains_key(node));
+        for (node, region) in peers {
+            self.peers
+                .entry(node)
+                .or_insert_with(|| Peer::new(region, Vec::new()));
+        }
+    }
+
+    /// Holds the shards that the configuration says, in the roles that it says.
+    pub(crate) fn place_shards(&mut self, turn: &mut Turn<'_>) {
+        let placed = placed_at(self.me.node, &self.topology, self.moves());
+        let left = self
+            .shards
+            .keys()
+            .copied()
+            .filter(|it| !placed.contains_key(it));
+        for shard in left.collect::<Vec<_>>() {
+            self.release_shard(turn, shard);
+        }
+        let (mut changed, mut added) = (Vec::new(), Vec::new());
+        for (shard, placement) in placed {
+            let placement = self.as_ruled(placement);
+            match self.shards.get_mut(&shard) {
+                Some(held) if held.placement == placement => continue,
+                Some(held) => held.place(placement),
+                None if self.moving.is_deleting(shard) => continue,
+                None => {
+                    self.shards.insert(shard, Shard::new(placement));
+                    added.push(shard);
+                }
+            }
+            changed.push(shard);
+        }
+        for (node, peer) in &mut self.peers {
+            let shared = self
+                .shards
+                .iter()
+                .filter(|(_, held)| held.holders().contains(*node));
+            peer.share(shared.map(|(shard, _)| *shard).collect());
+        }
+        self.count_anew(&changed);
+        // Who holds none of these may be the only one to know a roster that others need now.
+        self.tell_rosters_again();
+        self.keep_rosters_of(turn, &changed);
+        if self.refill_also(&added) && !added.is_empty() {
+            // Its lost store may have voted in them.
+            self.readmission = None;
+        }
+    }
+
+    /// The placement as it is, unless a mutant does without one of two quorums.
+    fn as_ruled(&self, placement: Arc<Placement>) -> Arc<Placement> {
+        match [Mutant::OnlyOld, Mutant::OnlyNew].map(|it| self.rules.broken(it)) {
+            [false, false] => placement,
+            [only_old, _] => Arc::new(placement.with_one_quorum(only_old)),
+        }
+    }
+
+    /// Holds a shard no more. A node that has left the cluster keeps the records: an operator may want what only it had.
+    fn release_shard(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+        self.forget_deleted(shard);
+        for origin in self.origins.clone() {
+            self.take_uncommitted(shard, origin, u64::MAX);
+        }
+        let Some(held) = self.shards.remove(&shard) else {
+            return;
+        };
+        self.unsettled.forget(shard);
+        if let Some(refill) = &mut self.refill {
+            refill.remove(&shard);
+        }
+        if self.is_removed() {
+            return;
+        }
+        for origin in held.logs.keys() {
+            turn.move_log(shard, *origin);
+        }
+        for key in [layout::epoch, layout::snapshot, layout::forgotten] {
+            turn.delete(Family::Meta, key(shard));
+        }
+        turn.store(Family::Meta, layout::leaving(shard), &1u64);
+        self.moving.leaving.insert(shard, (0, Bytes::new()));
+    }
+
+    /// Finds out what the present stage asks of this node, unless it has done that.
+    pub(crate) fn begin_stage(&mut self, turn: &Turn<'_>) {
+        self.transfers = match self.moving.done < self.moves().since {
+            true => self.transfers_due(),
+            false => Transfers::default(),
+        };
+        self.schedule_move(turn.now.monotonic);
+    }
+
+    /// What this store has done may be lost.
+    pub(crate) fn forget_stage(&mut self, turn: &mut Turn<'_>) {
+        self.moving.keep_done(turn, 0);
+        self.begin_stage(turn);
+    }
+
+    fn schedule_move(&mut self, at: Duration) {
+        self.timers.remove(&(self.moving.due, Timer::Move));
+        if self.stage().is_some() || !self.moving.leaving.is_empty() {
+            self.moving.due = at;
+            self.set_timer(at, Timer::Move);
+        }
+    }
+
+    /// Time to go on with the stage, and with deleting.
+    pub(crate) fn on_move_timer(&mut self, turn: &mut Turn<'_>) {
+        self.delete_some(turn);
+        let since = self.moves().since;
+        if self.stage().is_some() && self.standing == Standing::Voting && !self.is_removed() {
+            self.transfer_some(turn);
+            if self.moving.done < since
+                && self.transfers.shards_left() == 0
+                && !self.awaits_deletion()
+            {
+                self.moving.keep_done(turn, since);
+                self.name_store(turn);
+                self.tell_votes(turn);
+            }
+            self.look_after_chain(turn);
+        }
+        self.schedule_move(turn.now.monotonic + Duration::from_millis(MOVE_STEP_MS));
+    }
+
+    /// Whether this node is to hold a shard whose earlier records are not all deleted yet.
+    pub(crate) fn awaits_deletion(&self) -> bool {
+        let mut leaving = self.moving.leaving.keys();
+        leaving.any(|shard| self.placement_of(*shard).holders().contains(self.me.node))
+    }
+
+    fn delete_some(&mut self, turn: &mut Turn<'_>) {
+        let (mut room, mut returns) = (DELETED_AT_ONCE, false);
+        while room > 0
+            && let Some((shard, (family, after))) = self.moving.leaving.pop_first()
+        {
+            let Some(of) = FAMILIES.get(family) else {
+                turn.delete(Family::Meta, layout::leaving(shard));
+                returns |= self.placement_of(shard).holders().contains(self.me.node);
+                continue;
+            };
+            let next = match delete_behind(turn, *of, (shard, &after), &mut room) {
+                Ok(Some(last)) => (family, last),
+                Ok(None) => (family + 1, Bytes::new()),
+                Err(damage) if !damage.key.is_empty() => {
+                    turn.delete(*of, damage.key.clone());
+                    (family, damage.key)
+                }
+                Err(damage) => {
+                    self.meet_damage(turn, damage);
+                    room = 0;
+                    (family, after)
+                }
+            };
+            self.moving.leaving.insert(shard, next);
+        }
+        if returns {
+            self.place_shards(turn);
+            self.begin_stage(turn);
+        }
+    }
+}
+
+/// Deletes a shard's records behind a key while there is room; the last one of them, or `None` at the end.
+fn delete_behind(
+    turn: &mut Turn<'_>,
+    family: Family,
+    (shard, after): (ShardId, &Bytes),
+    room: &mut usize,
+) -> Result<Option<Bytes>, Damaged> {
+    let mut keys = Vec::new();
+    let scanned = range_behind(shard, after).map_or(Ok(()), |(from, to)| {
+        turn.scan(family, (&from, &to), &mut |key, _| {
+            keys.push(Bytes::copy_from_slice(key));
+            match keys.len() < *room {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            }
+        })
+    });
+    let last = keys.last().filter(|_| keys.len() == *room).cloned();
+    // A search that finds nothing takes time, too.
+    *room = room.saturating_sub(keys.len().max(1));
+    for key in keys {
+        turn.delete(family, key);
+    }
+    scanned.map(|()| last)
+}

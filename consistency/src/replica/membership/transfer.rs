@@ -1,0 +1,372 @@
+//! What a stage of a move asks of the new replicas of a shard: to hold what the others hold.
+//!
+//! A node asks one holder after the other, the nearest first. Who answers knows the stage, so it votes under no older one any more, and
+//! in stage moved an old replica answers when it has written its last entry. Rows and entries come by the ordinary pull.
+//!
+//! In stage joint every new replica, also one that stays, takes over all that anybody has accepted. It takes a value as a vote of its
+//! own. Where it has promised more it may not, or a read would take the value for chosen: then it proposes the row anew. Promises are
+//! not taken over: what was not accepted under an older stage never will be.
+//!
+//! A restart asks again, and what came already is the same.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::clock::Hlc;
+use crate::codec::Encode;
+use crate::configuration::Stage;
+use crate::key::{NodeId, Row, ShardId};
+use crate::layout;
+use crate::limits::{
+    TRANSFER_AGAIN_MS, TRANSFER_PAGE_BYTES, TRANSFER_PROPOSED_MAX, TRANSFER_SHARDS_MAX,
+};
+use crate::message::{Fetch, Message, Page, Transfer, Voted, Votes};
+use crate::port::{Damaged, Family};
+use crate::register::acceptor::Accepted;
+use crate::replica::membership::snapshot::read_page;
+use crate::replica::turn::{Turn, damaged};
+use crate::replica::{Replica, Standing};
+use crate::rules::Mutant;
+use crate::version::{Ballot, Origin, Seq};
+
+/// What this node still has to get in the present stage.
+#[derive(Debug, Default)]
+pub(crate) struct Transfers {
+    /// Shards that wait for their turn.
+    waiting: BTreeMap<ShardId, Left>,
+    /// Those of which a peer is being asked.
+    asking: BTreeMap<ShardId, (Left, Asked)>,
+    /// Rows that are proposed anew, until this node has accepted a ballot as high as this.
+    proposed: BTreeMap<Row, Ballot>,
+}
+
+/// The holders of a shard from which something may be missing, each with the storage key up to which its votes are here.
+type Left = BTreeMap<NodeId, Bytes>;
+
+/// The question that is under way.
+#[derive(Debug)]
+struct Asked {
+    peer: NodeId,
+    round: u64,
+    again_at: Duration,
+    /// From its last page: how far it holds the logs, and up to when it has retired rows.
+    holds: Option<(Vec<(Origin, Seq)>, Hlc)>,
+}
+
+impl Transfers {
+    /// Shards that are not complete.
+    pub(crate) fn shards_left(&self) -> usize {
+        let proposed: BTreeSet<ShardId> = self.proposed.keys().map(Row::shard).collect();
+        let others = proposed.into_iter().filter(|it| !self.lacks(*it));
+        self.waiting.len() + self.asking.len() + others.count()
+    }
+
+    /// Whether some holder of a shard is still to be heard.
+    pub(crate) fn lacks(&self, shard: ShardId) -> bool {
+        self.waiting.contains_key(&shard) || self.asking.contains_key(&shard)
+    }
+
+    /// Nobody is asked about a shard for now. With `is_complete`, nothing is missing of who was.
+    fn pause(&mut self, shard: ShardId, is_complete: bool) {
+        if let Some((mut left, asked)) = self.asking.remove(&shard) {
+            left.retain(|node, _| !is_complete || *node != asked.peer);
+            if !left.is_empty() {
+                self.waiting.insert(shard, left);
+            }
+        }
+    }
+}
+
+/// Who asks.
+impl Replica {
+    /// All that the present stage asks of this node.
+    pub(crate) fn transfers_due(&self) -> Transfers {
+        let me = self.me.node;
+        let mut waiting = BTreeMap::new();
+        for (shard, held) in &self.shards {
+            let placement = &held.placement;
+            let from = match placement.stage() {
+                _ if !placement.target().contains(me) => continue,
+                Some(Stage::Learning) if placement.is_learner(me) => placement.servers(),
+                Some(Stage::Moved) if self.rules.broken(Mutant::ForgetsLeavers) => continue,
+                Some(Stage::Joint | Stage::Moved) => placement.holders(),
+                Some(Stage::Learning) | None => continue,
+            };
+            let others = from
+                .nodes()
+                .filter(|it| *it != me && !self.moves().gives_up(*it));
+            let left: Left = others.map(|node| (node, Bytes::new())).collect();
+            waiting.extend((!left.is_empty()).then_some((*shard, left)));
+        }
+        Transfers {
+            waiting,
+            ..Transfers::default()
+        }
+    }
+
+    /// Goes on with the transfers, as many as may be under way.
+    pub(crate) fn transfer_some(&mut self, turn: &mut Turn<'_>) {
+        let now = turn.now.monotonic;
+        let asking = self.transfers.asking.iter();
+        let asking: Vec<_> = asking
+            .map(|(shard, (_, it))| (*shard, it.peer, it.again_at))
+            .collect();
+        for (shard, peer, again_at) in asking {
+            if self.has_what_was_told(shard) {
+                self.transfers.pause(shard, true);
+                self.ask_next_holder(turn, shard);
+            } else if now >= again_at {
+                self.transfers.pause(shard, false);
+            } else {
+                self.pull_what_was_told(turn, shard, peer);
+            }
+        }
+        self.begin_transfers(turn);
+        self.propose_untaken(turn);
+    }
+
+    fn begin_transfers(&mut self, turn: &mut Turn<'_>) {
+        let room = TRANSFER_SHARDS_MAX.saturating_sub(self.transfers.asking.len());
+        let answers = |(shard, left): &(&ShardId, &Left)| {
+            self.next_holder(turn.now.monotonic, **shard, left)
+                .is_some()
+        };
+        let due = self.transfers.waiting.iter().filter(answers).take(room);
+        for shard in due.map(|(shard, _)| *shard).collect::<Vec<_>>() {
+            self.ask_next_holder(turn, shard);
+        }
+    }
+
+    /// The nearest of these that answers, and one that has all rows before one that is new.
+    fn next_holder(&self, now: Duration, shard: ShardId, left: &Left) -> Option<NodeId> {
+        let placement = &self.shards.get(&shard)?.placement;
+        let rank = |node: &NodeId| {
+            let peer = self.peers.get(node).filter(|it| it.is_voting(now))?;
+            Some((placement.is_learner(*node), peer.round_trip(), *node))
+        };
+        left.keys().filter_map(rank).min().map(|(.., node)| node)
+    }
+
+    fn ask_next_holder(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+        let left = self.transfers.waiting.get(&shard);
+        let peer = left.and_then(|it| self.next_holder(turn.now.monotonic, shard, it));
+        if let Some(peer) = peer
+            && let Some(left) = self.transfers.waiting.remove(&shard)
+        {
+            self.fetch(turn, (shard, left), peer, Votes::Ballots);
+        }
+    }
+
+    fn fetch(
+        &mut self,
+        turn: &mut Turn<'_>,
+        (shard, left): (ShardId, Left),
+        peer: NodeId,
+        votes: Votes,
+    ) {
+        let takes_votes =
+            self.stage() == Some(Stage::Joint) && !self.rules.broken(Mutant::VotesEmpty);
+        let fetch = Fetch {
+            shard,
+            round: self.fresh_round(),
+            votes: if takes_votes { votes } else { Votes::None },
+            after: left.get(&peer).cloned().unwrap_or_default(),
+        };
+        let asked = Asked {
+            peer,
+            round: fetch.round,
+            again_at: turn.now.monotonic + Duration::from_millis(TRANSFER_AGAIN_MS),
+            holds: None,
+        };
+        self.transfers.asking.insert(shard, (left, asked));
+        self.send(turn, peer, Message::Transfer(Transfer::Fetch(fetch)));
+    }
+
+    /// A holder answers. Values are asked for only where some are missing.
+    fn on_page(&mut self, turn: &mut Turn<'_>, from: NodeId, page: Page) {
+        let (shard, asking) = (page.shard, &mut self.transfers.asking);
+        let is_next = |it: &Asked| (it.peer, it.round) == (from, page.round) && it.holds.is_none();
+        let is_next = asking.get(&shard).is_some_and(|(_, asked)| is_next(asked));
+        let Some((mut left, asked)) = is_next.then(|| asking.remove(&shard)).flatten() else {
+            return;
+        };
+        let had_values = page.votes.iter().any(|it| it.value.is_some());
+        let taken = match self.take_votes(turn, &page.votes) {
+            Ok(taken) => taken,
+            Err(damage) => {
+                self.transfers.waiting.insert(shard, left);
+                self.meet_damage(turn, damage);
+                return;
+            }
+        };
+        let Some(taken) = taken else {
+            return self.fetch(turn, (shard, left), from, Votes::Values);
+        };
+        if let Some(next) = page.next {
+            left.insert(from, next);
+            let votes = if had_values && taken > 0 {
+                Votes::Values
+            } else {
+                Votes::Ballots
+            };
+            return self.fetch(turn, (shard, left), from, votes);
+        }
+        if self.stage() == Some(Stage::Joint)
+            && let Some(mut forgotten) = self.shards.get(&shard).map(|held| held.forgotten)
+        {
+            forgotten.floor.raise(&page.floor);
+            self.keep_forgotten(turn, shard, forgotten);
+        }
+        let holds = Some((page.logs, page.retired));
+        self.transfers
+            .asking
+            .insert(shard, (left, Asked { holds, ..asked }));
+        if self.has_what_was_told(shard) {
+            self.transfers.pause(shard, true);
+            self.ask_next_holder(turn, shard);
+            self.begin_transfers(turn);
+        } else {
+            self.pull_what_was_told(turn, shard, from);
+        }
+    }
+
+    /// Takes over the votes that are newer than this node's, and returns how many; `None` where their values are not told.
+    fn take_votes(
+        &mut self,
+        turn: &mut Turn<'_>,
+        votes: &[Voted],
+    ) -> Result<Option<usize>, Damaged> {
+        let mut taken = 0;
+        for Voted { row, ballot, value } in votes {
+            let slot = self.load_slot(turn, row)?;
+            if *ballot <= slot.accepted {
+                continue;
+            }
+            if *ballot < slot.promised && !self.rules.broken(Mutant::PromisedRowsLeftOut) {
+                let wanted = self
+                    .transfers
+                    .proposed
+                    .entry(row.clone())
+                    .or_insert(*ballot);
+                *wanted = (*wanted).max(*ballot);
+            } else if *ballot >= slot.promised {
+                let Some(value) = value else {
+                    return Ok(None);
+                };
+                self.store_accepted(turn, row, *ballot, value);
+                if let Ok(Some(known)) = self.record(turn, row) {
+                    self.unsettled.settle(row, known.chosen);
+                }
+                taken += 1;
+            }
+        }
+        Ok(Some(taken))
+    }
+
+    /// Proposes rows whose votes could not be taken over, until this node has accepted something newer.
+    fn propose_untaken(&mut self, turn: &mut Turn<'_>) {
+        let rows = self.transfers.proposed.iter().take(TRANSFER_PROPOSED_MAX);
+        let rows: Vec<(Row, Ballot)> = rows.map(|(row, it)| (row.clone(), *it)).collect();
+        for (row, ballot) in rows {
+            if self
+                .load_slot(turn, &row)
+                .is_ok_and(|it| it.accepted >= ballot)
+            {
+                self.transfers.proposed.remove(&row);
+            } else if !self.coordinators.contains_key(&row)
+                && self.quorum_reachable(turn.now.monotonic, row.shard())
+            {
+                self.propose_row(turn, row);
+            }
+        }
+    }
+
+    /// Whether all is applied here that the last page of a holder has named.
+    fn has_what_was_told(&self, shard: ShardId) -> bool {
+        let holds = self
+            .transfers
+            .asking
+            .get(&shard)
+            .and_then(|(_, it)| it.holds.as_ref());
+        let (Some((logs, retired)), Some(held)) = (holds, self.shards.get(&shard)) else {
+            return false;
+        };
+        logs.iter()
+            .all(|(origin, seq)| held.applied(*origin) >= *seq)
+            && (*retired <= held.forgotten.retired || !self.is_learner(shard))
+    }
+
+    fn pull_what_was_told(&mut self, turn: &mut Turn<'_>, shard: ShardId, from: NodeId) {
+        let asked = self.transfers.asking.get(&shard);
+        if asked.is_some_and(|(_, it)| it.holds.is_some())
+            && let Some(peer) = self.peers.get_mut(&from)
+        {
+            peer.lags_in(shard, 1);
+            self.catch_up(turn, from, None);
+        }
+    }
+}
+
+/// Who answers.
+impl Replica {
+    /// A replica of a moving shard says something.
+    pub(crate) fn on_transfer(&mut self, turn: &mut Turn<'_>, from: NodeId, word: Transfer) {
+        let held = self.shards.get(&word.shard());
+        if self.standing != Standing::Voting || !held.is_some_and(|it| it.holders().contains(from))
+        {
+            return;
+        }
+        match word {
+            Transfer::Page(page) => self.on_page(turn, from, page),
+            Transfer::Fetch(fetch) if self.is_about_to_write_last(fetch.shard) => {}
+            Transfer::Fetch(fetch) => match self.page_for(turn, &fetch) {
+                Ok(page) => self.send(turn, from, Message::Transfer(Transfer::Page(page))),
+                Err(damage) => drop(self.meet_damage(turn, damage)),
+            },
+        }
+    }
+
+    /// Whether this node serves a shard no longer, and has begun something there that may still end in an entry.
+    fn is_about_to_write_last(&self, shard: ShardId) -> bool {
+        let Some(held) = self.shards.get(&shard) else {
+            return false;
+        };
+        let reads = self.reads.values().map(|read| read.row());
+        let mut rows = self.coordinators.keys().chain(reads);
+        held.placement.stage() == Some(Stage::Moved)
+            && !self.serves(shard)
+            && (!held.uncommitted.is_empty() || rows.any(|row| row.shard() == shard))
+            && !self.rules.broken(Mutant::LeaverAnswersEarly)
+    }
+
+    fn page_for(&self, turn: &Turn<'_>, fetch: &Fetch) -> Result<Page, Damaged> {
+        let (shard, room) = (
+            fetch.shard,
+            self.retention.page_bytes.min(TRANSFER_PAGE_BYTES),
+        );
+        let (slots, more) = match fetch.votes {
+            Votes::None => (Vec::new(), false),
+            _ => read_page(turn, Family::Slot, shard, &fetch.after, room, false)?,
+        };
+        let mut votes = Vec::new();
+        for (key, record) in &slots {
+            if let Some((row, layout::ACCEPTED)) = layout::slot_row(key) {
+                let Accepted { ballot, value } =
+                    Accepted::from_record(record).map_err(|e| damaged(Family::Slot, &e))?;
+                let value = (fetch.votes == Votes::Values).then_some(value);
+                votes.push(Voted { row, ballot, value });
+            }
+        }
+        Ok(Page {
+            shard,
+            round: fetch.round,
+            votes,
+            next: slots.last().filter(|_| more).map(|(key, _)| key.clone()),
+            logs: self.logged_in(shard),
+            floor: self.floor_of(shard),
+            retired: self.retired_in(shard),
+        })
+    }
+}

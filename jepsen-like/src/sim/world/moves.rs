@@ -1,0 +1,260 @@
+//! Nodes and regions come and go, keyspaces change their regions, and changes are taken back.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hansa_consistency::configuration::{Configuration, Proposal};
+use hansa_consistency::event::Event;
+use hansa_consistency::key::{NodeId, RegionId, ShardId};
+use hansa_consistency::replica::Status;
+use hansa_consistency::topology::Topology;
+
+use super::configure::PROPOSED_FOR;
+use super::{LINK_BROKEN_US, Todo, World};
+use crate::random::Random;
+use crate::sim::node::{Damage, Node};
+
+/// So many regions there may be.
+const REGIONS_MAX: u64 = 5;
+/// Faults strike so many nodes beside the first ones.
+pub(super) const STRUCK_NEW_NODES: usize = 4;
+
+/// What the world knows of moves.
+#[derive(Debug, Default)]
+pub(super) struct Moves {
+    /// The newest configuration that any node knows.
+    newest: Option<Arc<Configuration>>,
+    /// What each node keeps beside its store.
+    copies: BTreeMap<NodeId, Arc<Configuration>>,
+    /// Who has dialled whom in its present start.
+    dialled: BTreeSet<(NodeId, NodeId)>,
+    given_up: BTreeSet<NodeId>,
+}
+
+impl World {
+    /// Some node proposes a change, or takes back the one under way. After the load the nodes that have left are stopped.
+    pub(super) fn propose_move(&mut self) {
+        let every = self.profile.move_us;
+        let next_us = self.random.between(every / 10, 2 * every);
+        self.after(next_us, Todo::Move);
+        if self.now_us >= self.profile.load_us {
+            return self.stop_former_nodes();
+        }
+        let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
+        let node = self.random.pick(&ids).and_then(|id| self.nodes.get(id));
+        let Some((node, replica)) = node.and_then(|it| Some((it, it.replica.as_ref()?))) else {
+            return;
+        };
+        let (id, known) = (node.id, replica.configuration().cloned());
+        let deadline = node.now(self.now_us).monotonic + PROPOSED_FOR;
+        let before = known
+            .as_ref()
+            .map_or(&self.files, |it| &it.topology)
+            .clone();
+        let under_way = known.as_ref().and_then(|it| it.moves.under_way.as_ref());
+        let next = match under_way {
+            None => {
+                let next = changed(&before, self.profile.replicas, &mut self.random);
+                let may_lose = self.profile.faults.lost_tail + self.profile.faults.wiped > 0;
+                match may_lose && !has_witnesses(&next) {
+                    true => Topology::clone(&before),
+                    false => next,
+                }
+            }
+            Some(it) if self.random.chance(80) => Topology::clone(&it.from),
+            Some(_) => Topology::clone(&before),
+        };
+        let next = with_former(next, &before);
+        let from = under_way.map_or(&before, |it| &it.from);
+        let leaving = from.nodes().find(|it| !next.has(*it));
+        // A run loses one store at most.
+        let loses = self.profile.replicas == 1 && !self.nemesis.lost_data && self.random.chance(60);
+        let given_up: BTreeSet<NodeId> = leaving.filter(|_| loses).into_iter().collect();
+        self.nemesis.lost_data |= !given_up.is_empty();
+        if next != *before || !given_up.is_empty() {
+            let proposal = Proposal {
+                after: known.map_or(0, |it| it.version),
+                topology: Arc::new(next),
+                description: self.now_us.to_string().into(),
+                given_up,
+                deadline,
+            };
+            self.feed(id, Event::Propose(proposal));
+        }
+    }
+
+    /// A node has learned a configuration: it dials its new peers, and those that are new in it are started.
+    pub(super) fn follow_configuration(&mut self, id: NodeId) {
+        let node = self.nodes.get(&id).filter(|_| self.profile.move_us > 0);
+        let status = node.and_then(|it| Some(it.replica.as_ref()?.status(it.now(self.now_us))));
+        let Some(Status {
+            configuration: Some(known),
+            peers,
+            ..
+        }) = status
+        else {
+            return;
+        };
+        for peer in peers {
+            if self.moves.dialled.insert((id, peer.node)) && !peer.reachable {
+                self.after(LINK_BROKEN_US, Todo::Link(id, peer.node, true));
+            }
+        }
+        self.moves.copies.insert(id, known.clone());
+        if self
+            .moves
+            .newest
+            .as_ref()
+            .is_some_and(|it| it.version >= known.version)
+        {
+            return;
+        }
+        for (region, ids) in &known.topology.regions {
+            for id in ids
+                .iter()
+                .filter(|it| self.topology.region_of(**it).is_none())
+            {
+                let incarnation = self.random.between(1, 1 << 30) as u32;
+                let mut node = Node::new(*id, *region, 0, incarnation, Duration::ZERO);
+                node.retention = self.profile.retention;
+                self.nodes.insert(*id, node);
+            }
+        }
+        let new = known
+            .topology
+            .nodes()
+            .filter(|it| self.topology.region_of(*it).is_none());
+        for id in new.collect::<Vec<_>>() {
+            let starts_us = self.random.between(0, 500_000);
+            self.after(starts_us, Todo::Restart(id));
+        }
+        let given_up = known.moves.under_way.iter().flat_map(|it| &it.given_up);
+        self.moves.given_up.extend(given_up);
+        self.invariants.placed(&self.topology);
+        self.topology = known.topology.clone();
+        self.moves.newest = Some(known);
+    }
+
+    /// The configuration with which a node starts: its copy, or on an empty disk what its peers tell it.
+    pub(super) fn configuration_at_start(&mut self, id: NodeId) -> Option<Arc<Configuration>> {
+        self.moves.dialled.retain(|(node, _)| *node != id);
+        match self.nodes.get(&id)?.disk.sequence_file() {
+            0 => self.moves.newest.clone(),
+            _ => self.moves.copies.get(&id).cloned(),
+        }
+    }
+
+    /// Stops them when a node that stays knows that the move has ended, as an operator does. What only a node that was given up
+    /// holds is lost.
+    fn stop_former_nodes(&mut self) {
+        let newest = self.moves.newest.as_ref();
+        let ended = newest.filter(|it| it.moves.under_way.is_none());
+        let knows = |id| ended.is_some() && self.moves.copies.get(&id) == ended;
+        if !self.topology.nodes().any(knows) {
+            return;
+        }
+        let former = self
+            .nodes
+            .keys()
+            .copied()
+            .filter(|it| !self.topology.has(*it));
+        for id in former.collect::<Vec<_>>() {
+            let node = self
+                .nodes
+                .get_mut(&id)
+                .filter(|_| self.moves.given_up.contains(&id));
+            if let Some(lost) = node.map(|it| it.crash(Damage::Whole)) {
+                self.lose(id, lost);
+            }
+            self.tell_gone(id);
+            self.nodes.remove(&id);
+        }
+    }
+
+    /// Whether the last move has ended everywhere, and left nothing behind.
+    pub(super) fn has_moved(&self, statuses: &[Status]) -> bool {
+        let newest = &self.moves.newest;
+        let is_done = |it: &Status| {
+            it.configuration == *newest && it.moves.shards_deleting == 0 && !it.moves.is_removed
+        };
+        let stands = newest
+            .as_ref()
+            .is_none_or(|it| it.moves.under_way.is_none());
+        self.profile.move_us == 0 || (stands && statuses.iter().all(is_done))
+    }
+
+    /// Whether a node is to have the rows of a shard.
+    pub(super) fn is_to_hold(&self, node: NodeId, shard: ShardId) -> bool {
+        let replicas = self.topology.replicas(shard);
+        self.profile.move_us == 0 || replicas.values().any(|it| it.contains(&node))
+    }
+}
+
+/// A topology in which one or two things are otherwise. Each keyspace stays in two regions at least.
+fn changed(before: &Topology, replicas: u16, random: &mut Random) -> Topology {
+    let mut next = before.clone();
+    let mut fresh = ((before.nodes().count() + before.former.len()) as u16..).map(NodeId);
+    for _ in 0..random.between(1, 3) {
+        let region = RegionId(random.below(REGIONS_MAX) as u8);
+        let kind = random.below(if replicas == 1 { 8 } else { 2 });
+        let keyspace = random.below(next.keyspaces.len() as u64) as usize;
+        match (next.regions.get_mut(&region), kind) {
+            (None, 0..=2) => {
+                next.regions
+                    .insert(region, fresh.by_ref().take(replicas.into()).collect());
+                next.keyspaces
+                    .iter_mut()
+                    .for_each(|it| toggle(&mut it.regions, region));
+            }
+            (None, _) => {}
+            (Some(_), 0) => {
+                next.regions.remove(&region);
+                next.keyspaces
+                    .iter_mut()
+                    .for_each(|it| it.regions.retain(|it| *it != region));
+            }
+            (Some(_), 1) => toggle(&mut next.keyspaces[keyspace].regions, region),
+            (Some(nodes), 2 | 3) if nodes.len() < 3 => nodes.extend(fresh.next()),
+            (Some(nodes), kind) => {
+                nodes.remove(random.below(nodes.len() as u64) as usize);
+                if nodes.is_empty() || kind == 4 {
+                    nodes.extend(fresh.next());
+                }
+            }
+        }
+    }
+    let new = next.nodes().filter(|it| !before.has(*it)).count();
+    let has_no_gap = next
+        .nodes()
+        .all(|it| usize::from(it.0) < before.nodes().count() + before.former.len() + new);
+    match has_no_gap && next.keyspaces.iter().all(|it| it.regions.len() >= 2) {
+        true => next,
+        false => before.clone(),
+    }
+}
+
+/// Whether each region shares a keyspace with two others. Else nobody vouches for a node that restarts while another has lost its
+/// store, and only an operator brings them back.
+fn has_witnesses(topology: &Topology) -> bool {
+    let wide = || topology.keyspaces.iter().filter(|it| it.regions.len() > 2);
+    let mut regions = topology.regions.keys();
+    regions.all(|region| wide().any(|it| it.regions.contains(region)))
+}
+
+fn toggle(regions: &mut Vec<RegionId>, region: RegionId) {
+    match regions.binary_search(&region) {
+        Ok(at) => drop(regions.remove(at)),
+        Err(at) => regions.insert(at, region),
+    }
+}
+
+/// The same, in which all nodes that `before` knows and it has not are former ones.
+fn with_former(mut next: Topology, before: &Topology) -> Topology {
+    let known = before.nodes().chain(before.former.keys().copied());
+    let former = known.filter(|it| !next.has(*it));
+    next.former = former
+        .filter_map(|it| Some((it, before.region_of(it)?)))
+        .collect();
+    next
+}

@@ -1,0 +1,100 @@
+//! The numbers under which regions and nodes stand in stored data. They begin as the positions in the first topology file. Once nodes
+//! have come or gone the configuration lists them: a node's number is never used again, and a region that comes back gets its own.
+
+use hansa_consistency::key::{NodeId, RegionId};
+use hansa_consistency::topology::Topology;
+use serde::{Deserialize, Serialize};
+
+use super::{NodeSettings, RegionSettings, TopologySettings};
+
+/// All regions and nodes that a cluster ever had, each at the place of its number.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Numbers {
+    pub(super) regions: Vec<String>,
+    pub(super) nodes: Vec<Numbered>,
+    /// What [`Names::layout`](super::Names::layout) was when each of its parts was first stored under.
+    pub(super) layout: Vec<u64>,
+}
+
+/// A node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Numbered {
+    pub(super) node: NodeSettings,
+    pub(super) region: u8,
+    /// Whether it has left, or is leaving.
+    pub(super) former: bool,
+}
+
+impl Numbers {
+    /// Those of a file.
+    pub(super) fn of(file: &TopologySettings) -> Numbers {
+        let none = Numbers {
+            regions: Vec::new(),
+            nodes: Vec::new(),
+            layout: Vec::new(),
+        };
+        none.followed_by(file, |_| false)
+    }
+
+    /// The same where these are the nodes. One that `is_leaving` and is named again stays, with its number.
+    pub(super) fn followed_by(
+        mut self,
+        next: &TopologySettings,
+        is_leaving: impl Fn(NodeId) -> bool,
+    ) -> Numbers {
+        let mut stay = Vec::new();
+        for RegionSettings { name, nodes } in &next.regions {
+            if !self.regions.contains(name) {
+                self.regions.push(name.clone());
+            }
+            let region = self
+                .regions
+                .iter()
+                .position(|it| it == name)
+                .unwrap_or_default() as u8;
+            for node in nodes {
+                let known = self.nodes.iter().rposition(|it| it.node.name == node.name);
+                let known =
+                    known.filter(|at| !self.nodes[*at].former || is_leaving(NodeId(*at as u16)));
+                let numbered = Numbered {
+                    node: node.clone(),
+                    region,
+                    former: false,
+                };
+                stay.push(known.unwrap_or(self.nodes.len()));
+                match known {
+                    Some(at) => self.nodes[at] = numbered,
+                    None => self.nodes.push(numbered),
+                }
+            }
+        }
+        for (at, node) in self.nodes.iter_mut().enumerate() {
+            node.former = !stay.contains(&at);
+        }
+        self
+    }
+
+    /// A file with the nodes of an earlier topology, and its keyspaces where that has them.
+    pub(super) fn placed_as(
+        &self,
+        file: &TopologySettings,
+        earlier: &Topology,
+    ) -> TopologySettings {
+        let name = |region: &RegionId| self.regions.get(usize::from(region.0)).cloned();
+        let node = |node: &NodeId| Some(self.nodes.get(usize::from(node.0))?.node.clone());
+        let region = |(region, nodes): (&RegionId, &Vec<NodeId>)| {
+            let nodes = nodes.iter().filter_map(node).collect();
+            Some(RegionSettings {
+                name: name(region)?,
+                nodes,
+            })
+        };
+        let mut file = file.clone();
+        file.regions = earlier.regions.iter().filter_map(region).collect();
+        for (keyspace, earlier) in file.keyspaces.iter_mut().zip(&earlier.keyspaces) {
+            keyspace.regions = earlier.regions.iter().filter_map(name).collect();
+            keyspace.replicas = earlier.replicas;
+        }
+        file
+    }
+}
