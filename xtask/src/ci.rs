@@ -1,86 +1,73 @@
 //! `cargo xtask ci` and `cargo xtask fix`: the steps and their order.
 //!
-//! To add a gate, add a [`Step`] to [`steps`], or an [`Extra`] to [`EXTRAS`] when it is a program
-//! of ours that may not be ready yet. A gate only reads: it may write the target folder and nothing
-//! else.
+//! To add a gate, add a [`Step`] to [`STEPS`]. A gate only reads: it may write the target folder and nothing else.
 
 use std::env;
-use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Instant;
 
 use anyhow::Context;
 
 use crate::{documented, tidy};
 
-/// Whether `ci` runs `cargo test`.
+/// What a gate needs of the machine. The build machine runs the two last kinds beside each other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Tests {
-    /// Run them.
-    Run,
-    /// Leave them out: the caller has just run them.
-    Skip,
+pub(crate) enum Kind {
+    /// Builds what the others run.
+    Build,
+    /// The tests.
+    Tests,
+    /// Goes by no clock, so it may take whatever processor time is left.
+    Offline,
+    /// Real processes. They mostly wait, and must get a processor when they want one.
+    Live,
 }
 
 /// One gate.
-struct Step {
-    name: &'static str,
-    work: Work,
-}
+struct Step(&'static str, Kind, Work);
 
 /// What a gate does.
 enum Work {
-    /// `cargo` with these arguments and these extra environment variables.
-    Cargo {
-        arguments: Vec<&'static str>,
-        environment: &'static [(&'static str, &'static str)],
-    },
-    /// `hansa-jepsen`, as it was built last, with these arguments.
+    /// `cargo` with these arguments.
+    Cargo(&'static [&'static str]),
+    /// `hansa-jepsen` as the tests use it: what is hot in it is optimised (`Cargo.toml`), and its assertions are on.
     Harness(&'static [&'static str]),
-    /// The same beside the steps that follow, up to the next one of the harness.
-    Beside(&'static [&'static str]),
     /// The harness as its documents call it.
     Documented,
     /// Our own rules, in this process.
     Tidy,
 }
 
-/// A gate made of `hansa-jepsen`, a program of this workspace, as the tests use it: what is hot in it is optimised
-/// there, too (`Cargo.toml`), and its assertions are on.
-struct Extra {
-    name: &'static str,
-    /// What it is called with.
-    arguments: &'static [&'static str],
-    /// Why it is off, if it is. A step that is off is reported as `not run:`, never as passed.
-    off: Option<&'static str>,
-}
-
-/// The extra gates. About half of the simulated seeds are bent by a shape, so all shapes are in it.
-const EXTRAS: &[Extra] = &[
-    Extra {
-        name: "sim",
-        arguments: &["sim", "--seeds", "300"],
-        off: None,
-    },
-    Extra {
-        name: "model",
-        arguments: &["model", "--schedules", "100000"],
-        off: None,
-    },
-    Extra {
-        name: "matrix",
-        arguments: &["matrix", "--seed", "1", "--load-seconds", "5"],
-        off: None,
-    },
-    Extra {
-        name: "mutants",
-        arguments: &["mutants"],
-        off: Some("it takes many minutes; run it with a change of the protocol (CONTRIBUTING.md)"),
-    },
+/// The gates every change must pass, in order. The offline ones begin with the harness: cargo builds one thing at a time, and
+/// `cargo test` beside them is to get its turn first.
+const STEPS: &[Step] = &[
+    Step("build", Kind::Build, Work::Cargo(BUILD)),
+    Step("test", Kind::Tests, Work::Cargo(TEST)),
+    Step("fmt", Kind::Offline, Work::Cargo(FMT)),
+    Step("sim", Kind::Offline, Work::Harness(SIM)),
+    Step("model", Kind::Offline, Work::Harness(MODEL)),
+    Step("clippy", Kind::Offline, Work::Cargo(CLIPPY)),
+    Step("doc", Kind::Offline, Work::Cargo(DOC)),
+    Step("tidy", Kind::Offline, Work::Tidy),
+    Step("test-mutants", Kind::Offline, Work::Cargo(TEST_MUTANTS)),
+    Step("run", Kind::Live, Work::Harness(RUN)),
+    Step("matrix", Kind::Live, Work::Harness(MATRIX)),
+    Step("documented", Kind::Live, Work::Documented),
 ];
 
-/// Real processes for five minutes. They mostly wait, so that others can use the processors.
+/// Builds the tests, the harness and the product that it starts.
+const BUILD: &[&str] = &["test", "--workspace", "--no-run", "--locked"];
+const TEST: &[&str] = &["test", "--workspace", "--locked"];
+const FMT: &[&str] = &["fmt", "--all", "--", "--check"];
+const DOC: &[&str] = &["doc", "--workspace", "--no-deps", "--locked"];
+
+/// About half of the simulated seeds are bent by a shape, so all shapes are in it.
+const SIM: &[&str] = &["sim", "--seeds", "300"];
+const MODEL: &[&str] = &["model", "--schedules", "100000"];
+const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
+
+/// Real processes for five minutes.
 const RUN: &[&str] = &[
     "run",
     "--time",
@@ -91,21 +78,6 @@ const RUN: &[&str] = &[
     "target/jepsen-run",
     "--replace",
 ];
-
-/// What builds the harness and the product that it starts: after the tests nothing is left to do.
-const BUILD: &[&str] = &["test", "--workspace", "--no-run", "--locked"];
-
-impl Step {
-    fn cargo(name: &'static str, arguments: &[&'static str]) -> Step {
-        Step {
-            name,
-            work: Work::Cargo {
-                arguments: arguments.to_vec(),
-                environment: &[],
-            },
-        }
-    }
-}
 
 /// Clippy, with warnings as errors. With rules broken on purpose it sees all code but the few lines that stand in for them.
 const CLIPPY: &[&str] = &[
@@ -140,110 +112,28 @@ const TEST_MUTANTS: &[&str] = &[
     "noticed",
 ];
 
-/// The gates every change must pass, in order.
-fn steps(tests: Tests) -> Vec<Step> {
-    let step = |name, work| Step { name, work };
-    let doc = Work::Cargo {
-        arguments: vec!["doc", "--workspace", "--no-deps", "--locked"],
-        environment: &[("RUSTDOCFLAGS", "-D warnings")],
-    };
-    let mut steps = vec![Step::cargo("fmt", &["fmt", "--all", "--", "--check"])];
-    if tests == Tests::Run {
-        steps.push(Step::cargo("test", &["test", "--workspace", "--locked"]));
-    }
-    steps.push(Step::cargo("build", BUILD));
-    steps.push(step("run", Work::Beside(RUN)));
-    steps.push(Step::cargo("clippy", CLIPPY));
-    steps.push(step("doc", doc));
-    steps.push(step("tidy", Work::Tidy));
-    let extras = EXTRAS.iter().filter(|extra| extra.off.is_none());
-    steps.extend(extras.map(|extra| step(extra.name, Work::Harness(extra.arguments))));
-    steps.push(step("documented", Work::Documented));
-    steps.push(Step::cargo("test-mutants", TEST_MUTANTS));
-    steps
-}
-
-/// A gate's name, whether it passed, and the time until that was known.
-type Verdict = (&'static str, bool, Duration);
-
-/// A gate that runs beside others. Dropped, it is ended.
-struct Beside {
-    name: &'static str,
-    process: Child,
-    /// What it prints.
-    log: PathBuf,
-    began: Instant,
-}
-
-impl Beside {
-    fn start(root: &Path, name: &'static str, arguments: &[&str]) -> anyhow::Result<Beside> {
-        let log = target(root).join(format!("{name}.log"));
-        let file = File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
-        let mut command = harness(root, arguments);
-        command.stdout(file.try_clone()?).stderr(file);
-        Ok(Beside {
-            name,
-            process: command.spawn().context("cannot start the harness")?,
-            log,
-            began: Instant::now(),
-        })
-    }
-
-    /// Waits for its end, and prints what it had to say.
-    fn finish(mut self) -> anyhow::Result<Verdict> {
-        let status = self.process.wait()?;
-        println!("xtask: {}, begun earlier", self.name);
-        print!("{}", String::from_utf8_lossy(&fs::read(&self.log)?));
-        Ok((self.name, status.success(), self.began.elapsed()))
-    }
-}
-
-impl Drop for Beside {
-    fn drop(&mut self) {
-        // One that has ended needs no end.
-        let _ = self.process.kill();
-    }
-}
-
-/// Runs every gate, also after one failed, so that one run tells everything. True when all passed.
-pub(crate) fn run(root: &Path, tests: Tests) -> anyhow::Result<bool> {
-    let mut results: Vec<Verdict> = Vec::new();
-    let mut beside: Option<Beside> = None;
-    for step in steps(tests) {
-        if matches!(step.work, Work::Harness(_) | Work::Documented) {
-            results.extend(beside.take().map(Beside::finish).transpose()?);
-        }
-        println!("xtask: {}", step.name);
+/// Runs every gate of these kinds, also after one failed, so that one run tells everything. True when all passed.
+pub(crate) fn run(root: &Path, kinds: &[Kind]) -> anyhow::Result<bool> {
+    let mut results = Vec::new();
+    for Step(name, _, work) in STEPS.iter().filter(|step| kinds.contains(&step.1)) {
+        println!("xtask: {name}");
         let began = Instant::now();
-        let passed = match step.work {
-            Work::Cargo {
-                arguments,
-                environment,
-            } => cargo(root, &arguments, environment, beside.is_some())?,
+        let passed = match work {
+            Work::Cargo(arguments) => cargo(root, arguments)?,
             Work::Harness(arguments) => succeeds(harness(root, arguments))?,
-            Work::Beside(arguments) => {
-                beside = Some(Beside::start(root, step.name, arguments)?);
-                continue;
-            }
             Work::Documented => documented::run(root, &target(root))?,
             Work::Tidy => tidy::run(root)?,
         };
-        results.push((step.name, passed, began.elapsed()));
+        results.push((name, passed, began.elapsed()));
     }
-    results.extend(beside.take().map(Beside::finish).transpose()?);
     println!("xtask: summary");
     for (name, passed, time) in &results {
         let verdict = if *passed { "ok" } else { "FAILED" };
         println!("  {name:<14} {verdict:<6} {:>7.1} s", time.as_secs_f64());
     }
-    if tests == Tests::Skip {
-        println!("  test           left out: --no-tests");
-    }
-    for extra in EXTRAS {
-        if let Some(why) = extra.off {
-            println!("not run: xtask {}: {why}", extra.name);
-        }
-    }
+    println!(
+        "not run: xtask mutants: it takes many minutes; run it with a change of the protocol (CONTRIBUTING.md)"
+    );
     Ok(results.iter().all(|(_, passed, _)| *passed))
 }
 
@@ -258,26 +148,19 @@ pub(crate) fn fix(root: &Path) -> anyhow::Result<bool> {
         "--allow-dirty",
         "--allow-staged",
     ];
-    let fixed = cargo(root, &clippy, &[], false)?;
+    let fixed = cargo(root, &clippy)?;
     // Last, because a fix of clippy may leave a line that is not formatted.
-    let formatted = cargo(root, &["fmt", "--all"], &[], false)?;
+    let formatted = cargo(root, &["fmt", "--all"])?;
     Ok(fixed && formatted)
 }
 
-/// Runs cargo in `root` with its output passed through; `humble`, it only takes processor time that nobody else wants.
-/// True when it exited with 0.
-fn cargo(
-    root: &Path,
-    arguments: &[&str],
-    environment: &[(&str, &str)],
-    humble: bool,
-) -> anyhow::Result<bool> {
-    let mut command = Command::new("nice");
-    command
-        .args(["-n", if humble { "19" } else { "0" }, "cargo"])
-        .current_dir(root)
-        .args(arguments)
-        .envs(environment.iter().copied());
+/// Runs cargo in `root` with its output passed through. True when it exited with 0.
+fn cargo(root: &Path, arguments: &[&str]) -> anyhow::Result<bool> {
+    let mut command = Command::new("cargo");
+    command.current_dir(root).args(arguments);
+    if arguments == DOC {
+        command.env("RUSTDOCFLAGS", "-D warnings");
+    }
     succeeds(command)
 }
 
@@ -305,29 +188,6 @@ mod tests {
     use std::process::Stdio;
 
     use super::*;
-
-    fn names(tests: Tests) -> Vec<&'static str> {
-        steps(tests).iter().map(|step| step.name).collect()
-    }
-
-    #[test]
-    fn steps_come_in_the_documented_order() {
-        let ends = [
-            "build",
-            "run",
-            "clippy",
-            "doc",
-            "tidy",
-            "sim",
-            "model",
-            "matrix",
-            "documented",
-            "test-mutants",
-        ];
-        assert_eq!(names(Tests::Run)[..2], ["fmt", "test"]);
-        assert_eq!(names(Tests::Run)[2..], ends);
-        assert_eq!(names(Tests::Skip)[1..], ends);
-    }
 
     #[test]
     fn a_failing_command_is_reported_as_failed() {

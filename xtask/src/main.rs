@@ -1,6 +1,6 @@
 //! The gates of the workspace and its packages, in one place.
 //!
-//! - `cargo xtask ci [--no-tests]` runs every gate and writes nothing but the target folder.
+//! - `cargo xtask ci` runs every gate and writes nothing but the target folder.
 //! - `cargo xtask fix` formats and applies what clippy can apply by itself.
 //! - `cargo xtask tidy` holds the tree against the rules that no compiler knows: see [`tidy`].
 //! - `cargo xtask dist` makes the packages that users install: see [`dist`].
@@ -20,10 +20,14 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 
+use ci::Kind::{self, Build, Live, Offline, Tests};
+
 const USAGE: &str = "\
 usage: cargo xtask COMMAND
 
   ci [--no-tests]  every gate, in order; reads only
+  ci --offline     the gates that go by no clock, on what the tests have built
+  ci --live        the gates with real processes, on the same
   fix              cargo fmt and clippy --fix; writes
   tidy             arrows, purity, lengths, banned text, documents
   dist [--binary FILE] [--out DIR]
@@ -33,9 +37,12 @@ usage: cargo xtask COMMAND
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let gates = |kinds: &[Kind]| workspace_root().and_then(|root| ci::run(&root, kinds));
     let outcome = match words.as_slice() {
-        ["ci"] => workspace_root().and_then(|root| ci::run(&root, ci::Tests::Run)),
-        ["ci", "--no-tests"] => workspace_root().and_then(|root| ci::run(&root, ci::Tests::Skip)),
+        ["ci"] => gates(&[Build, Tests, Offline, Live]),
+        ["ci", "--no-tests"] => gates(&[Build, Offline, Live]),
+        ["ci", "--offline"] => gates(&[Offline]),
+        ["ci", "--live"] => gates(&[Live]),
         ["fix"] => workspace_root().and_then(|root| ci::fix(&root)),
         ["tidy"] => workspace_root().and_then(|root| tidy::run(&root)),
         ["dist", rest @ ..] if let Some(options) = dist::Options::read(rest) => {
