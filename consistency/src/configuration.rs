@@ -18,7 +18,7 @@ mod moves;
 mod placement;
 
 pub use moves::{Move, MoveRefused, Moves, Stage, same_places};
-pub use placement::Placement;
+pub use placement::{Placement, RegionSets};
 
 /// Set in the encoded version of a configuration once a shard has moved: former nodes and the moves follow its description.
 const HAS_MOVES: u64 = 1 << 63;

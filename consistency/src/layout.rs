@@ -3,7 +3,7 @@
 //! ```text
 //! meta   clock | agreed | format | sequence | sure | lost | readmitted | remembers | late | origins | safe | seen/<node u16> | epoch/<shard> | logs/<shards><origin>
 //!        snapshot/<shard> | forgotten/<shard> | evicted/<region u8> | renewed/<node u16>
-//!        roster/<node u16>* | fence/<node u16>* | configuration | chain | stage | leaving/<shard>
+//!        roster/<set> | fence/<set> | configuration | chain | stage | leaving/<shard>
 //! data   <row>
 //! slot   <row> p (promised)        <row> a (accepted)
 //! log    <shard><origin><seq u64>
@@ -116,13 +116,13 @@ pub fn renewed(node: NodeId) -> Bytes {
 }
 
 /// Where stands the newest roster of these replicas that is known to be chosen.
-pub fn roster(nodes: &[NodeId]) -> Bytes {
-    named(&[ROSTER, &set(nodes)])
+pub fn roster(nodes: &[NodeId], generation: u64) -> Bytes {
+    named(&[ROSTER, &set(nodes, generation)])
 }
 
 /// Where stands what this node promised of the rosters of these replicas.
-pub fn fence(nodes: &[NodeId]) -> Bytes {
-    named(&[FENCE, &set(nodes)])
+pub fn fence(nodes: &[NodeId], generation: u64) -> Bytes {
+    named(&[FENCE, &set(nodes, generation)])
 }
 
 /// Where stands how far an origin's logs of these shards are held.
@@ -226,8 +226,14 @@ fn node_of(name: &[u8]) -> Option<NodeId> {
 }
 
 /// The name of a set of nodes.
-fn set(nodes: &[NodeId]) -> Vec<u8> {
-    nodes.iter().flat_map(|node| node.0.to_be_bytes()).collect()
+fn set(nodes: &[NodeId], generation: u64) -> Vec<u8> {
+    let mut name: Vec<u8> = nodes.iter().flat_map(|it| it.0.to_be_bytes()).collect();
+    if generation > 0 {
+        // No node has this number.
+        name.extend(u16::MAX.to_be_bytes());
+        name.extend(generation.to_be_bytes());
+    }
+    name
 }
 
 /// A log's name: shard, node, incarnation.

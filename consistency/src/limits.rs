@@ -237,6 +237,10 @@ pub const TRANSFER_AGAIN_MS: u64 = 2000;
 /// Rows that a node proposes anew at once, since it could not take over their votes.
 pub const TRANSFER_PROPOSED_MAX: usize = 64;
 
+/// It waits at least so long before that, milliseconds. As a rule it has promised more to an operation that is under way, whose value
+/// it is about to accept, and which every new replica that proposed would outbid.
+pub const TRANSFER_PROPOSE_AFTER_MS: u64 = 500;
+
 /// Records of shards that a node holds no more which it deletes in one step.
 pub const DELETED_AT_ONCE: usize = 1024;
 
@@ -401,6 +405,10 @@ pub const ROSTER_TURN_MS: u64 = 200;
 
 /// A proposal of a roster that is not decided by then is made anew, milliseconds. Entries that came by meanwhile stay.
 pub const ROSTER_ATTEMPT_MS: u64 = 500;
+
+/// A seal waits so long at most for replicas that leave to finish their strong operations, milliseconds: two round trips round the
+/// world, and a retry. Writes at new replicas wait as long.
+pub const DRAIN_WITHIN_MS: u64 = 1000;
 
 /// Values that lost to concurrent writes, all together with what is said of them, bytes: about at most.
 pub const LEDGER_BYTES_MAX: u64 = 64 << 20;

@@ -24,8 +24,43 @@ pub use decree::{Decree, Tail};
 /// Replicas of which a region keeps a roster from the beginning. One alone has a roster only once it lost its data.
 pub const REPLICAS_MIN: usize = 2;
 
-/// A roster's number; the first is 0. The version of the roster that let a node in is the *term* of its logs.
+/// A roster's number, with its set's generation in the high bits: all rosters of a shard in a region are in one order. The version of the
+/// roster that let a node in is the *term* of its logs.
 pub type Version = u64;
+
+/// Bits of a [`Version`] that count within one generation.
+const GENERATION_SHIFT: u32 = 32;
+
+/// The replicas of a shard in one region that commit their logs together, and keep one roster.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct ReplicaSet {
+    /// The version of the configuration that began the last move in which the region's sets were sealed; 0 before the first.
+    pub generation: u64,
+    /// In order.
+    pub nodes: Vec<NodeId>,
+}
+
+impl ReplicaSet {
+    /// Whether a node is one of them.
+    pub fn has(&self, node: NodeId) -> bool {
+        self.nodes.contains(&node)
+    }
+
+    /// The version of its first roster, which nobody decides or stores.
+    pub fn first_version(&self) -> Version {
+        self.generation << GENERATION_SHIFT
+    }
+
+    /// Whether a roster's version is of its generation.
+    pub fn numbers(&self, version: Version) -> bool {
+        version >> GENERATION_SHIFT == self.generation
+    }
+
+    /// Whether a roster is one of its own.
+    pub fn keeps(&self, roster: &Roster) -> bool {
+        self.numbers(roster.version) && roster.members.keys().eq(&self.nodes)
+    }
+}
 
 /// The last entries of logs that have ended.
 pub type Ends = BTreeMap<(ShardId, Origin), Seq>;
@@ -82,12 +117,21 @@ pub struct Roster {
 }
 
 impl Roster {
-    /// The first one: all these replicas write.
+    /// The first one of the first generation: all these replicas write.
     pub fn first(nodes: impl IntoIterator<Item = NodeId>) -> Roster {
-        let open = |node| (node, Member::Open(0));
+        Roster::first_of(&ReplicaSet {
+            generation: 0,
+            nodes: nodes.into_iter().collect(),
+        })
+    }
+
+    /// The first one of a set: all its replicas write.
+    pub fn first_of(set: &ReplicaSet) -> Roster {
+        let version = set.first_version();
+        let open = |node: &NodeId| (*node, Member::Open(version));
         Roster {
-            version: 0,
-            members: nodes.into_iter().map(open).collect(),
+            version,
+            members: set.nodes.iter().map(open).collect(),
             ends: Ends::new(),
             gaps: Vec::new(),
             continued: BTreeMap::new(),
@@ -97,6 +141,24 @@ impl Roster {
     /// Its number.
     pub fn version(&self) -> Version {
         self.version
+    }
+
+    /// Whose it is.
+    pub fn set(&self) -> ReplicaSet {
+        ReplicaSet {
+            generation: self.version >> GENERATION_SHIFT,
+            nodes: self.members.keys().copied().collect(),
+        }
+    }
+
+    /// Whether somebody has decided it.
+    pub fn is_decided(&self) -> bool {
+        self.version as u32 > 0
+    }
+
+    /// Whether all logs of its set have ended for good.
+    pub fn is_sealed(&self) -> bool {
+        self.members.values().all(|it| *it == Member::Closed)
     }
 
     /// The times in which writes may have been lost, in order.
@@ -143,6 +205,19 @@ impl Roster {
         self.next(node, Member::Closed, ends)
     }
 
+    /// The last roster: the logs of all replicas end there, and nobody is let in again.
+    #[must_use]
+    pub fn sealed(&self, ends: &Ends) -> Roster {
+        let close = |roster: Roster, node: &NodeId| {
+            let own = ends.iter().filter(|((_, origin), _)| origin.node == *node);
+            roster.closing(*node, own.map(|(log, end)| (*log, *end)).collect())
+        };
+        Roster {
+            version: self.version + 1,
+            ..self.members.keys().fold(self.clone(), close)
+        }
+    }
+
     /// The next roster: a replica's earlier logs end there, if they had not ended, and it may write new ones.
     #[must_use]
     pub fn opening(&self, node: NodeId, ends: Ends) -> Roster {
@@ -150,10 +225,14 @@ impl Roster {
     }
 
     /// The next roster of a region's only replica, which lost its data and votes again: its earlier logs end there, and
-    /// what it wrote within the gap may be nowhere.
+    /// what it wrote within the gap may be nowhere. A sealed one stays so.
     #[must_use]
     pub fn after_loss(&self, node: NodeId, ends: Ends, gap: Option<Gap>) -> Roster {
-        let mut next = self.opening(node, ends);
+        let held = |shard, origin| ends.get(&(shard, origin)).copied().unwrap_or(0);
+        let mut next = match self.is_sealed() {
+            true => self.closing(node, Ends::new()).shortened(node, held),
+            false => self.opening(node, ends),
+        };
         next.gaps.extend(gap);
         if next.gaps.len() > GAPS_MAX {
             // Who saw nothing between the two oldest is told of a loss all the same.
@@ -170,7 +249,7 @@ impl Roster {
         self
     }
 
-    /// The same roster, which lets a replica in, where that one's logs end no later than `held` says: their rest is nowhere.
+    /// The same roster, where a replica's logs end no later than `held` says: their rest is nowhere.
     #[must_use]
     pub fn shortened(mut self, node: NodeId, held: impl Fn(ShardId, Origin) -> Seq) -> Roster {
         for ((shard, origin), end) in &mut self.ends {
@@ -296,8 +375,8 @@ impl Default for Acceptor {
 }
 
 impl Acceptor {
-    /// Promises a ballot for the roster after `known`, the newest one known here to be chosen, and, if a replica is to
-    /// be closed, to refuse its entries of every term up to now.
+    /// Promises a ballot for the roster after `known`, the newest one known here to be chosen, and to refuse
+    /// the entries of those that are to be closed, of every term up to now.
     ///
     /// # Errors
     /// [`Nack`] when a higher ballot was promised, or `version` is not the next one.
@@ -305,12 +384,12 @@ impl Acceptor {
         &mut self,
         ballot: Ballot,
         version: Version,
-        closing: Option<NodeId>,
+        closing: impl IntoIterator<Item = NodeId>,
         known: &Roster,
     ) -> Result<Option<(Ballot, Arc<Roster>)>, Nack> {
         self.check(ballot, version, known)?;
         self.promised = ballot;
-        if let Some(node) = closing {
+        for node in closing {
             let fence = self.fences.entry(node).or_default();
             *fence = (*fence).max(known.version);
         }

@@ -374,6 +374,14 @@ rules! {
     GivenUpUntold: Script("a_node_that_was_given_up_shows_no_session_the_past");
     /// A store that has not done a stage which all have done goes on voting.
     StageSkipped: Script("a_store_that_missed_a_stage_has_lost_data");
+    /// A new replica set commits entries before the old one is sealed.
+    SealNotAwaited: Script("a_new_set_waits_for_the_seal_of_the_old");
+    /// Who promises to seal its set goes on taking entries.
+    SealWithoutFence: Script("who_promises_a_seal_takes_no_more_entries");
+    /// A replica goes on in a log that a seal has ended.
+    SealedLogGoesOn: Script("what_lay_behind_a_seal_is_written_again");
+    /// A replica that goes by the new set takes an uncommitted entry of the old one for committed.
+    PushTakenForCommitted: Script("an_entry_behind_a_seal_is_shown_by_nobody");
     /// Who takes from the share of a former replica does not write down that it is its own now.
     InheritedUnbooked: Script("shares_of_former_replicas_are_taken_once");
 }

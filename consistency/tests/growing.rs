@@ -91,13 +91,25 @@ mod growing {
 
     #[test]
     fn no_strong_write_fails_or_takes_much_longer_while_nodes_come_and_go() {
+        grow_and_shrink(1);
+    }
+
+    #[test]
+    fn nor_with_three_replicas_in_each_region() {
+        grow_and_shrink(3);
+    }
+
+    fn grow_and_shrink(replicas: u16) {
         let mut play = Play::new(Rules::default());
         play.run("cluster nodes=5");
-        play.run(&format!("found {THREE} shards={SHARDS}"));
+        play.run(&format!(
+            "found {THREE} shards={SHARDS} replicas={replicas}"
+        ));
         let mut load = Load { play, written: 0 };
         let before = load.until(|it| it.written == 2 * KEYS);
 
-        load.play.run(&format!("move a1 {FIVE}"));
+        load.play
+            .run(&format!("move a1 {FIVE} replicas={replicas}"));
         load.until(|it| it.version() > 0);
         for node in FIVE.split(',').filter(|it| !THREE.contains(it)) {
             load.play.run(&format!("join {node}"));
@@ -105,7 +117,8 @@ mod growing {
         let growing = load.until(|it| it.has_moved(1));
 
         let begun = load.version() + 1;
-        load.play.run(&format!("move a1 {THREE}"));
+        load.play
+            .run(&format!("move a1 {THREE} replicas={replicas}"));
         let shrinking = load.until(|it| it.has_moved(begun));
         let told = format!("p99 before {before:?}, growing {growing:?}, shrinking {shrinking:?}");
         println!("{told}, {} writes", load.written);

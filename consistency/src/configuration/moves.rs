@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::{deciders, may_follow};
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
-use crate::key::{KeyspaceId, NodeId, RegionId};
+use crate::key::{NodeId, RegionId};
 use crate::quorum::{Voters, is_majority};
 use crate::topology::{Keyspace, Topology};
 
@@ -26,7 +26,7 @@ pub enum Stage {
 impl Stage {
     const ALL: [Stage; 3] = [Stage::Learning, Stage::Joint, Stage::Moved];
 
-    /// The word used in status, metrics and docs.
+    /// The word used in status and docs.
     pub fn name(self) -> &'static str {
         match self {
             Stage::Learning => "learning",
@@ -47,6 +47,8 @@ pub struct Move {
     pub stage: Stage,
     /// Nodes that leave and are not waited for. Nothing is taken from them any more.
     pub given_up: BTreeSet<NodeId>,
+    /// The regions whose replica sets are sealed in stage moved, and followed by those of the generation `begun`.
+    pub sealing: BTreeSet<RegionId>,
 }
 
 impl Move {
@@ -67,6 +69,8 @@ pub struct Moves {
     pub done: u64,
     /// The version in which a node of each region was given up last.
     pub losses: BTreeMap<RegionId, u64>,
+    /// The generation of each region's replica sets, before the move under way; 0 where none is named.
+    pub generations: BTreeMap<RegionId, u64>,
 }
 
 /// Why one topology can not follow another. Nothing was changed.
@@ -80,8 +84,6 @@ pub enum MoveRefused {
     TooLateToGoBack,
     /// It adds keyspaces and moves data.
     AddsKeyspaces,
-    /// Several replicas of a shard in this region would be other ones, or be more or fewer.
-    SeveralReplicas(KeyspaceId, RegionId),
     /// This node is given up and does not leave.
     Stays(NodeId),
     /// Those that are given up may be the only ones to know something that was decided, or are needed to decide the next version.
@@ -119,7 +121,9 @@ impl Moves {
             (_, true) => {}
             (None, false) if adds => return Err(MoveRefused::AddsKeyspaces),
             (None, false) => {
-                may_move(before, next)?;
+                if next.nodes().any(|node| before.former.contains_key(&node)) {
+                    return Err(MoveRefused::Unrelated);
+                }
                 moves.since = version;
                 moves.under_way = Some(Move {
                     from: Arc::new(Topology {
@@ -129,6 +133,7 @@ impl Moves {
                     begun: version,
                     stage: Stage::Learning,
                     given_up: BTreeSet::new(),
+                    sealing: to_be_sealed(before, next),
                 });
             }
             (Some(it), false) if !same_places(&it.from, next) => return Err(MoveRefused::UnderWay),
@@ -191,12 +196,29 @@ impl Moves {
                 ..it.clone()
             })
         };
-        Moves {
+        let mut moves = Moves {
             under_way: self.under_way.as_ref().and_then(next),
             since: version,
             done: self.since,
-            losses: self.losses.clone(),
+            ..self.clone()
+        };
+        if let (Some(ended), None) = (&self.under_way, &moves.under_way) {
+            let sealed = ended.sealing.iter();
+            moves
+                .generations
+                .extend(sealed.map(|it| (*it, ended.begun)));
         }
+        moves
+    }
+
+    /// The generation of a region's replica sets, and the one that the move under way leads to.
+    pub fn generations_of(&self, region: RegionId) -> [u64; 2] {
+        let old = self.generations.get(&region).copied().unwrap_or(0);
+        let sealing = self
+            .under_way
+            .as_ref()
+            .filter(|it| it.sealing.contains(&region));
+        [old, sealing.map_or(old, |it| it.begun)]
     }
 
     /// Whether the move under way does without a node.
@@ -206,24 +228,22 @@ impl Moves {
     }
 }
 
-/// Several replicas of a region keep a roster of who may write, and that knows one fixed set of nodes. So they come and go together.
-fn may_move(before: &Topology, next: &Topology) -> Result<(), MoveRefused> {
-    if next.nodes().any(|node| before.former.contains_key(&node)) {
-        return Err(MoveRefused::Unrelated);
-    }
-    let keyspaces = before.keyspaces.iter().zip(&next.keyspaces);
-    for (id, (old, new)) in (0..).map(KeyspaceId).zip(keyspaces) {
+/// The regions in which several replicas of some shard would be other ones, or more or fewer: a roster knows one set of nodes. Where
+/// one replica takes the place of another, each commits by itself, and neither needs to know where the other's logs end.
+fn to_be_sealed(before: &Topology, next: &Topology) -> BTreeSet<RegionId> {
+    let mut regions = BTreeSet::new();
+    for (old, new) in before.keyspaces.iter().zip(&next.keyspaces) {
         for region in old.regions.iter().filter(|it| new.regions.contains(it)) {
             let [old, new] = [(before, old), (next, new)].map(|(topology, keyspace)| {
                 let nodes = topology.regions.get(region).map_or(&[][..], |it| it);
                 (nodes.len().min(keyspace.replicas.into()), nodes)
             });
             if old != new && old.0.max(new.0) > 1 {
-                return Err(MoveRefused::SeveralReplicas(id, *region));
+                regions.insert(*region);
             }
         }
     }
-    Ok(())
+    regions
 }
 
 impl Encode for Move {
@@ -232,17 +252,20 @@ impl Encode for Move {
         out.number(self.begun);
         out.u8(self.stage as u8);
         out.list(self.given_up.iter().map(|node| u64::from(node.0)));
+        out.list(self.sealing.iter().map(|region| u64::from(region.0)));
     }
     fn decode(input: &mut Decoder) -> Decoded<Move> {
         let (from, begun) = (Arc::new(input.get()?), input.number("version")?);
         let what = "stage of a move";
         let stage = Stage::ALL.get(usize::from(input.u8(what)?));
         let given_up = super::numbers(input.list("nodes")?, "node")?;
+        let sealing = super::numbers(input.list("regions")?, "region")?;
         Ok(Move {
             from,
             begun,
             stage: *stage.ok_or(DecodeError::Malformed { what })?,
             given_up: given_up.into_iter().map(NodeId).collect(),
+            sealing: sealing.into_iter().map(RegionId).collect(),
         })
     }
 }
@@ -252,8 +275,13 @@ impl Encode for Moves {
         out.option(self.under_way.as_ref());
         out.number(self.since);
         out.number(self.done);
-        let losses = self.losses.iter();
-        out.list(losses.map(|(region, version)| (u64::from(region.0), *version)));
+        for versions in [&self.losses, &self.generations] {
+            out.list(
+                versions
+                    .iter()
+                    .map(|(region, it)| (u64::from(region.0), *it)),
+            );
+        }
     }
     fn decode(input: &mut Decoder) -> Decoded<Moves> {
         let region = |number| u8::try_from(number).ok().map(RegionId);
@@ -262,6 +290,7 @@ impl Encode for Moves {
             since: input.number("version")?,
             done: input.number("version")?,
             losses: BTreeMap::from_iter(input.map("losses", region)?),
+            generations: BTreeMap::from_iter(input.map("generations", region)?),
         })
     }
 }

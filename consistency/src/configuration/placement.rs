@@ -8,9 +8,10 @@
 //!
 //! A new replica counts as a writer one stage before it writes: by then every node waits for its word.
 
-use super::{Move, Stage};
-use crate::key::{NodeId, ShardId};
+use super::{Moves, Stage};
+use crate::key::{NodeId, RegionId, ShardId};
 use crate::quorum::Voters;
+use crate::roster::ReplicaSet;
 use crate::topology::Topology;
 
 /// The replicas of a shard.
@@ -20,29 +21,77 @@ pub struct Placement {
     new: Voters,
     /// Both together, with joint quorums.
     both: Voters,
+    regions: Vec<RegionSets>,
     /// `None` where old and new are the same.
     stage: Option<Stage>,
 }
 
+/// The replica sets of a shard in one region.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct RegionSets {
+    /// The one that there is; none where the shard is on its way to the region.
+    pub old: Option<ReplicaSet>,
+    /// The one that a move leads to, if that is another.
+    pub new: Option<ReplicaSet>,
+    /// Whether the new one commits nothing before the old one is sealed. Otherwise no node is in both.
+    pub needs_seal: bool,
+}
+
+impl RegionSets {
+    fn of(region: RegionId, [old, new]: [&Voters; 2], moves: &Moves) -> RegionSets {
+        let [before, after] = moves.generations_of(region);
+        let [old, new] = [(old, before), (new, after)].map(|(voters, generation)| {
+            let nodes = voters.regions().get(&region)?.clone();
+            Some(ReplicaSet { generation, nodes })
+        });
+        // Nobody is left to seal a set that is given up, and nothing is taken from it.
+        let is_moved = moves
+            .under_way
+            .as_ref()
+            .is_some_and(|it| it.stage == Stage::Moved);
+        let is_gone = |set: &ReplicaSet| is_moved && set.nodes.iter().all(|it| moves.gives_up(*it));
+        RegionSets {
+            needs_seal: before != after && old.as_ref().is_some_and(|it| !is_gone(it)),
+            new: new.filter(|it| Some(it) != old.as_ref()),
+            old,
+        }
+    }
+
+    /// Those that there are, the old one first.
+    pub fn iter(&self) -> impl Iterator<Item = &ReplicaSet> {
+        self.old.iter().chain(&self.new)
+    }
+}
+
 impl Placement {
     /// That of a shard of a topology, to which a move may be under way.
-    pub fn of(topology: &Topology, under_way: Option<&Move>, shard: ShardId) -> Placement {
+    pub fn of(topology: &Topology, moves: &Moves, shard: ShardId) -> Placement {
+        let under_way = moves.under_way.as_ref();
         let new = Voters::new(topology.replicas(shard));
-        let old = under_way.map(|it| (Voters::new(it.from.replicas(shard)), it.stage));
-        match old.filter(|(old, _)| *old != new) {
-            Some((old, stage)) => Placement {
-                both: Voters::joint(&old, &new),
-                stage: Some(stage),
-                old,
-                new,
-            },
-            None => Placement {
-                old: new.clone(),
-                both: new.clone(),
-                stage: None,
-                new,
-            },
+        let old = under_way.map_or_else(|| new.clone(), |it| Voters::new(it.from.replicas(shard)));
+        let both = match old == new {
+            true => new.clone(),
+            false => Voters::joint(&old, &new),
+        };
+        let sets = |region: &RegionId| RegionSets::of(*region, [&old, &new], moves);
+        let regions: Vec<RegionSets> = both.regions().keys().map(sets).collect();
+        let changes = old != new || regions.iter().any(|it| it.new.is_some());
+        Placement {
+            stage: under_way.filter(|_| changes).map(|it| it.stage),
+            old,
+            new,
+            both,
+            regions,
         }
+    }
+
+    /// The same where new sets do not wait for a seal. Only a mutant calls it.
+    pub(crate) fn without_seals(&self) -> Placement {
+        let mut placement = self.clone();
+        for sets in &mut placement.regions {
+            sets.needs_seal &= self.stage != Some(Stage::Moved);
+        }
+        placement
     }
 
     /// The same with the quorums of the old replicas alone, or of the new. Only mutants call it.
@@ -100,15 +149,19 @@ impl Placement {
             && !self.old.contains(node)
     }
 
-    /// The sets of replicas that commit logs together, each within a region. Some are named twice.
-    pub fn sets(&self) -> impl Iterator<Item = &Vec<NodeId>> {
-        let new = self.stage.map(|_| self.new.regions().values());
-        self.old.regions().values().chain(new.into_iter().flatten())
+    /// The replica sets of all regions.
+    pub fn sets(&self) -> impl Iterator<Item = &ReplicaSet> {
+        self.regions.iter().flat_map(RegionSets::iter)
     }
 
-    /// The one of those that a node is in; none for who holds nothing.
-    pub fn set_of(&self, node: NodeId) -> &[NodeId] {
-        let set = self.sets().find(|nodes| nodes.contains(&node));
-        set.map_or(&[], |nodes| nodes)
+    /// Those of a node's region; none for who holds nothing.
+    pub fn sets_near(&self, node: NodeId) -> Option<&RegionSets> {
+        let has = |sets: &&RegionSets| sets.iter().any(|it| it.has(node));
+        self.regions.iter().find(has)
+    }
+
+    /// Those that a node is in.
+    pub fn sets_with(&self, node: NodeId) -> impl Iterator<Item = &ReplicaSet> {
+        self.sets().filter(move |it| it.has(node))
     }
 }

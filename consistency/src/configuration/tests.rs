@@ -77,8 +77,11 @@ fn a_move_is_refused_where_it_could_lose_something_or_another_is_under_way() {
     );
     let (mut several, mut more) = (after.clone(), after.clone());
     several.keyspaces[1].replicas = 2;
-    let refused = MoveRefused::SeveralReplicas(crate::key::KeyspaceId(1), RegionId(0));
-    assert_eq!(step(&none, (&before, &several), &[]), Err(refused));
+    let sealing = step(&none, (&before, &several), &[]).unwrap();
+    assert_eq!(sealing.generations_of(RegionId(0)), [0, 5]);
+    assert_eq!(sealing.generations_of(RegionId(1)), [0, 0]);
+    let sealed = (6..9).fold(sealing, |moves, version| moves.next_stage(version));
+    assert_eq!(sealed.generations_of(RegionId(0)), [5, 5]);
     more.keyspaces.push(more.keyspaces[0].clone());
     assert_eq!(
         step(&none, (&before, &more), &[]),

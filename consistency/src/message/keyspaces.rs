@@ -90,6 +90,8 @@ fn of_decree(decree: &Decree, each: &mut Each<'_>) {
     match decree {
         Decree::Tails { tails } => tails.iter().for_each(|it| each(it.shard.keyspace)),
         Decree::Prepare { .. }
+        | Decree::Seal { .. }
+        | Decree::Drained { .. }
         | Decree::Promised { .. }
         | Decree::Accept { .. }
         | Decree::Accepted { .. }

@@ -11,6 +11,7 @@
 //! | `readmission` | how a node that forgot its votes votes again |
 //! | `refill` | which shards a node that lost data may show again |
 //! | `roster` | how the replicas of a region decide the next roster, and when |
+//! | `seal` | how a shard passes from several replicas of a region to others |
 //! | `snapshot` | rows, for who lacks what logs do not hold any more |
 //! | `start` | may this start vote? |
 //! | `transfer` | how the new replicas of a shard get what the others hold |
@@ -24,6 +25,7 @@ pub(super) mod moving;
 pub(super) mod readmission;
 pub(super) mod refill;
 pub(super) mod roster;
+pub(super) mod seal;
 pub(super) mod snapshot;
 pub(super) mod start;
 pub(super) mod transfer;

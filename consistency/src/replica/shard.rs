@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
-use crate::configuration::Placement;
+use crate::configuration::{Placement, RegionSets};
 use crate::key::{NodeId, ShardId};
 use crate::limits::{UNCOMMITTED_BYTES_MAX, UNCOMMITTED_ENTRIES_MAX};
 use crate::message::{End, Prefix};
 use crate::quorum::Voters;
 use crate::record::Entry;
 use crate::request::{Refusal, Reply};
-use crate::roster::{Member, Roster, Version};
+use crate::roster::{Member, ReplicaSet, Roster, Version};
 use crate::version::{Dot, Origin, Seq, ShardEpoch};
 
 use super::jobs::JobId;
@@ -195,12 +195,29 @@ impl Shard {
     }
 
     /// Its replicas, or their roles, are others now. Who leaves deletes what it held.
-    pub(crate) fn place(&mut self, placement: Arc<Placement>) {
+    pub(crate) fn place(&mut self, shard: ShardId, placement: Arc<Placement>) {
         let stays = |node| placement.holders().contains(node) && !placement.is_learner(node);
         self.acknowledged.retain(|(_, node), _| stays(*node));
         self.rosters
-            .retain(|it| placement.sets().any(|set| it.members().keys().eq(set)));
+            .retain(|it| placement.sets().any(|set| set.keeps(it)));
         self.placement = placement;
+        self.find_ends(shard);
+    }
+
+    /// Takes note of the newest roster of one of its sets.
+    pub(crate) fn show_roster(&mut self, shard: ShardId, roster: &Arc<Roster>) {
+        let set = roster.set();
+        self.rosters.retain(|it| !set.keeps(it));
+        self.rosters.push(roster.clone());
+        self.find_ends(shard);
+    }
+
+    fn find_ends(&mut self, shard: ShardId) {
+        self.ends = self
+            .rosters
+            .iter()
+            .flat_map(|it| it.ends_of(shard))
+            .collect();
     }
 
     /// How far every log is applied, but for those of which nothing is.
@@ -237,22 +254,83 @@ impl Shard {
         known && stated.all(|(origin, seq)| self.has(*origin, *seq))
     }
 
-    /// The newest roster that names a node and is known to be chosen.
+    /// The newest roster of a set that is known to be chosen.
+    fn roster(&self, set: &ReplicaSet) -> Option<&Arc<Roster>> {
+        self.rosters.iter().find(|it| set.keeps(it))
+    }
+
+    /// The old set of a region, while its seal is due and not known.
+    fn unsealed<'a>(&self, sets: &'a RegionSets) -> Option<&'a ReplicaSet> {
+        let is_open = |set: &&ReplicaSet| !self.roster(set).is_some_and(|it| it.is_sealed());
+        sets.old
+            .as_ref()
+            .filter(|it| sets.needs_seal && is_open(it))
+    }
+
+    /// The same in the region of a node.
+    pub(crate) fn unsealed_near(&self, node: NodeId) -> Option<&ReplicaSet> {
+        self.unsealed(self.placement.sets_near(node)?)
+    }
+
+    /// The set with which a node commits its logs: of two, the new one once the old one is sealed.
+    pub(crate) fn set_of(&self, node: NodeId) -> Option<&ReplicaSet> {
+        let sets = self.placement.sets_near(node)?;
+        let [old, new] = [&sets.old, &sets.new].map(|it| it.as_ref().filter(|it| it.has(node)));
+        match self.unsealed(sets) {
+            Some(_) => old.or(new),
+            None => new.or(old),
+        }
+    }
+
+    /// Its nodes.
+    pub(crate) fn neighbourhood(&self, node: NodeId) -> &[NodeId] {
+        self.set_of(node).map_or(&[], |set| &set.nodes)
+    }
+
+    /// Whether a node is in a new set only, which commits nothing yet.
+    pub(crate) fn awaits_seal(&self, node: NodeId) -> bool {
+        self.placement.stage().is_some() && self.unsealed_near(node).is_some_and(|it| !it.has(node))
+    }
+
+    /// Whether a set is one of this shard's, and not one that waits for the seal of another.
+    pub(crate) fn goes_by(&self, set: &ReplicaSet) -> bool {
+        let unsealed = set.nodes.first().and_then(|it| self.unsealed_near(*it));
+        self.placement.sets().any(|it| it == set) && unsealed.is_none_or(|it| it == set)
+    }
+
+    /// The newest roster of a node's set that is known to be chosen.
     pub(crate) fn roster_of(&self, node: NodeId) -> Option<&Arc<Roster>> {
-        self.rosters
-            .iter()
-            .find(|it| it.members().contains_key(&node))
+        self.rosters.first()?;
+        self.roster(self.set_of(node)?)
     }
 
-    /// Its version.
+    /// The version of the roster by which a node's writes are judged here: that of the old set until it is sealed.
     pub(crate) fn roster_version(&self, node: NodeId) -> Version {
-        self.roster_of(node).map_or(0, |roster| roster.version())
+        let set = self.unsealed_near(node).or_else(|| self.set_of(node));
+        let version = |set| self.roster(set).map(|it| it.version());
+        set.map_or(0, |set| version(set).unwrap_or(set.first_version()))
     }
 
-    /// Whether safe time does without a node: its logs have ended.
+    /// The newest version that names a node, also of a set that this shard does not go by yet: others may.
+    pub(crate) fn newest_roster(&self, node: NodeId) -> Version {
+        let named = self
+            .rosters
+            .iter()
+            .filter(|it| it.members().contains_key(&node));
+        named
+            .map(|it| it.version())
+            .fold(self.roster_version(node), Ord::max)
+    }
+
+    /// Whether a log of a node may hold less than the node has once stated.
+    pub(crate) fn may_shorten(&self, node: NodeId) -> bool {
+        self.roster_of(node).is_some() || self.set_of(node).is_some_and(|it| it.generation > 0)
+    }
+
+    /// Whether safe time does without a node: its logs have ended, or not begun.
     pub(crate) fn is_closed(&self, node: NodeId) -> bool {
         let closed = |roster: &Arc<Roster>| roster.members().get(&node) == Some(&Member::Closed);
-        self.rosters.iter().any(closed)
+        self.roster_of(node).is_some_and(closed) || self.awaits_seal(node)
     }
 
     /// Whether everything is applied of a region's logs that have ended.

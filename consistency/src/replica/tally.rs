@@ -145,10 +145,13 @@ impl Replica {
         }
     }
 
-    /// The next heartbeats state the own logs of all shards that have a roster.
+    /// The next heartbeats state the own logs of all shards in which they may have become shorter.
     pub(crate) fn state_all_again(&mut self) {
         let stated = self.tally.stated.iter().map(|(_, shard)| *shard);
-        let shards: Vec<ShardId> = stated.filter(|it| self.keeps_roster(*it)).collect();
+        let may_shorten = |it: &Shard| it.may_shorten(self.me.node);
+        let is_due =
+            |it: &ShardId| self.keeps_roster(*it) || self.shards.get(it).is_some_and(may_shorten);
+        let shards: Vec<ShardId> = stated.filter(is_due).collect();
         for shard in shards {
             self.note_assigned(shard);
         }
@@ -168,7 +171,7 @@ impl Replica {
                 return (assigned, Some((*changed_at, *shard)));
             }
             // A log that was stated to hold entries may have ended without any.
-            let ended = !held.rosters.is_empty();
+            let ended = held.may_shorten(self.me.node);
             let own = held.logs.iter();
             let own = own.filter(|(o, log)| o.node == self.me.node && (log.logged > 0 || ended));
             assigned.extend(own.map(|(origin, log)| (*shard, *origin, log.logged)));

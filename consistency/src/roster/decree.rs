@@ -38,6 +38,18 @@ pub enum Decree {
         /// Whose logs are to end.
         closing: Option<NodeId>,
     },
+    /// I have finished what I had begun in the shards that I leave: our set may be sealed.
+    Drained {
+        /// One of that set's shards.
+        shard: ShardId,
+    },
+    /// As `Prepare`, for the seal: refuse the entries of all replicas.
+    Seal {
+        /// The ballot.
+        ballot: Ballot,
+        /// The newest roster that the sender knows to be chosen.
+        known: Arc<Roster>,
+    },
     /// Promised.
     Promised {
         /// The ballot promised.
@@ -188,6 +200,15 @@ impl Encode for Decree {
                 put_shard(out, *shard);
                 out.number(*term);
             }
+            Decree::Drained { shard } => {
+                out.u8(9);
+                put_shard(out, *shard);
+            }
+            Decree::Seal { ballot, known } => {
+                out.u8(8);
+                out.put(ballot);
+                out.put(known.as_ref());
+            }
         }
     }
 
@@ -231,6 +252,13 @@ impl Encode for Decree {
             7 => Decree::Fenced {
                 shard: shard(input)?,
                 term: input.number("term")?,
+            },
+            8 => Decree::Seal {
+                ballot: input.get()?,
+                known: Arc::new(input.get()?),
+            },
+            9 => Decree::Drained {
+                shard: shard(input)?,
             },
             _ => return Err(DecodeError::Malformed { what }),
         })

@@ -134,6 +134,26 @@ fn what_is_accepted_counts_until_its_version_is_known_to_be_chosen() {
     assert_eq!((acceptor.unresolved(), acceptor.newest(&closed)), (None, 1));
 }
 
+#[test]
+fn a_seal_ends_all_logs_for_good_and_the_next_generation_numbers_above_it() {
+    let first = Roster::first(nodes(3));
+    let seal = first.sealed(&ends(1, 5));
+    assert!(seal.is_sealed() && !first.closing(X, Ends::new()).is_sealed());
+    assert_eq!((seal.version(), seal.ends()), (1, &ends(1, 5)));
+    let after_loss = seal.after_loss(X, ends(1, 3), None);
+    assert!(after_loss.is_sealed());
+    assert_eq!(after_loss.ends(), &ends(1, 3));
+
+    let set = ReplicaSet {
+        generation: 7,
+        ..first.set()
+    };
+    let next = Roster::first_of(&set);
+    assert!(next.version() > after_loss.version() && !next.is_decided());
+    assert!(set.keeps(&next.closing(X, Ends::new())) && !set.keeps(&seal));
+    assert_eq!(next.set(), set);
+}
+
 fn rosters() -> impl Strategy<Value = Roster> {
     let step = (0u16..5, any::<bool>(), 1u32..4, 0u64..300);
     (1u16..6, proptest::collection::vec(step, 0..6)).prop_map(|(count, steps)| {

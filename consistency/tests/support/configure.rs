@@ -6,6 +6,7 @@
 //! configurations                       the version and word that each node knows
 //! found NODE,NODE.. shards=N           after `cluster nodes=N`: start over with these nodes alone, and one replica in each region
 //! move NODE NODE,NODE.. lose=NODE      the first one proposes that these are the nodes, and gives that one up
+//! found .. replicas=N, move .. replicas=N      so many replicas in each region instead
 //! join NODE                            a new node starts with the newest configuration that anybody knows
 //! until NODE STAGE                     time passes until the node knows this stage, `none` at the end; for 30 s at most
 //! stages                               the stage that each node knows; `*` where it waits for others
@@ -28,13 +29,13 @@ const PROPOSED_FOR: Duration = Duration::from_secs(5);
 
 /// Runs one of them in a cluster of so many regions, and nodes in each.
 pub(crate) fn run(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) -> Vec<String> {
-    words.allow(&["keyspaces", "lose", "shards"]);
+    words.allow(&["keyspaces", "lose", "replicas", "shards"]);
     let node = || words::node(words.at(1), shape.1);
     match words.at(0) {
         "configurations" => return shown(cluster, shape, version),
         "stages" => return shown(cluster, shape, stage),
         "found" => {
-            let topology = placed(&topology(shape.0, shape.1), shape, words.at(1));
+            let topology = placed(&topology(shape.0, shape.1), shape, words.at(1), words);
             let mut topology = Topology {
                 former: BTreeMap::new(),
                 ..topology
@@ -102,8 +103,11 @@ fn stage(cluster: &Cluster, node: NodeId) -> String {
     }
 }
 
-/// The topology with these nodes, each keyspace once in each of their regions.
-fn placed(before: &Topology, shape: (u8, u16), nodes: &str) -> Topology {
+/// The topology with these nodes, and each keyspace in all their regions.
+fn placed(before: &Topology, shape: (u8, u16), nodes: &str, words: &Words<'_>) -> Topology {
+    let replicas = words
+        .named("replicas")
+        .map_or(1, |it| it.parse().expect("a number"));
     let mut next = Topology {
         regions: BTreeMap::new(),
         ..before.clone()
@@ -113,7 +117,7 @@ fn placed(before: &Topology, shape: (u8, u16), nodes: &str) -> Topology {
         next.regions.entry(region).or_default().push(node);
     }
     for keyspace in &mut next.keyspaces {
-        (keyspace.regions, keyspace.replicas) = (next.regions.keys().copied().collect(), 1);
+        (keyspace.regions, keyspace.replicas) = (next.regions.keys().copied().collect(), replicas);
     }
     let known = before.nodes().chain(before.former.keys().copied());
     let former = known.filter(|it| !next.has(*it));
@@ -128,7 +132,7 @@ fn propose(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) {
     let known = known(cluster, node);
     let mut next = (**known.as_ref().map_or(&cluster.topology, |it| &it.topology)).clone();
     if words.at(0) == "move" {
-        next = placed(&next, shape, words.at(2));
+        next = placed(&next, shape, words.at(2), words);
     }
     if let Some(count) = words.named("keyspaces") {
         let all = topology(shape.0, shape.1).keyspaces.into_iter();

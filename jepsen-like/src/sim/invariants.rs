@@ -20,6 +20,7 @@ use hansa_consistency::key::{NodeId, Row, ShardId};
 use hansa_consistency::message::{Delegated, Envelope, Message};
 use hansa_consistency::quorum::{Tally, Voters};
 use hansa_consistency::register::StrongValue;
+use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::topology::Topology;
 use hansa_consistency::version::{Ballot, Origin, Seq};
 
@@ -122,9 +123,14 @@ impl Invariants {
     }
 
     /// Watches an acceptor's record that is durable now.
-    pub fn accepted(&mut self, topology: &Topology, by: NodeId, row: &Row, ballot: Ballot) {
+    pub fn accepted(&mut self, topology: &Topology, by: NodeId, row: &Row, vote: &Accepted) {
+        let ballot = vote.ballot;
         let proposal = self.proposals.entry((row.clone(), ballot)).or_default();
         proposal.votes.count(by);
+        // A shard's only voter asks nobody to accept it.
+        if proposal.value.is_none() {
+            self.proposed(row, ballot, &vote.value);
+        }
         self.count(topology, row, ballot);
     }
 

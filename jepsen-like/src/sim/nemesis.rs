@@ -99,7 +99,8 @@ impl Nemesis {
     }
 }
 
-fn draw(random: &mut Random, profile: &Profile, nodes: &[NodeId]) -> Option<Fault> {
+/// One of the faults of a profile, at one of these nodes.
+pub(super) fn draw(random: &mut Random, profile: &Profile, nodes: &[NodeId]) -> Option<Fault> {
     let faults = profile.faults;
     let node = *random.pick(nodes)?;
     let other = *random.pick(nodes)?;

@@ -17,7 +17,6 @@ use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::replica::{Config, Opened, Replica, Retention, Standing, next_start};
 use hansa_consistency::rules::{Mutant, Rules};
 use hansa_consistency::topology::Topology;
-use hansa_consistency::version::Ballot;
 
 use super::disk::{self, Disk, LostEntry};
 use crate::nemesis::{Clock, Disk as DiskFault};
@@ -38,8 +37,8 @@ pub struct Said {
     pub effects: Vec<Effect>,
     /// The store sequence to sync first when a vote is among them.
     pub sequence: Option<u64>,
-    /// Ballots that the step accepted: votes once they are durable.
-    pub accepted: Vec<(Row, Ballot)>,
+    /// What the step accepted: votes once they are durable.
+    pub accepted: Vec<(Row, Accepted)>,
 }
 
 /// What a crash does to synced data.
@@ -401,12 +400,12 @@ impl Node {
 }
 
 /// The ballot that a write accepts, if it is an acceptor's record.
-fn vote_of(write: &Write) -> Option<(Row, Ballot)> {
+fn vote_of(write: &Write) -> Option<(Row, Accepted)> {
     if write.family != Family::Slot {
         return None;
     }
     let (row, part) = layout::slot_row(&write.key)?;
     let accepted = Accepted::from_record(write.value.as_ref()?).ok();
     let accepted = accepted.filter(|_| part == layout::ACCEPTED)?;
-    Some((row, accepted.ballot))
+    Some((row, accepted))
 }

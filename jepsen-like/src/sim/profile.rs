@@ -62,6 +62,8 @@ pub struct Profile {
     pub configure_us: u64,
     /// About so often some node proposes to move shards, microseconds; 0 for never.
     pub move_us: u64,
+    /// Whether those changes are of the nodes of regions with several replicas, and of the number of replicas.
+    pub seals: bool,
     /// Syncs do nothing. Only a mutant's disks are like that.
     pub lying_sync: bool,
     /// The sequence file is not synced with votes. Only a mutant's.
@@ -116,13 +118,17 @@ impl Profile {
             profile.configure_us = 300_000;
             bent = Shape::drawn(seed);
         }
-        if shape == Some(Shape::Moving) {
+        let moves = matches!(shape, Some(Shape::Moving | Shape::Sealing));
+        if moves {
             bent = Shape::drawn(seed);
         }
         if let Some(shape) = bent {
             shape.bend(&mut profile);
         }
-        if shape == Some(Shape::Moving) {
+        if shape == Some(Shape::Sealing) {
+            Shape::seal(&mut profile, seed);
+        }
+        if moves {
             Shape::shift(&mut profile, seed);
         }
         if seed.is_multiple_of(4)
@@ -179,6 +185,7 @@ impl Profile {
             upgraded_us: 0,
             configure_us: 0,
             move_us: 0,
+            seals: false,
             lying_sync: false,
             sequence_late: false,
             hides_pending: false,
@@ -251,6 +258,8 @@ pub enum Shape {
     Configured,
     /// As the seed has it, while nodes and regions come and go.
     Moving,
+    /// As the seed has it, while the replicas of a shard in a region become other ones, more or fewer.
+    Sealing,
 }
 
 /// Seeds draw among so many shapes, the first ones. One that comes later is only asked for, so that a seed goes on to stand for
@@ -267,6 +276,18 @@ impl Shape {
         shape.filter(|_| bent)
     }
 
+    /// A seal is the matter of one region: half of the runs have no other, and make more moves in their time.
+    fn seal(profile: &mut Profile, seed: u64) {
+        profile.seals = true;
+        profile.regions = profile
+            .regions
+            .min(if seed.is_multiple_of(2) { 3 } else { 1 });
+        profile.replicas = profile
+            .replicas
+            .max(if seed.is_multiple_of(10) { 1 } else { 3 });
+        profile.processes = profile.processes.max(8);
+    }
+
     /// A stage waits for every node, so the run is longer and has fewer faults in a second.
     fn shift(profile: &mut Profile, seed: u64) {
         profile.move_us = 400_000;
@@ -277,7 +298,7 @@ impl Shape {
         profile.faults.astray = 0;
         profile.stays_connected = false;
         // A new replica reads the votes of up to fourteen others, a page in a round trip: one vote in each would take minutes.
-        if profile.replicas > 1 {
+        if profile.replicas > 1 || profile.seals {
             profile.retention.page_bytes = profile.retention.page_bytes.max(1000);
         }
         if seed.is_multiple_of(3) {
@@ -494,7 +515,7 @@ impl Shape {
             Shape::Pairs => Shape::pair(profile),
             Shape::Astray => Shape::stray(profile),
             // The seed says the rest: see `Profile::of`.
-            Shape::Types | Shape::Configured | Shape::Moving => {}
+            Shape::Types | Shape::Configured | Shape::Moving | Shape::Sealing => {}
             Shape::Old => Shape::age(profile),
             Shape::OldNeighbours => Shape::age_neighbours(profile),
             Shape::Five => Shape::crowd(profile),

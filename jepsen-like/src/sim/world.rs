@@ -388,8 +388,8 @@ impl World {
                 node.disk.write_sequence(sequence);
             }
         }
-        for (row, ballot) in &said.accepted {
-            self.invariants.accepted(&self.topology, id, row, *ballot);
+        for (row, vote) in &said.accepted {
+            self.invariants.accepted(&self.topology, id, row, vote);
         }
         for effect in said.effects {
             self.leave(id, effect);

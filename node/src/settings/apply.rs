@@ -175,12 +175,6 @@ impl ChangeRefused {
             MoveRefused::UnderWay => "data is moving for another change: wait for its end (`hansa topology status`), or take it back (`hansa topology back`)".to_owned(),
             MoveRefused::TooLateToGoBack => "the new replicas serve already, or have gone on without a node that was given up: wait for the end of the move, then apply the topology from before".to_owned(),
             MoveRefused::AddsKeyspaces => "one change does not add keyspaces and move data: apply one after the other".to_owned(),
-            MoveRefused::SeveralReplicas(keyspace, region) => format!(
-                "keyspace `{}` has or would have several replicas of a shard in region `{}`, and those come and go only all together: keep the nodes of \
-                 that region and `replicas`, or add a region and remove this one",
-                next.keyspace_name(keyspace),
-                next.region_name(region)
-            ),
             MoveRefused::Stays(node) => format!("`{}` can not be given up and stay: leave it out of the topology, or start it on an empty disk", next.node_name(node)),
             MoveRefused::MinorityLeft => "too few replicas of some shard would be left in a region to finish their writes: stop all nodes of it, and accept the loss of all".to_owned(),
             MoveRefused::NoQuorumLeft => "without the nodes that are given up the cluster or some shard has no majority of regions: start them, also on empty disks, or see \

@@ -27,7 +27,6 @@ use crate::port::{Damaged, Family};
 use crate::rules::Mutant;
 use crate::version::{Origin, Seq};
 
-use crate::replica::logs::append::last_of;
 use crate::replica::peer::{Behind, Purpose};
 use crate::replica::shard::LogState;
 use crate::replica::tally::group_of;
@@ -299,8 +298,8 @@ impl Replica {
                 .map(|(origin, log)| (*origin, log.applied))
                 .collect(),
             roster: match self.is_neighbour(shard, node) {
-                true => self.newest_accepted(shard),
-                false => held.roster_version(node),
+                true => self.newest_accepted(shard).max(held.newest_roster(node)),
+                false => held.newest_roster(node),
             },
         };
         held.placement.writers().nodes().map(statement).collect()
@@ -324,16 +323,7 @@ impl Replica {
         let before = self.applied_in(shard);
         for run in runs {
             let origin = run.origin;
-            // Only committed entries are served. What is merely logged here may lie behind them, and never counts by lying before
-            // them: it may be void.
-            let last = last_of(&run);
-            let applied = self
-                .shards
-                .get(&shard)
-                .map_or(0, |held| held.applied(origin));
-            if run.first <= applied + 1 || self.rules.broken(Mutant::EntriesOverGap) {
-                self.take_run(turn, shard, run, last);
-            }
+            self.take_committed(turn, shard, run);
             self.acknowledge(turn, shard, origin);
         }
         let blind = self.rules.broken(Mutant::StatementWithoutRoster);

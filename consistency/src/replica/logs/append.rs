@@ -67,8 +67,8 @@ impl Replica {
         for waiting in waiting {
             wait_for(&mut self.jobs, held, dot, waiting);
         }
-        let alone =
-            self.rules.broken(Mutant::CommittedAlone) || held.placement.set_of(me).len() == 1;
+        let alone = self.rules.broken(Mutant::CommittedAlone)
+            || (held.neighbourhood(me).len() == 1 && !held.awaits_seal(me));
         if alone && applied + 1 == seq {
             // Committed as it is written, as most entries are: it need not be remembered first.
             let records = vec![(entry.hlc, record)];
@@ -342,13 +342,20 @@ impl Replica {
             return;
         }
         let last = last_of(&run);
-        let near = self.is_neighbour(shard, from);
-        if near && !self.takes_append(turn, shard, origin, term) {
+        // The message tells whether it is committed: during a move its sender may go by another set than this node.
+        let near = match self.rules.broken(Mutant::PushTakenForCommitted) {
+            true => self.is_neighbour(shard, from),
+            false => self.is_near(from) && committed < last,
+        };
+        if near && !(self.is_neighbour(shard, from) && self.takes_append(turn, shard, origin, term))
+        {
             return;
         }
-        // What comes from another region is committed there.
-        let committed = if near { committed } else { last };
-        if !self.take_run(turn, shard, run, committed) {
+        let taken = match near {
+            true => self.take_run(turn, shard, run, committed),
+            false => self.take_committed(turn, shard, run),
+        };
+        if !taken {
             self.catch_up(turn, from, [(shard, 1)]);
         }
         let Some(held) = self.shards.get_mut(&shard) else {
@@ -428,7 +435,7 @@ impl Replica {
             pushed.waits_since = turn.now.monotonic;
         }
         // The highest entry that a majority of the region's replicas hold.
-        let nodes = held.placement.set_of(self.me.node);
+        let nodes = held.neighbourhood(self.me.node);
         let mut ends: Vec<Seq> = nodes
             .iter()
             .map(|node| match *node == self.me.node {
@@ -442,7 +449,9 @@ impl Replica {
             .collect();
         ends.sort_unstable_by(|a, b| b.cmp(a));
         let committed = ends.get(majority(ends.len()) - 1).copied().unwrap_or(0);
-        self.commit_own(turn, shard, origin, committed);
+        if !held.awaits_seal(self.me.node) {
+            self.commit_own(turn, shard, origin, committed);
+        }
         self.release(turn, shard, origin, before + 1..=now_held);
         self.push_to(turn, shard, origin, from);
     }
@@ -467,6 +476,16 @@ impl Replica {
             };
             self.send(turn, origin.node, word);
         }
+    }
+
+    /// Applies committed entries; `false` when there is a gap before them. What is merely logged here never counts by lying before
+    /// them: it may be void.
+    pub(crate) fn take_committed(&mut self, turn: &mut Turn<'_>, shard: ShardId, run: Run) -> bool {
+        let held = self.shards.get(&shard);
+        let follows = held.is_none_or(|held| run.first <= held.applied(run.origin) + 1);
+        let last = last_of(&run);
+        (follows || self.rules.broken(Mutant::EntriesOverGap))
+            && self.take_run(turn, shard, run, last)
     }
 
     /// Logs a run of entries and applies what is committed; `false` when there is a gap before it.
@@ -695,7 +714,7 @@ impl Replica {
 }
 
 /// The seq of a run's last entry.
-pub(crate) fn last_of(run: &Run) -> Seq {
+fn last_of(run: &Run) -> Seq {
     let behind = run.first.saturating_add(run.entries.len() as Seq);
     behind.saturating_sub(1)
 }

@@ -55,7 +55,7 @@ impl Replica {
         let committed = held.applied(origin);
         let silent = !held.is_awaited_elsewhere(origin, first..=committed);
         let others = held.other_ends(origin);
-        let own = held.placement.set_of(self.me.node);
+        let own = held.neighbourhood(self.me.node);
         let far = held.holders().regions().values();
         let far = far.map(|nodes| {
             nodes

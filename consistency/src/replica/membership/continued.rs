@@ -5,6 +5,7 @@
 //! have replaced are dropped. Other regions get committed entries only, and those never change.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::key::{NodeId, ShardId};
 use crate::layout;
@@ -45,9 +46,15 @@ impl Replica {
         }
     }
 
-    /// The [`Roster::continuation`] of a log, by what is known here; 0 for logs of other regions.
+    /// The [`Roster::continuation`] of a log, by what is known here; 0 for logs of other regions. Nobody speaks of
+    /// a log that this region's seal has ended: who does not know the seal may hold void entries there.
     pub(crate) fn continuation(&self, shard: ShardId, origin: Origin) -> Option<Version> {
-        let roster = self.shards.get(&shard)?.roster_of(self.me.node);
+        let held = self.shards.get(&shard)?;
+        let ends = |it: &Arc<Roster>| it.is_sealed() && it.ends().contains_key(&(shard, origin));
+        if held.rosters.iter().any(ends) && self.is_near(origin.node) {
+            return None;
+        }
+        let roster = held.roster_of(self.me.node);
         roster.map_or(Some(0), |roster| roster.continuation(origin))
     }
 

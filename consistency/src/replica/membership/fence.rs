@@ -19,7 +19,7 @@ use crate::port::{Damaged, Family, Reader};
 use crate::quorum::majority;
 use crate::record::Entry;
 use crate::request::{Reason, Refusal};
-use crate::roster::{Acceptor, Decree, Gap, REPLICAS_MIN, Roster, Version};
+use crate::roster::{Acceptor, Decree, Gap, REPLICAS_MIN, ReplicaSet, Roster, Version};
 use crate::rules::Mutant;
 use crate::session::Context;
 use crate::version::{Dot, Origin, Seq};
@@ -27,7 +27,7 @@ use crate::version::{Dot, Origin, Seq};
 use crate::replica::membership::roster::{Proposal, Waits};
 use crate::replica::membership::start::read_named;
 use crate::replica::peer::Peer;
-use crate::replica::shard::{LogState, Waiting};
+use crate::replica::shard::{LogState, Shard, Waiting};
 use crate::replica::strong::answer::raise;
 use crate::replica::turn::Turn;
 use crate::replica::{Replica, Standing};
@@ -50,12 +50,14 @@ pub(crate) struct Neighbours {
     pub(crate) refused: bool,
     /// Nothing is proposed before.
     pub(crate) pause_until: Duration,
+    /// Since when each is known to have nothing left to finish before their seal.
+    pub(crate) drained: BTreeMap<NodeId, Duration>,
 }
 
 impl Neighbours {
-    fn first(nodes: &[NodeId]) -> Neighbours {
+    fn first(set: &ReplicaSet) -> Neighbours {
         Neighbours {
-            known: Arc::new(Roster::first(nodes.iter().copied())),
+            known: Arc::new(Roster::first_of(set)),
             changed_at: 0,
             acceptor: Acceptor::default(),
             accepted_at: (Duration::ZERO, Hlc::ZERO),
@@ -63,14 +65,15 @@ impl Neighbours {
             waits: None,
             refused: false,
             pause_until: Duration::ZERO,
+            drained: BTreeMap::new(),
         }
     }
 }
 
-/// All of them, by their nodes in order.
+/// All of them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rosters {
-    pub(crate) kept: BTreeMap<Vec<NodeId>, Neighbours>,
+    pub(crate) kept: BTreeMap<ReplicaSet, Neighbours>,
     /// The times in which regions may have lost writes, as they say, each region's newest last.
     gaps: Vec<(RegionId, Gap)>,
     /// The newest format that every node was heard to read.
@@ -78,9 +81,39 @@ pub(crate) struct Rosters {
     /// When they were looked after last, and since when that happens without a long pause.
     pub(crate) looked_at: Duration,
     pub(crate) awake_since: Duration,
+    /// Since when the present stage of a move is known.
+    pub(crate) stage_since: Duration,
 }
 
 impl Rosters {
+    /// What is kept of a set, from now on.
+    fn keep(&mut self, set: &ReplicaSet) -> &mut Neighbours {
+        self.kept
+            .entry(set.clone())
+            .or_insert_with_key(Neighbours::first)
+    }
+
+    /// The newest roster of a set that is known to be chosen.
+    pub(crate) fn known(&self, set: &ReplicaSet) -> Arc<Roster> {
+        let kept = self.kept.get(set);
+        kept.map_or_else(|| Arc::new(Roster::first_of(set)), |it| it.known.clone())
+    }
+
+    /// The times in which replicas of a shard may have lost writes to it, also in an earlier generation.
+    pub(crate) fn gaps_in<'a>(&'a self, held: &'a Shard) -> impl Iterator<Item = &'a Gap> {
+        let was_here = |(set, _): &(&ReplicaSet, &Neighbours)| {
+            let mut now = set
+                .nodes
+                .iter()
+                .flat_map(|it| held.placement.sets_with(*it));
+            now.any(|it| it == *set || it.generation > set.generation)
+        };
+        self.kept
+            .iter()
+            .filter(was_here)
+            .flat_map(|(_, it)| it.known.gaps())
+    }
+
     /// A context behind the times in which regions lost writes; `None` where none of it lies within one.
     pub(crate) fn beyond_gaps(&self, context: &Context) -> Option<Context> {
         let mut beyond = None;
@@ -98,31 +131,25 @@ impl Replica {
     /// Takes up what an earlier start knew and promised.
     pub(crate) fn restore_rosters(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
         for held in self.shards.values() {
-            let nodes = held.placement.set_of(self.me.node);
-            if nodes.len() >= REPLICAS_MIN {
-                let kept = self.rosters.kept.entry(nodes.to_vec());
-                kept.or_insert_with(|| Neighbours::first(nodes));
+            let own = held.placement.sets_with(self.me.node);
+            for set in own.filter(|it| it.nodes.len() >= REPLICAS_MIN) {
+                self.rosters.keep(set);
             }
         }
         let mut rosters = Vec::new();
         read_named::<Roster>(reader, layout::ROSTER, |_, roster| rosters.push(roster))?;
-        for roster in rosters {
-            let nodes = names(&roster);
-            let roster = Arc::new(roster);
-            for (shard, _) in self.shards_of(&nodes) {
+        for roster in rosters.into_iter().map(Arc::new) {
+            let set = roster.set();
+            for shard in self.shards_with(&set) {
                 self.show_roster(shard, &roster);
             }
-            let region = nodes
-                .first()
-                .and_then(|node| self.topology.region_of(*node));
+            let region = self.region_of_set(&set);
             let gaps = roster.gaps().iter().filter_map(|gap| Some((region?, *gap)));
             self.rosters.gaps.extend(gaps);
-            let kept = self.rosters.kept.entry(nodes);
-            let kept = kept.or_insert_with_key(|nodes| Neighbours::first(nodes));
-            kept.known = roster;
+            self.rosters.keep(&set).known = roster;
         }
-        for (nodes, kept) in &mut self.rosters.kept {
-            let key = layout::fence(nodes);
+        for (set, kept) in &mut self.rosters.kept {
+            let key = layout::fence(&set.nodes, set.generation);
             // The name of more nodes may begin with that of fewer.
             read_named::<Acceptor>(reader, &key, |name, acceptor| {
                 if name == &key[..] {
@@ -138,13 +165,12 @@ impl Replica {
         let was_looking = self.keeps_any_roster();
         for shard in shards {
             let placement = self.shards.get(shard).map(|held| held.placement.clone());
-            for nodes in placement.iter().flat_map(|it| it.sets()) {
-                if nodes.contains(&self.me.node) && nodes.len() >= REPLICAS_MIN {
-                    let kept = self.rosters.kept.entry(nodes.clone());
-                    kept.or_insert_with(|| Neighbours::first(nodes));
+            for set in placement.iter().flat_map(|it| it.sets()) {
+                if set.has(self.me.node) && set.nodes.len() >= REPLICAS_MIN {
+                    self.rosters.keep(set);
                 }
-                let known = self.rosters.kept.get(nodes).map(|it| it.known.clone());
-                if let Some(known) = known.filter(|it| it.version() > 0) {
+                let known = self.rosters.kept.get(set).map(|it| it.known.clone());
+                if let Some(known) = known.filter(|it| it.is_decided()) {
                     self.show_roster(*shard, &known);
                 }
             }
@@ -157,7 +183,7 @@ impl Replica {
     /// Whether this node is among those who keep some roster.
     pub(crate) fn keeps_any_roster(&self) -> bool {
         let mut sets = self.rosters.kept.keys();
-        sets.any(|nodes| nodes.contains(&self.me.node))
+        sets.any(|set| set.has(self.me.node))
     }
 
     /// The next heartbeats carry all rosters: a peer leaves out those of whose shards it holds none.
@@ -169,30 +195,52 @@ impl Replica {
         }
     }
 
-    /// The shards that exactly these nodes hold in some region, as far as this node holds them too.
-    pub(crate) fn shards_of(&self, nodes: &[NodeId]) -> Vec<(ShardId, RegionId)> {
-        let region = nodes
-            .first()
-            .and_then(|node| self.topology.region_of(*node));
-        let Some(region) = region else {
-            return Vec::new();
-        };
-        let shards = self.shards.iter();
-        shards
-            .filter(|(_, held)| held.placement.sets().any(|set| set == nodes))
-            .map(|(shard, _)| (*shard, region))
+    /// The region of a set.
+    pub(crate) fn region_of_set(&self, set: &ReplicaSet) -> Option<RegionId> {
+        self.topology.region_of(*set.nodes.first()?)
+    }
+
+    /// The shards that a set holds or is to hold, as far as this node holds them too.
+    fn shards_with(&self, set: &ReplicaSet) -> Vec<ShardId> {
+        let has = |(_, held): &(&ShardId, &Shard)| held.placement.sets().any(|it| it == set);
+        self.shards
+            .iter()
+            .filter(has)
+            .map(|(shard, _)| *shard)
             .collect()
     }
 
-    /// The replicas of a shard in this region that commit their logs together with this one.
+    /// Those of them in which it does not wait for the seal of the set before.
+    pub(crate) fn shards_of(&self, set: &ReplicaSet) -> Vec<ShardId> {
+        let shards = self.shards.iter().filter(|(_, held)| held.goes_by(set));
+        shards.map(|(shard, _)| *shard).collect()
+    }
+
+    /// The set with which this node commits its logs of a shard.
+    pub(crate) fn own_set(&self, shard: ShardId) -> Option<&ReplicaSet> {
+        self.shards.get(&shard)?.set_of(self.me.node)
+    }
+
+    /// Its nodes.
     pub(crate) fn region_replicas(&self, shard: ShardId) -> &[NodeId] {
-        let held = self.shards.get(&shard);
-        held.map_or(&[], |held| held.placement.set_of(self.me.node))
+        self.own_set(shard).map_or(&[], |set| &set.nodes)
     }
 
     /// What is kept of them; `None` where there are too few to close one.
-    fn neighbours_of(&self, shard: ShardId) -> Option<&Neighbours> {
-        self.rosters.kept.get(self.region_replicas(shard))
+    pub(crate) fn neighbours_of(&self, shard: ShardId) -> Option<&Neighbours> {
+        self.rosters.kept.get(self.own_set(shard)?)
+    }
+
+    /// What is kept of the sets of a shard that this node is in: during a move there may be two.
+    fn all_neighbours_of(&self, shard: ShardId) -> impl Iterator<Item = &Neighbours> {
+        let held = self
+            .shards
+            .get(&shard)
+            .filter(|_| !self.rosters.kept.is_empty());
+        let sets = held
+            .into_iter()
+            .flat_map(|it| it.placement.sets_with(self.me.node));
+        sets.filter_map(|set| self.rosters.kept.get(set))
     }
 
     /// Whether the replicas of a shard in this region keep a roster.
@@ -218,21 +266,30 @@ impl Replica {
         let alone = self.rules.broken(Mutant::OpensUnannounced);
         let open = alone || kept.known.term(self.me.node).is_some();
         let term = self.own_term(shard);
-        (open && !kept.acceptor.refuses(self.me.node, term)).then_some(term)
+        let is_refused = kept.acceptor.refuses(self.me.node, term) || self.awaits_seal(shard);
+        (open && !is_refused).then_some(term)
     }
 
     /// The newest roster that this node has accepted: what it states is to be believed by who knows one as new.
     pub(crate) fn newest_accepted(&self, shard: ShardId) -> Version {
-        let kept = self.neighbours_of(shard);
-        kept.map_or(0, |kept| kept.acceptor.newest(&kept.known))
+        let known = self
+            .shards
+            .get(&shard)
+            .map_or(0, |it| it.newest_roster(self.me.node));
+        let accepted = self
+            .all_neighbours_of(shard)
+            .filter_map(|it| it.acceptor.unresolved());
+        accepted.fold(known, Ord::max)
     }
 
     /// Up to when this node may believe itself: while it does not know whether a roster that it accepted is chosen,
     /// somebody may write behind that moment whom it does not count.
     pub(crate) fn own_word(&self, shard: ShardId) -> Hlc {
-        let kept = self.neighbours_of(shard);
-        let open = kept.filter(|kept| kept.acceptor.unresolved().is_some());
-        open.map_or(Hlc(u64::MAX), |kept| kept.accepted_at.1)
+        let open = self
+            .all_neighbours_of(shard)
+            .filter(|it| it.acceptor.unresolved().is_some());
+        open.map(|kept| kept.accepted_at.1)
+            .fold(Hlc(u64::MAX), Ord::min)
     }
 
     /// Whether this node remembers whose entries it refuses: else its word counts for nothing in its region.
@@ -282,6 +339,9 @@ impl Replica {
         let Some(kept) = self.neighbours_of(shard) else {
             return true;
         };
+        if self.awaits_seal(shard) {
+            return false;
+        }
         let node = origin.node;
         let refused = kept.acceptor.refuses(node, term);
         let alone = self.rules.broken(Mutant::OpensUnannounced) && term >= kept.known.version();
@@ -302,17 +362,19 @@ impl Replica {
     pub(crate) fn rosters_since(&self, since: u64) -> Vec<Arc<Roster>> {
         let kept = self.rosters.kept.values();
         let news = |kept: &&Neighbours| since == 0 || kept.changed_at >= since;
-        let changed = kept.filter(|kept| kept.known.version() > 0).filter(news);
+        let changed = kept.filter(|kept| kept.known.is_decided()).filter(news);
         changed.map(|kept| kept.known.clone()).collect()
     }
 
     /// Rosters that this node accepted and does not know to be chosen, each by a shard that the peer holds too.
     pub(crate) fn accepted_rosters(&self, to: NodeId) -> Vec<(ShardId, Version)> {
         let shared = self.peers.get(&to).map_or(&[][..], |peer| &peer.shared);
-        let open = |(nodes, kept): (&Vec<NodeId>, &Neighbours)| {
+        let open = |(set, kept): (&ReplicaSet, &Neighbours)| {
             let version = kept.acceptor.unresolved()?;
-            let mut shards = shared.iter();
-            let shard = shards.find(|shard| self.region_replicas(**shard) == &nodes[..])?;
+            let has = |held: &Shard| held.placement.sets().any(|it| it == set);
+            let shard = shared
+                .iter()
+                .find(|it| self.shards.get(it).is_some_and(has))?;
             Some((*shard, version))
         };
         self.rosters.kept.iter().filter_map(open).collect()
@@ -329,10 +391,11 @@ impl Replica {
         }
         let shards = |(shard, version): &(ShardId, Version)| {
             let held = self.shards.get(shard);
-            let nodes = held.map(|held| held.placement.set_of(from));
-            let all = nodes.map_or_else(Vec::new, |nodes| self.shards_of(nodes));
+            let set =
+                held.and_then(|it| it.placement.sets_with(from).find(|it| it.numbers(*version)));
+            let all = set.map_or_else(Vec::new, |set| self.shards_with(set));
             let version = *version;
-            let unknown = move |(shard, _): (ShardId, RegionId)| {
+            let unknown = move |shard: ShardId| {
                 let known = self.shards.get(&shard)?.roster_version(from);
                 (known < version).then_some((shard, version))
             };
@@ -343,57 +406,73 @@ impl Replica {
 
     /// A roster is chosen: closed replicas count no more, and their logs end where it says.
     pub(crate) fn learn_roster(&mut self, turn: &mut Turn<'_>, roster: &Arc<Roster>) {
-        let nodes = names(roster);
-        let shards = self.shards_of(&nodes);
+        let set = roster.set();
+        let is_known = |it: &Neighbours| roster.version() <= it.known.version();
+        if !roster.is_decided() || self.rosters.kept.get(&set).is_some_and(is_known) {
+            return;
+        }
+        let all = self.shards_with(&set);
         // What a region has lost matters also to who shares no shard with it: sessions come by.
-        if shards.is_empty() && roster.gaps().is_empty() {
+        if all.is_empty() && roster.gaps().is_empty() {
             return;
         }
-        let kept = self.rosters.kept.entry(nodes.clone());
-        let kept = kept.or_insert_with_key(|nodes| Neighbours::first(nodes));
-        if roster.version() <= kept.known.version() {
-            return;
-        }
-        let before = std::mem::replace(&mut kept.known, roster.clone());
-        kept.changed_at = self.next_ping;
-        kept.acceptor.learn(roster);
-        (kept.proposal, kept.waits) = (None, None);
-        let region = nodes
-            .first()
-            .and_then(|node| self.topology.region_of(*node));
-        for gap in roster
-            .gaps()
-            .iter()
-            .filter(|gap| !before.gaps().contains(gap))
-        {
-            self.rosters
-                .gaps
-                .extend(region.map(|region| (region, *gap)));
-        }
-        kept.refused &= roster.term(self.me.node) == before.term(self.me.node);
-        turn.store(Family::Meta, layout::roster(&nodes), roster.as_ref());
-        let mine = nodes.contains(&self.me.node);
-        if mine {
-            self.store_acceptor(turn, &nodes);
-        }
-        for (shard, _) in &shards {
+        let (shards, before) = (self.shards_of(&set), self.keep_roster(turn, &set, roster));
+        let is_own_seal = roster.is_sealed()
+            && !before.is_sealed()
+            && self.region_of_set(&set) == Some(self.me.region);
+        let sealed = is_own_seal.then(|| self.leave_logs(turn, &shards));
+        for shard in &all {
             self.show_roster(*shard, roster);
-            if mine && !self.is_learner(*shard) {
-                self.end_logs(turn, *shard, &before, roster);
-            }
         }
-        if mine {
+        if set.has(self.me.node) {
+            for shard in &shards {
+                if !self.is_learner(*shard) {
+                    self.end_logs(turn, *shard, &before, roster);
+                }
+            }
             self.follow_roster(turn, &shards, &before, roster);
         }
+        if let Some(sealed) = sealed {
+            self.begin_generation(turn, &sealed, true);
+        }
         self.forget_unnamed(&shards, &before, roster);
-        for (shard, _) in shards {
+        for shard in shards {
             self.progressed(turn, shard);
         }
     }
 
+    /// Writes down a newer roster of a set, and returns the one before.
+    fn keep_roster(
+        &mut self,
+        turn: &mut Turn<'_>,
+        set: &ReplicaSet,
+        roster: &Arc<Roster>,
+    ) -> Arc<Roster> {
+        let (me, region) = (self.me.node, self.region_of_set(set));
+        let kept = self.rosters.keep(set);
+        let before = std::mem::replace(&mut kept.known, roster.clone());
+        kept.changed_at = self.next_ping;
+        kept.acceptor.learn(roster);
+        (kept.proposal, kept.waits) = (None, None);
+        kept.refused &= roster.term(me) == before.term(me);
+        let new = roster
+            .gaps()
+            .iter()
+            .filter(|gap| !before.gaps().contains(gap));
+        self.rosters
+            .gaps
+            .extend(new.filter_map(|gap| Some((region?, *gap))));
+        let key = layout::roster(&set.nodes, set.generation);
+        turn.store(Family::Meta, key, roster.as_ref());
+        if set.has(me) {
+            self.store_acceptor(turn, set);
+        }
+        before
+    }
+
     /// A log that the roster does not name was empty when its term ended, whatever its writer had told of it. What is
     /// told of a new term never comes before the roster.
-    fn forget_unnamed(&mut self, shards: &[(ShardId, RegionId)], before: &Roster, roster: &Roster) {
+    fn forget_unnamed(&mut self, shards: &[ShardId], before: &Roster, roster: &Roster) {
         let began = |node: &&NodeId| {
             let term = roster.term(**node);
             term.is_some() && term != before.term(**node)
@@ -402,7 +481,7 @@ impl Replica {
             let Some(peer) = self.peers.get_mut(node) else {
                 continue;
             };
-            for (shard, _) in shards {
+            for shard in shards {
                 if let Some(behind) = peer.behind.get_mut(shard) {
                     let named = |origin: &Origin| roster.ends().contains_key(&(*shard, *origin));
                     behind.stated.retain(|origin, _| named(origin));
@@ -412,31 +491,28 @@ impl Replica {
     }
 
     /// Writes down what this node promised.
-    pub(crate) fn store_acceptor(&self, turn: &mut Turn<'_>, nodes: &[NodeId]) {
-        let Some(kept) = self.rosters.kept.get(nodes) else {
+    pub(crate) fn store_acceptor(&self, turn: &mut Turn<'_>, set: &ReplicaSet) {
+        let Some(kept) = self.rosters.kept.get(set) else {
             return;
         };
         let mut stored = kept.acceptor.clone();
         if self.rules.broken(Mutant::FenceNotDurable) {
             stored.fences.clear();
         }
-        turn.store(Family::Meta, layout::fence(nodes), &stored);
+        turn.store(
+            Family::Meta,
+            layout::fence(&set.nodes, set.generation),
+            &stored,
+        );
     }
 
     /// Lets a shard know a roster.
     fn show_roster(&mut self, shard: ShardId, roster: &Arc<Roster>) {
         if let Some(held) = self.shards.get_mut(&shard) {
-            held.rosters
-                .retain(|it| !it.members().keys().eq(roster.members().keys()));
-            held.rosters.push(roster.clone());
-            held.ends.extend(roster.ends_of(shard));
-            match self.rules.broken(Mutant::ContinuedLogEnds) {
-                true => held.ends.extend(
-                    roster
-                        .continued()
-                        .filter_map(|origin| Some((origin, *roster.ends().get(&(shard, origin))?))),
-                ),
-                false => held.ends.retain(|origin, _| !roster.continues(*origin)),
+            held.show_roster(shard, roster);
+            if self.rules.broken(Mutant::ContinuedLogEnds) {
+                let end = |origin| Some((origin, *roster.ends().get(&(shard, origin))?));
+                held.ends.extend(roster.continued().filter_map(end));
             }
         }
     }
@@ -488,13 +564,16 @@ impl Replica {
     fn follow_roster(
         &mut self,
         turn: &mut Turn<'_>,
-        shards: &[(ShardId, RegionId)],
+        shards: &[ShardId],
         before: &Roster,
         roster: &Roster,
     ) {
         let me = self.me.node;
         let closed = |roster: &Roster, node: &NodeId| roster.term(*node).is_none();
         let mut nodes = roster.members().keys();
+        if roster.is_sealed() {
+            return;
+        }
         if nodes.any(|node| closed(roster, node) && !closed(before, node)) {
             turn.note(Note::ReplicaClosed);
         }
@@ -507,18 +586,23 @@ impl Replica {
 
     /// Begins a term with what lies behind the ends of the last one: same states, new clock values, so that nobody
     /// believes to have had them.
-    fn begin_term(&mut self, turn: &mut Turn<'_>, shards: &[(ShardId, RegionId)], roster: &Roster) {
+    fn begin_term(&mut self, turn: &mut Turn<'_>, shards: &[ShardId], roster: &Roster) {
         turn.note(Note::TermBegun);
         if !self.origins.last().is_some_and(|it| roster.continues(*it)) {
             self.renew_origin(turn);
         }
         let mut rest = Vec::new();
-        for (shard, _) in shards {
+        for shard in shards {
             for origin in self.origins.clone() {
                 rest.extend(self.take_rest(turn, *shard, origin));
             }
             self.note_assigned(*shard);
         }
+        self.publish_again(turn, rest);
+    }
+
+    /// Appends entries that lay behind the ends of their logs.
+    pub(crate) fn publish_again(&mut self, turn: &mut Turn<'_>, mut rest: Vec<Rest>) {
         if self.rules.broken(Mutant::RestDropped) {
             return;
         }
@@ -550,9 +634,15 @@ impl Replica {
         peers.map(|(node, _)| *node).collect()
     }
 
-    /// Whether this node logs nothing in a shard: it lost data, and begins no term until it is readmitted.
+    /// Whether this node logs nothing in a shard: it lost data, and begins no term until it is readmitted; or its only set is sealed.
     pub(crate) fn logs_nothing(&self, shard: ShardId) -> bool {
-        self.standing == Standing::Lost && self.keeps_roster(shard)
+        let roster = self
+            .shards
+            .get(&shard)
+            .and_then(|it| it.roster_of(self.me.node));
+        let is_lost = self.standing == Standing::Lost
+            && (self.keeps_roster(shard) || self.awaits_seal(shard));
+        is_lost || roster.is_some_and(|it| it.is_sealed())
     }
 
     /// Gives up what this node logged before it knew of its loss and its region did not commit. What a neighbour holds of it
@@ -585,13 +675,21 @@ impl Replica {
         waiting: impl IntoIterator<Item = Waiting>,
     ) {
         for waiting in waiting {
-            let refusal = Refusal::maybe_applied(Reason::AwaitingReadmission, GIVEN_UP);
+            let refusal = match self.standing {
+                Standing::Lost => Refusal::maybe_applied(Reason::AwaitingReadmission, GIVEN_UP),
+                _ => Refusal::maybe_applied(Reason::NotHere, MOVED_AWAY),
+            };
             self.finish(turn, waiting.job, Err(refusal));
         }
     }
 
     /// Takes out of an own log that has ended what lies behind its end, with who waits for it.
-    fn take_rest(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin) -> Vec<Rest> {
+    pub(crate) fn take_rest(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        origin: Origin,
+    ) -> Vec<Rest> {
         let mut rest = Vec::new();
         for (seq, entry) in self.take_uncommitted(shard, origin, Seq::MAX) {
             let held = self.shards.get_mut(&shard);
@@ -610,13 +708,10 @@ impl Replica {
 const GIVEN_UP: &str = "this node found that it had lost data before its region had the write: \
      read the key at another node, and write it again if it is not there";
 
-/// An own entry that lay behind the end of its log, its old place, and who waits for it.
-type Rest = (ShardId, Dot, Entry, Vec<Waiting>);
+const MOVED_AWAY: &str = "the key moved to other nodes before this one had finished the write: retry with the same request id";
 
-/// The replicas that a roster is for.
-pub(crate) fn names(roster: &Roster) -> Vec<NodeId> {
-    roster.members().keys().copied().collect()
-}
+/// An own entry that lay behind the end of its log, its old place, and who waits for it.
+pub(crate) type Rest = (ShardId, Dot, Entry, Vec<Waiting>);
 
 /// How far a log is held.
 pub(crate) fn held_to(replica: &Replica, shard: ShardId, origin: Origin) -> Seq {

@@ -91,6 +91,7 @@ pub(crate) fn moves_of(configuration: Option<&Arc<Configuration>>) -> &Moves {
         since: 0,
         done: 0,
         losses: BTreeMap::new(),
+        generations: BTreeMap::new(),
     };
     configuration.map_or(&NONE, |it| &it.moves)
 }
@@ -132,7 +133,7 @@ pub(crate) fn placed_at(
 ) -> BTreeMap<ShardId, Arc<Placement>> {
     let (mut known, mut placed) = (BTreeSet::<Arc<Placement>>::new(), BTreeMap::new());
     for shard in topology.shards() {
-        let placement = Placement::of(topology, moves.under_way.as_ref(), shard);
+        let placement = Placement::of(topology, moves, shard);
         if placement.holders().contains(me) {
             let shared = known.get(&placement).cloned();
             let shared = shared.unwrap_or_else(|| Arc::new(placement));
@@ -161,7 +162,7 @@ impl Replica {
 
     /// The replicas of a shard, held here or not.
     pub(crate) fn placement_of(&self, shard: ShardId) -> Placement {
-        Placement::of(&self.topology, self.moves().under_way.as_ref(), shard)
+        Placement::of(&self.topology, self.moves(), shard)
     }
 
     /// Whether this node reads and writes a shard for clients.
@@ -230,12 +231,14 @@ impl Replica {
         self.meet_peers();
         let clocks = established(&self.topology, self.configuration.as_ref());
         self.time.go_by_regions(clocks);
+        let generations = self.generations();
         self.place_shards(turn);
         let is_new = !self.established().has(self.me.node) && self.stage() == Some(Stage::Learning);
         let skipped = self.moves().done > before.done.max(self.moving.done);
         if skipped && !is_new && !self.is_removed() && !self.rules.broken(Mutant::StageSkipped) {
             self.lose_data(turn);
         }
+        self.follow_generations(turn, &generations);
         self.settle_standing(turn);
         self.readmission = None;
         self.collection.abandon();
@@ -270,7 +273,7 @@ impl Replica {
             let placement = self.as_ruled(placement);
             match self.shards.get_mut(&shard) {
                 Some(held) if held.placement == placement => continue,
-                Some(held) => held.place(placement),
+                Some(held) => held.place(shard, placement),
                 None if self.moving.is_deleting(shard) => continue,
                 None => {
                     self.shards.insert(shard, Shard::new(placement));
@@ -296,8 +299,11 @@ impl Replica {
         }
     }
 
-    /// The placement as it is, unless a mutant does without one of two quorums.
+    /// The placement as it is, unless a mutant does without seals, or one of two quorums.
     fn as_ruled(&self, placement: Arc<Placement>) -> Arc<Placement> {
+        if self.rules.broken(Mutant::SealNotAwaited) {
+            return Arc::new(placement.without_seals());
+        }
         match [Mutant::OnlyOld, Mutant::OnlyNew].map(|it| self.rules.broken(it)) {
             [false, false] => placement,
             [only_old, _] => Arc::new(placement.with_one_quorum(only_old)),
@@ -358,10 +364,12 @@ impl Replica {
         self.delete_some(turn);
         let since = self.moves().since;
         if self.stage().is_some() && self.standing == Standing::Voting && !self.is_removed() {
+            self.seal_some(turn);
             self.transfer_some(turn);
             if self.moving.done < since
                 && self.transfers.shards_left() == 0
                 && !self.awaits_deletion()
+                && !self.tally.examples().any(|it| self.is_seal_due(it))
             {
                 self.moving.keep_done(turn, since);
                 self.name_store(turn);

@@ -31,9 +31,10 @@ use crate::limits::{
 };
 use crate::message::{Handover, HandoverRest, Message, Prefix, Readmit, Run};
 use crate::port::{Damaged, Family};
+use crate::quorum::is_majority;
 use crate::register::Slot;
 use crate::register::acceptor::Accepted;
-use crate::roster::{Ends, Gap, Roster, longest};
+use crate::roster::{Ends, Gap, ReplicaSet, longest};
 use crate::rules::Mutant;
 use crate::version::{Ballot, Origin, Seq, ShardEpoch};
 
@@ -152,6 +153,15 @@ impl Replica {
         let lost = |node| node == me || self.peers.get(&node).is_some_and(|it| forgot(node, it));
         let forgetful = |node| lost(node) && !self.remembers(node);
         let region = self.me.region;
+        // In stage moved the voters are the new ones, and the old ones still decide their seal.
+        let is_forgotten =
+            |set: &ReplicaSet| set.nodes.len() > 1 && is_majority(&set.nodes, forgetful);
+        if let Some(set) = self
+            .unsealed_sets()
+            .find(|it| it.has(me) && is_forgotten(it))
+        {
+            return Some(set.nodes.iter().copied().filter(|it| lost(*it)).collect());
+        }
         let mut all = self.all_voters();
         let voters = all.find(|voters| voters.may_know_alone(region, lost, forgetful))?;
         Some(voters.nodes().filter(|node| lost(*node)).collect())
@@ -405,7 +415,14 @@ impl Replica {
         if let Some(roster) = &rest.roster {
             self.learn_roster(turn, roster);
         }
-        for run in rest.tails {
+        let set = rest.roster.as_ref().map(|it| it.set());
+        let held = self.shards.get(&shard);
+        // A voter that goes by the next set has told nothing of the one before: this node has to hear of its seal.
+        let is_ahead = set
+            .as_ref()
+            .is_some_and(|set| held.is_some_and(|it| !it.goes_by(set)));
+        let is_own = set.is_none() || (set.as_ref() == self.own_set(shard) && !is_ahead);
+        for run in rest.tails.into_iter().filter(|_| is_own) {
             // A voter that has missed a roster may hold void entries. It is asked again.
             let theirs = rest.roster.as_ref().map(|it| it.continuation(run.origin));
             let same = theirs.is_none_or(|it| it == self.continuation(shard, run.origin));
@@ -413,8 +430,8 @@ impl Replica {
                 self.take_run(turn, shard, run, 0);
             }
         }
-        if let Some(acceptor) = rest.acceptor {
-            self.join_acceptor(turn, shard, &acceptor);
+        if let Some((set, acceptor)) = set.zip(rest.acceptor) {
+            self.join_acceptor(turn, set, &acceptor);
         }
         if let Some(readmission) = &mut self.readmission {
             readmission.seen = readmission.seen.max(rest.seen);
@@ -431,7 +448,7 @@ impl Replica {
         if !whole {
             self.pull(turn, from, shard, Purpose::Repair);
         }
-        whole
+        whole && !is_ahead
     }
 
     /// Whether every replica has handed over that did not lose data itself.
@@ -504,32 +521,32 @@ impl Replica {
     fn begin_logs_again(&mut self, turn: &mut Turn<'_>, readmission: &Readmission) {
         let me = self.me.node;
         self.refuse_oneself(turn);
-        let alone = [me];
-        let shards = self.shards_of(&alone);
-        let Some(before) = shards
-            .iter()
-            .map(|(shard, _)| readmission.safe(*shard))
-            .min()
-        else {
+        let shards = self.tally.examples().filter_map(|it| self.shards.get(&it));
+        let sets = shards.flat_map(|held| held.placement.sets().filter(|it| it.nodes == [me]));
+        let sets = sets.collect::<BTreeSet<_>>().into_iter();
+        let sets: Vec<_> = sets.map(|it| (it.clone(), self.shards_of(it))).collect();
+        let shards = sets.iter().flat_map(|(_, shards)| shards);
+        let Some(from) = shards.map(|shard| readmission.safe(*shard)).min() else {
             return;
         };
-        let mut logs = Vec::new();
-        for (shard, _) in &shards {
-            let held = self.shards.get(shard);
-            let own = held.into_iter().flat_map(|held| &held.logs);
-            let own = own.filter(|(origin, _)| origin.node == me);
-            logs.extend(own.map(|(origin, log)| ((*shard, *origin), log.logged)));
-            logs.extend(readmission.told_of(*shard));
+        let to = self.clock.tick(turn.now);
+        let gap = (!self.rules.broken(Mutant::LossUntold)).then_some(Gap { from, to });
+        for (set, shards) in sets.iter().filter(|(_, shards)| !shards.is_empty()) {
+            let mut logs = Vec::new();
+            for shard in shards {
+                let own = self
+                    .shards
+                    .get(shard)
+                    .into_iter()
+                    .flat_map(|held| &held.logs);
+                let own = own.filter(|(origin, _)| origin.node == me);
+                logs.extend(own.map(|(origin, log)| ((*shard, *origin), log.logged)));
+                logs.extend(readmission.told_of(*shard));
+            }
+            let ends: Ends = longest(logs);
+            let next = self.rosters.known(set).after_loss(me, ends, gap);
+            self.learn_roster(turn, &Arc::new(next));
         }
-        let ends: Ends = longest(logs);
-        let gap = Gap {
-            from: before,
-            to: self.clock.tick(turn.now),
-        };
-        let known = self.rosters.kept.get(&alone[..]);
-        let known = known.map_or_else(|| Arc::new(Roster::first(alone)), |it| it.known.clone());
-        let gap = (!self.rules.broken(Mutant::LossUntold)).then_some(gap);
-        self.learn_roster(turn, &Arc::new(known.after_loss(me, ends, gap)));
     }
 }
 
@@ -593,7 +610,7 @@ impl Replica {
         if more {
             return Ok(());
         }
-        let near = self.is_neighbour(ask.shard, to);
+        let set = self.set_shared_with(ask.shard, to);
         let (logs, tails) = self.logs_of(turn, to, ask, room.saturating_sub(used))?;
         let peer = self.peers.get(&to);
         page.rest = Some(HandoverRest {
@@ -601,15 +618,20 @@ impl Replica {
             tails,
             safe: self.safe_time(ask.shard, to),
             seen: peer.map_or(0, |peer| peer.seen_before.max(peer.seen_sequence)),
-            acceptor: match near {
-                true => self.promise_next_roster(turn, ask.shard, ask.ballot),
-                false => None,
-            },
-            roster: self.known_roster(ask.shard).filter(|_| near),
+            roster: set.as_ref().map(|it| self.rosters.known(it)),
+            acceptor: set.and_then(|it| self.promise_next_roster(turn, it, ask.ballot)),
             floor: self.floor_of(ask.shard),
             retired: self.retired_in(ask.shard),
         });
         Ok(())
+    }
+
+    /// The set of a shard in which this node may have decided something together with another.
+    fn set_shared_with(&self, shard: ShardId, node: NodeId) -> Option<ReplicaSet> {
+        let (held, me) = (self.shards.get(&shard)?, self.me.node);
+        let mut sets = [me, node].into_iter().filter_map(|it| held.set_of(it));
+        sets.find(|it| it.has(me) && it.has(node) && held.goes_by(it))
+            .cloned()
     }
 
     /// How far the logs of a node are held here, those it only told of included; and, for a node of this region, the entries that

@@ -14,12 +14,12 @@ use crate::limits::{
 };
 use crate::message::{Message, Run};
 use crate::quorum::majority;
-use crate::roster::{Acceptor, Decree, Ends, Roster, Tail, Version, longest};
+use crate::roster::{Acceptor, Decree, Ends, ReplicaSet, Roster, Tail, Version, longest};
 use crate::rules::Mutant;
 use crate::version::{Ballot, Origin, Seq};
 
 use crate::replica::logs::anti_entropy::read_run;
-use crate::replica::membership::fence::{Neighbours, held_to, names};
+use crate::replica::membership::fence::{Neighbours, held_to};
 use crate::replica::turn::Turn;
 use crate::replica::{Replica, Standing, Timer};
 
@@ -30,6 +30,8 @@ enum Want {
     Close(NodeId),
     /// Its own term ends, if it has not, and it begins a new one.
     Begin,
+    /// The logs of all end, for good.
+    Seal,
     /// Whatever was accepted is to be decided.
     Settle,
 }
@@ -85,35 +87,49 @@ impl Replica {
             self.give_up_rest(turn);
             return;
         }
-        let mine = |nodes: &&Vec<NodeId>| nodes.contains(&self.me.node);
-        let sets: Vec<Vec<NodeId>> = self.rosters.kept.keys().filter(mine).cloned().collect();
-        for nodes in sets {
-            if let Some(want) = self.due(now, &nodes) {
-                self.propose_roster(turn, &nodes, want);
+        self.propose_rosters(turn);
+    }
+
+    /// Proposes the next roster of each own set where one is due.
+    pub(crate) fn propose_rosters(&mut self, turn: &mut Turn<'_>) {
+        for set in self.own_sets() {
+            if let Some(want) = self.due(turn.now.monotonic, &set)
+                && self.decides_in(&set)
+            {
+                self.propose_roster(turn, &set, want);
             }
         }
     }
 
+    /// The sets of several replicas that this node is in.
+    fn own_sets(&self) -> Vec<ReplicaSet> {
+        let mine = |set: &&ReplicaSet| set.nodes.len() > 1 && set.has(self.me.node);
+        self.rosters.kept.keys().filter(mine).cloned().collect()
+    }
+
     /// What this node is to propose of the next roster now.
-    fn due(&self, now: Duration, nodes: &[NodeId]) -> Option<Want> {
-        let kept = self.rosters.kept.get(nodes)?;
+    fn due(&self, now: Duration, set: &ReplicaSet) -> Option<Want> {
+        let kept = self.rosters.kept.get(set)?;
         let attempt = Duration::from_millis(ROSTER_ATTEMPT_MS);
         let busy = kept
             .proposal
             .as_ref()
             .is_some_and(|p| now < p.since + attempt);
-        if busy || now < kept.pause_until {
+        if busy || now < kept.pause_until || kept.known.is_sealed() {
             return None;
         }
         let me = self.me.node;
         let gone = |node: &NodeId| *node != me && self.is_gone(now, *node);
         // As a rule the first of those that are there proposes, and the others have nothing left to do.
-        let before = nodes.iter().take_while(|node| **node != me);
+        let before = set.nodes.iter().take_while(|node| **node != me);
         let turn_of = before.filter(|node| !gone(node)).count() as u32;
         let patience = Duration::from_millis(ROSTER_TURN_MS) * turn_of;
         if kept.acceptor.unresolved().is_some() {
             let since = kept.accepted_at.0;
             return (now >= since + attempt + patience).then_some(Want::Settle);
+        }
+        if self.is_to_be_sealed(set) {
+            return (now >= self.sealed_from(now, set, kept) + patience).then_some(Want::Seal);
         }
         // Its own promise refuses it, too, should its proposal have come to nothing.
         let refused = |term| kept.acceptor.refuses(me, term);
@@ -128,14 +144,14 @@ impl Replica {
         let late = now.saturating_sub(patience);
         let gone = |node: &&NodeId| gone(node) && self.is_gone(late, **node);
         let closable = |node: &&NodeId| self.may_close(&kept.known, **node);
-        nodes
+        set.nodes
             .iter()
             .find(|node| gone(node) && closable(node))
             .map(|node| Want::Close(*node))
     }
 
     /// Whether a replica of this region is taken for dead.
-    fn is_gone(&self, now: Duration, node: NodeId) -> bool {
+    pub(crate) fn is_gone(&self, now: Duration, node: NodeId) -> bool {
         // Nothing was heard of anybody before this node ran.
         let awake = Duration::from_millis(crate::limits::REPLICA_SILENT_MS);
         let long_awake = now >= self.rosters.awake_since + awake;
@@ -148,10 +164,10 @@ impl Replica {
         roster.may_close(node) || broken
     }
 
-    fn propose_roster(&mut self, turn: &mut Turn<'_>, nodes: &[NodeId], want: Want) {
+    fn propose_roster(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet, want: Want) {
         let ballot = self.fresh_ballot(turn);
         let me = self.me.node;
-        let Some(kept) = self.rosters.kept.get_mut(nodes) else {
+        let Some(kept) = self.rosters.kept.get_mut(set) else {
             return;
         };
         kept.proposal = Some(Proposal {
@@ -165,26 +181,31 @@ impl Replica {
             accepted: BTreeSet::new(),
         });
         // Its own promise comes last: if the others hear who is to be closed, nobody refuses anything.
-        for node in nodes.iter().filter(|node| **node != me) {
-            self.ask_promise(turn, nodes, *node);
+        for node in set.nodes.iter().filter(|node| **node != me) {
+            self.ask_promise(turn, set, *node);
         }
     }
 
-    fn ask_promise(&mut self, turn: &mut Turn<'_>, nodes: &[NodeId], to: NodeId) {
+    fn ask_promise(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet, to: NodeId) {
         let me = self.me.node;
-        let Some(kept) = self.rosters.kept.get(nodes) else {
+        let Some(kept) = self.rosters.kept.get(set) else {
             return;
         };
         let Some(proposal) = &kept.proposal else {
             return;
         };
-        let prepare = Decree::Prepare {
-            ballot: proposal.ballot,
-            known: kept.known.clone(),
-            closing: match proposal.want {
-                Want::Close(node) => Some(node),
-                Want::Begin => kept.known.term(me).map(|_| me),
-                Want::Settle => None,
+        let (ballot, known) = (proposal.ballot, kept.known.clone());
+        let closing = match proposal.want {
+            Want::Close(node) => Some(node),
+            Want::Begin => known.term(me).map(|_| me),
+            Want::Seal | Want::Settle => None,
+        };
+        let prepare = match proposal.want {
+            Want::Seal => Decree::Seal { ballot, known },
+            _ => Decree::Prepare {
+                ballot,
+                known,
+                closing,
             },
         };
         self.send(turn, to, Message::Roster(prepare));
@@ -202,7 +223,13 @@ impl Replica {
                 closing,
             } => {
                 self.learn_roster(turn, &known);
-                self.on_roster_prepare(turn, from, ballot, &known, closing);
+                if !closing.is_some_and(|it| self.spares(turn.now.monotonic, from, it)) {
+                    self.on_roster_prepare(turn, from, ballot, &known, closing.as_slice());
+                }
+            }
+            Decree::Seal { ballot, known } => {
+                self.learn_roster(turn, &known);
+                self.on_roster_prepare(turn, from, ballot, &known, &known.set().nodes);
             }
             Decree::Promised {
                 ballot,
@@ -228,12 +255,13 @@ impl Replica {
                 self.learn_roster(turn, &known);
                 self.on_roster_refused(turn, ballot, promised);
             }
+            Decree::Drained { shard } => self.on_drained(turn, from, shard),
             Decree::Lacks { held } => self.on_lacks(turn, from, &held),
             Decree::Tails { tails } => self.on_tails(turn, tails),
             Decree::Fenced { shard, term } => {
                 let own = self.own_term(shard);
-                let nodes = self.region_replicas(shard).to_vec();
-                if let Some(kept) = self.rosters.kept.get_mut(&nodes).filter(|_| own <= term) {
+                let set = self.own_set(shard).filter(|_| own <= term).cloned();
+                if let Some(kept) = set.and_then(|it| self.rosters.kept.get_mut(&it)) {
                     kept.refused = true;
                 }
             }
@@ -241,11 +269,21 @@ impl Replica {
     }
 
     /// The proposal that an answer names.
-    fn proposing(&mut self, ballot: Ballot) -> Option<(Vec<NodeId>, &mut Neighbours)> {
+    fn proposing(&mut self, ballot: Ballot) -> Option<(ReplicaSet, &mut Neighbours)> {
         let named = |kept: &Neighbours| kept.proposal.as_ref().is_some_and(|p| p.ballot == ballot);
         let mut kept = self.rosters.kept.iter_mut();
-        let (nodes, kept) = kept.find(|(_, kept)| named(kept))?;
-        Some((nodes.clone(), kept))
+        let (set, kept) = kept.find(|(_, kept)| named(kept))?;
+        Some((set.clone(), kept))
+    }
+
+    /// Whether this node hears a replica that another one wants to close.
+    fn spares(&self, now: Duration, proposer: NodeId, node: NodeId) -> bool {
+        let heard = Duration::from_millis(REPLICA_HEARD_MS);
+        let hears = match self.peers.get(&node) {
+            Some(peer) => !peer.lost && peer.was_heard(now, heard),
+            None => node == self.me.node,
+        };
+        node != proposer && proposer != self.me.node && hears
     }
 
     fn on_roster_prepare(
@@ -254,33 +292,28 @@ impl Replica {
         from: NodeId,
         ballot: Ballot,
         asked: &Roster,
-        closing: Option<NodeId>,
+        closing: &[NodeId],
     ) {
-        let (now, me) = (turn.now.monotonic, self.me.node);
-        let nodes = names(asked);
-        let heard = Duration::from_millis(REPLICA_HEARD_MS);
-        let hears = |node: NodeId| match self.peers.get(&node) {
-            Some(peer) => !peer.lost && peer.was_heard(now, heard),
-            None => node == me,
-        };
-        let spared = closing.is_some_and(|node| node != from && from != me && hears(node));
-        if spared || self.standing != Standing::Voting || !nodes.contains(&me) {
+        let set = asked.set();
+        if self.standing != Standing::Voting || !self.decides_in(&set) {
             return;
         }
-        let Some(kept) = self.rosters.kept.get_mut(&nodes) else {
+        let Some(kept) = self.rosters.kept.get_mut(&set) else {
             return;
         };
         let known = kept.known.clone();
         let version = asked.version() + 1;
-        let accepted = match kept.acceptor.prepare(ballot, version, closing, &known) {
+        let is_fence = closing.len() == 1 || !self.rules.broken(Mutant::SealWithoutFence);
+        let fenced = closing.iter().copied().filter(|_| is_fence);
+        let accepted = match kept.acceptor.prepare(ballot, version, fenced, &known) {
             Ok(accepted) => accepted,
             Err(nack) => {
                 self.refuse_roster(turn, from, ballot, nack.promised, known);
                 return;
             }
         };
-        self.store_acceptor(turn, &nodes);
-        let held = closing.map_or_else(Ends::new, |node| self.open_logs(&nodes, node));
+        self.store_acceptor(turn, &set);
+        let held = self.open_logs(&set, closing);
         let promised = Decree::Promised {
             ballot,
             accepted,
@@ -289,55 +322,45 @@ impl Replica {
         self.send(turn, from, Message::Roster(promised));
     }
 
-    /// Promises a ballot for the roster kept with a shard's other replicas in this region, whatever it is to say: what was
+    /// Promises a ballot for the next roster of a set, whatever it is to say: what was
     /// proposed under a lower one comes to nothing from now on, unless it was accepted here before. Tells all of that.
     pub(crate) fn promise_next_roster(
         &mut self,
         turn: &mut Turn<'_>,
-        shard: ShardId,
+        set: ReplicaSet,
         ballot: Ballot,
     ) -> Option<Acceptor> {
-        let nodes = self.region_replicas(shard).to_vec();
-        let kept = self.rosters.kept.get_mut(&nodes)?;
+        let kept = self.rosters.kept.get_mut(&set)?;
         if kept.acceptor.promised < ballot {
             kept.acceptor.promised = ballot;
             kept.proposal = kept.proposal.take().filter(|it| it.ballot > ballot);
-            self.store_acceptor(turn, &nodes);
+            self.store_acceptor(turn, &set);
         }
-        Some(self.rosters.kept.get(&nodes)?.acceptor.clone())
-    }
-
-    /// The newest roster of a shard's replicas in this region that is known to be chosen.
-    pub(crate) fn known_roster(&self, shard: ShardId) -> Option<Arc<Roster>> {
-        let kept = self.rosters.kept.get(self.region_replicas(shard))?;
-        Some(kept.known.clone())
+        Some(self.rosters.kept.get(&set)?.acceptor.clone())
     }
 
     /// This node's earlier logs are to end, with the other replicas of this region: it refuses their entries itself, durably, until
     /// a roster lets it begin new ones.
     pub(crate) fn refuse_oneself(&mut self, turn: &mut Turn<'_>) {
         let me = self.me.node;
-        let several = |nodes: &&Vec<NodeId>| nodes.len() > 1 && nodes.contains(&me);
-        let sets: Vec<Vec<NodeId>> = self.rosters.kept.keys().filter(several).cloned().collect();
-        for nodes in sets {
-            if let Some(kept) = self.rosters.kept.get_mut(&nodes) {
+        for set in self.own_sets() {
+            if let Some(kept) = self.rosters.kept.get_mut(&set) {
                 let fence = kept.acceptor.fences.entry(me).or_default();
                 *fence = (*fence).max(kept.known.version());
-                self.store_acceptor(turn, &nodes);
+                self.store_acceptor(turn, &set);
             }
         }
     }
 
     /// Takes over what another replica of this region promised, accepted and refuses.
-    pub(crate) fn join_acceptor(&mut self, turn: &mut Turn<'_>, shard: ShardId, other: &Acceptor) {
-        let nodes = self.region_replicas(shard).to_vec();
-        if let Some(kept) = self.rosters.kept.get_mut(&nodes) {
+    pub(crate) fn join_acceptor(&mut self, turn: &mut Turn<'_>, set: ReplicaSet, other: &Acceptor) {
+        if let Some(kept) = self.rosters.kept.get_mut(&set) {
             let before = kept.acceptor.clone();
             kept.acceptor.join(other);
             let known = kept.known.clone();
             kept.acceptor.learn(&known);
             if kept.acceptor != before {
-                self.store_acceptor(turn, &nodes);
+                self.store_acceptor(turn, &set);
             }
         }
     }
@@ -358,16 +381,17 @@ impl Replica {
         self.send(turn, to, Message::Roster(refused));
     }
 
-    /// How far a replica's logs are held here that have not ended.
-    fn open_logs(&self, nodes: &[NodeId], of: NodeId) -> Ends {
+    /// How far the logs of some replicas are held here that have not ended.
+    pub(crate) fn open_logs(&self, set: &ReplicaSet, of: &[NodeId]) -> Ends {
         let mut held = Ends::new();
-        for (shard, _) in self.shards_of(nodes) {
+        for shard in self.shards_of(set) {
             // A learner has written nothing, and holds only a part of what it wrote when it was a replica before.
             let Some(here) = self.shards.get(&shard).filter(|_| !self.is_learner(shard)) else {
                 continue;
             };
-            let open =
-                |(origin, _): &(&Origin, _)| origin.node == of && !here.ends.contains_key(*origin);
+            let open = |(origin, _): &(&Origin, _)| {
+                of.contains(&origin.node) && !here.ends.contains_key(*origin)
+            };
             let logs = here.logs.iter().filter(open);
             let logs = logs.filter(|(_, log)| log.logged > 0);
             held.extend(logs.map(|(origin, log)| ((shard, *origin), log.logged)));
@@ -384,7 +408,7 @@ impl Replica {
         held: Ends,
     ) {
         let (me, alone) = (self.me.node, self.rules.broken(Mutant::ClosesAlone));
-        let Some((nodes, kept)) = self.proposing(ballot) else {
+        let Some((set, kept)) = self.proposing(ballot) else {
             return;
         };
         let Some(proposal) = kept.proposal.as_mut().filter(|p| p.roster.is_none()) else {
@@ -394,24 +418,24 @@ impl Replica {
         proposal.held = longest(std::mem::take(&mut proposal.held).into_iter().chain(held));
         let closing = match proposal.want {
             Want::Close(node) => Some(node),
-            Want::Begin | Want::Settle => None,
+            Want::Begin | Want::Seal | Want::Settle => None,
         };
         let promised = proposal.promised.keys();
         let counted = promised.filter(|node| Some(**node) != closing).count();
         let needed = match closing {
             Some(_) if alone => 1,
-            _ => majority(nodes.len()),
+            _ => majority(set.nodes.len()),
         };
         if counted >= needed {
-            self.choose_roster(turn, &nodes);
+            self.choose_roster(turn, &set);
         } else if counted + 1 == needed && !proposal.promised.contains_key(&me) {
-            self.ask_promise(turn, &nodes, me);
+            self.ask_promise(turn, &set, me);
         }
     }
 
     /// A majority promised: goes on with what was accepted already, else with what is wanted.
-    fn choose_roster(&mut self, turn: &mut Turn<'_>, nodes: &[NodeId]) {
-        let Some(kept) = self.rosters.kept.get(nodes) else {
+    fn choose_roster(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet) {
+        let Some(kept) = self.rosters.kept.get(set) else {
             return;
         };
         let Some(proposal) = &kept.proposal else {
@@ -423,9 +447,9 @@ impl Replica {
         let newest = accepted.max_by_key(|(ballot, _)| *ballot);
         let roster = match newest {
             Some((_, roster)) => Some(roster.clone()),
-            None => self.wanted(nodes, &kept.known, proposal).map(Arc::new),
+            None => self.wanted(set, &kept.known, proposal).map(Arc::new),
         };
-        if let Some(kept) = self.rosters.kept.get_mut(nodes) {
+        if let Some(kept) = self.rosters.kept.get_mut(set) {
             match (&mut kept.proposal, roster) {
                 (Some(proposal), Some(roster)) => proposal.roster = Some(roster),
                 (proposal, _) => *proposal = None,
@@ -433,14 +457,15 @@ impl Replica {
         }
         // Should one of them forget its promise, this node can tell.
         self.store_all_seen(turn);
-        self.ask_accept(turn, nodes);
+        self.ask_accept(turn, set);
     }
 
     /// The roster that a proposer wants; `None` when that is not to be had.
-    fn wanted(&self, nodes: &[NodeId], known: &Roster, proposal: &Proposal) -> Option<Roster> {
+    fn wanted(&self, set: &ReplicaSet, known: &Roster, proposal: &Proposal) -> Option<Roster> {
         let me = self.me.node;
         let of = match proposal.want {
             Want::Settle => return None,
+            Want::Seal => return Some(known.sealed(&proposal.held)),
             Want::Begin => me,
             Want::Close(node) => node,
         };
@@ -456,7 +481,7 @@ impl Replica {
             return self.may_close(known, of).then(|| known.closing(of, ends));
         }
         // Who begins again names the logs that nobody heard of: some were told that they are not empty.
-        for log in self.open_logs(nodes, me).into_keys() {
+        for log in self.open_logs(set, &[me]).into_keys() {
             ends.entry(log).or_insert(0);
         }
         let mut opening = known.opening(me, ends);
@@ -478,8 +503,8 @@ impl Replica {
     }
 
     /// Asks everybody to accept the proposed roster, once the entries up to its ends are here.
-    fn ask_accept(&mut self, turn: &mut Turn<'_>, nodes: &[NodeId]) {
-        let Some(kept) = self.rosters.kept.get(nodes) else {
+    fn ask_accept(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet) {
+        let Some(kept) = self.rosters.kept.get(set) else {
             return;
         };
         let Some(proposal) = kept.proposal.as_ref().filter(|p| !p.asked) else {
@@ -500,12 +525,12 @@ impl Replica {
             }
             return;
         }
-        if let Some(kept) = self.rosters.kept.get_mut(nodes)
+        if let Some(kept) = self.rosters.kept.get_mut(set)
             && let Some(proposal) = &mut kept.proposal
         {
             proposal.asked = true;
         }
-        for node in nodes {
+        for node in &set.nodes {
             let roster = roster.clone();
             let accept = Decree::Accept { ballot, roster };
             self.send(turn, *node, Message::Roster(accept));
@@ -513,11 +538,11 @@ impl Replica {
     }
 
     fn on_roster_accept(&mut self, turn: &mut Turn<'_>, asked: Waits) {
-        let nodes = names(&asked.roster);
-        if self.standing != Standing::Voting || !nodes.contains(&self.me.node) {
+        let set = asked.roster.set();
+        if self.standing != Standing::Voting || !self.decides_in(&set) {
             return;
         }
-        let Some(kept) = self.rosters.kept.get(&nodes) else {
+        let Some(kept) = self.rosters.kept.get(&set) else {
             return;
         };
         let known = kept.known.clone();
@@ -532,7 +557,7 @@ impl Replica {
             self.send(turn, asked.from, Message::Roster(Decree::Lacks { held }));
         }
         let accepted_at = (turn.now.monotonic, self.clock.last());
-        let Some(kept) = self.rosters.kept.get_mut(&nodes) else {
+        let Some(kept) = self.rosters.kept.get_mut(&set) else {
             return;
         };
         if !whole {
@@ -543,7 +568,7 @@ impl Replica {
             return;
         }
         kept.accepted_at = accepted_at;
-        self.store_acceptor(turn, &nodes);
+        self.store_acceptor(turn, &set);
         // What was said before did not name this roster: nobody may go on from there.
         for peer in self.peers.values_mut() {
             peer.skip_push();
@@ -556,14 +581,14 @@ impl Replica {
     }
 
     fn on_roster_accepted(&mut self, turn: &mut Turn<'_>, from: NodeId, ballot: Ballot) {
-        let Some((nodes, kept)) = self.proposing(ballot) else {
+        let Some((set, kept)) = self.proposing(ballot) else {
             return;
         };
         let Some(proposal) = &mut kept.proposal else {
             return;
         };
         proposal.accepted.insert(from);
-        let chosen = proposal.accepted.len() >= majority(nodes.len());
+        let chosen = proposal.accepted.len() >= majority(set.nodes.len());
         let Some(roster) = proposal.roster.clone().filter(|_| chosen) else {
             return;
         };
@@ -648,13 +673,12 @@ impl Replica {
             };
             self.take_run(turn, shard, run, 0);
         }
-        let sets: BTreeSet<Vec<NodeId>> = shards
+        let sets = shards
             .into_iter()
-            .map(|shard| self.region_replicas(shard).to_vec())
-            .collect();
-        for nodes in sets {
-            self.ask_accept(turn, &nodes);
-            let kept = self.rosters.kept.get_mut(&nodes);
+            .filter_map(|it| self.own_set(it).cloned());
+        for set in sets.collect::<BTreeSet<_>>() {
+            self.ask_accept(turn, &set);
+            let kept = self.rosters.kept.get_mut(&set);
             if let Some(waits) = kept.and_then(|kept| kept.waits.take()) {
                 self.on_roster_accept(turn, waits);
             }
@@ -663,7 +687,7 @@ impl Replica {
 
     /// Where the rosters that wait for entries end a log; 0 where none does.
     fn wanted_end(&self, shard: ShardId, origin: Origin) -> Seq {
-        let Some(kept) = self.rosters.kept.get(self.region_replicas(shard)) else {
+        let Some(kept) = self.neighbours_of(shard) else {
             return 0;
         };
         let proposed = kept.proposal.as_ref().and_then(|p| p.roster.as_ref());

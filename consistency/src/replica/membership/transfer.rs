@@ -20,7 +20,8 @@ use crate::configuration::Stage;
 use crate::key::{NodeId, Row, ShardId};
 use crate::layout;
 use crate::limits::{
-    TRANSFER_AGAIN_MS, TRANSFER_PAGE_BYTES, TRANSFER_PROPOSED_MAX, TRANSFER_SHARDS_MAX,
+    TRANSFER_AGAIN_MS, TRANSFER_PAGE_BYTES, TRANSFER_PROPOSE_AFTER_MS, TRANSFER_PROPOSED_MAX,
+    TRANSFER_SHARDS_MAX,
 };
 use crate::message::{Fetch, Message, Page, Transfer, Voted, Votes};
 use crate::port::{Damaged, Family};
@@ -38,8 +39,8 @@ pub(crate) struct Transfers {
     waiting: BTreeMap<ShardId, Left>,
     /// Those of which a peer is being asked.
     asking: BTreeMap<ShardId, (Left, Asked)>,
-    /// Rows that are proposed anew, until this node has accepted a ballot as high as this.
-    proposed: BTreeMap<Row, Ballot>,
+    /// Rows that are proposed anew until this node has accepted a ballot as high as this, and from when on.
+    proposed: BTreeMap<Row, (Ballot, Duration)>,
 }
 
 /// The holders of a shard from which something may be missing, each with the storage key up to which its votes are here.
@@ -91,6 +92,7 @@ impl Replica {
                 _ if !placement.target().contains(me) => continue,
                 Some(Stage::Learning) if placement.is_learner(me) => placement.servers(),
                 Some(Stage::Moved) if self.rules.broken(Mutant::ForgetsLeavers) => continue,
+                Some(Stage::Joint) if !placement.holders().is_joint() => continue,
                 Some(Stage::Joint | Stage::Moved) => placement.holders(),
                 Some(Stage::Learning) | None => continue,
             };
@@ -245,11 +247,10 @@ impl Replica {
                 continue;
             }
             if *ballot < slot.promised && !self.rules.broken(Mutant::PromisedRowsLeftOut) {
-                let wanted = self
-                    .transfers
-                    .proposed
-                    .entry(row.clone())
-                    .or_insert(*ballot);
+                let patience = Duration::from_millis(TRANSFER_PROPOSE_AFTER_MS);
+                let due = turn.now.monotonic + patience + self.random.jitter(patience);
+                let proposed = self.transfers.proposed.entry(row.clone());
+                let (wanted, _) = proposed.or_insert((*ballot, due));
                 *wanted = (*wanted).max(*ballot);
             } else if *ballot >= slot.promised {
                 let Some(value) = value else {
@@ -268,14 +269,15 @@ impl Replica {
     /// Proposes rows whose votes could not be taken over, until this node has accepted something newer.
     fn propose_untaken(&mut self, turn: &mut Turn<'_>) {
         let rows = self.transfers.proposed.iter().take(TRANSFER_PROPOSED_MAX);
-        let rows: Vec<(Row, Ballot)> = rows.map(|(row, it)| (row.clone(), *it)).collect();
-        for (row, ballot) in rows {
+        let rows: Vec<_> = rows.map(|(row, it)| (row.clone(), *it)).collect();
+        for (row, (ballot, due)) in rows {
             if self
                 .load_slot(turn, &row)
                 .is_ok_and(|it| it.accepted >= ballot)
             {
                 self.transfers.proposed.remove(&row);
-            } else if !self.coordinators.contains_key(&row)
+            } else if turn.now.monotonic >= due
+                && !self.coordinators.contains_key(&row)
                 && self.quorum_reachable(turn.now.monotonic, row.shard())
             {
                 self.propose_row(turn, row);
@@ -321,6 +323,7 @@ impl Replica {
         match word {
             Transfer::Page(page) => self.on_page(turn, from, page),
             Transfer::Fetch(fetch) if self.is_about_to_write_last(fetch.shard) => {}
+            Transfer::Fetch(fetch) if self.is_seal_due(fetch.shard) => {}
             Transfer::Fetch(fetch) => match self.page_for(turn, &fetch) {
                 Ok(page) => self.send(turn, from, Message::Transfer(Transfer::Page(page))),
                 Err(damage) => drop(self.meet_damage(turn, damage)),
@@ -329,7 +332,7 @@ impl Replica {
     }
 
     /// Whether this node serves a shard no longer, and has begun something there that may still end in an entry.
-    fn is_about_to_write_last(&self, shard: ShardId) -> bool {
+    pub(crate) fn is_about_to_write_last(&self, shard: ShardId) -> bool {
         let Some(held) = self.shards.get(&shard) else {
             return false;
         };

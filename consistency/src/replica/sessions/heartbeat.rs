@@ -384,11 +384,15 @@ impl Replica {
         let before = peer.known;
         let mut ended = false;
         for (shard, origin, seq) in &heartbeat.assigned {
-            let Some(held) = self.shards.get(shard) else {
+            let Some(held) = self
+                .shards
+                .get(shard)
+                .filter(|it| it.holders().contains(from))
+            else {
                 continue;
             };
             // A log may have ended before what was stated of it earlier. A store that came back shorter takes nothing back.
-            let may_end = heartbeat.votes && held.roster_of(from).is_some();
+            let may_end = heartbeat.votes && held.may_shorten(from);
             let behind = peer.behind.get_mut(shard).filter(|_| may_end);
             if let Some(stated) = behind.and_then(|b| b.stated.get_mut(origin)) {
                 ended |= *stated > *seq;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hansa_consistency::configuration::{Configuration, Proposal};
+use hansa_consistency::configuration::{Configuration, Proposal, Stage};
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, RegionId, ShardId};
 use hansa_consistency::replica::Status;
@@ -13,10 +13,15 @@ use hansa_consistency::topology::Topology;
 use super::configure::PROPOSED_FOR;
 use super::{LINK_BROKEN_US, Todo, World};
 use crate::random::Random;
+use crate::sim::nemesis::{self, Fault};
 use crate::sim::node::{Damage, Node};
 
 /// So many regions there may be.
 const REGIONS_MAX: u64 = 5;
+/// So many nodes a region may get.
+const NODES_MAX: usize = 5;
+/// So many faults at most are drawn for the moment of a seal.
+const SEAL_FAULTS_MAX: u64 = 8;
 /// Faults strike so many nodes beside the first ones.
 pub(super) const STRUCK_NEW_NODES: usize = 4;
 
@@ -55,9 +60,15 @@ impl World {
         let under_way = known.as_ref().and_then(|it| it.moves.under_way.as_ref());
         let next = match under_way {
             None => {
-                let next = changed(&before, self.profile.replicas, &mut self.random);
+                let next = match self.profile.seals {
+                    true => with_other_sets(&before, &mut self.random),
+                    false => changed(&before, self.profile.replicas, &mut self.random),
+                };
                 let may_lose = self.profile.faults.lost_tail + self.profile.faults.wiped > 0;
-                match may_lose && !has_witnesses(&next) {
+                match may_lose
+                    && !has_witnesses(&next)
+                    && !(self.profile.seals && has_triples(&next))
+                {
                     true => Topology::clone(&before),
                     false => next,
                 }
@@ -69,7 +80,8 @@ impl World {
         let from = under_way.map_or(&before, |it| &it.from);
         let leaving = from.nodes().find(|it| !next.has(*it));
         // A run loses one store at most.
-        let loses = self.profile.replicas == 1 && !self.nemesis.lost_data && self.random.chance(60);
+        let may_lose = self.profile.replicas == 1 || self.profile.seals;
+        let loses = may_lose && !self.nemesis.lost_data && self.random.chance(60);
         let given_up: BTreeSet<NodeId> = leaving.filter(|_| loses).into_iter().collect();
         self.nemesis.lost_data |= !given_up.is_empty();
         if next != *before || !given_up.is_empty() {
@@ -133,7 +145,31 @@ impl World {
         self.moves.given_up.extend(given_up);
         self.invariants.placed(&self.topology);
         self.topology = known.topology.clone();
+        self.strike_seals(&known);
         self.moves.newest = Some(known);
+    }
+
+    /// A seal takes milliseconds, which faults drawn over a whole run would seldom meet.
+    fn strike_seals(&mut self, known: &Configuration) {
+        let under_way = known.moves.under_way.as_ref();
+        let Some(it) = under_way.filter(|it| it.stage == Stage::Moved) else {
+            return;
+        };
+        let is_sealing = |node: &&Node| it.sealing.contains(&node.region);
+        let takes_part = |node: &NodeId| it.from.has(*node) || known.topology.has(*node);
+        let nodes = self.nodes.values().filter(is_sealing).map(|it| it.id);
+        let nodes: Vec<NodeId> = nodes.filter(takes_part).collect();
+        if nodes.is_empty() {
+            return;
+        }
+        for _ in 0..self.random.below(SEAL_FAULTS_MAX + 1) {
+            let fault = nemesis::draw(&mut self.random, &self.profile, &nodes);
+            let within_us = 1000 << self.random.below(8);
+            let at_us = self.random.below(within_us);
+            if let Some(fault) = fault.filter(|it| *it != Fault::Heal) {
+                self.after(at_us, Todo::Fault(fault));
+            }
+        }
     }
 
     /// The configuration with which a node starts: its copy, or on an empty disk what its peers tell it.
@@ -234,12 +270,43 @@ fn changed(before: &Topology, replicas: u16, random: &mut Random) -> Topology {
     }
 }
 
+/// A topology in which one region has other nodes, or keyspaces have another number of replicas.
+fn with_other_sets(before: &Topology, random: &mut Random) -> Topology {
+    let mut next = before.clone();
+    let mut fresh = ((before.nodes().count() + before.former.len()) as u16..).map(NodeId);
+    let region = RegionId(random.below(before.regions.len() as u64) as u8);
+    let (Some(nodes), kind) = (next.regions.get_mut(&region), random.below(8)) else {
+        return next;
+    };
+    if kind < 2 {
+        let keyspace = random.below(next.keyspaces.len() as u64) as usize;
+        next.keyspaces[keyspace].replicas = random.between(1, 3) as u16;
+        return next;
+    }
+    for _ in 0..random.below(3).min(nodes.len() as u64) {
+        nodes.remove(random.below(nodes.len() as u64) as usize);
+    }
+    let added = (random.below(3) as usize).max(usize::from(nodes.is_empty()));
+    nodes.extend(
+        fresh
+            .by_ref()
+            .take(added.min(NODES_MAX.saturating_sub(nodes.len()))),
+    );
+    next
+}
+
 /// Whether each region shares a keyspace with two others. Else nobody vouches for a node that restarts while another has lost its
 /// store, and only an operator brings them back.
 fn has_witnesses(topology: &Topology) -> bool {
     let wide = || topology.keyspaces.iter().filter(|it| it.regions.len() > 2);
     let mut regions = topology.regions.keys();
     regions.all(|region| wide().any(|it| it.regions.contains(region)))
+}
+
+/// Whether every shard has three replicas in each of its regions, which vouch for each other.
+fn has_triples(topology: &Topology) -> bool {
+    let mut shards = topology.shards();
+    shards.all(|shard| topology.replicas(shard).values().all(|it| it.len() > 2))
 }
 
 fn toggle(regions: &mut Vec<RegionId>, region: RegionId) {
