@@ -15,11 +15,11 @@ use tonic_types::StatusExt as _;
 
 pub use hansa_proto::v1::{
     AccessReply, ApplyTopologyReply, ApplyTopologyRequest, AuditReply, AuditRequest, Conflict,
-    ConflictSide, ConflictsReply, ConflictsRequest, DataKey, Decider, DigestReply, EraseReply,
-    EraseRequest, EraseStep, HotKey, KeysReply, KeyspaceDigest, KeyspaceInfo, KeyspaceStatus,
-    LinkDirection, LinkState, NodeInfo, PeerStatus, RegionInfo, RegionTrip, RepairPair,
-    RepairReply, RepairRow, RepairStart, ResidencyReply, Rotate, ShardDigest, ShardPage, Standing,
-    StatusReply, TopologyMove, TopologyReply,
+    ConflictSide, ConflictsReply, ConflictsRequest, DataKey, Decider, DigestReply, DroppedKeyspace,
+    EraseReply, EraseRequest, EraseStep, HotKey, KeysReply, KeyspaceDigest, KeyspaceInfo,
+    KeyspaceStatus, LinkDirection, LinkState, NodeInfo, PeerStatus, RegionInfo, RegionTrip,
+    RepairPair, RepairReply, RepairRow, RepairStart, ResidencyReply, Rotate, ShardDigest,
+    ShardPage, Standing, StatusReply, TopologyMove, TopologyReply,
 };
 
 use crate::dial::{Address, Bearer, Certs, Connection};
@@ -72,7 +72,10 @@ impl Admin {
         time: Duration,
     ) -> Result<Admin, Error> {
         let bearer = token.map(Bearer::of).transpose()?.unwrap_or_default();
-        let address = Address::new(url, (certs, bearer), time)?;
+        Admin::at(url, &Address::new(url, (certs, bearer), time)?, time).await
+    }
+
+    pub(crate) async fn at(url: &str, address: &Address, time: Duration) -> Result<Admin, Error> {
         let failed = |why: &str| Error::unreachable(format!("{url}: {why}")).at(url, 1);
         let connection = timeout(time, address.connect())
             .await

@@ -1,14 +1,15 @@
 //! The client and its builder.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use crate::dial::{Bearer, Certs};
+use crate::discovery::{DISCOVER_EVERY, Discovery};
 use crate::endpoint::{Endpoint, Shared};
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::hedge::HEDGE_AFTER;
 use crate::request_ids::Lanes;
 use crate::route::{Candidate, order};
@@ -28,11 +29,12 @@ const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);
 /// an endpoint is down, calls go to the next one, and come back when it answers again: it is tried
 /// in the background, about every second.
 #[derive(Clone, Debug)]
-pub struct Client(Arc<Inner>);
+pub struct Client(pub(crate) Arc<Inner>);
 
 #[derive(Debug)]
-struct Inner {
-    endpoints: Vec<Arc<Endpoint>>,
+pub(crate) struct Inner {
+    /// None is ever taken out: calls know them by their places.
+    endpoints: RwLock<Vec<Arc<Endpoint>>>,
     home: Option<String>,
     stays_home: bool,
     deadline: Duration,
@@ -51,6 +53,7 @@ impl Client {
             bearer: Ok(Bearer::default()),
             connect_timeout: CONNECT_TIMEOUT_DEFAULT,
             deadline: DEADLINE_DEFAULT,
+            discover_every: None,
         }
     }
 
@@ -70,8 +73,25 @@ impl Client {
         self.order().into_iter().map(info).collect()
     }
 
-    pub(crate) fn endpoint(&self, index: usize) -> &Arc<Endpoint> {
-        &self.0.endpoints[index]
+    fn lock_endpoints(&self) -> RwLockReadGuard<'_, Vec<Arc<Endpoint>>> {
+        self.0
+            .endpoints
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn endpoint(&self, index: usize) -> Arc<Endpoint> {
+        Arc::clone(&self.lock_endpoints()[index])
+    }
+
+    /// Also those that are gone.
+    pub(crate) fn all_endpoints(&self) -> Vec<Arc<Endpoint>> {
+        self.lock_endpoints().clone()
+    }
+
+    pub(crate) fn add_endpoint(&self, endpoint: Arc<Endpoint>) {
+        let all = self.0.endpoints.write();
+        all.unwrap_or_else(PoisonError::into_inner).push(endpoint);
     }
 
     pub(crate) fn region_of(&self, index: usize) -> Option<String> {
@@ -94,15 +114,15 @@ impl Client {
                 .region
                 .as_deref()
                 .is_none_or(|name| self.may_ask(name));
-            may_ask.then_some(Candidate {
+            (may_ask && !health.gone).then_some(Candidate {
                 index,
                 home,
                 round_trip: health.round_trip,
                 down: health.down || endpoint.is_silent(),
             })
         };
-        let endpoints = inner.endpoints.iter().enumerate();
-        order(endpoints.filter_map(candidate).collect())
+        let endpoints = self.lock_endpoints();
+        order(endpoints.iter().enumerate().filter_map(candidate).collect())
     }
 
     /// Waits until an endpoint is known to lead to this node, or none of them does.
@@ -115,7 +135,7 @@ impl Client {
         }
         let mut greetings = JoinSet::new();
         for index in all {
-            let endpoint = self.endpoint(index).clone();
+            let endpoint = self.endpoint(index);
             greetings.spawn(async move { endpoint.stream().await.ok().map(|_| index) });
         }
         while let Some(answer) = greetings.join_next().await {
@@ -135,7 +155,7 @@ impl Client {
         &self.0.lanes
     }
 
-    pub(crate) fn shared(&self) -> &Shared {
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.0.shared
     }
 }
@@ -165,6 +185,7 @@ pub struct Builder {
     bearer: Result<Bearer, Error>,
     connect_timeout: Duration,
     deadline: Duration,
+    discover_every: Option<Duration>,
 }
 
 impl Builder {
@@ -207,6 +228,18 @@ impl Builder {
         self
     }
 
+    /// Also uses the other nodes that the topology names, at their `client_address`, and asks for it again about every 10 s. New nodes
+    /// get calls once their data has come, those that have left get none. Under access rules it takes the verb `status`.
+    pub fn discover(self) -> Builder {
+        self.discover_every(DISCOVER_EVERY)
+    }
+
+    /// The same, asking about so often; more than 0.
+    pub fn discover_every(mut self, time: Duration) -> Builder {
+        self.discover_every = Some(time);
+        self
+    }
+
     /// How long an attempt to connect may take, greeting included, more than 0; 2 s unless told
     /// otherwise.
     pub fn connect_timeout(mut self, time: Duration) -> Builder {
@@ -234,7 +267,8 @@ impl Builder {
     ///
     /// # Errors
     /// Of kind [`Invalid`](crate::ErrorKind::Invalid): there is no endpoint, an address is none, the
-    /// time bounds do not hold, or the home region has no endpoint.
+    /// time bounds do not hold, or the home region has no endpoint. With [`discover`](Builder::discover) also when a
+    /// node refuses to tell the topology.
     pub async fn build(self) -> Result<Client, Error> {
         self.check()?;
         let shared = Arc::new(Shared::default());
@@ -245,7 +279,7 @@ impl Builder {
         };
         let endpoints: Result<Vec<_>, Error> = self.endpoints.iter().map(endpoint).collect();
         let client = Client(Arc::new(Inner {
-            endpoints: endpoints?,
+            endpoints: RwLock::new(endpoints?),
             home: self.home,
             stays_home: self.stays_home,
             deadline: self.deadline,
@@ -253,6 +287,25 @@ impl Builder {
             shared,
         }));
         client.greet().await;
+        if let Some(every) = self.discover_every {
+            let mut discovery = Discovery {
+                certs: self.certs,
+                bearer: self.bearer?,
+                connect_timeout: self.connect_timeout,
+                epoch: 0,
+            };
+            let is_passing =
+                |it: &Error| !matches!(it.kind(), ErrorKind::Denied | ErrorKind::Invalid);
+            if let Some(error) = discovery
+                .look(&client)
+                .await
+                .err()
+                .filter(|it| !is_passing(it))
+            {
+                return Err(error);
+            }
+            tokio::spawn(discovery.keep(Arc::downgrade(&client.0), every));
+        }
         Ok(client)
     }
 
@@ -267,6 +320,11 @@ impl Builder {
         {
             return Err(Error::invalid(
                 "the connect timeout is more than 0, the deadline more than 0 and at most 60 s",
+            ));
+        }
+        if self.discover_every == Some(Duration::ZERO) {
+            return Err(Error::invalid(
+                "the time between two looks at the topology is more than 0",
             ));
         }
         let Some(home) = &self.home else {
@@ -301,7 +359,7 @@ impl Client {
     async fn greet(&self) {
         let mut greetings = JoinSet::new();
         for index in self.order() {
-            let endpoint = self.endpoint(index).clone();
+            let endpoint = self.endpoint(index);
             greetings.spawn(async move { endpoint.stream().await.ok().map(|_| index) });
         }
         let mut until = None;

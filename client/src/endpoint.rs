@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::admin::{Admin, TopologyReply};
 use crate::dial::{Address, Bearer, Certs};
 use crate::error::{Applied, Error, ErrorKind};
 use crate::hedge::Hedges;
@@ -62,6 +63,8 @@ pub(crate) struct Health {
     pub(crate) round_trip: Option<Duration>,
     /// The last attempt to reach it failed.
     pub(crate) down: bool,
+    /// The topology names it no more.
+    pub(crate) gone: bool,
     /// Somebody tries to reach it in the background.
     probed: bool,
 }
@@ -78,6 +81,8 @@ struct Link {
 pub(crate) struct Endpoint {
     /// Its address, `http://host:port`.
     pub(crate) url: String,
+    /// Whether the topology has named it, and not the application.
+    pub(crate) is_discovered: bool,
     configured_region: Option<String>,
     address: Address,
     connect_timeout: Duration,
@@ -104,6 +109,7 @@ impl Endpoint {
         };
         Ok(Endpoint {
             url: url.to_owned(),
+            is_discovered: false,
             configured_region: region,
             address,
             connect_timeout,
@@ -116,6 +122,21 @@ impl Endpoint {
 
     pub(crate) fn health(&self) -> Health {
         self.lock_health().clone()
+    }
+
+    /// Says whether the topology lacks it. Calls that are under way go on.
+    pub(crate) fn set_gone(&self, gone: bool) {
+        self.lock_health().gone = gone;
+        if gone && let Ok(mut link) = self.link.try_lock() {
+            link.stream = None;
+        }
+    }
+
+    /// The topology that its node goes by. The greeting comes first: it tells whether that is one of this cluster.
+    pub(crate) async fn topology(self: &Arc<Self>) -> Result<TopologyReply, Error> {
+        self.stream().await?;
+        let admin = Admin::at(&self.url, &self.address, self.connect_timeout).await?;
+        admin.topology().await
     }
 
     /// Another endpoint was faster with a read, by far.
@@ -231,7 +252,7 @@ impl Endpoint {
     }
 }
 
-/// Tries to reach a failed endpoint until it answers or its client is gone.
+/// Tries to reach a failed endpoint until it answers, or it or its client is gone.
 async fn probe(endpoint: Weak<Endpoint>) {
     let [mut pause, longest] = PROBE_PAUSE;
     loop {
@@ -242,7 +263,7 @@ async fn probe(endpoint: Weak<Endpoint>) {
         };
         let back = endpoint.stream().await.is_ok();
         let mut health = endpoint.lock_health();
-        if back && !health.down {
+        if health.gone || (back && !health.down) {
             health.probed = false;
             return;
         }

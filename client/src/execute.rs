@@ -200,7 +200,7 @@ pub(crate) async fn execute(
             Err(error) => return Err(progress.of_call(plan.safety, error)),
         };
         let attempt = progress.attempts.fetch_add(1, Ordering::Relaxed) + 1;
-        let endpoint = client.endpoint(index);
+        let endpoint = &client.endpoint(index);
         let (ended, error) = match journey.attempt(index, place).await {
             Ok(reply) => return Ok(reply),
             Err(failed) => failed,
@@ -451,7 +451,7 @@ impl<'a> Journey<'a> {
 
     /// A read at one endpoint.
     async fn read_at(&self, index: usize, place: Next) -> ReadOutcome {
-        let endpoint = self.client.endpoint(index);
+        let endpoint = &self.client.endpoint(index);
         let stream = endpoint.stream().await;
         let stream = stream.map_err(|error| (Ended::NotSent, error))?;
         self.admits(place, &stream.hello)?;
@@ -475,7 +475,7 @@ impl<'a> Journey<'a> {
 
     /// A write at one endpoint.
     async fn write(&mut self, index: usize, place: Next) -> Result<ReplyBody, (Ended, Error)> {
-        let endpoint = self.client.endpoint(index);
+        let endpoint = &self.client.endpoint(index);
         let stream = endpoint
             .stream()
             .await

@@ -72,6 +72,7 @@ mod call;
 mod client;
 mod consistency;
 mod dial;
+mod discovery;
 mod endpoint;
 mod error;
 mod etag;

@@ -17,7 +17,7 @@ use crate::version::Ballot;
 mod moves;
 mod placement;
 
-pub use moves::{Move, MoveRefused, Moves, Stage, same_places};
+pub use moves::{Move, MoveRefused, Moves, Stage, purges, same_places};
 pub use placement::{Placement, RegionSets};
 
 /// Set in the encoded version of a configuration once a shard has moved: former nodes and the moves follow its description.
@@ -128,6 +128,7 @@ pub fn deciders(topology: &Topology) -> Voters {
 pub fn may_follow(before: &Topology, next: &Topology) -> bool {
     let stays = |(before, next): (&Keyspace, &Keyspace)| {
         (before.value_type, before.shards) == (next.value_type, next.shards)
+            && before.regions.is_empty() <= next.regions.is_empty()
     };
     let mut known = before.nodes().chain(before.former.keys().copied());
     let is_held = |keyspace: &Keyspace| {

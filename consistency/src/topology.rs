@@ -59,7 +59,7 @@ pub enum Mixing {
 pub struct Keyspace {
     /// What its rows are.
     pub value_type: ValueType,
-    /// The regions that hold it, in order.
+    /// The regions that hold it, in order; none once it is purged.
     pub regions: Vec<RegionId>,
     /// Replicas of each shard in each region; fewer where the region has fewer nodes.
     pub replicas: u16,
@@ -137,11 +137,12 @@ impl Topology {
         }
     }
 
-    /// Every shard of every keyspace, in order.
+    /// Every shard of every keyspace that lies somewhere, in order.
     pub fn shards(&self) -> impl Iterator<Item = ShardId> + '_ {
         let named = (0..).map(KeyspaceId).zip(&self.keyspaces);
         let system = self.system.iter().map(|it| (KeyspaceId::SYSTEM, it));
-        named.chain(system).flat_map(|(keyspace, policy)| {
+        let held = named.chain(system).filter(|(_, it)| !it.regions.is_empty());
+        held.flat_map(|(keyspace, policy)| {
             (0..policy.shards).map(move |index| ShardId { keyspace, index })
         })
     }

@@ -114,6 +114,22 @@ groups:
         annotations:
           summary: "{{ $value }} damaged rows of {{ $labels.node }} can not be replaced by any peer"
           runbook: docs/runbooks.md#hansadamagedrows
+      - alert: HansaMoveWaits
+        expr: "max(hansa_move_stage) > 0 and sum(changes(hansa_move_shards_left[10m]) + changes(hansa_move_stage[10m])) == 0"
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a change of the topology has not come further for ten minutes, in stage {{ $value }} of 3"
+          runbook: docs/runbooks.md#hansamovewaits
+      - alert: HansaConfigurationsDiffer
+        expr: "max(hansa_configuration_version) - min(hansa_configuration_version) > 0"
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "some node is {{ $value }} versions behind the cluster's configuration"
+          runbook: docs/runbooks.md#hansaconfigurationsdiffer
       - alert: HansaManyEndedLogs
         expr: "hansa_ended_logs > 100000"
         for: 10m

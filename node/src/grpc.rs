@@ -245,6 +245,7 @@ impl Edge {
             Arc::clone(&self).keep_document::<Rules>(),
             Arc::clone(&self).keep_rules_confirmed(),
             Arc::clone(&self).keep_audit(),
+            self.keep_purging(),
             forget_keys,
         );
     }

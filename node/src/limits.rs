@@ -270,6 +270,12 @@ pub const TOPOLOGY_VALUES_MAX: usize = 4096;
 /// For so long a node tries to have a change of the topology decided.
 pub const APPLY_WITHIN: Duration = Duration::from_secs(8);
 
+/// For so long the data of a dropped keyspace is kept: a file that lacked it by mistake is noticed by then.
+pub const DROPPED_KEPT_FOR: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// How often a node looks whether that time is over.
+pub const DROPPED_LOOK_EVERY: Duration = Duration::from_secs(60);
+
 /// Shards of one keyspace.
 pub const SHARDS_MAX: u16 = 4096;
 

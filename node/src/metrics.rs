@@ -65,7 +65,7 @@ const fn row(
 
 /// Every metric of a node.
 #[rustfmt::skip]
-pub const TABLE: [Described; 47] = [
+pub const TABLE: [Described; 49] = [
     row("hansa_operations_total", "counter", "requests", "keyspace, command, level, outcome", "requests answered; outcome is ok or the refusal's reason"),
     row("hansa_operation_seconds", "histogram", "seconds", "keyspace, command, level", "time from a request's arrival to its answer, refusals left out"),
     row("hansa_pipes", "gauge", "streams", "", "Pipe streams open"),
@@ -98,6 +98,8 @@ pub const TABLE: [Described; 47] = [
     row("hansa_topology_epoch", "gauge", "epoch", "", "the epoch of the topology that it goes by"),
     row("hansa_configuration_version", "gauge", "version", "", "the configuration that it goes by; 0 while it goes by its file"),
     row("hansa_topology_drift", "gauge", "differences", "", "in how much the file that it was started with differs from the configuration"),
+    row("hansa_move_stage", "gauge", "stage", "", "how far data has moved for a change of the topology: 1 learning, 2 joint, 3 moved; 0 while none moves"),
+    row("hansa_move_shards_left", "gauge", "shards", "", "shards of which it still has to get something in that stage"),
     row("hansa_open_requests", "gauge", "requests", "", "requests open in the core"),
     row("hansa_sessions_waiting", "gauge", "requests", "", "session requests that wait for entries"),
     row("hansa_unsettled_rows", "gauge", "rows", "", "rows with an accepted strong value not known chosen"),
@@ -263,6 +265,8 @@ pub struct Metrics {
     topology_epoch: Gauge,
     configuration_version: Gauge,
     topology_drift: Gauge,
+    move_stage: Gauge,
+    move_shards_left: Gauge,
     operations: Family<Words<4>, Counter>,
     operation_seconds: Family<Words<3>, Histogram, fn() -> Histogram>,
     pipes: Gauge,
@@ -320,6 +324,8 @@ impl Metrics {
             topology_epoch: Gauge::default(),
             configuration_version: Gauge::default(),
             topology_drift: Gauge::default(),
+            move_stage: Gauge::default(),
+            move_shards_left: Gauge::default(),
             names: watch::Sender::new(Arc::clone(&names)),
             owed: Mutex::new(Owed {
                 links: BTreeSet::new(),
@@ -422,6 +428,8 @@ impl Metrics {
             &self.configuration_version,
         );
         put(registry, "hansa_topology_drift", &self.topology_drift);
+        put(registry, "hansa_move_stage", &self.move_stage);
+        put(registry, "hansa_move_shards_left", &self.move_shards_left);
         put(registry, "hansa_open_requests", &self.open_requests);
         put(registry, "hansa_sessions_waiting", &self.sessions_waiting);
         put(registry, "hansa_unsettled_rows", &self.unsettled);
@@ -576,6 +584,8 @@ impl Metrics {
         self.topology_epoch.set(names.epoch() as i64);
         self.configuration_version.set(names.version() as i64);
         self.topology_drift.set(drift as i64);
+        let stage = names.under_way().map(|it| it.stage as i64 + 1);
+        self.move_stage.set(stage.unwrap_or(0));
     }
 
     /// Records are written in this format.
@@ -616,6 +626,7 @@ impl Metrics {
         self.open_requests.set(status.open_requests as i64);
         self.sessions_waiting.set(status.sessions_waiting as i64);
         self.unsettled.set(status.unsettled as i64);
+        self.move_shards_left.set(status.moves.shards_left as i64);
         self.ended_logs.set(status.ended_logs as i64);
         self.entries_applied.set(status.entries_applied as i64);
         let keyspaces = self.keyspaces.iter().map_while(OnceLock::get);

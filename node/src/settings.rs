@@ -9,6 +9,7 @@
 
 mod apply;
 mod change;
+mod dropped;
 mod example;
 mod filter;
 pub(crate) mod lines;

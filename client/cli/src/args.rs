@@ -538,7 +538,7 @@ pub(crate) struct ServeArgs {
     #[arg(long)]
     pub(crate) rebuild: bool,
     /// A new node of a running cluster: without data it serves nothing until `topology apply` has added it
-    #[arg(long)]
+    #[arg(long, env = "HANSA_JOIN")]
     pub(crate) join: bool,
     /// Stop when standard input ends: how `demo` makes sure that no node outlives it
     #[arg(long, hide = true)]

@@ -8,7 +8,7 @@ use std::fmt::{Display, Write as _};
 use std::path::Path;
 
 use hansa_client::Admin;
-use hansa_client::admin::TopologyMove;
+use hansa_client::admin::{DroppedKeyspace, TopologyMove};
 use hansa_node::settings::{Change, Described, Procedure};
 use serde_json::{Value as Json, json};
 
@@ -35,6 +35,7 @@ struct Its {
     version: u64,
     may_apply: bool,
     moving: Option<TopologyMove>,
+    dropped: Vec<DroppedKeyspace>,
 }
 
 /// Runs one command.
@@ -73,6 +74,7 @@ impl Running {
                 version: reply.configuration_version,
                 may_apply: reply.may_apply,
                 moving: reply.moving.clone(),
+                dropped: reply.dropped.clone(),
             };
             // Nodes of 0.1.0 sort the regions of a keyspace, and would refuse a file that has them so.
             let names = its.described.names();
@@ -150,6 +152,11 @@ fn plan(
         Ok((_, changes)) if may_apply && !changes.is_empty() => {
             let mut advice =
                 format!("To do it: the same with `hansa topology apply --if-epoch {epoch}`.");
+            for name in changes.iter().filter_map(Change::dropped_keyspace) {
+                advice += &format!(
+                    "\nClients are refused `{name}` at once; its data is deleted after 24 hours."
+                );
+            }
             if newest.moving.is_some() {
                 advice += "\nData is moving: nodes, regions and the places of keyspaces change when that has ended.";
             }

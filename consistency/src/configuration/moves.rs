@@ -82,7 +82,7 @@ pub enum MoveRefused {
     UnderWay,
     /// The new replicas serve already, or a stage was done without nodes that were given up.
     TooLateToGoBack,
-    /// It adds keyspaces and moves data.
+    /// It adds or purges keyspaces, and moves data.
     AddsKeyspaces,
     /// This node is given up and does not leave.
     Stays(NodeId),
@@ -92,11 +92,18 @@ pub enum MoveRefused {
     MinorityLeft,
 }
 
-/// Whether both have the same nodes, and the keyspaces that both have lie on the same.
+/// Whether both have the same nodes, and the keyspaces that both have lie on the same, but for those that the other has purged.
 pub fn same_places(one: &Topology, other: &Topology) -> bool {
-    let same =
-        |(a, b): (&Keyspace, &Keyspace)| (&a.regions, a.replicas) == (&b.regions, b.replicas);
+    let same = |(a, b): (&Keyspace, &Keyspace)| {
+        b.regions.is_empty() || (&a.regions, a.replicas) == (&b.regions, b.replicas)
+    };
     one.regions == other.regions && one.keyspaces.iter().zip(&other.keyspaces).all(same)
+}
+
+/// Whether some keyspace lies nowhere any more in a later topology. That is no move: each node deletes its shards when it hears of it.
+pub fn purges(before: &Topology, next: &Topology) -> bool {
+    let mut both = before.keyspaces.iter().zip(&next.keyspaces);
+    both.any(|(before, next)| next.regions.is_empty() && !before.regions.is_empty())
 }
 
 impl Moves {
@@ -115,7 +122,7 @@ impl Moves {
             return Err(MoveRefused::Unrelated);
         }
         let mut moves = self.clone();
-        let adds = next.keyspaces.len() > before.keyspaces.len();
+        let adds = next.keyspaces.len() > before.keyspaces.len() || purges(before, next);
         match (&self.under_way, same_places(before, next)) {
             (Some(_), _) if adds => return Err(MoveRefused::UnderWay),
             (_, true) => {}

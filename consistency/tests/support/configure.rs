@@ -3,6 +3,7 @@
 //! ```text
 //! cluster keyspaces=1                  the nodes' files have only the first keyspace
 //! propose NODE WORD keyspaces=N        the next version, described by a word, with so many keyspaces; as many as now when not named
+//! propose NODE WORD purge=N            ... in which the keyspace of that number lies nowhere
 //! configurations                       the version and word that each node knows
 //! found NODE,NODE.. shards=N           after `cluster nodes=N`: start over with these nodes alone, and one replica in each region
 //! move NODE NODE,NODE.. lose=NODE      the first one proposes that these are the nodes, and gives that one up
@@ -29,7 +30,7 @@ const PROPOSED_FOR: Duration = Duration::from_secs(5);
 
 /// Runs one of them in a cluster of so many regions, and nodes in each.
 pub(crate) fn run(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) -> Vec<String> {
-    words.allow(&["keyspaces", "lose", "replicas", "shards"]);
+    words.allow(&["keyspaces", "lose", "purge", "replicas", "shards"]);
     let node = || words::node(words.at(1), shape.1);
     match words.at(0) {
         "configurations" => return shown(cluster, shape, version),
@@ -138,6 +139,11 @@ fn propose(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) {
         let all = topology(shape.0, shape.1).keyspaces.into_iter();
         let added = all.take(count.parse().expect("a number"));
         next.keyspaces.extend(added.skip(next.keyspaces.len()));
+    }
+    if let Some(number) = words.named("purge") {
+        next.keyspaces[number.parse::<usize>().expect("a number")]
+            .regions
+            .clear();
     }
     let proposal = Proposal {
         after: known.map_or(0, |it| it.version),

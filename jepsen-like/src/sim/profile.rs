@@ -279,9 +279,10 @@ impl Shape {
     /// A seal is the matter of one region: half of the runs have no other, and make more moves in their time.
     fn seal(profile: &mut Profile, seed: u64) {
         profile.seals = true;
-        profile.regions = profile
-            .regions
-            .min(if seed.is_multiple_of(2) { 3 } else { 1 });
+        // One region alone forgets a deletion while its key is still in use, and the checkers take versions for rising.
+        let forgets = profile.retention.deleted < Retention::default().deleted;
+        let is_alone = !seed.is_multiple_of(2) && !forgets;
+        profile.regions = profile.regions.min(if is_alone { 1 } else { 3 });
         profile.replicas = profile
             .replicas
             .max(if seed.is_multiple_of(10) { 1 } else { 3 });

@@ -52,7 +52,7 @@ impl NodeAdmin {
         let (edge, names) = (&self.edge, &self.edge.names());
         let (status, disk) = (edge.driver.status(), edge.driver.condition());
         let answers = edge.disk_answers();
-        let keyspaces = (0..).map(KeyspaceId).zip(names.keyspaces());
+        let keyspaces = names.named_keyspaces();
         v1::StatusReply {
             cluster_id: names.cluster_id().to_owned(),
             node: names.node_name(edge.node).to_owned(),
@@ -165,8 +165,12 @@ impl NodeAdmin {
             client_address: node.client_address.clone(),
         };
         let regions = names.described().topology.regions.iter();
-        let policies = names.topology().keyspaces.iter().zip(names.keyspaces());
-        let policies = (0..).map(KeyspaceId).zip(policies);
+        let with_policy = |(id, it)| Some((id, (names.topology().keyspace(id)?, it)));
+        let policies = names.named_keyspaces().filter_map(with_policy);
+        let dropped = |(name, kept_until_ms): (&str, u64)| v1::DroppedKeyspace {
+            name: name.to_owned(),
+            kept_until_ms,
+        };
         let name_of =
             |id: Option<KeyspaceId>| id.map_or("", |id| names.keyspace_name(id)).to_owned();
         v1::TopologyReply {
@@ -176,6 +180,7 @@ impl NodeAdmin {
             default_levels_version: self.edge.defaults.version(),
             configuration_version: names.version(),
             moving: self.edge.moving(names),
+            dropped: names.dropped().map(dropped).collect(),
             may_apply: self.edge.driver.status().may_configure,
             regions: regions
                 .map(|region| v1::RegionInfo {
@@ -258,7 +263,7 @@ impl NodeAdmin {
             return Err(Failure::unknown_keyspace());
         }
         let mut keyspaces = Vec::new();
-        for (id, keyspace) in (0..).map(KeyspaceId).zip(names.keyspaces()) {
+        for (id, keyspace) in names.named_keyspaces() {
             if request.keyspace.is_empty() || request.keyspace == keyspace.name {
                 let digest = self.keyspace_digest(id, &keyspace.name, request.shards);
                 keyspaces.push(digest.await?);

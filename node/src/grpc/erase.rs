@@ -69,7 +69,7 @@ impl Edge {
     /// The keyspaces and parts in which a subject's values are under its key.
     fn encrypted_by(&self, keys: KeyspaceId, subject: &[u8]) -> Vec<String> {
         let names = self.names();
-        let all = (0..).map(KeyspaceId).zip(names.keyspaces());
+        let all = names.named_keyspaces();
         let own = all.filter(|(id, it)| {
             it.encrypted_by == Some(keys) && names.part_for(*id, subject) == *id
         });

@@ -43,7 +43,7 @@ pub(super) fn part_for(
 /// Where keys answer that do not everywhere, and all parts.
 pub(super) fn homes(names: &Names) -> Vec<v1::Home> {
     let mut homes = Vec::new();
-    for (id, it) in (0..).map(KeyspaceId).zip(names.keyspaces()) {
+    for (id, it) in names.named_keyspaces() {
         let regions = it
             .encrypted_by
             .or(it.restricted.then_some(id))

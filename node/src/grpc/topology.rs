@@ -19,7 +19,7 @@ use super::Edge;
 use super::status::Failure;
 use crate::access::Asker;
 use crate::cipher::sha256;
-use crate::limits::{APPLY_WITHIN, TOPOLOGY_BYTES_MAX, TOPOLOGY_VALUES_MAX};
+use crate::limits::{APPLY_WITHIN, DROPPED_LOOK_EVERY, TOPOLOGY_BYTES_MAX, TOPOLOGY_VALUES_MAX};
 use crate::settings::{ChangeRefused, Described, Names, SettingsError};
 
 /// The service `hansa.v1.Cluster` of a node.
@@ -51,33 +51,14 @@ fn wrong(field: &'static str) -> impl Fn(SettingsError) -> Failure {
 }
 
 /// What a request makes of the topology that runs.
-fn next_of(names: &Names, request: &v1::ApplyTopologyRequest) -> Result<Next, Failure> {
-    if request.file.len() + request.set.iter().map(String::len).sum::<usize>() > TOPOLOGY_BYTES_MAX
-        || request.set.len() + request.accept_loss.len() > TOPOLOGY_VALUES_MAX
-    {
-        let message = format!(
-            "file and values have at most {TOPOLOGY_BYTES_MAX} bytes together, in at most {TOPOLOGY_VALUES_MAX} values"
-        );
-        return Err(Failure::invalid("file", message));
-    }
-    if request.if_epoch != 0 && request.if_epoch != names.epoch() {
-        let message = format!(
-            "the topology has epoch {} here: look at it, then decide",
-            names.epoch()
-        );
-        return Err(Failure::refused(Reason::ConditionFailed, message).at("if_epoch"));
-    }
-    let file = match (request.file.is_empty(), request.back) {
-        (true, false) => names.decided().clone(),
-        (true, true) => names.before_move(),
-        (false, false) => {
-            Described::from_text(Path::new("file"), &request.file).map_err(wrong("file"))?
-        }
-        (false, true) => return Err(Failure::invalid("back", "name a file or go back, not both")),
-    };
-    let wanted = file.with_values(&request.set).map_err(wrong("set"))?;
+fn next_of(
+    names: &Names,
+    request: &v1::ApplyTopologyRequest,
+    now_ms: u64,
+) -> Result<Next, Failure> {
+    let wanted = wanted_by(names, request)?;
     let (next, changes) = names
-        .applying(&wanted)
+        .applying(&wanted, (&request.purge, now_ms))
         .map_err(|it| Failure::change_refused(it.to_string()))?;
     let number = |name: &String| {
         names.node(name).ok_or_else(|| {
@@ -105,15 +86,66 @@ fn next_of(names: &Names, request: &v1::ApplyTopologyRequest) -> Result<Next, Fa
             _ => Failure::change_refused(why),
         }
     })?;
+    let is_kept = |names: &Names, name: &String| {
+        names.keyspace(name).is_some() || names.dropped().any(|(it, _)| it == name)
+    };
+    let purged = request
+        .purge
+        .iter()
+        .filter(|it| is_kept(names, it) && !is_kept(&next, it));
+    let purged = purged.map(|name| format!("- the data of keyspaces.{name}"));
     let reply = v1::ApplyTopologyReply {
         epoch: next.epoch(),
-        changes: changes.iter().map(ToString::to_string).collect(),
+        changes: changes
+            .iter()
+            .map(ToString::to_string)
+            .chain(purged)
+            .collect(),
         configuration_version: names.version(),
     };
     Ok(Next {
         names: next,
         given_up,
         reply,
+    })
+}
+
+/// The topology that a request asks for, if it may be made now.
+fn wanted_by(names: &Names, request: &v1::ApplyTopologyRequest) -> Result<Described, Failure> {
+    if request.file.len() + request.set.iter().map(String::len).sum::<usize>() > TOPOLOGY_BYTES_MAX
+        || request.set.len() + request.accept_loss.len() + request.purge.len() > TOPOLOGY_VALUES_MAX
+    {
+        let message = format!(
+            "file and values have at most {TOPOLOGY_BYTES_MAX} bytes together, in at most {TOPOLOGY_VALUES_MAX} values"
+        );
+        return Err(Failure::invalid("file", message));
+    }
+    if request.if_epoch != 0 && request.if_epoch != names.epoch() {
+        let message = format!(
+            "the topology has epoch {} here: look at it, then decide",
+            names.epoch()
+        );
+        return Err(Failure::refused(Reason::ConditionFailed, message).at("if_epoch"));
+    }
+    let file = match (request.file.is_empty(), request.back) {
+        (true, false) => names.decided().clone(),
+        (true, true) => names.before_move(),
+        (false, false) => {
+            Described::from_text(Path::new("file"), &request.file).map_err(wrong("file"))?
+        }
+        (false, true) => return Err(Failure::invalid("back", "name a file or go back, not both")),
+    };
+    file.with_values(&request.set).map_err(wrong("set"))
+}
+
+/// The request that purges what has been dropped for long enough, unless somebody brings it back meanwhile.
+fn purge_due(names: &Names, now_ms: u64) -> Option<v1::ApplyTopologyRequest> {
+    let due = names.dropped().filter(|(_, until_ms)| now_ms >= *until_ms);
+    let purge: Vec<String> = due.map(|(name, _)| name.to_owned()).collect();
+    (!purge.is_empty() && names.under_way().is_none()).then(|| v1::ApplyTopologyRequest {
+        purge,
+        if_epoch: names.epoch(),
+        ..v1::ApplyTopologyRequest::default()
     })
 }
 
@@ -125,7 +157,7 @@ impl Edge {
         request: &v1::ApplyTopologyRequest,
     ) -> Result<v1::ApplyTopologyReply, Failure> {
         if request.plan_only {
-            return Ok(next_of(&self.names(), request)?.reply);
+            return Ok(next_of(&self.names(), request, super::now(&self.driver).ms())?.reply);
         }
         // What came of it is in the log of every node, as `use_configuration`.
         let asked = [request.file.as_str(), &request.set.join("\n")].concat();
@@ -142,8 +174,33 @@ impl Edge {
         {
             about = format!("{about}, accepts the loss of {node}");
         }
+        let is_known = |name: &&String| names.keyspaces().iter().any(|it| it.name == **name);
+        for name in request
+            .purge
+            .iter()
+            .filter(is_known)
+            .collect::<BTreeSet<_>>()
+        {
+            about = format!("{about}, purges {name}");
+        }
         self.recorded(asker, ("apply_topology", None, about), self.decide(request))
             .await
+    }
+
+    /// Purges dropped keyspaces when their time is over, until the future is dropped. Every node tries, and the first one does.
+    pub(super) async fn keep_purging(&self) {
+        loop {
+            tokio::time::sleep(DROPPED_LOOK_EVERY).await;
+            let Some(request) = purge_due(&self.names(), super::now(&self.driver).ms()) else {
+                continue;
+            };
+            match self.decide(&request).await {
+                Ok(_) => tracing::info!(keyspaces = ?request.purge, "dropped keyspaces are purged"),
+                Err(why) => {
+                    tracing::warn!(keyspaces = ?request.purge, ?why, "dropped keyspaces are not purged yet")
+                }
+            }
+        }
     }
 
     /// Also what changes nothing is decided: only then is it sure that this node knew the newest topology.
@@ -168,7 +225,7 @@ impl Edge {
                 names: next,
                 given_up,
                 reply,
-            } = next_of(&before, request)?;
+            } = next_of(&before, request, super::now(&self.driver).ms())?;
             self.may_decide()?;
             self.may_give_up(&before, &given_up)?;
             self.driver.propose(Proposal {
@@ -194,7 +251,9 @@ impl Edge {
             let is_given_up = |node: &NodeId| {
                 !now.takes_part(*node) || now.moves().is_some_and(|it| it.gives_up(*node))
             };
-            if now.decided() == next.decided() && given_up.iter().all(is_given_up) {
+            if (now.decided(), now.topology()) == (next.decided(), next.topology())
+                && given_up.iter().all(is_given_up)
+            {
                 let configuration_version = now.version();
                 return Ok(v1::ApplyTopologyReply {
                     configuration_version,
@@ -313,4 +372,30 @@ fn undecided(reason: Reason, why: &str) -> Failure {
     );
     failure.applied = Applied::Maybe;
     failure
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::DROPPED_KEPT_FOR;
+    use crate::settings::TOPOLOGY_EXAMPLE;
+
+    #[test]
+    fn a_dropped_keyspace_is_purged_when_its_time_is_over() {
+        let file = Described::from_text(Path::new("t"), TOPOLOGY_EXAMPLE).unwrap();
+        let name = &file.topology.keyspaces[1].name;
+        let drop = v1::ApplyTopologyRequest {
+            set: vec![format!("keyspaces.{name}=none")],
+            ..v1::ApplyTopologyRequest::default()
+        };
+        let dropped = next_of(&file.names().unwrap(), &drop, 7).unwrap().names;
+        let due_ms = 7 + DROPPED_KEPT_FOR.as_millis() as u64;
+        assert_eq!(purge_due(&dropped, due_ms - 1), None);
+        let purged = next_of(&dropped, &purge_due(&dropped, due_ms).unwrap(), due_ms).unwrap();
+        assert_eq!(
+            purged.reply.changes,
+            [format!("- the data of keyspaces.{name}")]
+        );
+        assert_eq!(purge_due(&purged.names, due_ms), None);
+    }
 }

@@ -10,9 +10,10 @@ use hansa_consistency::request::Level;
 use hansa_consistency::topology::Mixing;
 use toml::{Table, Value};
 
+use super::dropped::Dropped;
 use super::names::layout;
 use super::{Change, Described, KEYS_TYPE, Names, Place, Problem, SettingsError};
-use crate::limits::{NODES_MAX, SHARDS_ADDED_MAX, TOPOLOGY_BYTES_MAX};
+use crate::limits::{KEYSPACES_MAX, NODES_MAX, SHARDS_ADDED_MAX, TOPOLOGY_BYTES_MAX};
 
 /// Fields that may change while the cluster serves.
 const CHANGING: [&str; 8] = [
@@ -90,11 +91,17 @@ impl Described {
         let mut next = wanted.in_order_of(self);
         let changes = self.drift_of(&next);
         let refused = |error: SettingsError| ChangeRefused(error.to_string());
-        let old = self.names().map_err(refused)?;
-        if old.cluster_id() != next.topology.cluster_id || !next.keeps_keyspaces_of(self) {
+        if self.topology.cluster_id != next.topology.cluster_id {
             return Err(not_made(&changes));
         }
-        let new = old.followed_by(&next).map_err(refused)?;
+        let kept = self.without_dropped(&next)?;
+        let old = kept.names().map_err(refused)?;
+        if !next.keeps_keyspaces_of(&kept) {
+            return Err(not_made(&changes));
+        }
+        let new = old
+            .followed_by(&next, Dropped::default())
+            .map_err(refused)?;
         let moved =
             Moves::default().followed_by((old.topology(), new.topology()), &BTreeSet::new(), 1);
         moved.map_err(|it| ChangeRefused::of_move(it, &new))?;
@@ -148,15 +155,24 @@ impl Described {
 }
 
 impl Names {
-    /// The names of the topology that follows this one where `wanted` is applied, and what differs.
+    /// The names of the topology that follows this one where `wanted` is applied at this time and these dropped keyspaces are purged,
+    /// and what differs.
     pub(crate) fn applying(
         &self,
         wanted: &Described,
+        (purge, now_ms): (&[String], u64),
     ) -> Result<(Names, Vec<Change>), ChangeRefused> {
-        let (next, changes) = self.decided().followed_by(wanted)?;
+        let (mut next, changes) = self.decided().followed_by(wanted)?;
+        let dropped = self.numbers().dropped;
+        let dropped = dropped.followed_by((self.decided(), &mut next), (purge, now_ms))?;
         let next = self
-            .followed_by(&next)
+            .followed_by(&next, dropped)
             .map_err(|it| ChangeRefused(it.to_string()))?;
+        if next.keyspaces().len() > KEYSPACES_MAX {
+            return Err(ChangeRefused(format!(
+                "a cluster has at most {KEYSPACES_MAX} keyspaces in its life, dropped ones included: use one that there is"
+            )));
+        }
         if next.regions().len() > REGIONS_MAX || next.nodes().len() > NODES_MAX {
             return Err(ChangeRefused(format!(
                 "a cluster has at most {REGIONS_MAX} names of regions and {NODES_MAX} nodes in its life, former ones included: use the name of a former \
@@ -168,13 +184,17 @@ impl Names {
 }
 
 impl ChangeRefused {
+    pub(super) fn new(why: String) -> ChangeRefused {
+        ChangeRefused(why)
+    }
+
     /// What the core refuses, in the names of the topology that was wanted.
     pub(crate) fn of_move(refused: MoveRefused, next: &Names) -> ChangeRefused {
         ChangeRefused(match refused {
             MoveRefused::Unrelated => "a node stays in its region: remove it, and add one of another name".to_owned(),
             MoveRefused::UnderWay => "data is moving for another change: wait for its end (`hansa topology status`), or take it back (`hansa topology back`)".to_owned(),
             MoveRefused::TooLateToGoBack => "the new replicas serve already, or have gone on without a node that was given up: wait for the end of the move, then apply the topology from before".to_owned(),
-            MoveRefused::AddsKeyspaces => "one change does not add keyspaces and move data: apply one after the other".to_owned(),
+            MoveRefused::AddsKeyspaces => "one change does not add or purge keyspaces and move data: apply one after the other".to_owned(),
             MoveRefused::Stays(node) => format!("`{}` can not be given up and stay: leave it out of the topology, or start it on an empty disk", next.node_name(node)),
             MoveRefused::MinorityLeft => "too few replicas of some shard would be left in a region to finish their writes: stop all nodes of it, and accept the loss of all".to_owned(),
             MoveRefused::NoQuorumLeft => "without the nodes that are given up the cluster or some shard has no majority of regions: start them, also on empty disks, or see \
@@ -221,6 +241,7 @@ fn not_made(changes: &[Change]) -> ChangeRefused {
         CHANGING.contains(&field)
             || !(path.starts_with("keyspaces.") || path == "cluster_id")
             || is_added
+            || change.dropped_keyspace().is_some()
     };
     let refused: Vec<String> = changes
         .iter()
@@ -245,10 +266,14 @@ fn assign(file: &mut Table, assignment: &str) -> Result<(), Problem> {
         let advice = "write keyspaces.NAME.FIELD=VALUE or nodes.NAME.FIELD=VALUE; a new keyspace needs its `type`, a new node first its `region`";
         Problem::new("", what, advice)
     };
-    let leaving = assignment
-        .strip_prefix("nodes.")
-        .and_then(|it| it.strip_suffix("=none"));
-    if leaving.is_some_and(|name| remove_node(file, name).is_some()) {
+    let leaving = assignment.strip_suffix("=none");
+    let is_removed = match leaving.and_then(|it| it.split_once('.')) {
+        Some(("nodes", name)) => remove_node(file, name).is_some() || !name.contains('.'),
+        Some(("keyspaces", name)) => remove_keyspace(file, name).is_some() || !name.contains('.'),
+        _ => false,
+    };
+    if is_removed {
+        // Also what was not there: a command may be repeated.
         return Ok(());
     }
     let parts = assignment.split_once('=').and_then(|(path, value)| {
@@ -341,6 +366,13 @@ fn remove_node(file: &mut Table, name: &str) -> Option<()> {
     Some(())
 }
 
+/// Takes a keyspace out of a file; `None` where there is no such keyspace.
+fn remove_keyspace(file: &mut Table, name: &str) -> Option<Value> {
+    let all = file.get_mut("keyspaces")?.as_array_mut()?;
+    let at = all.iter().position(|it| is_named(it, name))?;
+    Some(all.remove(at))
+}
+
 fn node_named<'a>(file: &'a mut Table, name: &str) -> Option<&'a mut Table> {
     let regions = file.get_mut("regions")?.as_array_mut()?.iter_mut();
     let mut nodes = regions
@@ -409,9 +441,12 @@ mod tests {
             ("regions.eu.nodes=5", "invalid", "nothing of `regions`"),
             ("nodes.z.region=us nodes.z.peer_address=z:1 nodes.z.client_address=z:2", "5 + nodes.z: region=us", ""),
             ("nodes.z.region=us nodes.z.peer_address=z:1 nodes.z.client_address=z:2 \
-              nodes.y.region=eu nodes.y.peer_address=y:1 nodes.y.client_address=y:2 keyspaces.carts.v2.replicas=2", "refused", "only all together"),
+              nodes.y.region=eu nodes.y.peer_address=y:1 nodes.y.client_address=y:2 keyspaces.carts.v2.replicas=2", "5 + nodes.y", "replicas: 1 -> 2"),
             ("nodes.b=none", "5 - regions.us", "regions: eu,us -> eu"),
             ("nodes.b=none keyspaces.n.type=set", "refused", "one after the other"),
+            ("nodes.gone=none", "4 ", ""),
+            ("keyspaces.people=none", "5 - keyspaces.people", ""),
+            ("keyspaces.people=none keyspaces.carts.v2.shards=2", "refused", "changes: ~ keyspaces.carts.v2.shards: 64 -> 2. Leave"),
             ("nodes.b.region=eu", "invalid", "another region"),
             ("keyspaces.people.regions=eu,us", "refused", "no call changes"),
             ("ttl", "invalid", "sets nothing"),
@@ -445,8 +480,8 @@ mod tests {
             .decided()
             .with_values(&["nodes.b=none".to_owned()])
             .unwrap();
-        let (without, _) = first.applying(&without).unwrap();
-        let (again, _) = without.applying(&read(FILE)).unwrap();
+        let (without, _) = first.applying(&without, (&[], 0)).unwrap();
+        let (again, _) = without.applying(&read(FILE), (&[], 0)).unwrap();
         let (old, new) = (first.node("b").unwrap(), again.node("b").unwrap());
         assert!(old != new && !again.takes_part(old) && again.takes_part(new));
         assert_eq!(again.region_of(new), first.region_of(old));

@@ -250,6 +250,12 @@ impl Change {
         self.path.ends_with(".position") && self.from.is_some() && self.to.is_some()
     }
 
+    /// The keyspace that it drops, if it does.
+    pub fn dropped_keyspace(&self) -> Option<&str> {
+        let is_whole = self.from.as_ref()?.starts_with("type=") && self.to.is_none();
+        self.path.strip_prefix("keyspaces.").filter(|_| is_whole)
+    }
+
     /// Whether something comes that was not there.
     pub(super) fn is_new(&self) -> bool {
         self.from.is_none()

@@ -11,6 +11,7 @@ use hansa_consistency::request::Level;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 
 use super::change::Described;
+use super::dropped::Dropped;
 use super::numbers::Numbers;
 use super::problem::{Problem, SettingsError};
 use super::protection::{KEYS_TYPE, Protections};
@@ -113,22 +114,27 @@ impl Names {
                 client_address: it.node.client_address,
             });
         }
-        let (policies, keyspaces): (Vec<_>, Vec<_>) = settings
-            .keyspaces
-            .iter()
-            .map(|keyspace| policy((settings, &all.regions), protections, keyspace))
-            .collect::<Option<Vec<_>>>()
-            .ok_or_else(|| Problem::new("keyspaces", "an unknown word", "check the file"))?
-            .into_iter()
-            .unzip();
-        let ids = (0..).map(KeyspaceId);
-        let later = layout(settings, protections)
-            .into_iter()
-            .skip(all.layout.len());
         let described = Described {
             topology: settings.clone(),
             protections: protections.clone(),
         };
+        let stored = all.dropped.among(&described);
+        let (policies, keyspaces): (Vec<_>, Vec<_>) = (stored.topology.keyspaces.iter())
+            .map(|it| policy((&stored.topology, &all.regions), &stored.protections, it))
+            .collect::<Option<Vec<_>>>()
+            .ok_or_else(|| Problem::new("keyspaces", "an unknown word", "check the file"))?
+            .into_iter()
+            .unzip();
+        let ids = keyspaces
+            .iter()
+            .map(|it| it.name.clone())
+            .zip((0..).map(KeyspaceId));
+        let keyspace_ids = ids
+            .filter(|(_, id)| !all.dropped.has(id.0.into()))
+            .collect();
+        let later = layout(&stored.topology, &stored.protections)
+            .into_iter()
+            .skip(all.layout.len());
         Ok(Names {
             decided: described.clone(),
             described,
@@ -145,7 +151,7 @@ impl Names {
             }),
             regions: all.regions,
             nodes,
-            keyspace_ids: keyspaces.iter().map(|k| k.name.clone()).zip(ids).collect(),
+            keyspace_ids,
             keyspaces,
         })
     }
@@ -196,20 +202,31 @@ impl Names {
     }
 
     /// The names of a topology that follows this one, in its order.
-    pub(super) fn followed_by(&self, next: &Described) -> Result<Names, SettingsError> {
+    pub(super) fn followed_by(
+        &self,
+        next: &Described,
+        dropped: Dropped,
+    ) -> Result<Names, SettingsError> {
+        let are_positions = self.numbers.is_none() && dropped.is_empty();
         let numbers = Numbers {
             layout: self.layout.clone(),
+            dropped,
             ..self.numbers()
         };
         let numbers = numbers.followed_by(&next.topology, |node| self.takes_part(node));
         let names = Names::numbered(&next.topology, &next.protections, Some(numbers))?;
-        match self.numbers.is_none() && same_places(&self.topology, &names.topology) {
+        match are_positions && same_places(&self.topology, &names.topology) {
             true => next.names(),
             false => Ok(names),
         }
     }
 
-    fn numbers(&self) -> Numbers {
+    /// The dropped keyspaces whose data is kept, and until when, in milliseconds since 1970.
+    pub(crate) fn dropped(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.numbers.iter().flat_map(|it| it.dropped.kept())
+    }
+
+    pub(super) fn numbers(&self) -> Numbers {
         self.numbers
             .clone()
             .unwrap_or_else(|| Numbers::of(&self.described.topology))
@@ -308,9 +325,15 @@ impl Names {
         &self.nodes
     }
 
-    /// The keyspaces, in order of their numbers.
+    /// The keyspaces, also dropped ones, in order of their numbers.
     pub fn keyspaces(&self) -> &[KeyspaceNames] {
         &self.keyspaces
+    }
+
+    /// Those that the topology names, with their numbers.
+    pub(crate) fn named_keyspaces(&self) -> impl Iterator<Item = (KeyspaceId, &KeyspaceNames)> {
+        let all = (0..).map(KeyspaceId).zip(&self.keyspaces);
+        all.filter(|(_, it)| self.keyspace_ids.contains_key(&it.name))
     }
 
     /// A region's number.
@@ -373,7 +396,8 @@ impl Names {
 
     /// The same as the file lists them.
     pub(crate) fn listed_holders(&self, id: KeyspaceId) -> Vec<String> {
-        let listed = self.described.topology.keyspaces.get(usize::from(id.0));
+        let mut all = self.described.topology.keyspaces.iter();
+        let listed = all.find(|it| it.name == self.keyspace_name(id));
         listed.map(|it| it.regions.clone()).unwrap_or_default()
     }
 

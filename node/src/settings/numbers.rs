@@ -5,6 +5,7 @@ use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::topology::Topology;
 use serde::{Deserialize, Serialize};
 
+use super::dropped::Dropped;
 use super::{NodeSettings, RegionSettings, TopologySettings};
 
 /// All regions and nodes that a cluster ever had, each at the place of its number.
@@ -14,6 +15,9 @@ pub(crate) struct Numbers {
     pub(super) nodes: Vec<Numbered>,
     /// What [`Names::layout`](super::Names::layout) was when each of its parts was first stored under.
     pub(super) layout: Vec<u64>,
+    /// The other keyspaces have the numbers between theirs, in the order of the topology.
+    #[serde(default, skip_serializing_if = "Dropped::is_empty")]
+    pub(super) dropped: Dropped,
 }
 
 /// A node.
@@ -32,6 +36,7 @@ impl Numbers {
             regions: Vec::new(),
             nodes: Vec::new(),
             layout: Vec::new(),
+            dropped: Dropped::default(),
         };
         none.followed_by(file, |_| false)
     }
@@ -91,7 +96,9 @@ impl Numbers {
         };
         let mut file = file.clone();
         file.regions = earlier.regions.iter().filter_map(region).collect();
-        for (keyspace, earlier) in file.keyspaces.iter_mut().zip(&earlier.keyspaces) {
+        let named = earlier.keyspaces.iter().enumerate();
+        let named = named.filter(|(number, _)| !self.dropped.has(*number));
+        for (keyspace, (_, earlier)) in file.keyspaces.iter_mut().zip(named) {
             keyspace.regions = earlier.regions.iter().filter_map(name).collect();
             keyspace.replicas = earlier.replicas;
         }

@@ -52,7 +52,7 @@ pub struct NodeSettings {
 }
 
 /// A keyspace.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyspaceSettings {
     /// Its name.
     pub name: String,

@@ -3762,6 +3762,18 @@ pub struct TopologyReply {
     /// Set while data moves to the regions and nodes above.
     #[prost(message, optional, tag = "9")]
     pub moving: ::core::option::Option<TopologyMove>,
+    /// Keyspaces that the topology names no more, and whose data is still kept.
+    #[prost(message, repeated, tag = "10")]
+    pub dropped: ::prost::alloc::vec::Vec<DroppedKeyspace>,
+}
+/// A keyspace that can be brought back.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DroppedKeyspace {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// When its data is deleted, milliseconds since 1970.
+    #[prost(uint64, tag = "2")]
+    pub kept_until_ms: u64,
 }
 /// A change that moves data, as one node sees it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6301,7 +6313,7 @@ pub struct ApplyTopologyRequest {
     #[prost(string, tag = "1")]
     pub file: ::prost::alloc::string::String,
     /// Changes on top of that, each PATH=VALUE: keyspaces.NAME.FIELD, or nodes.NAME.FIELD, where `region` makes a new node. The value `none` leaves a
-    /// field out, and nodes.NAME=none a node.
+    /// field out, nodes.NAME=none a node, and keyspaces.NAME=none a keyspace.
     #[prost(string, repeated, tag = "2")]
     pub set: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Only if this is the epoch that runs, else CONDITION_FAILED; 0 for whichever.
@@ -6316,6 +6328,10 @@ pub struct ApplyTopologyRequest {
     /// Instead of `file`: the topology that runs, with the places that it had before the move under way.
     #[prost(bool, tag = "6")]
     pub back: bool,
+    /// Keyspaces that the topology lacks, and whose data is to be deleted now. Otherwise that is kept for 24 hours, within which a topology that
+    /// names the keyspace again brings it back.
+    #[prost(string, repeated, tag = "7")]
+    pub purge: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What came of it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6424,7 +6440,7 @@ pub mod cluster_client {
         }
         /// Changes the topology, and returns when that is decided: other nodes go by it a moment later. From the first call on the cluster keeps its topology itself,
         /// and the nodes' files only tell where their peers are. Nodes, regions and keyspaces' places change by a move of data, which goes on after the call: see
-        /// TopologyReply.moving. A second one meanwhile is CHANGE_UNDER_WAY. Keyspaces can be added and restricted, and addresses, `ttl`, `default_level` and
+        /// TopologyReply.moving. A second one meanwhile is CHANGE_UNDER_WAY. Keyspaces can be added, dropped and restricted, and addresses, `ttl`, `default_level` and
         /// `mixing` be changed; anything else is CHANGE_REFUSED. Needs a majority of regions, the first time all of them. Repeated, it changes nothing more.
         pub async fn apply_topology(
             &mut self,
@@ -6467,7 +6483,7 @@ pub mod cluster_server {
     pub trait Cluster: std::marker::Send + std::marker::Sync + 'static {
         /// Changes the topology, and returns when that is decided: other nodes go by it a moment later. From the first call on the cluster keeps its topology itself,
         /// and the nodes' files only tell where their peers are. Nodes, regions and keyspaces' places change by a move of data, which goes on after the call: see
-        /// TopologyReply.moving. A second one meanwhile is CHANGE_UNDER_WAY. Keyspaces can be added and restricted, and addresses, `ttl`, `default_level` and
+        /// TopologyReply.moving. A second one meanwhile is CHANGE_UNDER_WAY. Keyspaces can be added, dropped and restricted, and addresses, `ttl`, `default_level` and
         /// `mixing` be changed; anything else is CHANGE_REFUSED. Needs a majority of regions, the first time all of them. Repeated, it changes nothing more.
         async fn apply_topology(
             &self,

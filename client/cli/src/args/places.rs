@@ -87,7 +87,8 @@ Examples:
     #[command(after_help = "\
 Returns when the change is decided, which takes a majority of regions, and all of them the first time. From then on the cluster keeps its \
 topology itself: the nodes' files only tell where their peers are. Order and epoch of a file do not count. Repeated, it changes nothing more. \
-Where nodes come or go, data moves after that: start new ones with `hansa serve --join`, and keep those that leave running until it has.
+Where nodes come or go, data moves after that: start new ones with `hansa serve --join`, and keep those that leave running until it has. \
+A keyspace that is left out is refused to clients at once; within 24 hours a topology that names it again brings it back.
 
 Examples:
   hansa topology apply topology.toml --if-epoch 12
@@ -120,12 +121,13 @@ Example:
 }
 
 #[derive(Args, Clone, Debug)]
+#[command(group(clap::ArgGroup::new("something").multiple(true)))]
 pub(crate) struct WantedTopology {
     /// The topology that is wanted; else the one that runs
-    #[arg(required_unless_present = "set")]
+    #[arg(required_unless_present = "something")]
     pub(crate) file: Option<PathBuf>,
-    /// A value on top of it: keyspaces.NAME.FIELD=VALUE or nodes.NAME.FIELD=VALUE, `none` to leave it out, nodes.NAME=none the node; may be repeated
-    #[arg(long, value_name = "PATH=VALUE")]
+    /// A value on top of it: keyspaces.NAME.FIELD=VALUE or nodes.NAME.FIELD=VALUE, `none` to leave it out, nodes.NAME=none the node, keyspaces.NAME=none the keyspace; may be repeated
+    #[arg(long, value_name = "PATH=VALUE", group = "something")]
     pub(crate) set: Vec<String>,
 }
 
@@ -139,6 +141,9 @@ pub(crate) struct ApplyTopologyArgs {
     /// A node that leaves and is gone for good: do without it, and lose what only it has; may be repeated
     #[arg(long, value_name = "NODE")]
     pub(crate) accept_loss: Vec<String>,
+    /// A keyspace that the topology lacks: delete its data now, not after 24 hours; may be repeated
+    #[arg(long, value_name = "KEYSPACE", group = "something")]
+    pub(crate) purge: Vec<String>,
     /// Also wait until every node goes by it and all data has moved, for so long at most: 30s, 10m; else exit code 6
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     pub(crate) wait: Option<Duration>,

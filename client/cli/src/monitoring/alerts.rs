@@ -28,7 +28,7 @@ struct Alert {
 }
 
 #[rustfmt::skip]
-const ALERTS: [Alert; 17] = [
+const ALERTS: [Alert; 19] = [
     Alert {
         name: "HansaNodeDown",
         expression: r#"up{job="hansa"} == 0"#,
@@ -126,6 +126,20 @@ const ALERTS: [Alert; 17] = [
         minutes: 10,
         severity: Severity::Warning,
         summary: "{{ $value }} damaged rows of {{ $labels.node }} can not be replaced by any peer",
+    },
+    Alert {
+        name: "HansaMoveWaits",
+        expression: "max(hansa_move_stage) > 0 and sum(changes(hansa_move_shards_left[10m]) + changes(hansa_move_stage[10m])) == 0",
+        minutes: 1,
+        severity: Severity::Warning,
+        summary: "a change of the topology has not come further for ten minutes, in stage {{ $value }} of 3",
+    },
+    Alert {
+        name: "HansaConfigurationsDiffer",
+        expression: "max(hansa_configuration_version) - min(hansa_configuration_version) > 0",
+        minutes: 1,
+        severity: Severity::Warning,
+        summary: "some node is {{ $value }} versions behind the cluster's configuration",
     },
     Alert {
         name: "HansaManyEndedLogs",

@@ -32,6 +32,7 @@ pub(super) async fn run(
             .unwrap_or_default(),
         set: args.wanted.set.clone(),
         if_epoch: args.if_epoch.unwrap_or_default(),
+        purge: args.purge.clone(),
         accept_loss: args.accept_loss.clone(),
         ..ApplyTopologyRequest::default()
     };

@@ -1,5 +1,8 @@
 //! `hansa topology status`: how far a change that moves data has come, and what it waits for.
 
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
 use hansa_client::admin::TopologyMove;
 use serde_json::json;
 
@@ -9,12 +12,26 @@ use crate::exit::{Code, Failure};
 pub(super) fn status(running: &Running) -> Result<Shown, Failure> {
     let (_, newest) = running.newest()?;
     let epoch = newest.described.topology.epoch;
+    let dropped = newest.dropped.iter().map(|it| (&it.name, it.kept_until_ms));
+    let dropped: BTreeMap<&String, u64> = dropped.collect();
+    let kept = lines(dropped.iter().map(|(name, until_ms)| {
+        let until = UNIX_EPOCH + Duration::from_millis(*until_ms);
+        let left = until.duration_since(SystemTime::now()).unwrap_or_default();
+        let minutes = left.as_secs() / 60;
+        format!(
+            "dropped: {name}, whose data is deleted in {} h {} min",
+            minutes / 60,
+            minutes % 60
+        )
+    }));
     let Some(moving) = &newest.moving else {
-        let json =
-            json!({"epoch": epoch, "stage": null, "waits_for": {}, "leaving": [], "given_up": []});
+        let json = json!({"epoch": epoch, "stage": null, "waits_for": {}, "leaving": [], "given_up": [], "dropped": dropped});
         return Ok((
             json,
-            format!("epoch {epoch}: no data is moving\n{}", running.gaps("")),
+            format!(
+                "epoch {epoch}: no data is moving\n{kept}{}",
+                running.gaps("")
+            ),
             Code::Ok,
         ));
     };
@@ -22,7 +39,7 @@ pub(super) fn status(running: &Running) -> Result<Shown, Failure> {
         .awaited
         .iter()
         .map(|node| (node.clone(), why(running, node)));
-    let waits_for: std::collections::BTreeMap<String, String> = waits_for.collect();
+    let waits_for: BTreeMap<String, String> = waits_for.collect();
     let leaving = moving
         .leaving
         .iter()
@@ -31,7 +48,7 @@ pub(super) fn status(running: &Running) -> Result<Shown, Failure> {
             false => format!("leaving, to be kept running until the end: {node}"),
         });
     let text = format!(
-        "epoch {epoch}: {}\n{}{}",
+        "epoch {epoch}: {}\n{}{}{kept}",
         stage(moving),
         lines(
             waits_for
@@ -40,7 +57,7 @@ pub(super) fn status(running: &Running) -> Result<Shown, Failure> {
         ),
         lines(leaving)
     );
-    let json = json!({"epoch": epoch, "stage": moving.stage, "waits_for": waits_for, "leaving": moving.leaving, "given_up": moving.given_up});
+    let json = json!({"epoch": epoch, "stage": moving.stage, "waits_for": waits_for, "leaving": moving.leaving, "given_up": moving.given_up, "dropped": dropped});
     Ok((json, text, Code::Ok))
 }
 

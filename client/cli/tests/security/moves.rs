@@ -2,6 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use std::time::{Duration, Instant};
+
+use hansa_client::Client;
 
 use crate::bank::{Bank, DE, FR, US};
 
@@ -21,13 +24,13 @@ fn with_node(bank: &Bank, file: &str, (region, name): (&str, &str), number: usiz
 }
 
 /// Runs a command that ends well while strong increments go on; returns how many there were. None may fail.
-fn under_load(bank: &Bank, line: &str) -> u64 {
+fn under_load(bank: &Bank, counter: &str, line: &str) -> u64 {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         let load = scope.spawn(|| {
             let mut count = 0;
             while !is_over.load(Ordering::Relaxed) {
-                bank.ok("kv incr stock apples 1 --level strong @de");
+                bank.ok(&format!("kv incr {counter} 1 --level strong"));
                 count += 1;
             }
             count
@@ -58,9 +61,17 @@ fn a_node_takes_the_place_of_another_under_load() {
     );
 
     bank.ends("topology plan next.toml", 0, "+ nodes.fr-2");
-    let mut count = under_load(&bank, "topology apply next.toml --wait 1m");
+    let mut count = under_load(
+        &bank,
+        "@de stock apples",
+        "topology apply next.toml --wait 1m",
+    );
     bank.ok("topology drift next.toml");
-    count += under_load(&bank, "topology apply --set nodes.fr=none --wait 1m");
+    count += under_load(
+        &bank,
+        "@de stock apples",
+        "topology apply --set nodes.fr=none --wait 1m",
+    );
     bank.ends("topology status", 0, "epoch 3: no data is moving");
     bank.until("kv get stock apples @fr HANSA_TIMEOUT=1s", 3, "removed");
 
@@ -129,4 +140,85 @@ fn a_region_is_added_taken_back_and_added_and_a_dead_one_given_up() {
         3,
         "removed",
     );
+}
+
+#[test]
+fn one_replica_becomes_three_and_one_of_those_another_under_load() {
+    const SOLD: &str = "@fr sales sold";
+    let mut bank = Bank::plain("replicas");
+    let sales =
+        r#"{ name = "sales", type = "counter", shards = 4, regions = ["de"], replicas = 1 },"#;
+    let file = bank
+        .read("topology.toml")
+        .replace("\n]", &format!("\n{sales}\n]"));
+    bank.write("next.toml", &file);
+    bank.until("topology apply next.toml --wait 1m", 0, "+ keyspaces.sales");
+
+    with_node(
+        &bank,
+        &file.replace("replicas = 1", "replicas = 3"),
+        ("de", "de-2"),
+        5,
+    );
+    with_node(&bank, &bank.read("next.toml"), ("de", "de-3"), 6);
+    bank.join("de-2", 5);
+    bank.join("de-3", 6);
+    let mut count = under_load(&bank, SOLD, "topology apply next.toml --wait 1m");
+
+    with_node(&bank, &bank.read("next.toml"), ("de", "de-4"), 7);
+    bank.join("de-4", 7);
+    count += under_load(
+        &bank,
+        SOLD,
+        "topology apply next.toml --set nodes.de=none --wait 1m",
+    );
+
+    // Two of the three that are left are enough, and have everything.
+    bank.kill(DE);
+    bank.kill_joined("de-2");
+    let at_new = format!("HANSA_ENDPOINTS={}", bank.endpoint(7));
+    bank.until(&format!("kv get sales sold --level strong {at_new}"), 0, "");
+    bank.ok(&format!(
+        "kv incr sales sold 1 --level session --session s {at_new}"
+    ));
+    let total = bank.ok("kv get sales sold --level session --session s @fr");
+    assert_eq!(total.lines().next(), Some(&*(count + 1).to_string()));
+}
+
+#[test]
+fn a_client_that_discovers_goes_on_when_the_only_node_that_it_was_told_has_left() {
+    let mut bank = Bank::plain("discovery");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let builder = Client::builder().region("fr").stay_in_region();
+    let builder = builder.endpoint("fr", format!("http://{}", bank.endpoint(FR)));
+    let client = runtime.block_on(builder.discover_every(Duration::from_millis(50)).build());
+    let client = client.unwrap();
+    let until_it_knows = |wanted: &[&str]| {
+        let began = Instant::now();
+        loop {
+            let mut known: Vec<_> = client
+                .endpoints()
+                .into_iter()
+                .filter_map(|it| it.node)
+                .collect();
+            known.sort();
+            if known == wanted {
+                return;
+            }
+            assert!(began.elapsed() < Duration::from_secs(60), "{known:?}");
+            thread::sleep(Duration::from_millis(10));
+        }
+    };
+
+    with_node(&bank, &bank.read("topology.toml"), ("fr", "fr-2"), 5);
+    with_node(&bank, &bank.read("next.toml"), ("fr", "fr-3"), 6);
+    bank.join("fr-2", 5);
+    bank.join("fr-3", 6);
+    bank.until("topology apply next.toml --wait 1m", 0, "");
+    until_it_knows(&["fr", "fr-2", "fr-3"]);
+    bank.ok("topology apply --set nodes.fr=none --set nodes.fr-2=none --wait 1m");
+    until_it_knows(&["fr", "fr-3"]);
+    bank.kill(FR);
+    runtime.block_on(async { client.put("profiles", "ada", "found").await.unwrap() });
+    bank.until("kv get profiles ada --level eventual @de", 0, "found");
 }

@@ -178,3 +178,59 @@ fn peers_dial_a_node_at_its_new_address() {
     bank.stop(US);
     bank.until("kv put profiles ada moved --level strong @de", 0, "");
 }
+
+#[test]
+fn a_dropped_keyspace_comes_back_until_it_is_purged_and_its_name_is_free_then() {
+    const GET: &str = "kv get stock apples --level strong";
+    let mut bank = Bank::plain("dropped");
+    bank.ok("kv incr stock apples 7 --level strong");
+    bank.ok("kv put patients ada/1 stays --level strong @de");
+    bank.until(
+        "topology plan --set keyspaces.stock=none",
+        0,
+        "after 24 hours",
+    );
+    apply(&bank, "--set keyspaces.stock=none");
+    bank.ends(GET, 2, "keyspace");
+    assert!(!bank.ok("keyspace list").contains("stock"));
+    bank.ends(
+        "topology status",
+        0,
+        "dropped: stock, whose data is deleted in 23 h 5",
+    );
+    assert!(bank.json("topology status", "topology status")["dropped"]["stock"].is_u64());
+    bank.ends(
+        "topology apply --set keyspaces.stock.type=set",
+        3,
+        "still there",
+    );
+    bank.ends(
+        "topology apply --set keyspaces.profiles=none",
+        3,
+        "can not be dropped",
+    );
+
+    bank.stop(DE);
+    bank.start_all();
+    apply(&bank, "topology.toml");
+    bank.ends(GET, 0, "7");
+    bank.ok("topology drift topology.toml");
+
+    // A node that was away hears of it, and one on an empty disk numbers the keyspaces behind it as all do.
+    bank.stop(US);
+    let purge = "topology apply --set keyspaces.stock=none --purge stock";
+    bank.ends(purge, 0, "- the data of keyspaces.stock");
+    bank.ends(purge, 0, "nothing to change");
+    bank.start_all();
+    apply(
+        &bank,
+        "--set keyspaces.stock.type=counter --set keyspaces.stock.shards=2",
+    );
+    bank.write("topology.toml", &bank.ok("topology show"));
+    bank.stop(FR);
+    fs::remove_dir_all(bank.path("fr")).unwrap();
+    bank.start_all();
+    bank.until("kv get patients ada/1 --level eventual @fr", 0, "stays");
+    bank.ok("kv incr stock apples 1 --level strong @fr");
+    assert_eq!(bank.ok(GET).lines().next(), Some("1"));
+}

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use crate::configuration::{Chain, Configuration, may_follow, same_places};
+use crate::configuration::{Chain, Configuration, may_follow, purges, same_places};
 use crate::effect::Note;
 use crate::key::NodeId;
 use crate::layout;
@@ -149,7 +149,7 @@ impl Replica {
         for node in up.map(|(node, _)| *node).collect::<Vec<_>>() {
             self.tell_configuration(turn, node);
         }
-        if moves.since != chosen.moves.since {
+        if moves.since != chosen.moves.since || purges(&before, &chosen.topology) {
             self.follow_moves(turn, &moves);
             self.serve_held_back(turn);
         } else if before.keyspaces.len() < chosen.topology.keyspaces.len() {

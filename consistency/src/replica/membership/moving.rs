@@ -214,7 +214,7 @@ impl Replica {
 
 /// Roles change.
 impl Replica {
-    /// The configuration has other moves than `before`.
+    /// The configuration has other moves than `before`, or fewer shards.
     pub(crate) fn follow_moves(&mut self, turn: &mut Turn<'_>, before: &Moves) {
         let begun = |moves: &Moves| moves.under_way.as_ref().map(|it| it.begun);
         if begun(before) != begun(self.moves()) {

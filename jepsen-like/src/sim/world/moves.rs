@@ -35,6 +35,8 @@ pub(super) struct Moves {
     /// Who has dialled whom in its present start.
     dialled: BTreeSet<(NodeId, NodeId)>,
     given_up: BTreeSet<NodeId>,
+    /// Until when the last proposal may be tried again.
+    proposed_until_us: u64,
 }
 
 impl World {
@@ -92,6 +94,7 @@ impl World {
                 given_up,
                 deadline,
             };
+            self.moves.proposed_until_us = self.now_us + PROPOSED_FOR.as_micros() as u64;
             self.feed(id, Event::Propose(proposal));
         }
     }
@@ -208,7 +211,7 @@ impl World {
         }
     }
 
-    /// Whether the last move has ended everywhere, and left nothing behind.
+    /// Whether the last move has ended everywhere and left nothing behind, and no other one is about to begin.
     pub(super) fn has_moved(&self, statuses: &[Status]) -> bool {
         let newest = &self.moves.newest;
         let is_done = |it: &Status| {
@@ -217,7 +220,10 @@ impl World {
         let stands = newest
             .as_ref()
             .is_none_or(|it| it.moves.under_way.is_none());
-        self.profile.move_us == 0 || (stands && statuses.iter().all(is_done))
+        let mut replicas = self.nodes.values().filter_map(|it| it.replica.as_ref());
+        let is_last = self.now_us >= self.moves.proposed_until_us
+            && replicas.all(|it| it.accepted_configuration().is_none());
+        self.profile.move_us == 0 || (stands && is_last && statuses.iter().all(is_done))
     }
 
     /// Whether a node is to have the rows of a shard.
