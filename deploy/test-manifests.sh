@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Checks what is deployed elsewhere with the tools that would take it, and starts none of it.
+# Checks what is deployed elsewhere with the tools that would take it.
 #
 #   deploy/test-manifests.sh --binary target/release/hansa [--require]
 #
 #   kubernetes/     kubectl puts it together with new certificates, kubernetes-validate (from pip)
 #                   compares it with Kubernetes' own schemas, `hansa config check` reads the topology
 #                   as every pod of it would, and each pod's secret holds its certificate
+#   terraform/      Terraform reads all files, and its module `topology` changes the topology of one node on loopback
 #   compose*.yaml   Docker's compose reads them, where it is installed
 #
 #   --binary FILE   the hansa binary
@@ -26,7 +27,8 @@ not_run() { printf 'not run: manifests: %s\n' "$*"; missing=yes; return 1; }
 parse binary require "$@"
 [[ -x $binary ]] || { say "--binary names no program: build one with cargo build --release --package hansa"; exit 2; }
 work=$(mktemp -d)
-trap 'rm -rf --one-file-system "$work"' EXIT
+node=''
+trap '[[ -z $node ]] || { kill -KILL "$node"; wait "$node"; } 2>/dev/null || true; rm -rf --one-file-system "$work"' EXIT
 
 kubernetes() {
     command -v kubectl >/dev/null || not_run "kubectl is missing" || return 0
@@ -35,6 +37,7 @@ kubernetes() {
     # Not those that somebody may have there.
     rm -rf "$work"/kubernetes/certs*
     env -i "$binary" certs create --topology "$topology" "$work/kubernetes/certs" >/dev/null || fail "no certificates for kubernetes/"
+    env -i "$binary" certs user "$work/kubernetes/certs" topology >/dev/null || fail "no certificate for its job"
     kubectl kustomize "$work/kubernetes" >"$work/all.yaml" || fail "kubectl does not put kubernetes/ together"
     # Each secret with each of its files, which kubectl writes before its name.
     awk '/^---/ { count = 0 } /^  [^ ]+: / { files[count++] = $1 } /^kind:/ { kind = $2 }
@@ -55,6 +58,37 @@ kubernetes() {
     "$work/venv/bin/kubernetes-validate" --strict "$work/all.yaml" || fail "Kubernetes would refuse it"
 }
 
+# Terraform by itself: without a provider, and without asking anybody for news.
+offline_terraform() { CHECKPOINT_DISABLE=1 TF_CLI_CONFIG_FILE=/dev/null PATH=$work/bin:$PATH terraform "$@" >"$work/terraform.out" 2>&1; }
+
+terraform_topology() {
+    command -v terraform >/dev/null || not_run "terraform is missing" || return 0
+    local port topology module=-chdir=$work/module
+    offline_terraform fmt -check -recursive "$here/terraform" || fail "terraform fmt: $(cat "$work/terraform.out")"
+    port=$(python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
+    topology="cluster_id = 'terraform'
+epoch = 1
+regions = [{ name = 'here', nodes = [{ name = 'here-1', peer_address = '127.0.0.1:1', client_address = '127.0.0.1:$port' }] }]
+[[keyspaces]]
+name = 'first'
+type = 'register'
+"
+    printf '%s' "$topology" >"$work/topology.toml"
+    env -i "$binary" certs create --topology "$work/topology.toml" "$work/certs" >/dev/null || fail "no certificates for terraform/"
+    env -i HANSA_JOIN=false "$binary" serve --node here-1 --topology "$work/topology.toml" --data-dir "$work/here-1" --certs "$work/certs" \
+        --listen "127.0.0.1:$port" --peer-listen 127.0.0.1:0 --metrics-listen off >"$work/node.out" 2>&1 &
+    node=$!
+    local asked=(env -i "HANSA_CERTS=$work/certs" "HANSA_ENDPOINTS=https://127.0.0.1:$port" HANSA_TIMEOUT=30s "$binary")
+    "${asked[@]}" kv put first ada Lyon --level strong >/dev/null || fail "the node takes no write: $(tail -n 5 "$work/node.out")"
+    mkdir "$work/bin"
+    ln -s "$(realpath "$binary")" "$work/bin/hansa"
+    cp -r "$here/terraform/topology" "$work/module"
+    { offline_terraform "$module" init && offline_terraform "$module" apply -auto-approve -var "certs=$work/certs" \
+        -var "topology=$topology"$'[[keyspaces]]\nname = "added"\ntype = "set"\n' -var "endpoints=https://127.0.0.1:$port" \
+        -var "hand_over=cp certs/here-1.crt handed-over"; } || fail "terraform: $(tail -n 20 "$work/terraform.out")"
+    [[ -s $work/handed-over && $("${asked[@]}" keyspace list) = *added* ]] || fail "terraform/topology has not changed the topology"
+}
+
 compose() {
     local compose
     if docker compose version >/dev/null 2>&1; then
@@ -69,6 +103,7 @@ compose() {
 }
 
 kubernetes
+terraform_topology
 compose
 say ok
 [[ $missing = no || $require = no ]] || exit 3

@@ -1,6 +1,7 @@
 # Three regions in one Kubernetes cluster whose machines stand in several of them:
 #
 #   hansa certs create --topology deploy/kubernetes/topology.toml deploy/kubernetes/certs
+#   hansa certs user deploy/kubernetes/certs topology
 #   kubectl apply --kustomize deploy/kubernetes          (Kubernetes 1.30 or newer)
 #
 # Before that: name your image below, and your regions in topology.toml and the folders beside it. Machines carry the
@@ -11,6 +12,7 @@ namespace: hansa
 resources:
   - namespace.yaml
   - together.yaml
+  - topology.yaml
   - us-east
   - eu-central
   - ap-northeast
@@ -32,3 +34,7 @@ secretGenerator:
   - name: ap-northeast-certs
     options: {disableNameSuffixHash: true}
     files: [certs/ca.crt, certs/ap-northeast-hansa-0.crt, certs/ap-northeast-hansa-0.key]
+  # For topology.yaml.
+  - name: topology-certs
+    options: {disableNameSuffixHash: true}
+    files: [certs/ca.crt, certs/topology.crt, certs/topology.key]

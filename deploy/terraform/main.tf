@@ -15,14 +15,18 @@ locals {
   regions = ["us-east", "eu-central", "ap-northeast"]
 
   # Fixed addresses, the tenth of each zone's subnet, so that the topology can name nodes that do not exist yet.
-  nodes = {
+  instances = {
     for region in local.regions : region => [
-      for zone in range(var.nodes_per_region) : {
+      for zone in range(min(3, var.nodes_per_region + var.leaving_per_region)) : {
         name    = "${region}-${zone + 1}"
         address = cidrhost(cidrsubnet(local.vpc_cidrs[region], 8, zone), 10)
       }
     ]
   }
+
+  nodes = { for region, all in local.instances : region => slice(all, 0, var.nodes_per_region) }
+
+  certificates = join("\n", concat(module.us_east.certificates, module.eu_central.certificates, module.ap_northeast.certificates))
 
   # One text for all: nodes with different files refuse each other.
   topology = templatefile("${path.module}/topology.toml.tftpl", {
@@ -37,6 +41,7 @@ locals {
     client_cidrs  = var.client_cidrs
     cluster_id    = var.cluster_id
     topology      = local.topology
+    joins         = var.certs != null
     binary_url    = var.binary_url
     binary_sha256 = var.binary_sha256
     instance_type = var.instance_type
@@ -49,7 +54,7 @@ module "us_east" {
   providers = { aws = aws.us_east }
   name      = "us-east"
   vpc_cidr  = local.vpc_cidrs["us-east"]
-  nodes     = local.nodes["us-east"]
+  nodes     = local.instances["us-east"]
   common    = local.common
 }
 
@@ -58,7 +63,7 @@ module "eu_central" {
   providers = { aws = aws.eu_central }
   name      = "eu-central"
   vpc_cidr  = local.vpc_cidrs["eu-central"]
-  nodes     = local.nodes["eu-central"]
+  nodes     = local.instances["eu-central"]
   common    = local.common
 }
 
@@ -67,7 +72,7 @@ module "ap_northeast" {
   providers = { aws = aws.ap_northeast }
   name      = "ap-northeast"
   vpc_cidr  = local.vpc_cidrs["ap-northeast"]
-  nodes     = local.nodes["ap-northeast"]
+  nodes     = local.instances["ap-northeast"]
   common    = local.common
 }
 
@@ -91,4 +96,18 @@ module "eu_central_ap_northeast" {
   providers = { aws.a = aws.eu_central, aws.b = aws.ap_northeast }
   a         = module.eu_central.network
   b         = module.ap_northeast.network
+}
+
+module "topology" {
+  source    = "./topology"
+  count     = var.certs == null ? 0 : 1
+  topology  = local.topology
+  certs     = var.certs
+  endpoints = join(",", [for region in local.regions : "https://${local.nodes[region][0].address}:7101"])
+  hand_over = local.certificates
+  # New instances are there by then, and reach each other.
+  depends_on = [
+    module.us_east, module.eu_central, module.ap_northeast,
+    module.us_east_eu_central, module.us_east_ap_northeast, module.eu_central_ap_northeast,
+  ]
 }

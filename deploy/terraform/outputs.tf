@@ -10,7 +10,7 @@ output "topology" {
 
 output "certificates" {
   description = "Commands that hand each node its certificate, where `hansa certs create` made the folder certs."
-  value       = join("\n", concat(module.us_east.certificates, module.eu_central.certificates, module.ap_northeast.certificates))
+  value       = local.certificates
 }
 
 output "tunnels" {

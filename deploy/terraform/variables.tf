@@ -32,12 +32,32 @@ variable "instance_type" {
 }
 
 variable "nodes_per_region" {
-  description = "Nodes in each region, each in a zone of its own and with a copy of everything. Cannot be changed once there is data: a topology takes no more nodes."
+  description = "Nodes in each region, each in a zone of its own and with a copy of everything. Once there is data, change it only with `certs` set, and lower it with `leaving_per_region`."
   type        = number
   default     = 1
   validation {
     condition     = contains([1, 2, 3], var.nodes_per_region)
     error_message = "1, 2 or 3."
+  }
+}
+
+variable "leaving_per_region" {
+  description = "Instances in each region beyond those of the topology. When nodes_per_region is lowered they have to stay until their data has moved: raise this by as much for that apply."
+  type        = number
+  default     = 0
+  validation {
+    condition     = contains([0, 1, 2], var.leaving_per_region)
+    error_message = "0, 1 or 2."
+  }
+}
+
+variable "certs" {
+  description = "Once the cluster runs: the path of its folder `certs`. Then each change of the topology is applied to it, from this machine, and new instances join it."
+  type        = string
+  default     = null
+  validation {
+    condition     = var.certs == null || can(regex("(^|/)certs$", var.certs))
+    error_message = "A folder named certs."
   }
 }
 

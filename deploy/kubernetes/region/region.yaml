@@ -53,6 +53,8 @@ spec:
             - {name: HANSA_LISTEN, value: "0.0.0.0:7101"}
             - {name: HANSA_PEER_LISTEN, value: "0.0.0.0:7201"}
             - {name: HANSA_METRICS_LISTEN, value: "0.0.0.0:9464"}
+            # "true" after the first change of the topology: a pod without data then waits until the cluster has told it its place.
+            - {name: HANSA_JOIN, value: "false"}
             - {name: HANSA_LOG_FORMAT, value: json}
             # Commands that run beside the node use them, too.
             - {name: HANSA_CERTS, value: /etc/hansa-certs}

@@ -79,6 +79,7 @@ resource "aws_instance" "node" {
       { path = "/etc/hansa/node.toml", content = templatefile("${path.module}/node.toml.tftpl", { name = var.nodes[count.index].name }) },
       { path = "/etc/systemd/system/hansa.service", content = file("${path.module}/../../systemd/hansa.service") },
       { path = "/etc/systemd/system/hansa.service.d/volume.conf", content = file("${path.module}/volume.conf") },
+      { path = "/etc/systemd/system/hansa.service.d/join.conf", content = "[Service]\nEnvironment=HANSA_JOIN=${var.common.joins}\n" },
       { path = "/usr/local/sbin/hansa-install", content = file("${path.module}/install.sh"), permissions = "0755" },
     ]
     runcmd = [[

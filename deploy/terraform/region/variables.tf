@@ -30,6 +30,7 @@ variable "common" {
     client_cidrs  = list(string)
     cluster_id    = string
     topology      = string
+    joins         = bool
     binary_url    = string
     binary_sha256 = string
     instance_type = string
