@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::net::TcpSocket;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::consistency::Consistency;
@@ -145,17 +146,31 @@ pub struct Node {
     shared: Arc<Shared>,
     /// Dropping it closes every connection at once; `None` while stopped.
     runtime: Option<Runtime>,
+    /// Bound to its port, and not listening. Else a node of another test may get the port while this one is stopped, and with it the
+    /// requests of this one's clients.
+    _reserved: Option<TcpSocket>,
 }
 
 impl Node {
     fn start(region: &str, name: String, shared: Arc<Shared>) -> io::Result<Node> {
+        let mut address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        // Linux lets a socket listen beside one that is only bound, if both say `SO_REUSEADDR`: socket(7).
+        let reserved = cfg!(target_os = "linux")
+            .then(TcpSocket::new_v4)
+            .transpose()?;
+        if let Some(socket) = &reserved {
+            socket.set_reuseaddr(true)?;
+            socket.bind(address)?;
+            address = socket.local_addr()?;
+        }
         let mut node = Node {
             name,
             region: region.to_owned(),
-            address: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+            address,
             faults: Arc::default(),
             shared,
             runtime: None,
+            _reserved: reserved,
         };
         node.restart()?;
         Ok(node)

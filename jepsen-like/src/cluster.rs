@@ -108,6 +108,8 @@ pub struct Cluster {
     clocks: Option<Clocks>,
     copies: Copies,
     nodes: Vec<Node>,
+    /// Whether nodes are started as ones that join.
+    joins: bool,
     deaths: Vec<String>,
     random: Random,
     /// One for each node, or none. Behind the nodes, so that the processes are gone when these are unmounted.
@@ -142,6 +144,7 @@ impl Cluster {
             clocks: clocks.transpose()?,
             copies: Copies::default(),
             nodes: nodes.take(spec.layout.nodes()).collect(),
+            joins: false,
             deaths: Vec::new(),
             random: Random::new(spec.seed),
             disks,
@@ -257,7 +260,30 @@ impl Cluster {
             Action::Program(node, program) => self.set_program(node, program),
             Action::Clone(node) => self.clone_node(node).await,
             Action::RenewCerts => self.renew_certs(),
+            Action::Topology(..) => Err(Refused::NotHere("a client of the cluster".to_owned())),
         }
+    }
+
+    /// The text of the topology with which it began.
+    pub(crate) fn topology_file(&self) -> Result<String, Refused> {
+        let path = self.files.path().join("topology.toml");
+        std::fs::read_to_string(path).map_err(|error| failed(error.into()))
+    }
+
+    /// The cluster has a configuration: nodes that start without data wait to be told it.
+    pub(crate) fn join_from_now_on(&mut self) {
+        self.joins = true;
+    }
+
+    /// Gives a node that has left the cluster an empty disk. That harms nobody.
+    pub(crate) async fn begin_anew(&mut self, node: NodeIndex) -> Result<(), Refused> {
+        let was_running = self.kill(node).await? == Effect::Changed;
+        self.change_data(node, Data::Wipe)?;
+        self.nodes[node].harmed = false;
+        if was_running {
+            self.start_node(node).await?;
+        }
+        Ok(())
     }
 
     /// Ends all faults and starts every node that does not run.
@@ -401,6 +427,7 @@ impl Cluster {
         environment.extend(self.mutant());
         let next = self.nodes[node].next.then(|| (NEXT_VERSION, "1".into()));
         environment.extend(next);
+        environment.extend(self.joins.then(|| ("HANSA_JOIN", "true".into())));
         let launch = Launch {
             command: self.network.command(node, &self.program),
             settings: &self.files.settings(&name),
@@ -640,6 +667,7 @@ fn subject(action: Action) -> Option<NodeIndex> {
         | Action::Disk(node, _)
         | Action::Data(node, _)
         | Action::Program(node, _)
+        | Action::Topology(node, _)
         | Action::Clone(node) => Some(node),
     }
 }

@@ -183,7 +183,6 @@ pub fn run(
         cells.insert(*place, Cell::unrun(*place));
     }
     let mut todo: Vec<Place> = places.clone();
-    todo.retain(|place| place.nemesis.lacks().is_none());
     shuffle(&mut todo, options.seed);
     let mut matrix = Matrix {
         seed: options.seed,
@@ -231,15 +230,9 @@ fn shuffle(places: &mut [Place], seed: u64) {
 
 impl Cell {
     fn unrun(place: Place) -> Cell {
-        let state = match place.nemesis.lacks() {
-            None => State::NotRun,
-            Some(what) => State::NotApplicable {
-                reason: what.to_owned(),
-            },
-        };
         Cell {
             place,
-            state,
+            state: State::NotRun,
             operations: [0; 3],
             faults: 0,
         }

@@ -128,8 +128,10 @@ pub enum Nemesis {
     OldCopy,
     /// A second node is started on a copy of a node's disk.
     ClonedNode,
-    /// Nodes or regions join or leave.
-    Membership,
+    /// Nodes, regions and replicas leave and come back, two changes at a time. Only where it is named: not among `all`.
+    #[value(alias = "membership")]
+    #[serde(alias = "membership")]
+    Topology,
     /// Nodes are upgraded and downgraded one by one.
     Upgrade,
     /// All certificates are made anew, and connections are reset, so that new ones have to use them.
@@ -141,15 +143,6 @@ impl Nemesis {
     #[must_use]
     pub fn name(self) -> String {
         crate::workload::name_of(&self)
-    }
-
-    /// What the product lacks that this kind is about; `None` when it can be played.
-    #[must_use]
-    pub fn lacks(self) -> Option<&'static str> {
-        match self {
-            Nemesis::Membership => Some("no node or region joins or leaves a running cluster"),
-            _ => None,
-        }
     }
 
     /// The regions below which it is no more than another kind, or nothing at all.
@@ -337,6 +330,8 @@ pub enum Action {
     Clone(NodeIndex),
     /// All nodes and users get new certificates.
     RenewCerts,
+    /// The operator takes his next step in changing the topology; of what he may do about this node, the number chooses one.
+    Topology(NodeIndex, u8),
 }
 
 /// What an action did that was carried out.

@@ -169,9 +169,8 @@ impl Dialler {
                 self.outboxes.metrics.forget_peer(peer);
             }
             for (peer, outbox) in boxes {
-                if let Some(link) = self
-                    .link(&names, peer, outbox)
-                    .filter(|_| !links.contains_key(&peer))
+                if !links.contains_key(&peer)
+                    && let Some(link) = self.link(&names, peer, outbox)
                 {
                     links.entry(peer).or_default().spawn(link.run());
                 }

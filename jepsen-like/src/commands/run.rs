@@ -291,6 +291,10 @@ impl RunArgs {
             nemeses: {
                 let mut nemeses = chosen("nemesis", &self.nemesis)?;
                 nemeses.retain(|kind| !self.without.contains(kind));
+                // It ends every promise of availability, and with fewer replicas some other faults are more than a cluster survives.
+                let is_named = |it: &String| Nemesis::from_str(it, false) == Ok(Nemesis::Topology);
+                nemeses
+                    .retain(|kind| *kind != Nemesis::Topology || self.nemesis.iter().any(is_named));
                 nemeses
             },
             time: Duration::from_secs(self.time),

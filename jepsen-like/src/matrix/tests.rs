@@ -31,12 +31,12 @@ fn a_cell_is_green_when_everything_held_and_not_applicable_with_a_reason() {
     assert_eq!(matrix.cells.len(), 1);
     assert_eq!(matrix.cells[0].state, State::Green);
     assert!(matrix.cells[0].operations[0] > 10);
-    let matrix = small("contended mixed membership", 1);
+    let matrix = small("contended mixed topology", 1);
     assert_eq!(matrix.count('/'), 1);
     assert!(
         matrix
             .table()
-            .contains("membership           1 n/a (no node or region joins")
+            .contains("topology             1 n/a (a plan has fixed nodes")
     );
 }
 

@@ -76,7 +76,7 @@ impl Plan {
     /// Kinds that were asked for and do nothing in this plan although they could: the layout has too few nodes, or
     /// the load is too short.
     pub fn idle(&self) -> impl Iterator<Item = Nemesis> {
-        let able = |kind: &&Nemesis| **kind != Nemesis::Calm && kind.lacks().is_none();
+        let able = |kind: &&Nemesis| **kind != Nemesis::Calm;
         let idle = |kind: &Nemesis| self.planned.iter().all(|planned| planned.of != *kind);
         self.kinds.iter().filter(able).copied().filter(idle)
     }
@@ -177,7 +177,10 @@ impl Strike<'_> {
         let node = random.below(nodes) as usize;
         let other = (node + 1 + random.below(nodes.max(2) - 1) as usize) % nodes as usize;
         match self.kind {
-            Nemesis::Calm | Nemesis::Membership => {}
+            Nemesis::Calm => {}
+            // An old disk of the victim must not be that of a node that has left since.
+            Nemesis::Topology if node == self.plan.victim => self.operate(lasts, other, random),
+            Nemesis::Topology => self.operate(lasts, node, random),
             Nemesis::FullPartition => {
                 let side = halves(random, layout.nodes());
                 self.cut(lasts, |a, b| side[a] != side[b]);
@@ -225,6 +228,14 @@ impl Strike<'_> {
         self.both(a, b, wire);
         self.later(lasts);
         self.both(a, b, Wire::Open);
+    }
+
+    fn operate(&mut self, lasts: Duration, node: NodeIndex, random: &mut Random) {
+        let end = self.at + lasts;
+        while self.at < end {
+            self.act(Action::Topology(node, random.below(256) as u8));
+            self.later(between(random, 500, 1000));
+        }
     }
 
     fn flap(&mut self, lasts: Duration, node: NodeIndex, random: &mut Random) {

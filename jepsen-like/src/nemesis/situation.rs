@@ -94,6 +94,8 @@ impl Situation {
                 self.spoilt.insert(node);
             }
             Action::Data(..) | Action::Program(..) | Action::RenewCerts => {}
+            // Who is a majority, and who serves at all, is not known here any more.
+            Action::Topology(..) => self.spoilt.extend(0..self.layout.nodes()),
             Action::Clone(node) => {
                 self.spoilt.insert(node);
             }

@@ -15,10 +15,10 @@ fn plan(kinds: &[Nemesis], seed: u64) -> Vec<Planned> {
 }
 
 #[test]
-fn every_kind_that_the_product_can_express_strikes_and_ends_in_time() {
+fn every_kind_strikes_and_ends_in_time() {
     for kind in Nemesis::value_variants() {
         let planned = plan(&[*kind], 3);
-        let strikes = *kind != Nemesis::Calm && kind.lacks().is_none();
+        let strikes = *kind != Nemesis::Calm;
         assert_eq!(!planned.is_empty(), strikes, "{kind:?}");
         assert!(planned.first().is_none_or(|first| first.begins), "{kind:?}");
         let last = planned.last().map_or(Duration::ZERO, |last| last.at);

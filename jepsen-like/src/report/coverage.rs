@@ -63,8 +63,7 @@ pub(super) fn section(outcome: &Outcome) -> String {
         <li><i class=\"cell bad\">1/3</i>not clean, of how many</li>\
         <li><i class=\"cell not-run\">\u{b7}</i>not run</li>\
         <li><i class=\"cell idle\">0</i>chosen, never struck</li>\
-        <li><i class=\"cell not-here\">no</i>not possible here</li>\
-        <li><i class=\"cell n-a\">n/a</i>the product has no such thing yet</li></ul>"
+        <li><i class=\"cell not-here\">no</i>not possible here</li></ul>"
         .to_owned();
     out += &summary(outcome);
     out += &grid(
@@ -87,9 +86,6 @@ fn fault_square(
     nemesis: Nemesis,
     workload: Workload,
 ) -> (&'static str, String, String) {
-    if let Some(what) = nemesis.lacks() {
-        return ("n-a", "n/a".to_owned(), format!("n/a: {what}"));
-    }
     let mut square = Square::default();
     for round in of_workload(outcome, workload) {
         if round.cell.nemeses.contains(&nemesis) {
@@ -120,11 +116,8 @@ fn of_workload(outcome: &Outcome, workload: Workload) -> impl Iterator<Item = &R
 
 /// How much of what can be run was run, in words.
 fn summary(outcome: &Outcome) -> String {
-    let able = Nemesis::value_variants()
-        .iter()
-        .filter(|it| it.lacks().is_none());
     let (mut run, mut all, mut kinds, mut kinds_all) = (0_u64, 0_u64, 0_u64, 0_u64);
-    for nemesis in able {
+    for nemesis in Nemesis::value_variants() {
         let mut any = false;
         for workload in Workload::value_variants() {
             let ran = matches!(fault_square(outcome, *nemesis, *workload).0, "good" | "bad");

@@ -316,12 +316,5 @@ fn not_done(outcome: &Outcome) -> String {
         }
         out += "</ul>";
     }
-    if !outcome.not_applicable.is_empty() {
-        out += "<h2 class=\"small\">Not applicable yet</h2><ul>";
-        for (kind, what) in &outcome.not_applicable {
-            out += &format!("<li><b>{}</b>: {}</li>", text(&kind.name()), text(what));
-        }
-        out += "</ul>";
-    }
     out
 }

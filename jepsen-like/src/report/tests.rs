@@ -132,7 +132,6 @@ fn outcome(rounds: Vec<Round>) -> Outcome {
             ("helper_read".to_owned(), 0),
             ("refused_epoch".to_owned(), 12),
         ]),
-        not_applicable: BTreeMap::from([(Nemesis::Membership, "nobody joins".to_owned())]),
     }
 }
 
@@ -298,11 +297,7 @@ fn page(outcome: &Outcome, gaps: &[Gap], histories: &Histories<'_>) -> String {
 
 /// Forty rounds with everything that a run can have.
 fn sample(operations_each: usize) -> (Outcome, BTreeMap<u32, History>) {
-    let able: Vec<Nemesis> = Nemesis::value_variants()
-        .iter()
-        .copied()
-        .filter(|it| it.lacks().is_none())
-        .collect();
+    let able = Nemesis::value_variants();
     let mut histories = BTreeMap::new();
     let mut rounds = Vec::new();
     for number in 0..40_u32 {
@@ -540,16 +535,11 @@ fn a_cell_is_green_only_where_its_fault_struck() {
         ("good", "loss", "1 round clean"),
         ("good", "calm", "1 round clean"),
         ("not-run", "swizzle", "not run"),
-        (
-            "n-a",
-            "membership",
-            "n/a: no node or region joins or leaves a running cluster",
-        ),
     ] {
         let cell = format!("<td class=\"{class}\" title=\"{fault}, all-types: {words}\">");
         assert!(grid.contains(&cell), "{cell}");
     }
-    assert!(grid.contains("3 of 592 cells and 3 of 37 kinds of fault were run"));
+    assert!(grid.contains("3 of 608 cells and 3 of 38 kinds of fault were run"));
 }
 
 #[test]

@@ -57,13 +57,11 @@ impl Deck {
     /// The deck of a run.
     #[must_use]
     pub fn new(options: &Options) -> Deck {
-        let able = |nemesis: &&Nemesis| nemesis.lacks().is_none();
-        let nemeses = options.nemeses.iter().filter(able).copied().collect();
         Deck {
             random: Random::new(options.seed ^ 0x6465_636b),
             workloads: Pile::new(options.workloads.clone()),
             levels: Pile::new(options.levels.clone()),
-            nemeses: Pile::new(nemeses),
+            nemeses: Pile::new(options.nemeses.clone()),
             upcoming: VecDeque::new(),
         }
     }

@@ -232,8 +232,6 @@ pub struct Outcome {
     pub rounds: Vec<Round>,
     /// How often rare paths were taken.
     pub probes: BTreeMap<String, u64>,
-    /// Kinds of fault asked for that can not be played, and what the product lacks for them.
-    pub not_applicable: BTreeMap<Nemesis, String>,
 }
 
 impl Outcome {
@@ -244,8 +242,6 @@ impl Outcome {
                 ..done.clone()
             };
         }
-        let lacking = |it: &Nemesis| Some((*it, it.lacks()?.to_owned()));
-        let lacking = options.nemeses.iter().filter_map(lacking);
         Outcome {
             seed: options.seed,
             asked: options.asked.clone(),
@@ -253,7 +249,6 @@ impl Outcome {
             wanted: options.rounds,
             rounds: Vec::new(),
             probes: BTreeMap::new(),
-            not_applicable: lacking.collect(),
         }
     }
 

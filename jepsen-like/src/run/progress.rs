@@ -75,9 +75,6 @@ pub fn closing(outcome: &Outcome) -> String {
     for (kind, why) in outcome.not_here() {
         text += &format!("not done here: {}: {why}\n", kind.name());
     }
-    for (kind, what) in &outcome.not_applicable {
-        text += &format!("n/a: {}: {what}\n", kind.name());
-    }
     text += &match bad {
         0 => format!("clean (seed {})", outcome.seed),
         bad => format!("{bad} rounds are not clean (seed {})", outcome.seed),

@@ -431,7 +431,7 @@ fn a_process_that_does_not_end_as_told_makes_the_last_round_of_its_cluster_red()
 #[test]
 fn what_can_not_be_done_here_is_named() {
     let (outcome, _folder) = play(Flaws::default(), |it| {
-        it.nemeses = vec![Nemesis::ClockJump, Nemesis::Membership];
+        it.nemeses = vec![Nemesis::ClockJump];
     });
     assert_eq!(
         outcome.not_here()[&Nemesis::ClockJump],
@@ -440,7 +440,6 @@ fn what_can_not_be_done_here_is_named() {
     assert_eq!(outcome.rounds[0].strikes.len(), 0);
     let closing = progress::closing(&outcome);
     assert!(closing.contains("not done here: clock-jump: a clock of its own"));
-    assert!(closing.contains("n/a: membership: no node"), "{closing}");
 }
 
 #[test]

@@ -164,6 +164,11 @@ impl World {
                     "the simulator's nodes write no formats; real processes try it".into(),
                 ));
             }
+            Action::Topology(..) => {
+                return Err(Refused::NotHere(
+                    "a plan has fixed nodes; real processes try it, and the shapes moving and sealing".into(),
+                ));
+            }
             Action::RenewCerts => {
                 return Err(Refused::NotHere(
                     "the simulator has no connections; real processes try it".into(),

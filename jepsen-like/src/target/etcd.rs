@@ -315,6 +315,7 @@ fn not_here(action: &Action) -> Refused {
         }
         Action::Program(..) => "there is one version of etcd here",
         Action::Clone(_) => "a member of etcd can not be started twice",
+        Action::Topology(..) => "the members of etcd stay the same here",
         Action::RenewCerts => "the members of etcd have no certificates here",
         _ => "etcd does not promise to notice that its data is not what it wrote",
     };
@@ -341,6 +342,7 @@ pub fn suffers(nemesis: Nemesis) -> Result<(), String> {
         }
         Nemesis::ClonedNode => not_here(&Action::Clone(0)),
         Nemesis::Upgrade => not_here(&Action::Program(0, Program::Next)),
+        Nemesis::Topology => not_here(&Action::Topology(0, 0)),
         Nemesis::Certificates => not_here(&Action::RenewCerts),
         Nemesis::Duplication => return wires::can(Wire::Duplication(0)),
         _ => return Ok(()),
@@ -408,6 +410,7 @@ impl Target for EtcdTarget {
             | Action::Data(..)
             | Action::Program(..)
             | Action::Clone(_)
+            | Action::Topology(..)
             | Action::RenewCerts => return Err(not_here(&action)),
         }
         Ok(Effect::Changed)
@@ -532,6 +535,7 @@ mod tests {
             | Action::Disk(..)
             | Action::Program(..)
             | Action::Clone(_)
+            | Action::Topology(..)
             | Action::RenewCerts => true,
             _ => false,
         };

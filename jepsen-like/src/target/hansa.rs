@@ -16,6 +16,7 @@ use crate::nemesis::{Action, Effect, Layout, NodeIndex, Refused};
 mod ask;
 mod client;
 mod finals;
+mod operator;
 mod probes;
 mod remote;
 mod state;
@@ -23,6 +24,7 @@ mod state;
 pub use client::HansaClient;
 pub use remote::{RemoteTarget, leave_out};
 
+use operator::Operator;
 use probes::Probes;
 use state::{Admins, Expected};
 
@@ -50,6 +52,7 @@ pub struct HansaTarget {
     seats: Arc<Vec<Seat>>,
     admins: Admins,
     probes: Probes,
+    operator: Operator,
 }
 
 impl HansaTarget {
@@ -71,6 +74,7 @@ impl HansaTarget {
         let mut target = HansaTarget {
             admins: Admins::new(layout.nodes(), cluster.certs()),
             probes: Probes::new(layout.nodes()),
+            operator: Operator::default(),
             seats: Arc::new(seats),
             cluster,
         };
@@ -245,11 +249,17 @@ impl Target for HansaTarget {
         if let Action::Kill(node) | Action::Stop(node) = action {
             self.note(node).await;
         }
-        self.cluster.act(action).await
+        match action {
+            Action::Topology(node, choice) => {
+                self.operator.step(&mut self.cluster, node, choice).await
+            }
+            _ => self.cluster.act(action).await,
+        }
     }
 
     async fn heal(&mut self) -> Result<()> {
-        self.cluster.heal().await
+        self.cluster.heal().await?;
+        Ok(self.operator.restore(&mut self.cluster).await?)
     }
 
     async fn settle(&mut self, within: Duration) -> Result<Duration, String> {

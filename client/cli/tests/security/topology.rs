@@ -191,7 +191,7 @@ fn a_dropped_keyspace_comes_back_until_it_is_purged_and_its_name_is_free_then() 
         "after 24 hours",
     );
     apply(&bank, "--set keyspaces.stock=none");
-    bank.ends(GET, 2, "keyspace");
+    bank.ends(GET, 3, "UNKNOWN_KEYSPACE");
     assert!(!bank.ok("keyspace list").contains("stock"));
     bank.ends(
         "topology status",
@@ -205,7 +205,7 @@ fn a_dropped_keyspace_comes_back_until_it_is_purged_and_its_name_is_free_then() 
         "still there",
     );
     bank.ends(
-        "topology apply --set keyspaces.profiles=none",
+        "topology apply --set keyspaces.profiles-de=none",
         3,
         "can not be dropped",
     );
