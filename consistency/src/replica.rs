@@ -16,6 +16,8 @@
 //! | `turn`, `jobs` | one step at work; open requests |
 //! | `peer`, `shard`, `tally` | what is known of one peer, of one shard, of all shards together |
 //! | `status` | what operators see |
+//!
+//! Each folder keeps its state in one value, which only its own files can reach into. Shards, peers and jobs are common to all.
 
 mod eventual;
 mod jobs;
@@ -42,7 +44,6 @@ use bytes::Bytes;
 
 use crate::clock::{Clock, ClockAhead, Hlc, Now};
 use crate::codec::Encode;
-use crate::configuration::Configuration;
 use crate::effect::{Effect, Note};
 use crate::event::Event;
 use crate::key::{NodeId, OpId, RegionId, Row, ShardId};
@@ -55,28 +56,21 @@ use crate::rules::{Mutant, Rules};
 use crate::topology::Topology;
 use crate::version::{Ballot, Origin};
 
-use eventual::{atomic, escrow, local, retries};
+use eventual::{atomic, local};
 use jobs::{Asker, Job, JobId};
-use logs::truncation;
 pub use logs::truncation::Retention;
 pub use membership::eviction::outliving;
 pub use membership::moving::MoveStatus;
 pub use membership::readmission::Obstacle;
 pub use membership::start::{Standing, next_start};
-use membership::{
-    chain, configured, eviction, fence, moving, readmission, refill, start, transfer,
-};
+use membership::{configured, moving, start};
 use peer::Peer;
 use random::Random;
-use sessions::{heartbeat, time};
+use sessions::time;
 use shard::Shard;
 pub use status::{PeerStatus, Status, digest};
-use strong::group::Coordinator;
-use strong::read::StrongRead;
-use strong::{combining, kept, recovery};
 use turn::Turn;
 pub use upkeep::repair::{PairProgress, RepairProgress};
-use upkeep::{conflicts, repair, tombstones};
 
 /// What a replica is told about itself.
 #[derive(Clone, Debug)]
@@ -171,79 +165,30 @@ pub struct Replica {
     me: Me,
     /// That of the configuration, where there is one.
     topology: Arc<Topology>,
-    configuration: Option<Arc<Configuration>>,
-    deciding: chain::Deciding,
-    /// Messages under a later configuration.
-    early: Vec<Envelope>,
-    moving: moving::Moving,
-    transfers: transfer::Transfers,
     rules: Rules,
     retention: Retention,
     clock: Clock,
     time: time::Time,
     random: Random,
     store_sequence: u64,
-    standing: Standing,
-    /// The store sequence at open, or at the open of the first start before that peers did not answer either:
-    /// peers that saw more know that the store lost something.
-    opened_sequence: u64,
-    /// Whether the start before, if any, was answered.
-    opened_sure: bool,
-    /// The clock of the newest own entry the store held then. A store that lost its end is an earlier
-    /// state of all shards together: what was written before that entry is here.
-    opened_newest: Hlc,
-    /// Own origins, oldest first.
-    origins: Vec<Origin>,
-    /// Whether the last of them was taken in this start.
-    fresh_origin: bool,
-    /// Requests that wait until it is known whether the last one may be gone on with.
-    held_back: start::HeldBack,
     shards: BTreeMap<ShardId, Shard>,
-    /// Since a loss: shards that are not shown yet, and who has sent what it holds of them.
-    refill: Option<refill::Refill>,
-    /// How far it came with being readmitted as a voter.
-    readmission: Option<readmission::Readmission>,
-    /// Whether all logs together are larger than they may be, and whether the own ones are that nobody else has.
-    logs_weight: truncation::Weight,
-    repairs: repair::Repairs,
-    /// Deleted rows that are being forgotten.
-    collection: tombstones::Collection,
-    evictions: eviction::Evictions,
-    uncommitted: shard::Uncommitted,
     tally: tally::Tally,
-    ledger: conflicts::Ledger,
     peers: BTreeMap<NodeId, Peer>,
-    rosters: fence::Rosters,
     jobs: BTreeMap<JobId, Job>,
     clients: BTreeMap<OpId, JobId>,
-    /// Session requests waiting for entries, by shard. None is empty: it is looked at with every push of a peer.
-    sessions: BTreeMap<ShardId, BTreeSet<JobId>>,
-    /// Writes that wait for other nodes' shares of a quota.
-    takers: escrow::Takers,
-    /// Requests forwarded, and to whom: our number for it is the job's.
-    forwarded: BTreeMap<JobId, NodeId>,
     next_job: u64,
-    coordinators: BTreeMap<Row, Coordinator>,
-    /// Whose ballots win contended rows.
-    owners: combining::Owners,
-    relays_shunned_until: Duration,
-    /// Ballots promised for the next group of a row.
-    kept: kept::KeptBallots,
-    /// Which row a round of proposals belongs to.
-    proposals: BTreeMap<u64, Row>,
-    reads: BTreeMap<u64, StrongRead>,
     next_round: u64,
-    recent: retries::Recent,
-    unsettled: recovery::Unsettled,
-    safe_times: heartbeat::SafeTimes,
-    /// Promises that were answered without being written. Only a mutant makes any.
-    unwritten: BTreeMap<Row, Ballot>,
-    next_ping: u64,
     timers: BTreeSet<(Duration, Timer)>,
-    /// When the heartbeat timer is set for.
-    heartbeat_due: Duration,
     woken_for: Option<Duration>,
     damage: Option<Damaged>,
+
+    // The state of each folder. Its fields are private to that folder.
+    strong: strong::Strong,
+    eventual: eventual::Eventual,
+    logs: logs::Logs,
+    sessions: sessions::Sessions,
+    membership: membership::Membership,
+    upkeep: upkeep::Upkeep,
 }
 
 impl Replica {
@@ -260,62 +205,37 @@ impl Replica {
     ) -> Result<Replica, OpenError> {
         let (configuration, topology) = configured::load(reader, config.topology)?;
         let (me, rules) = (Me::opened(config.node, &topology, opened)?, config.rules);
-        let stored = start::Stored::load(&me, &topology, configuration.as_ref(), reader)?;
+        let mut stored = start::Stored::load(&me, &topology, configuration.as_ref(), reader)?;
         let clocks = moving::established(&topology, configuration.as_ref());
         let first_number = start::first_number(opened.start);
         let replica = Replica {
-            standing: Standing::opened(stored.lost_since(opened), rules),
-            opened_sequence: stored.sequence.min(stored.sure.sequence),
-            opened_newest: stored.newest.min(stored.sure.newest),
-            opened_sure: stored.sure == start::Sure::ALL,
-            fresh_origin: false,
-            held_back: start::HeldBack::default(),
-            recent: retries::Recent::new(stored.clock),
             time: time::Time::new(me.node, clocks, rules, (stored.clock, stored.agreed), now),
             clock: stored.resumed_clock(rules),
+            strong: strong::Strong::default(),
+            eventual: eventual::Eventual::new(stored.clock),
+            logs: logs::Logs::default(),
+            sessions: sessions::Sessions::new(first_number),
+            membership: membership::Membership::open(
+                &mut stored,
+                configuration,
+                (opened, rules),
+                reader,
+            )?,
+            upkeep: upkeep::Upkeep::open(reader),
             me,
             topology,
-            configuration,
-            deciding: chain::Deciding::load(reader)?,
-            early: Vec::new(),
-            moving: stored.moving,
-            transfers: transfer::Transfers::default(),
             rules,
             retention: config.retention,
             random: Random::new(seed),
             store_sequence: stored.sequence,
-            origins: stored.origins,
             shards: stored.shards,
-            refill: None,
-            readmission: None,
-            logs_weight: truncation::Weight::default(),
-            repairs: repair::Repairs::default(),
-            collection: tombstones::Collection::default(),
-            evictions: eviction::Evictions::default(),
-            uncommitted: shard::Uncommitted::default(),
             tally: tally::Tally::default(),
-            ledger: conflicts::Ledger::load(reader),
             peers: stored.peers,
-            rosters: fence::Rosters::default(),
             jobs: BTreeMap::new(),
             clients: BTreeMap::new(),
-            sessions: BTreeMap::new(),
-            takers: BTreeMap::new(),
-            forwarded: BTreeMap::new(),
             next_job: first_number,
-            coordinators: BTreeMap::new(),
-            owners: combining::Owners::default(),
-            relays_shunned_until: Duration::ZERO,
-            kept: kept::KeptBallots::default(),
-            proposals: BTreeMap::new(),
-            reads: BTreeMap::new(),
             next_round: first_number,
-            unsettled: recovery::Unsettled::default(),
-            safe_times: heartbeat::SafeTimes::default(),
-            unwritten: BTreeMap::new(),
-            next_ping: first_number,
             timers: BTreeSet::new(),
-            heartbeat_due: Duration::ZERO,
             woken_for: None,
             damage: None,
         };
@@ -462,7 +382,7 @@ impl Replica {
             return;
         }
         if let Some(until) = self.held_until(turn.now.monotonic, &job.request) {
-            self.held_back.jobs.insert(id);
+            self.membership.hold_back(id);
             self.set_timer(until, Timer::Answered);
             return;
         }
@@ -689,20 +609,20 @@ impl Replica {
                 )),
             };
         }
-        if self.standing == Standing::Lost {
+        if self.is_lost() {
             return Err(Refusal::not_applied(
                 Reason::AwaitingReadmission,
                 "this node lost data and is being refilled; it serves eventual and session reads only: ask another node",
             ));
         }
         let held_here = self.shards.contains_key(&shard);
-        if held_here && self.uncommitted.is_full() {
+        if held_here && self.logs.uncommitted().is_full() {
             return Err(Refusal::not_applied(
                 Reason::Overloaded,
                 "too much written at this node waits for a majority of its region's replicas; ask another region, or retry when they are back",
             ));
         }
-        if held_here && self.logs_weight.backlog_full && request.level != Level::Strong {
+        if held_here && self.logs.is_backlog_full() && request.level != Level::Strong {
             return Err(Refusal::not_applied(
                 Reason::BacklogFull,
                 "no other node has got this one's latest writes, and it may keep no more for them: ask another region, mend the links, or raise `log_bytes`",

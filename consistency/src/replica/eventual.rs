@@ -15,3 +15,35 @@ pub(super) mod local;
 pub(super) mod merge;
 pub(super) mod retries;
 pub(super) mod siblings;
+
+use crate::clock::Hlc;
+
+use super::jobs::JobId;
+
+/// What is remembered of local writes beside their entries.
+#[derive(Debug)]
+pub(super) struct Eventual {
+    /// Writes that wait for other nodes' shares of a quota.
+    takers: escrow::Takers,
+    recent: retries::Recent,
+}
+
+impl Eventual {
+    /// At a start: requests issued before this clock value may have been taken and forgotten.
+    pub(super) fn new(clock: Hlc) -> Eventual {
+        Eventual {
+            takers: escrow::Takers::new(),
+            recent: retries::Recent::new(clock),
+        }
+    }
+
+    /// The requests that were taken, to be told what became of some.
+    pub(super) fn recent_mut(&mut self) -> &mut retries::Recent {
+        &mut self.recent
+    }
+
+    /// A job has ended.
+    pub(super) fn forget(&mut self, id: JobId) {
+        self.takers.remove(&id);
+    }
+}

@@ -124,15 +124,14 @@ impl Replica {
     fn close_job(&mut self, id: JobId) -> Option<Job> {
         let job = self.jobs.remove(&id)?;
         let shard = shard_of(&job.request.command);
-        self.forwarded.remove(&id);
-        self.takers.remove(&id);
-        self.held_back.jobs.remove(&id);
+        self.sessions.forget(shard, id);
+        self.eventual.forget(id);
+        self.membership.forget(id);
         self.timers
             .remove(&(job.request.deadline, Timer::Deadline(id)));
         if let Some(at) = job.forward_at {
             self.timers.remove(&(at, Timer::Forward(id)));
         }
-        self.forget_session(shard, id);
         if let Some(dot) = job.entry {
             self.forget_waiting(shard, dot, id);
         }

@@ -13,3 +13,27 @@ pub(super) mod append;
 pub(super) mod relay;
 pub(super) mod shipping;
 pub(super) mod truncation;
+
+use std::time::Duration;
+
+use super::shard::Uncommitted;
+
+/// What is known of the logs of all shards together. Each shard keeps its own.
+#[derive(Debug, Default)]
+pub(super) struct Logs {
+    uncommitted: Uncommitted,
+    weight: truncation::Weight,
+    relays_shunned_until: Duration,
+}
+
+impl Logs {
+    /// The own entries that are not committed in the region yet.
+    pub(super) fn uncommitted(&self) -> &Uncommitted {
+        &self.uncommitted
+    }
+
+    /// Whether the own entries that nobody else has are as large as they may be.
+    pub(super) fn is_backlog_full(&self) -> bool {
+        self.weight.backlog_full
+    }
+}

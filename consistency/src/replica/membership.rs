@@ -29,3 +29,141 @@ pub(super) mod seal;
 pub(super) mod snapshot;
 pub(super) mod start;
 pub(super) mod transfer;
+
+use std::sync::Arc;
+
+use crate::clock::Hlc;
+use crate::configuration::Configuration;
+use crate::message::Envelope;
+use crate::port::{Damaged, Reader};
+use crate::rules::Rules;
+use crate::version::Origin;
+
+use super::jobs::JobId;
+use super::{Opened, Replica, Standing};
+
+/// Who counts, as far as this node knows, and whether it does itself. The rest of the replica may only look.
+#[derive(Debug)]
+pub(super) struct Membership {
+    configuration: Option<Arc<Configuration>>,
+    deciding: chain::Deciding,
+    /// Messages under a later configuration.
+    early: Vec<Envelope>,
+    moving: moving::Moving,
+    transfers: transfer::Transfers,
+    standing: Standing,
+    /// The store sequence at open, or at the open of the first start before that peers did not answer either:
+    /// peers that saw more know that the store lost something.
+    opened_sequence: u64,
+    /// Whether the start before, if any, was answered.
+    opened_sure: bool,
+    opened_newest: Hlc,
+    origins: Vec<Origin>,
+    /// Whether the last of them was taken in this start.
+    fresh_origin: bool,
+    /// Requests that wait until it is known whether the last one may be gone on with.
+    held_back: start::HeldBack,
+    /// Since a loss: shards that are not shown yet, and who has sent what it holds of them.
+    refill: Option<refill::Refill>,
+    /// How far it came with being readmitted as a voter.
+    readmission: Option<readmission::Readmission>,
+    evictions: eviction::Evictions,
+    rosters: fence::Rosters,
+}
+
+impl Membership {
+    /// At a start. It takes its part out of what was stored.
+    pub(super) fn open(
+        stored: &mut start::Stored,
+        configuration: Option<Arc<Configuration>>,
+        (opened, rules): (Opened, Rules),
+        reader: &dyn Reader,
+    ) -> Result<Membership, Damaged> {
+        Ok(Membership {
+            configuration,
+            deciding: chain::Deciding::load(reader)?,
+            early: Vec::new(),
+            moving: std::mem::take(&mut stored.moving),
+            transfers: transfer::Transfers::default(),
+            standing: Standing::opened(stored.lost_since(opened), rules),
+            opened_sequence: stored.sequence.min(stored.sure.sequence),
+            opened_sure: stored.sure == start::Sure::ALL,
+            opened_newest: stored.newest.min(stored.sure.newest),
+            origins: std::mem::take(&mut stored.origins),
+            fresh_origin: false,
+            held_back: start::HeldBack::default(),
+            refill: None,
+            readmission: None,
+            evictions: eviction::Evictions::default(),
+            rosters: fence::Rosters::default(),
+        })
+    }
+
+    pub(super) fn standing(&self) -> &Standing {
+        &self.standing
+    }
+
+    /// Own origins, oldest first.
+    pub(super) fn origins(&self) -> &[Origin] {
+        &self.origins
+    }
+
+    /// The one that was taken in this start, if any.
+    pub(super) fn fresh_origin(&self) -> Option<&Origin> {
+        self.origins.last().filter(|_| self.fresh_origin)
+    }
+
+    /// The clock of the newest own entry that the store held at open. A store that lost its end is an earlier state of all shards
+    /// together: what was written before that entry is here.
+    pub(super) fn opened_newest(&self) -> Hlc {
+        self.opened_newest
+    }
+
+    pub(super) fn rosters(&self) -> &fence::Rosters {
+        &self.rosters
+    }
+
+    pub(super) fn transfers(&self) -> &transfer::Transfers {
+        &self.transfers
+    }
+
+    pub(super) fn moving(&self) -> &moving::Moving {
+        &self.moving
+    }
+
+    pub(super) fn deciding(&self) -> &chain::Deciding {
+        &self.deciding
+    }
+
+    pub(super) fn evictions(&self) -> &eviction::Evictions {
+        &self.evictions
+    }
+
+    /// A job is served again when peers have answered, or a later stage is known.
+    pub(super) fn hold_back(&mut self, id: JobId) {
+        self.held_back.jobs.insert(id);
+    }
+
+    /// No write waits for what peers saw of earlier starts.
+    #[cfg(test)]
+    pub(super) fn expect_no_answers(&mut self) {
+        self.held_back.until = std::time::Duration::ZERO;
+    }
+
+    /// A job has ended.
+    pub(super) fn forget(&mut self, id: JobId) {
+        self.held_back.jobs.remove(&id);
+    }
+}
+
+impl Replica {
+    /// Whether this node remembers every vote that it gave.
+    pub(crate) fn votes(&self) -> bool {
+        self.membership.standing == Standing::Voting
+    }
+
+    /// Whether it has lost data, and does not vote again yet.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.membership.standing == Standing::Lost
+    }
+}

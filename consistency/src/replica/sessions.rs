@@ -9,3 +9,54 @@
 pub(super) mod heartbeat;
 pub(super) mod time;
 pub(super) mod waiting;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::key::{NodeId, ShardId};
+
+use super::jobs::JobId;
+
+/// Who waits for the writes of others, and the heartbeats that tell of those.
+#[derive(Debug, Default)]
+pub(super) struct Sessions {
+    /// Session requests waiting for entries, by shard. None is empty: it is looked at with every push of a peer.
+    waiting: BTreeMap<ShardId, BTreeSet<JobId>>,
+    /// Requests forwarded, and to whom: our number for it is the job's.
+    forwarded: BTreeMap<JobId, NodeId>,
+    safe_times: heartbeat::SafeTimes,
+    next_ping: u64,
+    /// When the heartbeat timer is set for.
+    heartbeat_due: Duration,
+}
+
+impl Sessions {
+    /// At a start, whose heartbeats are numbered above this.
+    pub(super) fn new(first_number: u64) -> Sessions {
+        Sessions {
+            next_ping: first_number,
+            ..Sessions::default()
+        }
+    }
+
+    /// The number of the newest heartbeat made: what changes now is told by those behind it.
+    pub(super) fn newest_ping(&self) -> u64 {
+        self.next_ping
+    }
+
+    /// How many requests wait.
+    pub(super) fn waiting(&self) -> usize {
+        self.waiting.values().map(BTreeSet::len).sum()
+    }
+
+    /// A job of a shard has ended.
+    pub(super) fn forget(&mut self, shard: ShardId, id: JobId) {
+        self.forwarded.remove(&id);
+        if let Some(waiting) = self.waiting.get_mut(&shard) {
+            waiting.remove(&id);
+            if waiting.is_empty() {
+                self.waiting.remove(&shard);
+            }
+        }
+    }
+}

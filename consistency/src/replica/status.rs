@@ -1,6 +1,6 @@
 //! What operators see of a replica.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -135,8 +135,8 @@ impl Replica {
             node: self.me.node,
             region: self.me.region,
             start: self.me.start,
-            standing: self.standing.clone(),
-            writable: self.standing != Standing::Lost && !self.is_far_ahead() && !self.is_removed(),
+            standing: self.membership.standing().clone(),
+            writable: !self.is_lost() && !self.is_far_ahead() && !self.is_removed(),
             strong_available: !self.is_removed()
                 && self
                     .tally
@@ -150,23 +150,24 @@ impl Replica {
             peers: self.peers.iter().map(peer_status).collect(),
             shards: self.tally.shards(),
             entries_applied: self.entries_applied(),
-            entries_uncommitted: self.uncommitted.len(),
+            entries_uncommitted: self.logs.uncommitted().len(),
             shards_refilling: self.refilling().len(),
             open_requests: self.jobs.len(),
-            sessions_waiting: self.sessions.values().map(BTreeSet::len).sum(),
+            sessions_waiting: self.sessions.waiting(),
             obstacle: self.obstacle(monotonic),
-            unsettled: self.unsettled.len(),
+            unsettled: self.strong.unsettled(),
             ended_logs: self
-                .rosters
+                .membership
+                .rosters()
                 .kept
                 .values()
                 .map(|it| it.known.ends().len())
                 .sum(),
-            configuration: self.configuration.clone(),
+            configuration: self.configuration().cloned(),
             may_configure: self.may_configure(),
             deciders_missed: self.deciders_missed(monotonic),
             moves: self.move_status(),
-            conflicts: self.ledger.found.clone(),
+            conflicts: self.upkeep.conflicts_found(),
             damage: self.damage.as_ref().map(ToString::to_string),
             repair: self.repair_progress(monotonic),
         }

@@ -152,7 +152,7 @@ impl Bench {
 
     /// Nobody says here what he saw of earlier starts, and no write waits for that.
     fn expect_no_answers(&mut self) {
-        self.replica.held_back.until = Duration::ZERO;
+        self.replica.membership.expect_no_answers();
     }
 
     fn feed(&mut self, event: Event) {
@@ -279,7 +279,7 @@ impl Bench {
     }
 
     fn own_origin(&self) -> Origin {
-        *self.replica.origins.last().unwrap()
+        *self.replica.membership.origins().last().unwrap()
     }
 
     /// What was sent to a node since asked last.
@@ -653,7 +653,7 @@ fn own_entries_that_others_hold_as_committed_wait_no_longer() {
     bench.receive(3, entries(&row, vec![run], false));
     assert!(bench.replies[&id].is_ok());
     assert!(bench.held(shard).uncommitted.is_empty());
-    assert_eq!(bench.replica.uncommitted.oldest(), None);
+    assert_eq!(bench.replica.logs.uncommitted().oldest(), None);
 }
 
 #[test]
@@ -735,9 +735,9 @@ fn what_is_finished_leaves_no_timer() {
     }
     let seen = Context::of(RegionId(1), Hlc::from_ms(bench.now.wall_ms));
     let id = bench.ask(Command::Get(row(1, 0)), Level::Session, seen, 0);
-    assert_eq!(bench.replica.sessions[&row(1, 0).shard()].len(), 1);
+    assert_eq!(bench.replica.sessions.waiting(), 1);
     bench.feed(Event::Cancelled { id });
-    assert!(bench.replica.sessions.is_empty());
+    assert!(!bench.replica.somebody_waits());
     let left: Vec<_> = bench
         .replica
         .timers

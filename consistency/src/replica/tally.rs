@@ -137,7 +137,7 @@ impl Replica {
     /// An entry was assigned in an own log of a shard, or such a log ended.
     pub(crate) fn note_assigned(&mut self, shard: ShardId) {
         if let Some(held) = self.shards.get_mut(&shard) {
-            let before = std::mem::replace(&mut held.changed_at, self.next_ping);
+            let before = std::mem::replace(&mut held.changed_at, self.sessions.newest_ping());
             if before != held.changed_at {
                 self.tally.stated.remove(&(before, shard));
             }

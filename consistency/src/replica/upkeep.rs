@@ -13,17 +13,49 @@ pub(super) mod deleted;
 pub(super) mod repair;
 pub(super) mod tombstones;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::key::KeyspaceId;
 use crate::limits::{UPKEEP_LOST_MS, UPKEEP_MS};
+use crate::port::Reader;
 
 use super::turn::Turn;
 use super::{Replica, Standing, Timer};
 
+/// How far housekeeping has come.
+#[derive(Debug)]
+pub(super) struct Upkeep {
+    repairs: repair::Repairs,
+    /// Deleted rows that are being forgotten.
+    collection: tombstones::Collection,
+    conflicts: conflicts::ConflictLog,
+}
+
+impl Upkeep {
+    pub(super) fn open(reader: &dyn Reader) -> Upkeep {
+        Upkeep {
+            repairs: repair::Repairs::default(),
+            collection: tombstones::Collection::default(),
+            conflicts: conflicts::ConflictLog::load(reader),
+        }
+    }
+
+    /// The replicas that a collection under way has asked are not those that count any more.
+    pub(super) fn abandon_collection(&mut self) {
+        self.collection.abandon();
+    }
+
+    /// How many conflicts were found in each keyspace since the start.
+    pub(super) fn conflicts_found(&self) -> BTreeMap<KeyspaceId, u64> {
+        self.conflicts.found.clone()
+    }
+}
+
 impl Replica {
     /// Sets the timer for the next time.
     pub(crate) fn schedule_upkeep(&mut self, turn: &Turn<'_>) {
-        let pause = match self.standing {
+        let pause = match self.membership.standing() {
             Standing::Lost => UPKEEP_LOST_MS,
             Standing::Asking { .. } | Standing::Voting => UPKEEP_MS,
         };

@@ -101,11 +101,11 @@ impl Replica {
         if self.rules.broken(Mutant::TakesForeignShares) {
             return quota.share(|_| true);
         }
-        match self.standing {
+        match self.membership.standing() {
             // What its earlier stores held it may have taken late.
             Standing::Voting if self.awaits_late_writes() => {
                 let present = |origin: &&Origin| origin.incarnation == self.me.incarnation;
-                let own = self.origins.iter().filter(present);
+                let own = self.membership.origins().iter().filter(present);
                 own.map(|origin| quota.share_of(*origin)).sum()
             }
             Standing::Voting => quota.share(|node| self.holder(row, node) == Some(self.me.node)),
@@ -114,7 +114,7 @@ impl Replica {
             }
             // What earlier starts took may have been lost with the end of the log.
             Standing::Asking { .. } => {
-                let fresh = self.origins.last().filter(|_| self.fresh_origin);
+                let fresh = self.membership.fresh_origin();
                 fresh.map_or(0, |origin| quota.share_of(*origin))
             }
             Standing::Lost => 0,
@@ -129,7 +129,7 @@ impl Replica {
         (row, quota): (&Row, &Quota),
         origin: Origin,
     ) -> Result<Quota, Overflow> {
-        let is_sure = self.standing == Standing::Voting && !self.awaits_late_writes();
+        let is_sure = self.votes() && !self.awaits_late_writes();
         if is_sure && !self.rules.broken(Mutant::InheritedUnbooked) {
             let stands_in = |node| self.holder(row, node) == Some(self.me.node);
             change.merge(&quota.inherited(origin, stands_in)?);
@@ -206,7 +206,7 @@ impl Replica {
             wanted: (row, amount),
             asked_at: turn.now.monotonic,
         };
-        self.takers.insert(id, taker);
+        self.eventual.takers.insert(id, taker);
         Ok(())
     }
 
@@ -227,7 +227,7 @@ impl Replica {
     pub(crate) fn serve_takers(&mut self, turn: &mut Turn<'_>, shard: Option<ShardId>) {
         let again = Duration::from_millis(SHARES_AGAIN_MS);
         let mut ready = Vec::new();
-        for (id, taker) in &self.takers {
+        for (id, taker) in &self.eventual.takers {
             let (row, amount) = &taker.wanted;
             if shard.is_some_and(|shard| shard != row.shard()) {
                 continue;
@@ -242,7 +242,7 @@ impl Replica {
             }
         }
         for id in ready {
-            self.takers.remove(&id);
+            self.eventual.takers.remove(&id);
             self.serve(turn, id);
         }
     }
@@ -262,7 +262,7 @@ impl Replica {
         let shared =
             held.is_some_and(|held| held.holders().contains(from)) && self.serves(row.shard());
         let is_quota = self.topology.holds(&row) == Some(ValueType::Quota);
-        if !shared || !is_quota || self.standing == Standing::Lost {
+        if !shared || !is_quota || self.is_lost() {
             return;
         }
         let origin = self.open_origin(turn);

@@ -27,7 +27,7 @@ use crate::version::{Ballot, Dot, Origin, Seq, Stamp, Tag};
 use crate::replica::jobs::JobId;
 use crate::replica::shard::Waiting;
 use crate::replica::turn::{Turn, damaged};
-use crate::replica::{Replica, Standing, eventual::siblings, strong::bundles};
+use crate::replica::{Replica, eventual::siblings, strong::bundles};
 
 /// The shard a command is about.
 pub(crate) fn shard_of(command: &Command) -> ShardId {
@@ -425,7 +425,7 @@ impl Replica {
         context.raise(self.me.region, hlc);
         if let Some(request_id) = request.request_id {
             let told = (dot, answer.clone(), context.clone());
-            self.recent.remember_here(row, request_id, told);
+            self.eventual.recent.remember_here(row, request_id, told);
         }
         let mut entry = self.own_entry(request, hlc, changes);
         if self.was_deleted(turn, &request.command) {
@@ -627,7 +627,7 @@ impl Replica {
     /// How old what is read here may be: the longest time since any other replica's state was
     /// known here completely. Rests on no wall clock. Unknown where own writes may be missing.
     pub(crate) fn staleness(&self, now: Duration, shard: ShardId) -> Option<Duration> {
-        if self.standing != Standing::Voting {
+        if !self.votes() {
             return None;
         }
         let held = self.shards.get(&shard)?;

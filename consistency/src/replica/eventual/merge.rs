@@ -67,7 +67,12 @@ impl Replica {
         if record.is_some_and(deleted) {
             return true;
         }
-        let lost = |hlc| self.rosters.gaps_in(held).any(|gap| gap.holds(hlc));
+        let lost = |hlc| {
+            self.membership
+                .rosters()
+                .gaps_in(held)
+                .any(|gap| gap.holds(hlc))
+        };
         let known = match state {
             State::Register(register) => {
                 let written = register.marker.hlc;

@@ -12,10 +12,10 @@ use crate::rules::Mutant;
 use crate::session::Context;
 use crate::version::Dot;
 
+use crate::replica::Replica;
 use crate::replica::jobs::JobId;
 use crate::replica::shard::Waiting;
 use crate::replica::turn::Turn;
-use crate::replica::{Replica, Standing};
 
 /// Answers that are remembered, at most: of each (session, row) the latest.
 const ANSWERS_MAX: usize = 65_536;
@@ -248,7 +248,11 @@ impl Replica {
         if !is_remembered_here(request) {
             return false;
         }
-        let why = match self.recent.past(name, row, self.recall_floor(request)) {
+        let why = match self
+            .eventual
+            .recent
+            .past(name, row, self.recall_floor(request))
+        {
             Past::New | Past::Here(..) => return false,
             Past::Overtaken => OVERTAKEN,
             Past::Unclear(why) => why,
@@ -270,12 +274,16 @@ impl Replica {
         if !is_remembered_here(request) {
             return Ok(());
         }
-        match self.recent.past(id, row, self.recall_floor(request)) {
+        match self
+            .eventual
+            .recent
+            .past(id, row, self.recall_floor(request))
+        {
             Past::New | Past::Overtaken => {}
             Past::Here(..) => return Err(unknown("it was taken here before: read, then decide")),
             Past::Unclear(why) => return Err(unknown(why)),
         }
-        self.recent.remember_elsewhere(row.clone(), id);
+        self.eventual.recent.remember_elsewhere(row.clone(), id);
         let issued = self.clock.read(turn.now);
         request.request_id = Some(RequestId { issued, ..id });
         request.retry_of = None;
@@ -321,7 +329,11 @@ impl Replica {
         let Some(id) = request.request_id else {
             return Ok(None);
         };
-        match self.recent.past(id, row, self.recall_floor(request)) {
+        match self
+            .eventual
+            .recent
+            .past(id, row, self.recall_floor(request))
+        {
             Past::New => Ok(None),
             Past::Overtaken => Err(unknown(OVERTAKEN)),
             Past::Unclear(why) => Err(unknown(why)),
@@ -343,10 +355,14 @@ impl Replica {
         if request.retry_of.is_none() && self.rules.broken(Mutant::RepetitionTaken) {
             return Hlc::ZERO;
         }
-        let sure = self.standing == Standing::Voting || request.retry_of.is_none();
+        let sure = self.votes() || request.retry_of.is_none();
         match sure || self.rules.broken(Mutant::RetryTakenInDoubt) {
-            true => self.recent.floor,
-            false => self.recent.floor.max(self.recent.floor_in_doubt),
+            true => self.eventual.recent.floor,
+            false => self
+                .eventual
+                .recent
+                .floor
+                .max(self.eventual.recent.floor_in_doubt),
         }
     }
 }

@@ -27,11 +27,11 @@ use crate::port::{Damaged, Family};
 use crate::rules::Mutant;
 use crate::version::{Origin, Seq};
 
+use crate::replica::Replica;
 use crate::replica::peer::{Behind, Purpose};
 use crate::replica::shard::LogState;
 use crate::replica::tally::group_of;
 use crate::replica::turn::Turn;
-use crate::replica::{Replica, Standing};
 
 impl Replica {
     /// One digest of the vectors of all shards shared with a peer.
@@ -136,7 +136,7 @@ impl Replica {
             // The first copy of a shard comes from the nearest replica alone.
             for (shard, lag) in lags
                 .into_iter()
-                .filter(|(it, _)| !(copies && self.transfers.lacks(*it)))
+                .filter(|(it, _)| !(copies && self.membership.transfers().lacks(*it)))
             {
                 peer.lags_in(shard, lag);
             }
@@ -203,7 +203,7 @@ impl Replica {
             shard,
             have,
             after,
-            retired: known.filter(|_| self.standing == Standing::Lost || self.is_learner(shard)),
+            retired: known.filter(|_| self.is_lost() || self.is_learner(shard)),
         };
         self.send(turn, from, pull);
     }

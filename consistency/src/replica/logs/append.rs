@@ -75,7 +75,9 @@ impl Replica {
             let entries = BTreeMap::from([(seq, entry)]);
             return self.commit(turn, shard, origin, entries, records);
         }
-        self.uncommitted.insert(entry.hlc, shard, dot, record.len());
+        self.logs
+            .uncommitted
+            .insert(entry.hlc, shard, dot, record.len());
         turn.move_log(shard, origin);
         held.uncommitted.insert((origin, seq), entry);
         if alone {
@@ -183,7 +185,7 @@ impl Replica {
         if !self.is_near(node) {
             return;
         }
-        for (shard, origin) in self.uncommitted.logs() {
+        for (shard, origin) in self.logs.uncommitted.logs() {
             if let Some(held) = self
                 .shards
                 .get_mut(&shard)
@@ -197,7 +199,7 @@ impl Replica {
 
     /// Pushes again what was lost on its way or is not acknowledged for other reasons.
     pub(crate) fn push_again(&mut self, turn: &mut Turn<'_>) {
-        for (shard, origin) in self.uncommitted.logs() {
+        for (shard, origin) in self.logs.uncommitted.logs() {
             for node in self.neighbours(shard) {
                 self.push_again_to(turn, shard, origin, node);
             }
@@ -268,7 +270,8 @@ impl Replica {
             let Some(entry) = held.uncommitted.remove(&(origin, seq)) else {
                 break;
             };
-            self.uncommitted
+            self.logs
+                .uncommitted
                 .remove(entry.hlc, shard, Dot { origin, seq });
             taken.insert(seq, entry);
         }
@@ -593,7 +596,7 @@ impl Replica {
             let _ = self.take_clock(entry.hlc);
             self.apply_entry(turn, region, &entry);
             if let Some(id) = entry.request.filter(|_| origin.node != self.me.node) {
-                self.recent.taken_elsewhere(id);
+                self.eventual.recent_mut().taken_elsewhere(id);
             }
             last = Some((seq, entry.hlc));
         }
@@ -658,7 +661,7 @@ impl Replica {
         let change = stamped.as_ref().unwrap_or(change);
         let (record, changed) = Record::apply(before, region, entry, change, self.rules);
         if change.chosen > Ballot::ZERO {
-            self.unsettled.settle(&change.row, change.chosen);
+            self.strong.note_chosen(&change.row, change.chosen);
         }
         if let Some(since) = ends(&record) {
             self.note_deleted(change.row.shard(), since);
@@ -679,14 +682,14 @@ impl Replica {
     /// Reads back own entries that were logged but not committed before a restart.
     pub(crate) fn restore_uncommitted(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
         for (shard, held) in &mut self.shards {
-            for origin in &self.origins {
+            for origin in self.membership.origins() {
                 let Some(log) = held.logs.get_mut(origin) else {
                     continue;
                 };
                 for seq in log.applied + 1..=log.logged {
                     let key = layout::entry(*shard, *origin, seq);
                     let Some(record) = reader.get(Family::Log, &key)? else {
-                        if self.standing == Standing::Lost {
+                        if *self.membership.standing() == Standing::Lost {
                             // The store came back shorter and had dropped it. Others have what it did.
                             log.logged = seq - 1;
                             break;
@@ -703,7 +706,8 @@ impl Replica {
                         origin: *origin,
                         seq,
                     };
-                    self.uncommitted
+                    self.logs
+                        .uncommitted
                         .insert(entry.hlc, *shard, dot, record.len());
                     held.uncommitted.insert((*origin, seq), entry);
                 }

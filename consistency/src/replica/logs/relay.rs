@@ -56,7 +56,7 @@ impl Replica {
         let [first, _, ..] = receivers else {
             return None;
         };
-        if turn.now.monotonic < self.relays_shunned_until {
+        if turn.now.monotonic < self.logs.relays_shunned_until {
             return None;
         }
         let region = self.topology.region_of(first.node)?;
@@ -74,7 +74,7 @@ impl Replica {
     /// A value that went over relays was not accepted in time: perhaps one is cut off from its neighbours.
     pub(crate) fn shun_relays(&mut self, turn: &Turn<'_>) {
         let shunned = Duration::from_millis(RELAYS_SHUNNED_MS);
-        self.relays_shunned_until = turn.now.monotonic + shunned;
+        self.logs.relays_shunned_until = turn.now.monotonic + shunned;
     }
 
     /// Hands on a message that is for others of this region, too.

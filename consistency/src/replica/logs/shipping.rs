@@ -132,7 +132,7 @@ impl Replica {
     fn complete_up_to(&self, shard: ShardId, origin: Origin) -> Hlc {
         let held = self.shards.get(&shard);
         let log = held.and_then(|held| held.logs.get(&origin));
-        match self.uncommitted.oldest() {
+        match self.logs.uncommitted.oldest() {
             Some(oldest) if !self.rules.broken(Mutant::PushesHideUncommitted) => Hlc(oldest.0 - 1),
             _ => log.map_or(Hlc::ZERO, |log| log.hlc),
         }

@@ -80,17 +80,17 @@ struct Elsewhere {
 impl Replica {
     /// Looks at some of the shards whose logs hold entries, each in its turn, and drops what they need not hold any more.
     pub(crate) fn drop_some(&mut self, turn: &mut Turn<'_>) {
-        self.shorten_ledger(turn);
+        self.shorten_conflict_log(turn);
         self.count_moved(turn);
-        if self.logs_weight.looked_at.is_none() {
-            self.logs_weight = self.weigh_logs();
+        if self.logs.weight.looked_at.is_none() {
+            self.logs.weight = self.weigh_logs();
         }
-        let behind = match self.logs_weight.looked_at {
+        let behind = match self.logs.weight.looked_at {
             Some(last) => (Bound::Excluded(last), Bound::Unbounded),
             None => (Bound::Unbounded, Bound::Unbounded),
         };
         let shards: Vec<ShardId> = self.tally.held_in(behind).take(LOGS_LOOKED_AT).collect();
-        self.logs_weight.looked_at = shards.last().copied();
+        self.logs.weight.looked_at = shards.last().copied();
         for shard in shards {
             // Entries may have brought the last of it while nobody looked: comparisons and collections wait for its end.
             self.end_needless_snapshot(turn, shard);
@@ -129,7 +129,7 @@ impl Replica {
         let upto = |(origin, log): (&Origin, &LogState)| {
             let elsewhere = self.elsewhere(held, *origin);
             let needless = elsewhere.everywhere.min(log.applied);
-            let mut lacking = match self.logs_weight.too_large {
+            let mut lacking = match self.logs.weight.too_large {
                 true => log.applied,
                 false => log.applied.saturating_sub(self.retention.lacking),
             };

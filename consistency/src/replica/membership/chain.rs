@@ -25,7 +25,7 @@ use crate::version::Ballot;
 
 use crate::replica::membership::start::read_meta;
 use crate::replica::turn::Turn;
-use crate::replica::{Replica, Standing, Timer};
+use crate::replica::{Replica, Timer};
 
 /// This node's part in deciding the next version.
 #[derive(Debug, Default)]
@@ -121,9 +121,9 @@ impl Replica {
     pub(crate) fn on_propose(&mut self, turn: &mut Turn<'_>, proposal: Proposal) {
         let fits = proposal.after == self.version() && self.moves_after(&proposal).is_some();
         if fits && self.may_configure() {
-            self.deciding.proposal = Some(proposal);
-            if self.deciding.attempt.is_none() {
-                self.deciding.next_at = Duration::ZERO;
+            self.membership.deciding.proposal = Some(proposal);
+            if self.membership.deciding.attempt.is_none() {
+                self.membership.deciding.next_at = Duration::ZERO;
             }
             self.look_after_chain(turn);
         }
@@ -145,7 +145,7 @@ impl Replica {
     /// Whether every node has done the present stage of a move.
     fn is_stage_done(&self) -> bool {
         let is_done = match self.rules.broken(Mutant::LeavesEarly) {
-            true => self.moving.done() == self.moves().since,
+            true => self.membership.moving.done() == self.moves().since,
             false => self.awaited().is_empty(),
         };
         self.stage().is_some() && is_done
@@ -162,19 +162,20 @@ impl Replica {
             .take_while(|it| *it != me)
             .filter(|it| !self.moves().gives_up(*it));
         let patience = Duration::from_millis(STAGE_TURN_MS) * before.count() as u32;
-        now >= *self.deciding.stage_done_at.get_or_insert(now) + patience
+        now >= *self.membership.deciding.stage_done_at.get_or_insert(now) + patience
     }
 
     /// Whether every node reads a format with configurations.
     pub(crate) fn may_configure(&self) -> bool {
-        self.configuration.is_some() || self.rosters.format >= u64::from(FORMAT_CONFIGURED)
+        self.membership.configuration.is_some()
+            || self.membership.rosters.format >= u64::from(FORMAT_CONFIGURED)
     }
 
     /// The deciders that do not answer or vote, if too few are left to decide the next version.
     pub(crate) fn deciders_missed(&self, now: Duration) -> Vec<NodeId> {
         let votes = |node| match self.peers.get(&node) {
             Some(peer) => peer.is_voting(now),
-            None => self.standing == Standing::Voting,
+            None => self.votes(),
         };
         match self.are_enough(false, votes) {
             true => Vec::new(),
@@ -185,16 +186,20 @@ impl Replica {
     /// Begins an attempt where one is due: for a proposal, to name this store, or to decide what was accepted and left.
     pub(crate) fn look_after_chain(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        if now < self.deciding.next_at || self.is_removed() {
+        if now < self.membership.deciding.next_at || self.is_removed() {
             return;
         }
-        self.deciding.attempt = None;
-        self.deciding.proposal.take_if(|it| now >= it.deadline);
-        let names_store = self.configuration.is_some() && self.is_decider() && !self.is_named();
-        let is_left = self.deciding.votes.acceptor.value.is_some();
+        self.membership.deciding.attempt = None;
+        self.membership
+            .deciding
+            .proposal
+            .take_if(|it| now >= it.deadline);
+        let names_store =
+            self.membership.configuration.is_some() && self.is_decider() && !self.is_named();
+        let is_left = self.membership.deciding.votes.acceptor.value.is_some();
         if !(names_store
             || is_left
-            || self.deciding.proposal.is_some()
+            || self.membership.deciding.proposal.is_some()
             || self.is_next_stage_due(now))
         {
             return;
@@ -203,7 +208,7 @@ impl Replica {
             self.name_store(turn);
         }
         let (ballot, version) = (self.fresh_ballot(turn), self.version() + 1);
-        self.deciding.attempt = Some(Attempt {
+        self.membership.deciding.attempt = Some(Attempt {
             ballot,
             names_store,
             promised: BTreeMap::new(),
@@ -216,9 +221,11 @@ impl Replica {
 
     /// At a moment drawn by chance, so that two who propose do not outbid each other for ever.
     fn look_at_chain_in(&mut self, now: Duration, about_ms: u64) {
-        self.timers.remove(&(self.deciding.next_at, Timer::Chain));
-        self.deciding.next_at = now + self.random.jitter(Duration::from_millis(about_ms));
-        self.set_timer(self.deciding.next_at, Timer::Chain);
+        self.timers
+            .remove(&(self.membership.deciding.next_at, Timer::Chain));
+        self.membership.deciding.next_at =
+            now + self.random.jitter(Duration::from_millis(about_ms));
+        self.set_timer(self.membership.deciding.next_at, Timer::Chain);
     }
 
     fn tell_deciders(&mut self, turn: &mut Turn<'_>, word: &Chain) {
@@ -229,7 +236,7 @@ impl Replica {
 
     fn are_enough(&self, names_store: bool, has: impl Fn(NodeId) -> bool) -> bool {
         let all = self.deciders();
-        if self.configuration.is_none() && !self.rules.broken(Mutant::FirstByMajority) {
+        if self.membership.configuration.is_none() && !self.rules.broken(Mutant::FirstByMajority) {
             return all.nodes().all(has);
         }
         all.reached(&has) || (names_store && all.without(self.me.node).reached(&has))
@@ -243,7 +250,7 @@ impl Replica {
         accepted: Option<(Ballot, Arc<Configuration>)>,
     ) {
         let waits = |it: &mut Attempt| it.ballot == ballot && it.asked.is_none();
-        let Some(mut attempt) = self.deciding.attempt.take_if(waits) else {
+        let Some(mut attempt) = self.membership.deciding.attempt.take_if(waits) else {
             return;
         };
         attempt.promised.insert(from, store);
@@ -263,13 +270,13 @@ impl Replica {
             self.store_all_seen(turn);
             self.tell_deciders(turn, &Chain::Accept { ballot, next });
         }
-        self.deciding.attempt = Some(attempt);
+        self.membership.deciding.attempt = Some(attempt);
     }
 
     /// The version that this node wants, where none was accepted. One that was left at this node alone is decided all the same.
     fn wanted_version(&self, attempt: &Attempt) -> Option<Arc<Configuration>> {
-        let known = self.configuration.as_deref();
-        let mut next = match (&self.deciding.proposal, known) {
+        let known = self.membership.configuration.as_deref();
+        let mut next = match (&self.membership.deciding.proposal, known) {
             (_, Some(known)) if attempt.names_store => known.clone(),
             (Some(proposal), _) => Configuration {
                 version: 0,
@@ -279,11 +286,12 @@ impl Replica {
                 moves: self.moves_after(proposal)?,
             },
             (None, Some(known)) if self.is_stage_done() => self.with_next_stage(known),
-            (None, _) => return self.deciding.votes.acceptor.value.clone(),
+            (None, _) => return self.membership.deciding.votes.acceptor.value.clone(),
         };
         next.version = self.version() + 1;
         if attempt.names_store {
-            next.stores.insert(self.me.node, self.deciding.votes.store);
+            next.stores
+                .insert(self.me.node, self.membership.deciding.votes.store);
         }
         Some(Arc::new(next))
     }
@@ -300,7 +308,7 @@ impl Replica {
                 let store = self
                     .peers
                     .get(&node)
-                    .map_or(self.deciding.store(), |it| it.store);
+                    .map_or(self.membership.deciding.store(), |it| it.store);
                 next.stores.extend((store != 0).then_some((node, store)));
             }
         }
@@ -308,7 +316,7 @@ impl Replica {
     }
 
     fn on_chain_accepted(&mut self, turn: &mut Turn<'_>, from: NodeId, ballot: Ballot) {
-        let attempt = self.deciding.attempt.as_mut();
+        let attempt = self.membership.deciding.attempt.as_mut();
         let Some(Attempt {
             names_store,
             asked: Some((next, accepted)),
@@ -346,6 +354,7 @@ impl Replica {
             Chain::Accepted { ballot } => self.on_chain_accepted(turn, from, ballot),
             Chain::Refused { ballot } => {
                 if self
+                    .membership
                     .deciding
                     .attempt
                     .as_ref()
@@ -368,14 +377,15 @@ impl Replica {
         if version <= self.version() {
             return self.tell_configuration(turn, to);
         }
-        let counts =
-            self.configuration.is_none() || self.is_named() || self.rules.broken(Mutant::AnyDisk);
+        let counts = self.membership.configuration.is_none()
+            || self.is_named()
+            || self.rules.broken(Mutant::AnyDisk);
         let fits = next.is_none_or(|next| self.fits(next));
         if version > self.version() + 1 || !self.is_decider() || !counts || !fits {
             return;
         }
         let store = self.name_store(turn);
-        let mut acceptor = self.deciding.votes.acceptor.clone();
+        let mut acceptor = self.membership.deciding.votes.acceptor.clone();
         let accepted = acceptor.value.clone().map(|it| (acceptor.accepted, it));
         let answer = match next {
             None => acceptor.prepare(ballot).map(|()| Chain::Promised {
@@ -387,8 +397,9 @@ impl Replica {
                 .accept(ballot, next, self.rules)
                 .map(|_| Chain::Accepted { ballot }),
         };
-        self.deciding.keep(turn, store, acceptor);
-        if self.deciding.attempt.is_none() && self.deciding.proposal.is_none() {
+        self.membership.deciding.keep(turn, store, acceptor);
+        if self.membership.deciding.attempt.is_none() && self.membership.deciding.proposal.is_none()
+        {
             // The one who asks is given the time to finish.
             self.look_at_chain_in(turn.now.monotonic, 2 * CHAIN_ATTEMPT_MS);
         }
@@ -402,27 +413,30 @@ impl Replica {
 
     /// The version that this node has accepted, and does not know to be chosen.
     pub fn accepted_configuration(&self) -> Option<&Arc<Configuration>> {
-        self.deciding.votes.acceptor.value.as_ref()
+        self.membership.deciding.votes.acceptor.value.as_ref()
     }
 
     /// Whether this node is a decider, and remembers its votes as far as anybody knows.
     fn is_decider(&self) -> bool {
-        self.standing == Standing::Voting && self.deciders().contains(self.me.node)
+        self.votes() && self.deciders().contains(self.me.node)
     }
 
     /// Whether the configuration names this node's store. The only decider has nobody who could name another one.
     fn is_named(&self) -> bool {
-        let stores = self.configuration.as_ref().map(|it| &it.stores);
-        stores.is_some_and(|stores| stores.get(&self.me.node) == Some(&self.deciding.votes.store))
-            || self.deciders().nodes().eq([self.me.node])
+        let stores = self.membership.configuration.as_ref().map(|it| &it.stores);
+        stores.is_some_and(|stores| {
+            stores.get(&self.me.node) == Some(&self.membership.deciding.votes.store)
+        }) || self.deciders().nodes().eq([self.me.node])
     }
 
     /// The name of this store, which gets one if it has none.
     pub(crate) fn name_store(&mut self, turn: &mut Turn<'_>) -> StoreName {
-        if self.deciding.votes.store == 0 {
+        if self.membership.deciding.votes.store == 0 {
             let name = self.random.next().max(1);
-            self.deciding.keep(turn, name, Acceptor::default());
+            self.membership
+                .deciding
+                .keep(turn, name, Acceptor::default());
         }
-        self.deciding.votes.store
+        self.membership.deciding.votes.store
     }
 }

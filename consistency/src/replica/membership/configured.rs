@@ -19,9 +19,9 @@ use crate::port::{Damaged, Family, Reader};
 use crate::rules::Mutant;
 use crate::topology::Topology;
 
+use crate::replica::Replica;
 use crate::replica::membership::start::read_meta;
 use crate::replica::turn::Turn;
-use crate::replica::{Replica, Standing};
 
 /// The configuration that a store holds, and the topology to go by: its own, else that of the file.
 pub(crate) fn load(
@@ -36,17 +36,20 @@ pub(crate) fn load(
 impl Replica {
     /// The newest configuration that is known to be chosen; `None` while the cluster goes by its topology files.
     pub fn configuration(&self) -> Option<&Arc<Configuration>> {
-        self.configuration.as_ref()
+        self.membership.configuration.as_ref()
     }
 
     /// Its version; 0 without one.
     pub(crate) fn version(&self) -> u64 {
-        self.configuration.as_ref().map_or(0, |it| it.version)
+        self.membership
+            .configuration
+            .as_ref()
+            .map_or(0, |it| it.version)
     }
 
     /// Sends the configuration to a peer, if there is one.
     pub(crate) fn tell_configuration(&mut self, turn: &mut Turn<'_>, to: NodeId) {
-        if let Some(chosen) = self.configuration.clone() {
+        if let Some(chosen) = self.membership.configuration.clone() {
             self.send(turn, to, Message::Chain(Chain::Chosen(chosen)));
         }
     }
@@ -72,8 +75,8 @@ impl Replica {
             return true;
         }
         // It may have overtaken the version, which waits for its sender's disk. A heartbeat is of no use later.
-        if !is_heartbeat && self.early.len() < EARLY_MESSAGES_MAX {
-            self.early.push(envelope.clone());
+        if !is_heartbeat && self.membership.early.len() < EARLY_MESSAGES_MAX {
+            self.membership.early.push(envelope.clone());
         }
         false
     }
@@ -95,7 +98,7 @@ impl Replica {
         from: NodeId,
         chosen: &Arc<Configuration>,
     ) {
-        let is_unasked = self.standing == Standing::Voting
+        let is_unasked = self.votes()
             && chosen.topology.keyspaces.len() > self.topology.keyspaces.len()
             && self.peers.get(&from).is_some_and(|it| !it.has_answered)
             && !self.rules.broken(Mutant::ShardsTakenUnasked);
@@ -141,8 +144,8 @@ impl Replica {
         turn.note(Note::Configured);
         turn.store(Family::Meta, layout::CONFIGURATION.into(), chosen);
         let moves = self.moves().clone();
-        self.configuration = Some(chosen.clone());
-        self.deciding.begin_next(turn);
+        self.membership.configuration = Some(chosen.clone());
+        self.membership.deciding.begin_next(turn);
         let before = std::mem::replace(&mut self.topology, chosen.topology.clone());
         // Also those that it removes.
         let up = self.peers.iter().filter(|(_, peer)| peer.up);
@@ -155,7 +158,7 @@ impl Replica {
         } else if before.keyspaces.len() < chosen.topology.keyspaces.len() {
             self.place_shards(turn);
         }
-        for envelope in std::mem::take(&mut self.early) {
+        for envelope in std::mem::take(&mut self.membership.early) {
             self.on_received(turn, envelope);
         }
     }

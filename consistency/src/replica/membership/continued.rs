@@ -15,32 +15,32 @@ use crate::roster::{FORMAT_CONTINUED, Roster, Version};
 use crate::rules::Mutant;
 use crate::version::{Origin, Seq};
 
+use crate::replica::Replica;
 use crate::replica::membership::fence::held_to;
 use crate::replica::membership::start::read_meta;
 use crate::replica::turn::Turn;
-use crate::replica::{Replica, Standing};
 
 impl Replica {
     /// Takes up which format all nodes read: an earlier start has heard them, and some may be away now.
     pub(crate) fn restore_format(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
-        self.rosters.format = read_meta(reader, layout::FORMAT)?.unwrap_or_default();
+        self.membership.rosters.format = read_meta(reader, layout::FORMAT)?.unwrap_or_default();
         Ok(())
     }
 
     /// Every node reads this format.
     pub(crate) fn on_format(&mut self, turn: &mut Turn<'_>, format: u8) {
         let format = u64::from(format);
-        if format > self.rosters.format {
-            self.rosters.format = format;
+        if format > self.membership.rosters.format {
+            self.membership.rosters.format = format;
             turn.store(Family::Meta, layout::FORMAT.into(), &format);
         }
     }
 
     /// The roster that lets this node in, with the log that it continues, where all nodes understand that.
     pub(crate) fn with_own_log(&self, opening: Roster) -> Roster {
-        let may = self.rosters.format >= u64::from(FORMAT_CONTINUED)
+        let may = self.membership.rosters.format >= u64::from(FORMAT_CONTINUED)
             && !self.rules.broken(Mutant::LogEachTerm);
-        match self.origins.last().filter(|_| may) {
+        match self.membership.origins.last().filter(|_| may) {
             Some(origin) => opening.continuing(*origin),
             None => opening,
         }
@@ -88,8 +88,9 @@ impl Replica {
     /// Whether the uncommitted entries of an own log may be void: a store that went back does not know the terms that came after it.
     /// Then others that have applied those places may have applied other entries.
     pub(crate) fn may_be_void(&self, shard: ShardId, origin: Origin) -> bool {
-        let is_fresh = self.fresh_origin && self.origins.last() == Some(&origin);
-        let is_sure = self.standing == Standing::Voting || is_fresh;
+        let is_fresh =
+            self.membership.fresh_origin && self.membership.origins.last() == Some(&origin);
+        let is_sure = self.votes() || is_fresh;
         !is_sure && self.keeps_roster(shard) && !self.rules.broken(Mutant::OwnVoidCommitted)
     }
 
@@ -122,7 +123,7 @@ impl Replica {
                 };
                 self.end_log(turn, shard, origin, end);
             }
-            if is_own && self.standing == Standing::Lost {
+            if is_own && self.is_lost() {
                 // It begins no term, which would take void entries out.
                 self.give_up_log(turn, shard, origin);
             }
@@ -151,7 +152,7 @@ impl Replica {
 
     /// This node finds that it has lost data, unless it knew.
     pub(crate) fn lose_data(&mut self, turn: &mut Turn<'_>) {
-        if self.standing != Standing::Lost {
+        if !self.is_lost() {
             self.lose_vote(turn);
             self.begin_refill();
         }

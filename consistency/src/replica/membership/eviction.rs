@@ -32,10 +32,10 @@ use crate::rules::Mutant;
 use crate::value::State;
 use crate::version::{Dot, Tag};
 
+use crate::replica::Replica;
 use crate::replica::membership::start::read_named;
 use crate::replica::peer::Peer;
 use crate::replica::turn::Turn;
-use crate::replica::{Replica, Standing};
 
 /// What a new store says of late writes in the one before it: they are to be merged in.
 const AWAITED: u64 = 1;
@@ -103,7 +103,7 @@ pub fn outliving(
 impl Replica {
     /// Takes up what earlier starts knew.
     pub(crate) fn restore_evictions(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
-        let evictions = &mut self.evictions;
+        let evictions = &mut self.membership.evictions;
         evictions.remembers = reader.get(Family::Meta, layout::REMEMBERS)?.is_some();
         if let Some(late) = reader.get(Family::Meta, layout::LATE)? {
             evictions.late = match late == MERGED.to_record() {
@@ -125,29 +125,29 @@ impl Replica {
     pub(crate) fn told_evictions(&self) -> (Vec<Eviction>, Vec<Renewed>) {
         let Evictions {
             regions, renewed, ..
-        } = &self.evictions;
+        } = &self.membership.evictions;
         let renewed = renewed.iter().map(|(node, at)| Renewed {
             node: *node,
             at: *at,
-            merged: *node == self.me.node && self.evictions.late == Late::Merged,
+            merged: *node == self.me.node && self.membership.evictions.late == Late::Merged,
         });
         (regions.values().copied().collect(), renewed.collect())
     }
 
     /// The eviction after which a node's store began.
     fn renewed(&self, node: NodeId) -> Hlc {
-        let known = self.evictions.renewed.get(&node).copied();
+        let known = self.membership.evictions.renewed.get(&node).copied();
         known.unwrap_or(Hlc::ZERO)
     }
 
     /// Whether this store took the place of an outdated one, and has got back all that anybody holds of its logs.
     pub(crate) fn began_after_eviction(&self) -> bool {
-        self.standing == Standing::Voting && self.renewed(self.me.node) > Hlc::ZERO
+        self.votes() && self.renewed(self.me.node) > Hlc::ZERO
     }
 
     /// What is known of the eviction of a node's region.
     fn eviction_of(&self, node: NodeId) -> Option<Eviction> {
-        let regions = &self.evictions.regions;
+        let regions = &self.membership.evictions.regions;
         if regions.is_empty() {
             return None;
         }
@@ -176,7 +176,7 @@ impl Replica {
     pub(crate) fn remembers(&self, node: NodeId) -> bool {
         let peer = self.peers.get(&node);
         match node == self.me.node {
-            true => self.evictions.remembers,
+            true => self.membership.evictions.remembers,
             false => self.is_outdated(node) || peer.is_some_and(|peer| peer.remembers),
         }
     }
@@ -201,14 +201,17 @@ impl Replica {
         let evicted = nodes().all(|(node, _)| self.is_outdated(*node));
         let there = nodes().any(|(_, peer)| peer.reachable(now));
         // A region without peers is the own one, or none.
-        let counts = self.standing == Standing::Voting
-            && !self.is_outdated(self.me.node)
-            && self.stage().is_none();
+        let counts = self.votes() && !self.is_outdated(self.me.node) && self.stage().is_none();
         if evicted || there || !counts || !quorums(self) {
             return;
         }
         let nodes = nodes().map(|(_, peer)| peer);
-        let earlier = self.evictions.regions.get(&region).map(|it| it.known);
+        let earlier = self
+            .membership
+            .evictions
+            .regions
+            .get(&region)
+            .map(|it| it.known);
         let known = nodes.map(Peer::known_everywhere).chain(earlier).min();
         let eviction = Eviction {
             region,
@@ -230,7 +233,7 @@ impl Replica {
         let evictions = &heartbeat.evicted[..];
         let mine = evictions.iter().find(|it| it.region == self.me.region);
         let mine = mine.map_or(Hlc::ZERO, |it| it.at);
-        self.evictions.mine.insert(from, mine);
+        self.membership.evictions.mine.insert(from, mine);
         // That of its own region first: it says what the others are worth.
         let region = self.topology.region_of(from);
         let mut ordered = evictions.to_vec();
@@ -238,9 +241,8 @@ impl Replica {
         for eviction in ordered {
             // A store that went back in time may know of one that was given up since: that of two which excluded each other. Who knows
             // nothing any more listens to everybody.
-            let counts = heartbeat.votes
-                || self.standing == Standing::Lost
-                || self.rules.broken(Mutant::EvictionOfOldCopy);
+            let counts =
+                heartbeat.votes || self.is_lost() || self.rules.broken(Mutant::EvictionOfOldCopy);
             if counts && self.believes(turn, from, (eviction, evictions)) {
                 self.learn_eviction(turn, eviction);
             }
@@ -272,7 +274,7 @@ impl Replica {
     }
 
     fn set_renewed(&mut self, turn: &mut Turn<'_>, node: NodeId, at: Hlc) {
-        self.evictions.renewed.insert(node, at);
+        self.membership.evictions.renewed.insert(node, at);
         turn.store(Family::Meta, layout::renewed(node), &at);
     }
 
@@ -285,7 +287,7 @@ impl Replica {
         (eviction, all): (Eviction, &[Eviction]),
     ) -> bool {
         let Eviction { region, at, .. } = eviction;
-        let known = self.evictions.regions.get(&region);
+        let known = self.membership.evictions.regions.get(&region);
         if known.is_some_and(|known| known.at >= at) {
             return false;
         }
@@ -294,7 +296,12 @@ impl Replica {
         if !self.is_outdated(from) && self.all_voters().all(|voters| voters.reached(stays)) {
             return true;
         }
-        let said = self.evictions.said.entry((region, at)).or_default();
+        let said = self
+            .membership
+            .evictions
+            .said
+            .entry((region, at))
+            .or_default();
         said.insert(from);
         let said = said.clone();
         let say = |node: NodeId| said.contains(&node);
@@ -307,7 +314,7 @@ impl Replica {
 
     /// Nothing counts but what these say.
     fn take_over(&mut self, turn: &mut Turn<'_>, evictions: &[Eviction]) {
-        for region in std::mem::take(&mut self.evictions.regions).into_keys() {
+        for region in std::mem::take(&mut self.membership.evictions.regions).into_keys() {
             turn.delete(Family::Meta, layout::evicted(region));
         }
         for eviction in evictions {
@@ -318,7 +325,7 @@ impl Replica {
     /// Remembers this of a region, and nothing else.
     fn keep_eviction(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
         let region = eviction.region;
-        self.evictions.regions.insert(region, eviction);
+        self.membership.evictions.regions.insert(region, eviction);
         turn.store(Family::Meta, layout::evicted(region), &eviction);
     }
 
@@ -355,7 +362,7 @@ impl Replica {
 
     /// More of what an evicted region wrote is known to others.
     fn raise_known(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
-        let held = self.evictions.regions.get(&eviction.region);
+        let held = self.membership.evictions.regions.get(&eviction.region);
         let more = held.is_some_and(|it| it.at == eviction.at && it.known < eviction.known);
         if more && eviction.known > eviction.at {
             self.keep_eviction(turn, eviction);
@@ -366,12 +373,17 @@ impl Replica {
     /// votes: if one of them lost its disk, or was evicted by others, this store may be the only one that remembers.
     pub(crate) fn begin_anew(&mut self, turn: &mut Turn<'_>) {
         let me = self.me.node;
-        let eviction = self.evictions.regions.get(&self.me.region).copied();
+        let eviction = self
+            .membership
+            .evictions
+            .regions
+            .get(&self.me.region)
+            .copied();
         let Some(eviction) = eviction.filter(|_| self.is_evicted(me) && !self.is_removed()) else {
             return;
         };
         let mut shards = self.shards.values();
-        if self.standing == Standing::Lost && shards.all(|held| held.logs.is_empty()) {
+        if self.is_lost() && shards.all(|held| held.logs.is_empty()) {
             // Nothing in it is old.
             return self.set_renewed(turn, me, eviction.at);
         }
@@ -383,7 +395,7 @@ impl Replica {
         };
         let votes = |node: NodeId| {
             let peer = self.peers.get(&node);
-            let agrees = self.evictions.mine.get(&node) == Some(&eviction.at);
+            let agrees = self.membership.evictions.mine.get(&node) == Some(&eviction.at);
             agrees && peer.is_some_and(|peer| peer.is_voting(now) && said(peer))
         };
         if self.all_voters().all(|voters| voters.reached(votes)) {
@@ -394,14 +406,14 @@ impl Replica {
     /// What clients had written in an outdated store is merged in.
     pub(crate) fn on_late_merged(&mut self, turn: &mut Turn<'_>) {
         if self.awaits_late_writes() {
-            self.evictions.late = Late::Merged;
+            self.membership.evictions.late = Late::Merged;
             turn.store(Family::Meta, layout::LATE.into(), &MERGED);
         }
     }
 
     /// Whether something may be missing here that this node had acknowledged before its region was evicted.
     pub(crate) fn awaits_late_writes(&self) -> bool {
-        self.evictions.late == Late::Awaited
+        self.membership.evictions.late == Late::Awaited
     }
 
     /// Whether a register's write was made in a region that was evicted then, and came here in no other way than from an old store.

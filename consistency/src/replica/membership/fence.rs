@@ -133,7 +133,7 @@ impl Replica {
         for held in self.shards.values() {
             let own = held.placement.sets_with(self.me.node);
             for set in own.filter(|it| it.nodes.len() >= REPLICAS_MIN) {
-                self.rosters.keep(set);
+                self.membership.rosters.keep(set);
             }
         }
         let mut rosters = Vec::new();
@@ -145,10 +145,10 @@ impl Replica {
             }
             let region = self.region_of_set(&set);
             let gaps = roster.gaps().iter().filter_map(|gap| Some((region?, *gap)));
-            self.rosters.gaps.extend(gaps);
-            self.rosters.keep(&set).known = roster;
+            self.membership.rosters.gaps.extend(gaps);
+            self.membership.rosters.keep(&set).known = roster;
         }
-        for (set, kept) in &mut self.rosters.kept {
+        for (set, kept) in &mut self.membership.rosters.kept {
             let key = layout::fence(&set.nodes, set.generation);
             // The name of more nodes may begin with that of fewer.
             read_named::<Acceptor>(reader, &key, |name, acceptor| {
@@ -167,9 +167,14 @@ impl Replica {
             let placement = self.shards.get(shard).map(|held| held.placement.clone());
             for set in placement.iter().flat_map(|it| it.sets()) {
                 if set.has(self.me.node) && set.nodes.len() >= REPLICAS_MIN {
-                    self.rosters.keep(set);
+                    self.membership.rosters.keep(set);
                 }
-                let known = self.rosters.kept.get(set).map(|it| it.known.clone());
+                let known = self
+                    .membership
+                    .rosters
+                    .kept
+                    .get(set)
+                    .map(|it| it.known.clone());
                 if let Some(known) = known.filter(|it| it.is_decided()) {
                     self.show_roster(*shard, &known);
                 }
@@ -182,15 +187,15 @@ impl Replica {
 
     /// Whether this node is among those who keep some roster.
     pub(crate) fn keeps_any_roster(&self) -> bool {
-        let mut sets = self.rosters.kept.keys();
+        let mut sets = self.membership.rosters.kept.keys();
         sets.any(|set| set.has(self.me.node))
     }
 
     /// The next heartbeats carry all rosters: a peer leaves out those of whose shards it holds none.
     pub(crate) fn tell_rosters_again(&mut self) {
         if !self.rules.broken(Mutant::RostersNotToldAgain) {
-            for kept in self.rosters.kept.values_mut() {
-                kept.changed_at = self.next_ping + 1;
+            for kept in self.membership.rosters.kept.values_mut() {
+                kept.changed_at = self.sessions.newest_ping() + 1;
             }
         }
     }
@@ -228,7 +233,7 @@ impl Replica {
 
     /// What is kept of them; `None` where there are too few to close one.
     pub(crate) fn neighbours_of(&self, shard: ShardId) -> Option<&Neighbours> {
-        self.rosters.kept.get(self.own_set(shard)?)
+        self.membership.rosters.kept.get(self.own_set(shard)?)
     }
 
     /// What is kept of the sets of a shard that this node is in: during a move there may be two.
@@ -236,11 +241,11 @@ impl Replica {
         let held = self
             .shards
             .get(&shard)
-            .filter(|_| !self.rosters.kept.is_empty());
+            .filter(|_| !self.membership.rosters.kept.is_empty());
         let sets = held
             .into_iter()
             .flat_map(|it| it.placement.sets_with(self.me.node));
-        sets.filter_map(|set| self.rosters.kept.get(set))
+        sets.filter_map(|set| self.membership.rosters.kept.get(set))
     }
 
     /// Whether the replicas of a shard in this region keep a roster.
@@ -295,7 +300,7 @@ impl Replica {
     /// Whether this node remembers whose entries it refuses: else its word counts for nothing in its region.
     pub(crate) fn remembers_fences(&self, shard: ShardId) -> bool {
         let nodes = self.region_replicas(shard);
-        match &self.standing {
+        match &self.membership.standing {
             _ if !self.keeps_roster(shard) => true,
             Standing::Voting => true,
             Standing::Lost => false,
@@ -360,7 +365,7 @@ impl Replica {
 
     /// Rosters to be told since a heartbeat.
     pub(crate) fn rosters_since(&self, since: u64) -> Vec<Arc<Roster>> {
-        let kept = self.rosters.kept.values();
+        let kept = self.membership.rosters.kept.values();
         let news = |kept: &&Neighbours| since == 0 || kept.changed_at >= since;
         let changed = kept.filter(|kept| kept.known.is_decided()).filter(news);
         changed.map(|kept| kept.known.clone()).collect()
@@ -377,7 +382,12 @@ impl Replica {
                 .find(|it| self.shards.get(it).is_some_and(has))?;
             Some((*shard, version))
         };
-        self.rosters.kept.iter().filter_map(open).collect()
+        self.membership
+            .rosters
+            .kept
+            .iter()
+            .filter_map(open)
+            .collect()
     }
 
     /// The shards of which a peer's word is not to be believed yet, and the roster that is missing.
@@ -408,7 +418,7 @@ impl Replica {
     pub(crate) fn learn_roster(&mut self, turn: &mut Turn<'_>, roster: &Arc<Roster>) {
         let set = roster.set();
         let is_known = |it: &Neighbours| roster.version() <= it.known.version();
-        if !roster.is_decided() || self.rosters.kept.get(&set).is_some_and(is_known) {
+        if !roster.is_decided() || self.membership.rosters.kept.get(&set).is_some_and(is_known) {
             return;
         }
         let all = self.shards_with(&set);
@@ -449,9 +459,9 @@ impl Replica {
         roster: &Arc<Roster>,
     ) -> Arc<Roster> {
         let (me, region) = (self.me.node, self.region_of_set(set));
-        let kept = self.rosters.keep(set);
+        let kept = self.membership.rosters.keep(set);
         let before = std::mem::replace(&mut kept.known, roster.clone());
-        kept.changed_at = self.next_ping;
+        kept.changed_at = self.sessions.newest_ping();
         kept.acceptor.learn(roster);
         (kept.proposal, kept.waits) = (None, None);
         kept.refused &= roster.term(me) == before.term(me);
@@ -459,7 +469,8 @@ impl Replica {
             .gaps()
             .iter()
             .filter(|gap| !before.gaps().contains(gap));
-        self.rosters
+        self.membership
+            .rosters
             .gaps
             .extend(new.filter_map(|gap| Some((region?, *gap))));
         let key = layout::roster(&set.nodes, set.generation);
@@ -492,7 +503,7 @@ impl Replica {
 
     /// Writes down what this node promised.
     pub(crate) fn store_acceptor(&self, turn: &mut Turn<'_>, set: &ReplicaSet) {
-        let Some(kept) = self.rosters.kept.get(set) else {
+        let Some(kept) = self.membership.rosters.kept.get(set) else {
             return;
         };
         let mut stored = kept.acceptor.clone();
@@ -579,7 +590,7 @@ impl Replica {
         }
         let began = roster.term(me).is_some() && roster.term(me) != before.term(me);
         let alone = self.rules.broken(Mutant::OpensUnannounced) && closed(roster, &me);
-        if (began || alone) && self.standing != Standing::Lost {
+        if (began || alone) && !self.is_lost() {
             self.begin_term(turn, shards, roster);
         }
     }
@@ -588,12 +599,17 @@ impl Replica {
     /// believes to have had them.
     fn begin_term(&mut self, turn: &mut Turn<'_>, shards: &[ShardId], roster: &Roster) {
         turn.note(Note::TermBegun);
-        if !self.origins.last().is_some_and(|it| roster.continues(*it)) {
+        if !self
+            .membership
+            .origins
+            .last()
+            .is_some_and(|it| roster.continues(*it))
+        {
             self.renew_origin(turn);
         }
         let mut rest = Vec::new();
         for shard in shards {
-            for origin in self.origins.clone() {
+            for origin in self.membership.origins.clone() {
                 rest.extend(self.take_rest(turn, *shard, origin));
             }
             self.note_assigned(*shard);
@@ -624,7 +640,7 @@ impl Replica {
             let seq = held_to(self, shard, origin);
             places.insert((shard, dot), (Dot { origin, seq }, hlc));
         }
-        self.recent.moved(self.me.region, &places);
+        self.eventual.recent_mut().moved(self.me.region, &places);
     }
 
     /// The other nodes of this region whose streams stand.
@@ -640,8 +656,7 @@ impl Replica {
             .shards
             .get(&shard)
             .and_then(|it| it.roster_of(self.me.node));
-        let is_lost = self.standing == Standing::Lost
-            && (self.keeps_roster(shard) || self.awaits_seal(shard));
+        let is_lost = self.is_lost() && (self.keeps_roster(shard) || self.awaits_seal(shard));
         is_lost || roster.is_some_and(|it| it.is_sealed())
     }
 
@@ -655,7 +670,7 @@ impl Replica {
             if !self.logs_nothing(shard) {
                 continue;
             }
-            for origin in self.origins.clone() {
+            for origin in self.membership.origins.clone() {
                 self.give_up_log(turn, shard, origin);
             }
         }
@@ -675,7 +690,7 @@ impl Replica {
         waiting: impl IntoIterator<Item = Waiting>,
     ) {
         for waiting in waiting {
-            let refusal = match self.standing {
+            let refusal = match self.membership.standing {
                 Standing::Lost => Refusal::maybe_applied(Reason::AwaitingReadmission, GIVEN_UP),
                 _ => Refusal::maybe_applied(Reason::NotHere, MOVED_AWAY),
             };

@@ -21,7 +21,7 @@ use crate::replica::membership::transfer::Transfers;
 use crate::replica::peer::Peer;
 use crate::replica::shard::Shard;
 use crate::replica::turn::Turn;
-use crate::replica::{Replica, Standing, Timer};
+use crate::replica::{Replica, Timer};
 use crate::rules::Mutant;
 use crate::topology::Topology;
 
@@ -147,7 +147,7 @@ pub(crate) fn placed_at(
 /// Who has which role.
 impl Replica {
     pub(crate) fn moves(&self) -> &Moves {
-        moves_of(self.configuration.as_ref())
+        moves_of(self.membership.configuration.as_ref())
     }
 
     /// How far the move under way has come.
@@ -157,7 +157,7 @@ impl Replica {
 
     /// See [`established`].
     pub(crate) fn established(&self) -> &Topology {
-        established(&self.topology, self.configuration.as_ref())
+        established(&self.topology, self.membership.configuration.as_ref())
     }
 
     /// The replicas of a shard, held here or not.
@@ -191,7 +191,7 @@ impl Replica {
         let moves = self.moves();
         let done = |node: &NodeId| match self.peers.get(node) {
             Some(peer) => peer.stage_done,
-            None => self.moving.done,
+            None => self.membership.moving.done,
         };
         let members = moves
             .under_way
@@ -205,8 +205,8 @@ impl Replica {
     pub(crate) fn move_status(&self) -> MoveStatus {
         MoveStatus {
             awaited: self.awaited(),
-            shards_left: self.transfers.shards_left(),
-            shards_deleting: self.moving.leaving.len(),
+            shards_left: self.membership.transfers.shards_left(),
+            shards_deleting: self.membership.moving.leaving.len(),
             is_removed: self.is_removed(),
         }
     }
@@ -229,19 +229,19 @@ impl Replica {
             }
         }
         self.meet_peers();
-        let clocks = established(&self.topology, self.configuration.as_ref());
+        let clocks = established(&self.topology, self.membership.configuration.as_ref());
         self.time.go_by_regions(clocks);
         let generations = self.generations();
         self.place_shards(turn);
         let is_new = !self.established().has(self.me.node) && self.stage() == Some(Stage::Learning);
-        let skipped = self.moves().done > before.done.max(self.moving.done);
+        let skipped = self.moves().done > before.done.max(self.membership.moving.done);
         if skipped && !is_new && !self.is_removed() && !self.rules.broken(Mutant::StageSkipped) {
             self.lose_data(turn);
         }
         self.follow_generations(turn, &generations);
         self.settle_standing(turn);
-        self.readmission = None;
-        self.collection.abandon();
+        self.membership.readmission = None;
+        self.upkeep.abandon_collection();
         self.restart_strong(turn);
         self.wake_all_sessions(turn);
         self.begin_stage(turn);
@@ -274,7 +274,7 @@ impl Replica {
             match self.shards.get_mut(&shard) {
                 Some(held) if held.placement == placement => continue,
                 Some(held) => held.place(shard, placement),
-                None if self.moving.is_deleting(shard) => continue,
+                None if self.membership.moving.is_deleting(shard) => continue,
                 None => {
                     self.shards.insert(shard, Shard::new(placement));
                     added.push(shard);
@@ -295,7 +295,7 @@ impl Replica {
         self.keep_rosters_of(turn, &changed);
         if self.refill_also(&added) && !added.is_empty() {
             // Its lost store may have voted in them.
-            self.readmission = None;
+            self.membership.readmission = None;
         }
     }
 
@@ -313,14 +313,14 @@ impl Replica {
     /// Holds a shard no more. A node that has left the cluster keeps the records: an operator may want what only it had.
     fn release_shard(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         self.forget_deleted(shard);
-        for origin in self.origins.clone() {
+        for origin in self.membership.origins.clone() {
             self.take_uncommitted(shard, origin, u64::MAX);
         }
         let Some(held) = self.shards.remove(&shard) else {
             return;
         };
-        self.unsettled.forget(shard);
-        if let Some(refill) = &mut self.refill {
+        self.strong.forget_accepted(shard);
+        if let Some(refill) = &mut self.membership.refill {
             refill.remove(&shard);
         }
         if self.is_removed() {
@@ -333,12 +333,15 @@ impl Replica {
             turn.delete(Family::Meta, key(shard));
         }
         turn.store(Family::Meta, layout::leaving(shard), &1u64);
-        self.moving.leaving.insert(shard, (0, Bytes::new()));
+        self.membership
+            .moving
+            .leaving
+            .insert(shard, (0, Bytes::new()));
     }
 
     /// Finds out what the present stage asks of this node, unless it has done that.
     pub(crate) fn begin_stage(&mut self, turn: &Turn<'_>) {
-        self.transfers = match self.moving.done < self.moves().since {
+        self.membership.transfers = match self.membership.moving.done < self.moves().since {
             true => self.transfers_due(),
             false => Transfers::default(),
         };
@@ -347,14 +350,15 @@ impl Replica {
 
     /// What this store has done may be lost.
     pub(crate) fn forget_stage(&mut self, turn: &mut Turn<'_>) {
-        self.moving.keep_done(turn, 0);
+        self.membership.moving.keep_done(turn, 0);
         self.begin_stage(turn);
     }
 
     fn schedule_move(&mut self, at: Duration) {
-        self.timers.remove(&(self.moving.due, Timer::Move));
-        if self.stage().is_some() || !self.moving.leaving.is_empty() {
-            self.moving.due = at;
+        self.timers
+            .remove(&(self.membership.moving.due, Timer::Move));
+        if self.stage().is_some() || !self.membership.moving.leaving.is_empty() {
+            self.membership.moving.due = at;
             self.set_timer(at, Timer::Move);
         }
     }
@@ -363,15 +367,15 @@ impl Replica {
     pub(crate) fn on_move_timer(&mut self, turn: &mut Turn<'_>) {
         self.delete_some(turn);
         let since = self.moves().since;
-        if self.stage().is_some() && self.standing == Standing::Voting && !self.is_removed() {
+        if self.stage().is_some() && self.votes() && !self.is_removed() {
             self.seal_some(turn);
             self.transfer_some(turn);
-            if self.moving.done < since
-                && self.transfers.shards_left() == 0
+            if self.membership.moving.done < since
+                && self.membership.transfers.shards_left() == 0
                 && !self.awaits_deletion()
                 && !self.tally.examples().any(|it| self.is_seal_due(it))
             {
-                self.moving.keep_done(turn, since);
+                self.membership.moving.keep_done(turn, since);
                 self.name_store(turn);
                 self.tell_votes(turn);
             }
@@ -382,14 +386,14 @@ impl Replica {
 
     /// Whether this node is to hold a shard whose earlier records are not all deleted yet.
     pub(crate) fn awaits_deletion(&self) -> bool {
-        let mut leaving = self.moving.leaving.keys();
+        let mut leaving = self.membership.moving.leaving.keys();
         leaving.any(|shard| self.placement_of(*shard).holders().contains(self.me.node))
     }
 
     fn delete_some(&mut self, turn: &mut Turn<'_>) {
         let (mut room, mut returns) = (DELETED_AT_ONCE, false);
         while room > 0
-            && let Some((shard, (family, after))) = self.moving.leaving.pop_first()
+            && let Some((shard, (family, after))) = self.membership.moving.leaving.pop_first()
         {
             let Some(of) = FAMILIES.get(family) else {
                 turn.delete(Family::Meta, layout::leaving(shard));
@@ -409,7 +413,7 @@ impl Replica {
                     (family, after)
                 }
             };
-            self.moving.leaving.insert(shard, next);
+            self.membership.moving.leaving.insert(shard, next);
         }
         if returns {
             self.place_shards(turn);

@@ -117,7 +117,7 @@ pub enum Obstacle {
 impl Replica {
     /// Why this node does not vote yet, if it lost data.
     pub(crate) fn obstacle(&self, now: Duration) -> Option<Obstacle> {
-        if self.standing != Standing::Lost {
+        if !self.is_lost() {
             return None;
         }
         if self
@@ -168,7 +168,7 @@ impl Replica {
     }
 
     fn has_all_of(&self, node: NodeId, peer: &Peer) -> bool {
-        let Some(readmission) = &self.readmission else {
+        let Some(readmission) = &self.membership.readmission else {
             return false;
         };
         let has = |shard| readmission.shards.get(shard).is_some_and(|it| it.has(node));
@@ -179,8 +179,7 @@ impl Replica {
     /// nothing is missing any more.
     pub(crate) fn readmit_some(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        if self.standing != Standing::Lost || !self.refilling().is_empty() || self.awaits_deletion()
-        {
+        if !self.is_lost() || !self.refilling().is_empty() || self.awaits_deletion() {
             return;
         }
         match self.obstacle(now) {
@@ -199,11 +198,14 @@ impl Replica {
     /// Whether the epochs of the readmission are chosen: once everything that was lost lies behind this node's clock.
     fn begin_readmission(&mut self, turn: &Turn<'_>) -> bool {
         let wall = Hlc::from_ms(turn.now.wall_ms);
-        let readmission = self.readmission.get_or_insert_with(|| Readmission {
-            lost_before: wall.plus_ms(CLOCK_AHEAD_MAX_MS + 1).max(self.clock.last()),
-            seen: 0,
-            shards: BTreeMap::new(),
-        });
+        let readmission = self
+            .membership
+            .readmission
+            .get_or_insert_with(|| Readmission {
+                lost_before: wall.plus_ms(CLOCK_AHEAD_MAX_MS + 1).max(self.clock.last()),
+                seen: 0,
+                shards: BTreeMap::new(),
+            });
         if readmission.shards.is_empty() {
             if self.clock.last().max(wall) <= readmission.lost_before {
                 return false;
@@ -224,7 +226,7 @@ impl Replica {
         let now = turn.now.monotonic;
         let mut asks = Vec::new();
         for (node, peer) in self.peers.iter().filter(|(_, peer)| peer.is_voting(now)) {
-            let Some(readmission) = &self.readmission else {
+            let Some(readmission) = &self.membership.readmission else {
                 return;
             };
             let open = peer.shared.iter().filter_map(|shard| {
@@ -242,7 +244,7 @@ impl Replica {
     }
 
     fn ask_handover(&mut self, turn: &mut Turn<'_>, node: NodeId, shard: ShardId, ballot: Ballot) {
-        let readmission = self.readmission.as_ref();
+        let readmission = self.membership.readmission.as_ref();
         let admission = readmission.and_then(|it| it.shards.get(&shard));
         let begins = admission.is_some_and(|it| it.from.is_empty());
         if begins && !self.drop_own_slots(turn, shard) {
@@ -260,6 +262,7 @@ impl Replica {
         });
         let logs = logs.collect();
         let admission = self
+            .membership
             .readmission
             .as_mut()
             .and_then(|it| it.shards.get_mut(&shard));
@@ -300,7 +303,7 @@ impl Replica {
         for key in keys {
             turn.delete(Family::Slot, key);
         }
-        self.unsettled.forget(shard);
+        self.strong.forget_accepted(shard);
         all
     }
 
@@ -327,6 +330,7 @@ impl Replica {
         }
         let whole = rest.map(|rest| self.take_handover_rest(turn, from, shard, rest));
         let admission = self
+            .membership
             .readmission
             .as_mut()
             .and_then(|it| it.shards.get_mut(&shard));
@@ -351,7 +355,7 @@ impl Replica {
         shard: ShardId,
         (epoch, after): (ShardEpoch, &Bytes),
     ) -> bool {
-        let Some(readmission) = &mut self.readmission else {
+        let Some(readmission) = &mut self.membership.readmission else {
             return false;
         };
         let lost_before = readmission.lost_before;
@@ -394,7 +398,7 @@ impl Replica {
         if ballot > mine.accepted {
             self.store_accepted(turn, &row, ballot, &value);
             if let Ok(Some(known)) = self.record(turn, &row) {
-                self.unsettled.settle(&row, known.chosen);
+                self.strong.note_chosen(&row, known.chosen);
             }
         }
         Ok(())
@@ -433,7 +437,7 @@ impl Replica {
         if let Some((set, acceptor)) = set.zip(rest.acceptor) {
             self.join_acceptor(turn, set, &acceptor);
         }
-        if let Some(readmission) = &mut self.readmission {
+        if let Some(readmission) = &mut self.membership.readmission {
             readmission.seen = readmission.seen.max(rest.seen);
             if let Some(admission) = readmission.shards.get_mut(&shard) {
                 admission.safe = admission.safe.max(rest.safe);
@@ -474,7 +478,7 @@ impl Replica {
             self.meet_damage(turn, damage);
             return;
         }
-        let Some(readmission) = self.readmission.take() else {
+        let Some(readmission) = self.membership.readmission.take() else {
             return;
         };
         if !self.rules.broken(Mutant::ReadmittedInOldEpoch) {
@@ -487,12 +491,12 @@ impl Replica {
         let epochs = readmission.shards.values().map(|it| it.epoch.n);
         let above = epochs.fold(readmission.seen, u64::max);
         self.store_sequence = self.store_sequence.max(above);
-        self.opened_sequence = self.store_sequence;
-        self.opened_sure = true;
-        self.refill = None;
-        self.recent.end_doubt();
+        self.membership.opened_sequence = self.store_sequence;
+        self.membership.opened_sure = true;
+        self.membership.refill = None;
+        self.eventual.recent_mut().end_doubt();
         self.renew_origin(turn);
-        self.standing = Standing::Voting;
+        self.membership.standing = Standing::Voting;
         self.store_all_seen(turn);
         self.store_readmitted(turn);
         turn.store(Family::Meta, layout::SURE.into(), &Sure::ALL);
@@ -511,9 +515,9 @@ impl Replica {
         let logs = self.shards.values().flat_map(|held| held.logs.keys());
         let own = logs.filter(|origin| origin.node == self.me.node);
         let found: BTreeSet<Origin> = own.copied().collect();
-        let known = std::mem::take(&mut self.origins);
-        self.origins = found.into_iter().filter(|it| !known.contains(it)).collect();
-        self.origins.extend(known);
+        let known = std::mem::take(&mut self.membership.origins);
+        self.membership.origins = found.into_iter().filter(|it| !known.contains(it)).collect();
+        self.membership.origins.extend(known);
         self.store_origins(turn);
     }
 
@@ -544,7 +548,7 @@ impl Replica {
                 logs.extend(readmission.told_of(*shard));
             }
             let ends: Ends = longest(logs);
-            let next = self.rosters.known(set).after_loss(me, ends, gap);
+            let next = self.membership.rosters.known(set).after_loss(me, ends, gap);
             self.learn_roster(turn, &Arc::new(next));
         }
     }
@@ -568,7 +572,7 @@ impl Replica {
     pub(crate) fn on_readmit(&mut self, turn: &mut Turn<'_>, from: NodeId, ask: Readmit) {
         let shard = ask.shard;
         let shares = |held: &crate::replica::shard::Shard| held.holders().contains(from);
-        if self.standing != Standing::Voting || !self.shards.get(&shard).is_some_and(shares) {
+        if !self.votes() || !self.shards.get(&shard).is_some_and(shares) {
             return;
         }
         self.outdate_earlier_stores(turn, from, ask.epoch.n);
@@ -618,7 +622,7 @@ impl Replica {
             tails,
             safe: self.safe_time(ask.shard, to),
             seen: peer.map_or(0, |peer| peer.seen_before.max(peer.seen_sequence)),
-            roster: set.as_ref().map(|it| self.rosters.known(it)),
+            roster: set.as_ref().map(|it| self.membership.rosters.known(it)),
             acceptor: set.and_then(|it| self.promise_next_roster(turn, it, ask.ballot)),
             floor: self.floor_of(ask.shard),
             retired: self.retired_in(ask.shard),

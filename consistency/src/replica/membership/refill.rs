@@ -19,13 +19,14 @@ impl Replica {
     /// From now on every shard has to be fetched before it is shown; once in a start.
     pub(crate) fn begin_refill(&mut self) {
         let shards = self.shards.keys();
-        self.refill
+        self.membership
+            .refill
             .get_or_insert_with(|| shards.map(|shard| (*shard, BTreeSet::new())).collect());
     }
 
     /// These shards are new here, and have to be fetched too if data was lost; whether it was.
     pub(crate) fn refill_also(&mut self, shards: &[ShardId]) -> bool {
-        let Some(refill) = &mut self.refill else {
+        let Some(refill) = &mut self.membership.refill else {
             return false;
         };
         if !self.rules.broken(Mutant::NewShardsNotRefilled) {
@@ -37,7 +38,7 @@ impl Replica {
     /// What has to be fetched before it is shown: empty when nothing was lost.
     pub(crate) fn refilling(&self) -> &Refill {
         static NOTHING: Refill = Refill::new();
-        self.refill.as_ref().unwrap_or(&NOTHING)
+        self.membership.refill.as_ref().unwrap_or(&NOTHING)
     }
 
     /// Shows the shards that were fetched, and asks for others, as many as may be under way.
@@ -63,7 +64,12 @@ impl Replica {
             let best = open.map(|(_, peer, node)| (!peer.votes, peer.round_trip(), node));
             asks.extend(best.min().map(|(_, _, node)| (node, *shard)));
         }
-        if let Some(refill) = self.refill.as_mut().filter(|refill| !refill.is_empty()) {
+        if let Some(refill) = self
+            .membership
+            .refill
+            .as_mut()
+            .filter(|refill| !refill.is_empty())
+        {
             refill.retain(|shard, _| !done.contains(shard));
             if refill.is_empty() {
                 turn.note(Note::Refilled);
@@ -77,6 +83,7 @@ impl Replica {
     /// A peer sent all it holds of a shard.
     pub(crate) fn refilled(&mut self, turn: &mut Turn<'_>, from: NodeId, shard: ShardId) {
         let fetched = self
+            .membership
             .refill
             .as_mut()
             .and_then(|refill| refill.get_mut(&shard));

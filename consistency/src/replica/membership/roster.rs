@@ -66,7 +66,10 @@ impl Replica {
     pub(crate) fn begin_looking(&mut self, turn: &Turn<'_>) {
         if self.keeps_any_roster() {
             let now = turn.now.monotonic;
-            (self.rosters.looked_at, self.rosters.awake_since) = (now, now);
+            (
+                self.membership.rosters.looked_at,
+                self.membership.rosters.awake_since,
+            ) = (now, now);
             self.set_timer(now + Duration::from_millis(ROSTER_LOOK_MS), Timer::Roster);
         }
     }
@@ -75,15 +78,15 @@ impl Replica {
     pub(crate) fn look_after_rosters(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         let step = Duration::from_millis(ROSTER_LOOK_MS);
-        if now > self.rosters.looked_at + step * 4 {
+        if now > self.membership.rosters.looked_at + step * 4 {
             // This node stood still itself: that it heard nobody tells nothing.
-            self.rosters.awake_since = now;
+            self.membership.rosters.awake_since = now;
         }
-        self.rosters.looked_at = now;
+        self.membership.rosters.looked_at = now;
         self.set_timer(now + step, Timer::Roster);
         // Who did not know this node's roster yet took nothing.
         self.push_again(turn);
-        if self.standing == Standing::Lost {
+        if self.is_lost() {
             self.give_up_rest(turn);
             return;
         }
@@ -104,12 +107,18 @@ impl Replica {
     /// The sets of several replicas that this node is in.
     fn own_sets(&self) -> Vec<ReplicaSet> {
         let mine = |set: &&ReplicaSet| set.nodes.len() > 1 && set.has(self.me.node);
-        self.rosters.kept.keys().filter(mine).cloned().collect()
+        self.membership
+            .rosters
+            .kept
+            .keys()
+            .filter(mine)
+            .cloned()
+            .collect()
     }
 
     /// What this node is to propose of the next roster now.
     fn due(&self, now: Duration, set: &ReplicaSet) -> Option<Want> {
-        let kept = self.rosters.kept.get(set)?;
+        let kept = self.membership.rosters.kept.get(set)?;
         let attempt = Duration::from_millis(ROSTER_ATTEMPT_MS);
         let busy = kept
             .proposal
@@ -136,8 +145,8 @@ impl Replica {
         let closed = kept.known.term(me).is_none_or(refused);
         if kept.refused || closed && !self.rules.broken(Mutant::OpensUnannounced) {
             // Before its peers have answered it would put what it had not finished into a fresh log.
-            let is_in_doubt = matches!(self.standing, Standing::Asking { .. })
-                && now < self.held_back.until
+            let is_in_doubt = matches!(self.membership.standing, Standing::Asking { .. })
+                && now < self.membership.held_back.until
                 && !self.rules.broken(Mutant::LetInInDoubt);
             return (!is_in_doubt).then_some(Want::Begin);
         }
@@ -154,7 +163,7 @@ impl Replica {
     pub(crate) fn is_gone(&self, now: Duration, node: NodeId) -> bool {
         // Nothing was heard of anybody before this node ran.
         let awake = Duration::from_millis(crate::limits::REPLICA_SILENT_MS);
-        let long_awake = now >= self.rosters.awake_since + awake;
+        let long_awake = now >= self.membership.rosters.awake_since + awake;
         let gone = |peer: &crate::replica::peer::Peer| peer.lost || long_awake && peer.is_gone(now);
         self.peers.get(&node).is_some_and(gone)
     }
@@ -167,7 +176,7 @@ impl Replica {
     fn propose_roster(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet, want: Want) {
         let ballot = self.fresh_ballot(turn);
         let me = self.me.node;
-        let Some(kept) = self.rosters.kept.get_mut(set) else {
+        let Some(kept) = self.membership.rosters.kept.get_mut(set) else {
             return;
         };
         kept.proposal = Some(Proposal {
@@ -188,7 +197,7 @@ impl Replica {
 
     fn ask_promise(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet, to: NodeId) {
         let me = self.me.node;
-        let Some(kept) = self.rosters.kept.get(set) else {
+        let Some(kept) = self.membership.rosters.kept.get(set) else {
             return;
         };
         let Some(proposal) = &kept.proposal else {
@@ -261,7 +270,7 @@ impl Replica {
             Decree::Fenced { shard, term } => {
                 let own = self.own_term(shard);
                 let set = self.own_set(shard).filter(|_| own <= term).cloned();
-                if let Some(kept) = set.and_then(|it| self.rosters.kept.get_mut(&it)) {
+                if let Some(kept) = set.and_then(|it| self.membership.rosters.kept.get_mut(&it)) {
                     kept.refused = true;
                 }
             }
@@ -271,7 +280,7 @@ impl Replica {
     /// The proposal that an answer names.
     fn proposing(&mut self, ballot: Ballot) -> Option<(ReplicaSet, &mut Neighbours)> {
         let named = |kept: &Neighbours| kept.proposal.as_ref().is_some_and(|p| p.ballot == ballot);
-        let mut kept = self.rosters.kept.iter_mut();
+        let mut kept = self.membership.rosters.kept.iter_mut();
         let (set, kept) = kept.find(|(_, kept)| named(kept))?;
         Some((set.clone(), kept))
     }
@@ -295,10 +304,10 @@ impl Replica {
         closing: &[NodeId],
     ) {
         let set = asked.set();
-        if self.standing != Standing::Voting || !self.decides_in(&set) {
+        if !self.votes() || !self.decides_in(&set) {
             return;
         }
-        let Some(kept) = self.rosters.kept.get_mut(&set) else {
+        let Some(kept) = self.membership.rosters.kept.get_mut(&set) else {
             return;
         };
         let known = kept.known.clone();
@@ -330,13 +339,13 @@ impl Replica {
         set: ReplicaSet,
         ballot: Ballot,
     ) -> Option<Acceptor> {
-        let kept = self.rosters.kept.get_mut(&set)?;
+        let kept = self.membership.rosters.kept.get_mut(&set)?;
         if kept.acceptor.promised < ballot {
             kept.acceptor.promised = ballot;
             kept.proposal = kept.proposal.take().filter(|it| it.ballot > ballot);
             self.store_acceptor(turn, &set);
         }
-        Some(self.rosters.kept.get(&set)?.acceptor.clone())
+        Some(self.membership.rosters.kept.get(&set)?.acceptor.clone())
     }
 
     /// This node's earlier logs are to end, with the other replicas of this region: it refuses their entries itself, durably, until
@@ -344,7 +353,7 @@ impl Replica {
     pub(crate) fn refuse_oneself(&mut self, turn: &mut Turn<'_>) {
         let me = self.me.node;
         for set in self.own_sets() {
-            if let Some(kept) = self.rosters.kept.get_mut(&set) {
+            if let Some(kept) = self.membership.rosters.kept.get_mut(&set) {
                 let fence = kept.acceptor.fences.entry(me).or_default();
                 *fence = (*fence).max(kept.known.version());
                 self.store_acceptor(turn, &set);
@@ -354,7 +363,7 @@ impl Replica {
 
     /// Takes over what another replica of this region promised, accepted and refuses.
     pub(crate) fn join_acceptor(&mut self, turn: &mut Turn<'_>, set: ReplicaSet, other: &Acceptor) {
-        if let Some(kept) = self.rosters.kept.get_mut(&set) {
+        if let Some(kept) = self.membership.rosters.kept.get_mut(&set) {
             let before = kept.acceptor.clone();
             kept.acceptor.join(other);
             let known = kept.known.clone();
@@ -435,7 +444,7 @@ impl Replica {
 
     /// A majority promised: goes on with what was accepted already, else with what is wanted.
     fn choose_roster(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet) {
-        let Some(kept) = self.rosters.kept.get(set) else {
+        let Some(kept) = self.membership.rosters.kept.get(set) else {
             return;
         };
         let Some(proposal) = &kept.proposal else {
@@ -449,7 +458,7 @@ impl Replica {
             Some((_, roster)) => Some(roster.clone()),
             None => self.wanted(set, &kept.known, proposal).map(Arc::new),
         };
-        if let Some(kept) = self.rosters.kept.get_mut(set) {
+        if let Some(kept) = self.membership.rosters.kept.get_mut(set) {
             match (&mut kept.proposal, roster) {
                 (Some(proposal), Some(roster)) => proposal.roster = Some(roster),
                 (proposal, _) => *proposal = None,
@@ -504,7 +513,7 @@ impl Replica {
 
     /// Asks everybody to accept the proposed roster, once the entries up to its ends are here.
     fn ask_accept(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet) {
-        let Some(kept) = self.rosters.kept.get(set) else {
+        let Some(kept) = self.membership.rosters.kept.get(set) else {
             return;
         };
         let Some(proposal) = kept.proposal.as_ref().filter(|p| !p.asked) else {
@@ -525,7 +534,7 @@ impl Replica {
             }
             return;
         }
-        if let Some(kept) = self.rosters.kept.get_mut(set)
+        if let Some(kept) = self.membership.rosters.kept.get_mut(set)
             && let Some(proposal) = &mut kept.proposal
         {
             proposal.asked = true;
@@ -539,10 +548,10 @@ impl Replica {
 
     fn on_roster_accept(&mut self, turn: &mut Turn<'_>, asked: Waits) {
         let set = asked.roster.set();
-        if self.standing != Standing::Voting || !self.decides_in(&set) {
+        if !self.votes() || !self.decides_in(&set) {
             return;
         }
-        let Some(kept) = self.rosters.kept.get(&set) else {
+        let Some(kept) = self.membership.rosters.kept.get(&set) else {
             return;
         };
         let known = kept.known.clone();
@@ -557,7 +566,7 @@ impl Replica {
             self.send(turn, asked.from, Message::Roster(Decree::Lacks { held }));
         }
         let accepted_at = (turn.now.monotonic, self.clock.last());
-        let Some(kept) = self.rosters.kept.get_mut(&set) else {
+        let Some(kept) = self.membership.rosters.kept.get_mut(&set) else {
             return;
         };
         if !whole {
@@ -678,7 +687,7 @@ impl Replica {
             .filter_map(|it| self.own_set(it).cloned());
         for set in sets.collect::<BTreeSet<_>>() {
             self.ask_accept(turn, &set);
-            let kept = self.rosters.kept.get_mut(&set);
+            let kept = self.membership.rosters.kept.get_mut(&set);
             if let Some(waits) = kept.and_then(|kept| kept.waits.take()) {
                 self.on_roster_accept(turn, waits);
             }

@@ -18,10 +18,10 @@ use crate::roster::{Decree, ReplicaSet};
 use crate::rules::Mutant;
 use crate::version::Origin;
 
+use crate::replica::Replica;
 use crate::replica::membership::fence::Neighbours;
 use crate::replica::shard::Shard;
 use crate::replica::turn::Turn;
-use crate::replica::{Replica, Standing};
 
 /// Own logs that are written no more, by shard.
 pub(crate) type LeftLogs = Vec<(ShardId, Vec<Origin>)>;
@@ -62,9 +62,14 @@ impl Replica {
         };
         let mut sets: BTreeMap<_, _> = self.tally.examples().filter_map(unsealed).collect();
         if !sets.is_empty() && turn.now.monotonic < self.drained_by() {
-            let reads = self.reads.values().map(|read| read.row());
-            let begun = self.coordinators.keys().chain(reads).map(Row::shard);
-            let begun = begun.chain(self.uncommitted.logs().into_iter().map(|(shard, _)| shard));
+            let begun = self.strong.rows().map(Row::shard);
+            let begun = begun.chain(
+                self.logs
+                    .uncommitted()
+                    .logs()
+                    .into_iter()
+                    .map(|(shard, _)| shard),
+            );
             let begun = begun.collect::<BTreeSet<_>>().into_iter();
             for (set, _) in begun
                 .filter(|it| self.is_about_to_write_last(*it))
@@ -86,7 +91,7 @@ impl Replica {
 
     fn seal_alone(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet) {
         let ends = self.open_logs(set, &set.nodes);
-        let seal = self.rosters.known(set).sealed(&ends);
+        let seal = self.membership.rosters.known(set).sealed(&ends);
         // What was said before did not name the seal: nobody may go on from there.
         self.peers.values_mut().for_each(|it| it.skip_push());
         self.learn_roster(turn, &Arc::new(seal));
@@ -97,7 +102,7 @@ impl Replica {
     pub(crate) fn on_drained(&mut self, turn: &mut Turn<'_>, from: NodeId, shard: ShardId) {
         let held = self.shards.get(&shard).filter(|_| self.is_seal_due(shard));
         let set = held.and_then(|it| it.unsealed_near(self.me.node));
-        if let Some(kept) = set.and_then(|it| self.rosters.kept.get_mut(it)) {
+        if let Some(kept) = set.and_then(|it| self.membership.rosters.kept.get_mut(it)) {
             kept.drained.entry(from).or_insert(turn.now.monotonic);
             self.propose_rosters(turn);
         }
@@ -116,7 +121,7 @@ impl Replica {
     }
 
     fn drained_by(&self) -> Duration {
-        self.rosters.stage_since + Duration::from_millis(DRAIN_WITHIN_MS)
+        self.membership.rosters.stage_since + Duration::from_millis(DRAIN_WITHIN_MS)
     }
 }
 
@@ -147,7 +152,9 @@ impl Replica {
         };
         let left: LeftLogs = shards.iter().map(own).collect();
         let is_left = |last| left.iter().any(|(_, origins)| origins.contains(last));
-        if self.origins.last().is_some_and(is_left) && !self.rules.broken(Mutant::SealedLogGoesOn) {
+        if self.membership.origins.last().is_some_and(is_left)
+            && !self.rules.broken(Mutant::SealedLogGoesOn)
+        {
             self.renew_origin(turn);
         }
         left
@@ -157,7 +164,7 @@ impl Replica {
     pub(crate) fn begin_generation(&mut self, turn: &mut Turn<'_>, left: &LeftLogs, is_void: bool) {
         let mut rest = Vec::new();
         for (shard, origins) in left {
-            let goes_on = is_void && self.standing != Standing::Lost && !self.logs_nothing(*shard);
+            let goes_on = is_void && !self.is_lost() && !self.logs_nothing(*shard);
             for origin in origins {
                 match goes_on {
                     true => rest.extend(self.take_rest(turn, *shard, *origin)),
@@ -190,7 +197,7 @@ impl Replica {
         turn: &mut Turn<'_>,
         before: &BTreeMap<ShardId, Generation>,
     ) {
-        self.rosters.stage_since = turn.now.monotonic;
+        self.membership.rosters.stage_since = turn.now.monotonic;
         self.forget_sealed_sets(turn);
         let now = self.generations();
         for waited in [true, false] {
@@ -229,9 +236,9 @@ impl Replica {
             generations.is_some_and(|it| !it.contains(&set.generation))
                 && kept.known.gaps().is_empty()
         };
-        let over = self.rosters.kept.iter().filter(is_over);
+        let over = self.membership.rosters.kept.iter().filter(is_over);
         for set in over.map(|(set, _)| set.clone()).collect::<Vec<_>>() {
-            self.rosters.kept.remove(&set);
+            self.membership.rosters.kept.remove(&set);
             for key in [layout::roster, layout::fence] {
                 turn.delete(Family::Meta, key(&set.nodes, set.generation));
             }

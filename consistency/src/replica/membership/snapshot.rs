@@ -32,12 +32,12 @@ use crate::record::Record;
 use crate::rules::Mutant;
 use crate::version::{Origin, Seq};
 
+use crate::replica::Replica;
 use crate::replica::membership::start::read_named;
 use crate::replica::peer::Purpose;
 use crate::replica::shard::{LogState, Shard};
 use crate::replica::turn::Turn;
 use crate::replica::upkeep::deleted::ends;
-use crate::replica::{Replica, Standing};
 
 /// How far a snapshot of a shard came.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -300,7 +300,7 @@ impl Replica {
     /// Entries came. If they brought all that a snapshot under way was to bring, the rest of it is not needed.
     pub(crate) fn end_needless_snapshot(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         // A node that lost data or is new also has to learn what the sender has retired, which no entry tells: else it never votes.
-        let awaits_pages = (self.standing == Standing::Lost || self.is_learner(shard))
+        let awaits_pages = (self.is_lost() || self.is_learner(shard))
             && !self.rules.broken(Mutant::RetiredNotAwaited)
             && self.page_wanted(turn, shard, self.me.node).is_none();
         let needless = self.shards.get(&shard).is_some_and(|held| {
@@ -353,7 +353,7 @@ impl Replica {
             }
             _ => theirs,
         };
-        self.unsettled.settle(row, chosen);
+        self.strong.note_chosen(row, chosen);
         if let Some(since) = ends(&joined) {
             self.note_deleted(row.shard(), since);
         }

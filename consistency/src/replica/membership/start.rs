@@ -337,20 +337,21 @@ pub(crate) fn read_named<T: Encode>(
 impl Replica {
     /// The first event of a start.
     pub(crate) fn on_started(&mut self, turn: &mut Turn<'_>) {
-        self.recent.begin_start(turn.now);
-        if self.standing == Standing::Lost {
+        self.eventual.recent_mut().begin_start(turn.now);
+        if self.is_lost() {
             turn.note(Note::DataLost);
             turn.store(Family::Meta, layout::LOST.into(), &1u64);
-            self.deciding.forget_votes(turn);
+            self.membership.deciding.forget_votes(turn);
             self.forget_stage(turn);
             self.begin_refill();
         }
-        if matches!(self.standing, Standing::Asking { .. }) {
-            self.held_back.until = turn.now.monotonic + Duration::from_millis(START_ANSWERED_MS);
-            self.set_timer(self.held_back.until, Timer::Answered);
+        if matches!(self.membership.standing, Standing::Asking { .. }) {
+            self.membership.held_back.until =
+                turn.now.monotonic + Duration::from_millis(START_ANSWERED_MS);
+            self.set_timer(self.membership.held_back.until, Timer::Answered);
             let sure = Sure {
                 sequence: self.sure_sequence(),
-                newest: self.opened_newest,
+                newest: self.membership.opened_newest,
             };
             turn.store(Family::Meta, layout::SURE.to_vec().into(), &sure);
         }
@@ -367,13 +368,13 @@ impl Replica {
     /// The store sequence up to which peers have to remember this store. The first write makes a store one
     /// that is not empty, which they have to remember in any case.
     fn sure_sequence(&self) -> u64 {
-        self.opened_sequence.max(1)
+        self.membership.opened_sequence.max(1)
     }
 
     /// The store sequence that a message carries: what was written before peers answered is none of theirs.
     pub(crate) fn told_sequence(&self, turn: &Turn<'_>) -> u64 {
         let now = self.store_sequence + u64::from(turn.has_written());
-        match self.standing {
+        match self.membership.standing {
             Standing::Asking { .. } => now.min(self.sure_sequence()),
             Standing::Voting | Standing::Lost => now,
         }
@@ -381,10 +382,11 @@ impl Replica {
 
     /// The origin new entries go to; a fresh one while it is not sure where the old one ends.
     pub(crate) fn open_origin(&mut self, turn: &mut Turn<'_>) -> Origin {
-        let voting = self.standing == Standing::Voting;
-        let sure = self.fresh_origin || (voting && !self.rules.broken(Mutant::LogEachStart));
+        let voting = self.votes();
+        let sure =
+            self.membership.fresh_origin || (voting && !self.rules.broken(Mutant::LogEachStart));
         let resumed = sure || self.rules.broken(Mutant::LogResumedInDoubt);
-        if let Some(origin) = self.origins.last().filter(|_| resumed) {
+        if let Some(origin) = self.membership.origins.last().filter(|_| resumed) {
             return *origin;
         }
         self.renew_origin(turn)
@@ -393,7 +395,7 @@ impl Replica {
     /// Takes an origin for new entries that no log has yet.
     pub(crate) fn renew_origin(&mut self, turn: &mut Turn<'_>) -> Origin {
         // A store without origins may have had one: it may be older than its first entry.
-        let first = self.origins.is_empty() && self.standing == Standing::Voting;
+        let first = self.membership.origins.is_empty() && self.votes();
         let incarnation = match first {
             true => self.me.incarnation,
             false => {
@@ -405,15 +407,15 @@ impl Replica {
             node: self.me.node,
             incarnation,
         };
-        self.origins.push(origin);
-        self.fresh_origin = true;
+        self.membership.origins.push(origin);
+        self.membership.fresh_origin = true;
         self.store_origins(turn);
         origin
     }
 
     /// Writes down the own origins.
     pub(crate) fn store_origins(&self, turn: &mut Turn<'_>) {
-        let stored = Origins(self.origins.clone());
+        let stored = Origins(self.membership.origins.clone());
         turn.store(Family::Meta, layout::ORIGINS.into(), &stored);
     }
 
@@ -450,7 +452,7 @@ impl Replica {
             return;
         };
         let (seen, seen_start) = (peer.seen_before, peer.start);
-        let lost = self.standing == Standing::Lost;
+        let lost = self.is_lost();
         self.send(
             turn,
             from,
@@ -505,7 +507,7 @@ impl Replica {
         if self.rules.broken(Mutant::IncarnationReused) {
             return;
         }
-        if seen > self.opened_sequence || seen_start > self.me.start {
+        if seen > self.membership.opened_sequence || seen_start > self.me.start {
             self.lose_vote(turn);
             self.begin_refill();
             if seen_start > self.me.start {
@@ -520,7 +522,7 @@ impl Replica {
         }
         // An answer to an earlier start does not know what that start voted since. An answer to this one
         // names it: the question brought its number along.
-        if let Standing::Asking { answered } = &mut self.standing
+        if let Standing::Asking { answered } = &mut self.membership.standing
             && seen_start == self.me.start
         {
             if !lost || self.rules.broken(Mutant::LostPeerVouches) {
@@ -536,28 +538,28 @@ impl Replica {
     /// Until when a request waits, if it does: one that may log something for what peers saw of earlier starts, a write also for
     /// its time.
     pub(crate) fn held_until(&self, now: Duration, request: &Request) -> Option<Duration> {
-        let in_doubt = matches!(self.standing, Standing::Asking { .. })
-            && !self.fresh_origin
+        let in_doubt = matches!(self.membership.standing, Standing::Asking { .. })
+            && !self.membership.fresh_origin
             && !self.rules.broken(Mutant::LogResumedInDoubt);
         let logs = match request.level {
             Level::Strong => self.quorum_reachable(now, shard_of(&request.command)),
             Level::Eventual | Level::Session => !request.command.is_read(),
         };
-        let answered = in_doubt && now < self.held_back.until && logs;
+        let answered = in_doubt && now < self.membership.held_back.until && logs;
         let early = self.early_until(now);
         let early = early.filter(|_| !request.command.is_read());
-        early.max(answered.then_some(self.held_back.until))
+        early.max(answered.then_some(self.membership.held_back.until))
     }
 
     pub(crate) fn serve_held_back(&mut self, turn: &mut Turn<'_>) {
-        for id in std::mem::take(&mut self.held_back.jobs) {
+        for id in std::mem::take(&mut self.membership.held_back.jobs) {
             self.serve(turn, id);
         }
     }
 
     /// Votes from now on, if a quorum of every shard answered, or all that is left of one.
     pub(crate) fn settle_standing(&mut self, turn: &mut Turn<'_>) {
-        let Standing::Asking { answered } = &self.standing else {
+        let Standing::Asking { answered } = &self.membership.standing else {
             return;
         };
         let me = self.me.node;
@@ -568,7 +570,7 @@ impl Replica {
                 .all_voters()
                 .filter(|it| it.regions().len() > voters.regions().len());
             // An empty store has nothing to be vouched for: then all that the shard held is gone, unless the shard is only on its way here.
-            (self.opened_sequence > 1 || !voters.contains(me))
+            (self.membership.opened_sequence > 1 || !voters.contains(me))
                 && voters.nodes().all(has_told)
                 && wider.any(|it| it.reached(sure))
                 && !self.rules.broken(Mutant::LostPeerAwaited)
@@ -579,13 +581,13 @@ impl Replica {
         {
             return;
         }
-        if !self.opened_sure {
+        if !self.membership.opened_sure {
             // Had the start before lost the end of its log, peers could not tell.
             self.open_origin(turn);
         }
         // It may have taken entries out of a continued log, and peers believe that only of who votes.
         self.state_all_again();
-        self.standing = Standing::Voting;
+        self.membership.standing = Standing::Voting;
         self.set_timer(turn.now.monotonic, Timer::Answered);
         turn.store(Family::Meta, layout::SURE.to_vec().into(), &Sure::ALL);
         turn.note(Note::VotesAgain);
@@ -608,14 +610,14 @@ impl Replica {
 
     /// This node lost data, or can not be sure that it did not: it votes no more.
     pub(crate) fn lose_vote(&mut self, turn: &mut Turn<'_>) {
-        if self.standing == Standing::Lost {
+        if self.is_lost() {
             return;
         }
-        self.standing = Standing::Lost;
+        self.membership.standing = Standing::Lost;
         self.set_timer(turn.now.monotonic, Timer::Answered);
         turn.note(Note::DataLost);
         turn.store(Family::Meta, layout::LOST.into(), &1u64);
-        self.deciding.forget_votes(turn);
+        self.membership.deciding.forget_votes(turn);
         self.forget_stage(turn);
         self.refuse_unreachable(turn);
     }

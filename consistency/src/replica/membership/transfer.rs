@@ -26,9 +26,9 @@ use crate::limits::{
 use crate::message::{Fetch, Message, Page, Transfer, Voted, Votes};
 use crate::port::{Damaged, Family};
 use crate::register::acceptor::Accepted;
+use crate::replica::Replica;
 use crate::replica::membership::snapshot::read_page;
 use crate::replica::turn::{Turn, damaged};
-use crate::replica::{Replica, Standing};
 use crate::rules::Mutant;
 use crate::version::{Ballot, Origin, Seq};
 
@@ -111,16 +111,16 @@ impl Replica {
     /// Goes on with the transfers, as many as may be under way.
     pub(crate) fn transfer_some(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        let asking = self.transfers.asking.iter();
+        let asking = self.membership.transfers.asking.iter();
         let asking: Vec<_> = asking
             .map(|(shard, (_, it))| (*shard, it.peer, it.again_at))
             .collect();
         for (shard, peer, again_at) in asking {
             if self.has_what_was_told(shard) {
-                self.transfers.pause(shard, true);
+                self.membership.transfers.pause(shard, true);
                 self.ask_next_holder(turn, shard);
             } else if now >= again_at {
-                self.transfers.pause(shard, false);
+                self.membership.transfers.pause(shard, false);
             } else {
                 self.pull_what_was_told(turn, shard, peer);
             }
@@ -130,12 +130,18 @@ impl Replica {
     }
 
     fn begin_transfers(&mut self, turn: &mut Turn<'_>) {
-        let room = TRANSFER_SHARDS_MAX.saturating_sub(self.transfers.asking.len());
+        let room = TRANSFER_SHARDS_MAX.saturating_sub(self.membership.transfers.asking.len());
         let answers = |(shard, left): &(&ShardId, &Left)| {
             self.next_holder(turn.now.monotonic, **shard, left)
                 .is_some()
         };
-        let due = self.transfers.waiting.iter().filter(answers).take(room);
+        let due = self
+            .membership
+            .transfers
+            .waiting
+            .iter()
+            .filter(answers)
+            .take(room);
         for shard in due.map(|(shard, _)| *shard).collect::<Vec<_>>() {
             self.ask_next_holder(turn, shard);
         }
@@ -152,10 +158,10 @@ impl Replica {
     }
 
     fn ask_next_holder(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
-        let left = self.transfers.waiting.get(&shard);
+        let left = self.membership.transfers.waiting.get(&shard);
         let peer = left.and_then(|it| self.next_holder(turn.now.monotonic, shard, it));
         if let Some(peer) = peer
-            && let Some(left) = self.transfers.waiting.remove(&shard)
+            && let Some(left) = self.membership.transfers.waiting.remove(&shard)
         {
             self.fetch(turn, (shard, left), peer, Votes::Ballots);
         }
@@ -182,13 +188,16 @@ impl Replica {
             again_at: turn.now.monotonic + Duration::from_millis(TRANSFER_AGAIN_MS),
             holds: None,
         };
-        self.transfers.asking.insert(shard, (left, asked));
+        self.membership
+            .transfers
+            .asking
+            .insert(shard, (left, asked));
         self.send(turn, peer, Message::Transfer(Transfer::Fetch(fetch)));
     }
 
     /// A holder answers. Values are asked for only where some are missing.
     fn on_page(&mut self, turn: &mut Turn<'_>, from: NodeId, page: Page) {
-        let (shard, asking) = (page.shard, &mut self.transfers.asking);
+        let (shard, asking) = (page.shard, &mut self.membership.transfers.asking);
         let is_next = |it: &Asked| (it.peer, it.round) == (from, page.round) && it.holds.is_none();
         let is_next = asking.get(&shard).is_some_and(|(_, asked)| is_next(asked));
         let Some((mut left, asked)) = is_next.then(|| asking.remove(&shard)).flatten() else {
@@ -198,7 +207,7 @@ impl Replica {
         let taken = match self.take_votes(turn, &page.votes) {
             Ok(taken) => taken,
             Err(damage) => {
-                self.transfers.waiting.insert(shard, left);
+                self.membership.transfers.waiting.insert(shard, left);
                 self.meet_damage(turn, damage);
                 return;
             }
@@ -222,11 +231,12 @@ impl Replica {
             self.keep_forgotten(turn, shard, forgotten);
         }
         let holds = Some((page.logs, page.retired));
-        self.transfers
+        self.membership
+            .transfers
             .asking
             .insert(shard, (left, Asked { holds, ..asked }));
         if self.has_what_was_told(shard) {
-            self.transfers.pause(shard, true);
+            self.membership.transfers.pause(shard, true);
             self.ask_next_holder(turn, shard);
             self.begin_transfers(turn);
         } else {
@@ -249,7 +259,7 @@ impl Replica {
             if *ballot < slot.promised && !self.rules.broken(Mutant::PromisedRowsLeftOut) {
                 let patience = Duration::from_millis(TRANSFER_PROPOSE_AFTER_MS);
                 let due = turn.now.monotonic + patience + self.random.jitter(patience);
-                let proposed = self.transfers.proposed.entry(row.clone());
+                let proposed = self.membership.transfers.proposed.entry(row.clone());
                 let (wanted, _) = proposed.or_insert((*ballot, due));
                 *wanted = (*wanted).max(*ballot);
             } else if *ballot >= slot.promised {
@@ -258,7 +268,7 @@ impl Replica {
                 };
                 self.store_accepted(turn, row, *ballot, value);
                 if let Ok(Some(known)) = self.record(turn, row) {
-                    self.unsettled.settle(row, known.chosen);
+                    self.strong.note_chosen(row, known.chosen);
                 }
                 taken += 1;
             }
@@ -268,16 +278,21 @@ impl Replica {
 
     /// Proposes rows whose votes could not be taken over, until this node has accepted something newer.
     fn propose_untaken(&mut self, turn: &mut Turn<'_>) {
-        let rows = self.transfers.proposed.iter().take(TRANSFER_PROPOSED_MAX);
+        let rows = self
+            .membership
+            .transfers
+            .proposed
+            .iter()
+            .take(TRANSFER_PROPOSED_MAX);
         let rows: Vec<_> = rows.map(|(row, it)| (row.clone(), *it)).collect();
         for (row, (ballot, due)) in rows {
             if self
                 .load_slot(turn, &row)
                 .is_ok_and(|it| it.accepted >= ballot)
             {
-                self.transfers.proposed.remove(&row);
+                self.membership.transfers.proposed.remove(&row);
             } else if turn.now.monotonic >= due
-                && !self.coordinators.contains_key(&row)
+                && !self.strong.coordinates(&row)
                 && self.quorum_reachable(turn.now.monotonic, row.shard())
             {
                 self.propose_row(turn, row);
@@ -288,6 +303,7 @@ impl Replica {
     /// Whether all is applied here that the last page of a holder has named.
     fn has_what_was_told(&self, shard: ShardId) -> bool {
         let holds = self
+            .membership
             .transfers
             .asking
             .get(&shard)
@@ -301,7 +317,7 @@ impl Replica {
     }
 
     fn pull_what_was_told(&mut self, turn: &mut Turn<'_>, shard: ShardId, from: NodeId) {
-        let asked = self.transfers.asking.get(&shard);
+        let asked = self.membership.transfers.asking.get(&shard);
         if asked.is_some_and(|(_, it)| it.holds.is_some())
             && let Some(peer) = self.peers.get_mut(&from)
         {
@@ -316,8 +332,7 @@ impl Replica {
     /// A replica of a moving shard says something.
     pub(crate) fn on_transfer(&mut self, turn: &mut Turn<'_>, from: NodeId, word: Transfer) {
         let held = self.shards.get(&word.shard());
-        if self.standing != Standing::Voting || !held.is_some_and(|it| it.holders().contains(from))
-        {
+        if !self.votes() || !held.is_some_and(|it| it.holders().contains(from)) {
             return;
         }
         match word {
@@ -336,8 +351,7 @@ impl Replica {
         let Some(held) = self.shards.get(&shard) else {
             return false;
         };
-        let reads = self.reads.values().map(|read| read.row());
-        let mut rows = self.coordinators.keys().chain(reads);
+        let mut rows = self.strong.rows();
         held.placement.stage() == Some(Stage::Moved)
             && !self.serves(shard)
             && (!held.uncommitted.is_empty() || rows.any(|row| row.shard() == shard))

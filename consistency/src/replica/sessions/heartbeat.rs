@@ -56,11 +56,12 @@ impl Replica {
     /// Takes up what an earlier start knew; not where the store may have lost what that rests on.
     pub(crate) fn restore_safe_times(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
         let stored = reader.get(Family::Meta, layout::SAFE)?;
-        let Some(stored) = stored.filter(|_| self.standing != Standing::Lost) else {
+        let Some(stored) = stored.filter(|_| !self.is_lost()) else {
             return Ok(());
         };
-        self.safe_times = SafeTimes::from_record(&stored).map_err(|e| damaged(Family::Meta, &e))?;
-        for (node, hlc) in &self.safe_times.known {
+        self.sessions.safe_times =
+            SafeTimes::from_record(&stored).map_err(|e| damaged(Family::Meta, &e))?;
+        for (node, hlc) in &self.sessions.safe_times.known {
             if let Some(peer) = self.peers.get_mut(node) {
                 peer.known.hlc = *hlc;
             }
@@ -71,23 +72,23 @@ impl Replica {
     /// Writes down what is known now, once in a while.
     pub(crate) fn store_safe_times(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        if now < self.safe_times.due {
+        if now < self.sessions.safe_times.due {
             return;
         }
-        self.safe_times.due = now + Duration::from_millis(SAFE_TIMES_STORE_MS);
+        self.sessions.safe_times.due = now + Duration::from_millis(SAFE_TIMES_STORE_MS);
         // A peer may write only to shards that are not held here, and this node be its last witness (`start`).
         if !self.rules.broken(Mutant::WitnessForgets) {
             self.store_all_seen(turn);
         }
         let known = |(node, peer): (&NodeId, &Peer)| {
-            let before = self.safe_times.known.get(node).copied();
+            let before = self.sessions.safe_times.known.get(node).copied();
             let hlc = before.unwrap_or(Hlc::ZERO).max(peer.known_everywhere());
             (hlc > Hlc::ZERO).then_some((*node, hlc))
         };
         let known: BTreeMap<NodeId, Hlc> = self.peers.iter().filter_map(known).collect();
-        if known != self.safe_times.known {
-            self.safe_times.known = known;
-            turn.store(Family::Meta, layout::SAFE.into(), &self.safe_times);
+        if known != self.sessions.safe_times.known {
+            self.sessions.safe_times.known = known;
+            turn.store(Family::Meta, layout::SAFE.into(), &self.sessions.safe_times);
         }
     }
 
@@ -161,7 +162,7 @@ impl Replica {
         peer.forget_conversation();
         self.tell_configuration(turn, node);
         // Also who lost data: the peer may know a higher start than this one, and drop what it says.
-        if self.standing != Standing::Voting {
+        if !self.votes() {
             self.send(turn, node, Message::StartAsk);
         }
         self.send_heartbeat(turn, node);
@@ -192,7 +193,7 @@ impl Replica {
             .map(|(node, _)| *node)
             .collect();
         for node in due {
-            if matches!(self.standing, Standing::Asking { .. }) {
+            if matches!(self.membership.standing(), Standing::Asking { .. }) {
                 self.send(turn, node, Message::StartAsk);
             }
             self.send_heartbeat(turn, node);
@@ -213,9 +214,10 @@ impl Replica {
         let idle = turn.now.monotonic + Duration::from_millis(HEARTBEAT_IDLE_MS);
         let up = self.peers.values().filter(|p| p.up);
         let next = up.map(|p| p.heartbeat_at).min().unwrap_or(idle);
-        self.timers.remove(&(self.heartbeat_due, Timer::Heartbeat));
-        self.heartbeat_due = next.max(turn.now.monotonic);
-        self.set_timer(self.heartbeat_due, Timer::Heartbeat);
+        self.timers
+            .remove(&(self.sessions.heartbeat_due, Timer::Heartbeat));
+        self.sessions.heartbeat_due = next.max(turn.now.monotonic);
+        self.set_timer(self.sessions.heartbeat_due, Timer::Heartbeat);
     }
 
     /// Sends one heartbeat.
@@ -245,21 +247,21 @@ impl Replica {
             false => None,
         };
         let (since, (assigned, goes_on)) = self.statement_to(to);
-        self.next_ping += 1;
+        self.sessions.next_ping += 1;
         let (evicted, renewed) = self.told_evictions();
         let heartbeat = Heartbeat {
             evicted,
             renewed,
-            remembers: self.evictions.remembers,
-            ping: self.next_ping,
+            remembers: self.membership.evictions().remembers,
+            ping: self.sessions.next_ping,
             echo,
             since,
             assigned,
             more: goes_on.is_some(),
             takes_more: true,
             digest,
-            votes: self.standing == Standing::Voting,
-            lost: self.standing == Standing::Lost,
+            votes: self.votes(),
+            lost: self.is_lost(),
             urgent,
             quorum_us: self
                 .regions_round_trip(now)
@@ -271,8 +273,8 @@ impl Replica {
                 false => self.time.told(now).clock_ms,
             }),
             agreed_ms: self.time.told(now).agreed_ms,
-            stage_done: self.moving.done(),
-            store: self.deciding.store(),
+            stage_done: self.membership.moving().done(),
+            store: self.membership.deciding().store(),
         };
         let ping = heartbeat.ping;
         if let Some(peer) = self.peers.get_mut(&to) {

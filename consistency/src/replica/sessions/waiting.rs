@@ -41,14 +41,14 @@ impl Replica {
                 let name = (*origin, held.first_uncommitted(*origin)?);
                 held.uncommitted.get(&name).map(|entry| entry.hlc)
             };
-            let uncommitted = self.origins.iter().filter_map(first).min();
+            let uncommitted = self.membership.origins().iter().filter_map(first).min();
             let before = uncommitted.map_or(Hlc(u64::MAX), |first| Hlc(first.0 - 1));
             let before = before.min(self.own_word(shard));
-            return match self.standing {
+            return match self.membership.standing() {
                 // The end of the own log is unknown: nothing is sure.
                 Standing::Lost => Hlc::ZERO,
                 // The store may have lost what came after its newest entry, and nobody said yet.
-                Standing::Asking { .. } => before.min(self.opened_newest),
+                Standing::Asking { .. } => before.min(self.membership.opened_newest()),
                 Standing::Voting => before,
             };
         }
@@ -110,7 +110,7 @@ impl Replica {
     /// Why an answer here will not be as fresh as a job wants it, however long it waits; `None` where it may be.
     fn stays_stale(&self, now: Duration, id: JobId, shard: ShardId) -> Option<Refusal> {
         let wanted = self.jobs.get(&id)?.request.max_staleness?;
-        if self.standing != Standing::Voting {
+        if !self.votes() {
             let why = "this node does not know yet whether it lost something: ask another node";
             return Some(Refusal::not_applied(Reason::AwaitingReadmission, why));
         }
@@ -142,7 +142,7 @@ impl Replica {
     /// Reads that wait for a freshness which can not come any more are told so.
     pub(crate) fn refuse_stale(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        let waiting = self.sessions.iter();
+        let waiting = self.sessions.waiting.iter();
         let waiting = waiting.flat_map(|(shard, jobs)| jobs.iter().map(move |id| (*shard, *id)));
         let refused =
             waiting.filter_map(|(shard, id)| Some((id, self.stays_stale(now, id, shard)?)));
@@ -155,7 +155,7 @@ impl Replica {
     /// The refusal of a session that may have seen what was lost with a disk. It is told once: the refusal's context goes on
     /// behind that.
     pub(crate) fn lost_to(&self, request: &Request) -> Option<Refusal> {
-        let context = self.rosters.beyond_gaps(&request.context)?;
+        let context = self.membership.rosters().beyond_gaps(&request.context)?;
         Some(Refusal {
             context,
             ..Refusal::not_applied(Reason::SessionLost, LOST)
@@ -198,7 +198,7 @@ impl Replica {
             };
         }
         if is_early {
-            self.held_back.jobs.insert(id);
+            self.membership.hold_back(id);
         }
         !is_early
     }
@@ -224,8 +224,12 @@ impl Replica {
             Ok(reply) => &mut reply.context,
             Err(refusal) => &mut refusal.context,
         };
-        if let Some(beyond) = self.rosters.beyond_gaps(context)
-            && self.rosters.beyond_gaps(&request.context).is_none()
+        if let Some(beyond) = self.membership.rosters().beyond_gaps(context)
+            && self
+                .membership
+                .rosters()
+                .beyond_gaps(&request.context)
+                .is_none()
         {
             *context = beyond;
         }
@@ -257,7 +261,7 @@ impl Replica {
         let held_to_token = job.request.level == Level::Session;
         let missing = self.missing(shard, &context);
         turn.note(Note::SessionWaited);
-        self.sessions.entry(shard).or_default().insert(id);
+        self.sessions.waiting.entry(shard).or_default().insert(id);
         self.ask_around(turn, shard);
         if !may_forward || !held_to_token {
             return;
@@ -334,32 +338,22 @@ impl Replica {
 
     /// Entries or safe times of a shard arrived: whoever waits may be served now.
     pub(crate) fn wake_sessions(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
-        for id in self.sessions.remove(&shard).unwrap_or_default() {
+        for id in self.sessions.waiting.remove(&shard).unwrap_or_default() {
             let Some(job) = self.jobs.get(&id) else {
                 continue;
             };
             // A forwarded write may be served already; a read is answered by whoever is first.
-            if self.forwarded.contains_key(&id) && !job.request.command.is_read() {
+            if self.sessions.forwarded.contains_key(&id) && !job.request.command.is_read() {
                 continue;
             }
             if self.covers_for(turn.now.monotonic, id, shard) {
-                self.forwarded.remove(&id);
+                self.sessions.forwarded.remove(&id);
                 if let Some(job) = self.jobs.get_mut(&id) {
                     job.stage = Stage::Clean;
                 }
                 self.serve(turn, id);
             } else {
-                self.sessions.entry(shard).or_default().insert(id);
-            }
-        }
-    }
-
-    /// A job waits for its session no longer, if it did.
-    pub(crate) fn forget_session(&mut self, shard: ShardId, id: JobId) {
-        if let Some(waiting) = self.sessions.get_mut(&shard) {
-            waiting.remove(&id);
-            if waiting.is_empty() {
-                self.sessions.remove(&shard);
+                self.sessions.waiting.entry(shard).or_default().insert(id);
             }
         }
     }
@@ -373,17 +367,18 @@ impl Replica {
 
     /// Whether anybody waits at this node for what others know.
     pub(crate) fn somebody_waits(&self) -> bool {
-        !self.sessions.is_empty()
+        !self.sessions.waiting.is_empty()
     }
 
     /// Shards at which a session waits.
     pub(crate) fn waited_for(&self) -> Vec<ShardId> {
-        self.sessions.keys().copied().collect()
+        self.sessions.waiting.keys().copied().collect()
     }
 
     /// A session request has waited long enough here.
     pub(crate) fn on_forward_timer(&mut self, turn: &mut Turn<'_>, id: JobId) {
-        let waits = |j: &&Job| j.stage == Stage::Session && !self.forwarded.contains_key(&id);
+        let waits =
+            |j: &&Job| j.stage == Stage::Session && !self.sessions.forwarded.contains_key(&id);
         let Some(job) = self.jobs.get(&id).filter(waits) else {
             return;
         };
@@ -472,7 +467,7 @@ impl Replica {
         {
             job.stage = Stage::Begun;
         }
-        self.forwarded.insert(id, to);
+        self.sessions.forwarded.insert(id, to);
         let start = self.peers.get(&to).map_or(0, |peer| peer.start);
         let id = id.0;
         self.send(turn, to, Message::Forward { id, start, request });
@@ -488,13 +483,14 @@ impl Replica {
             job.is_some_and(|job| job.request.command.is_read())
         };
         let back: Vec<JobId> = self
+            .sessions
             .forwarded
             .iter()
             .filter(|(id, node)| gone(node) && is_read(id))
             .map(|(id, _)| *id)
             .collect();
         for id in back {
-            self.forwarded.remove(&id);
+            self.sessions.forwarded.remove(&id);
             if let Some(job) = self.jobs.get_mut(&id) {
                 job.stage = Stage::Clean;
             }
@@ -527,7 +523,7 @@ impl Replica {
         if let Some(job) = self.jobs.get(&id).filter(|_| refused)
             && let (Some(request), Some(row)) = (job.request.request_id, job.request.command.row())
         {
-            self.recent.forget_elsewhere(row, request);
+            self.eventual.recent_mut().forget_elsewhere(row, request);
         }
     }
 
@@ -549,10 +545,10 @@ impl Replica {
     ) {
         let id = JobId(number);
         // Only who was asked last may answer.
-        if self.forwarded.get(&id) != Some(&from) {
+        if self.sessions.forwarded.get(&id) != Some(&from) {
             return;
         }
-        self.forwarded.remove(&id);
+        self.sessions.forwarded.remove(&id);
         self.forget_elsewhere(id, &result);
         if result
             .as_ref()

@@ -22,8 +22,8 @@ use crate::register::{Promise, ReadAnswer, Slot, StrongValue};
 use crate::rules::Mutant;
 use crate::version::{Ballot, ShardEpoch};
 
+use crate::replica::Replica;
 use crate::replica::turn::Turn;
-use crate::replica::{Replica, Standing};
 
 impl Replica {
     /// A message of the strong register: a question to this acceptor, or an answer to this coordinator.
@@ -91,8 +91,8 @@ impl Replica {
             turn.note(Note::EpochRefused);
             return;
         }
-        let read = self.reads.get(&vote.round).map(|read| read.row());
-        if self.proposals.get(&vote.round).or(read) != Some(&vote.row) {
+        let read = self.strong.reads.get(&vote.round).map(|read| read.row());
+        if self.strong.proposals.get(&vote.round).or(read) != Some(&vote.row) {
             // That conversation is over, or never was about this row.
             return;
         }
@@ -105,7 +105,7 @@ impl Replica {
                 ballot, combined, ..
             } => self.on_combined(turn, from, &vote, ballot, combined),
             Message::Accepted { ballot, along, .. } => {
-                match self.proposals.get(&vote.round).cloned() {
+                match self.strong.proposals.get(&vote.round).cloned() {
                     Some(row) => self.on_proposal_accepted(turn, from, &row, ballot, along),
                     None => self.on_help_accepted(turn, from, vote.round, ballot),
                 }
@@ -125,7 +125,7 @@ impl Replica {
         if self.on_handed_back(turn, vote, promised) {
             return;
         }
-        match self.proposals.get(&vote.round).cloned() {
+        match self.strong.proposals.get(&vote.round).cloned() {
             Some(row) => self.on_proposal_refused(turn, &row, promised),
             None => self.on_help_refused(turn, vote.round),
         }
@@ -142,10 +142,7 @@ impl Replica {
             .shards
             .get(&shard)
             .filter(|it| it.voters().contains(self.me.node));
-        let Some(epoch) = held
-            .map(|it| it.epoch)
-            .filter(|_| self.standing == Standing::Voting)
-        else {
+        let Some(epoch) = held.map(|it| it.epoch).filter(|_| self.votes()) else {
             return false;
         };
         if vote.epoch < epoch && !self.rules.broken(Mutant::EpochsCountedTogether) {
@@ -171,18 +168,19 @@ impl Replica {
         };
         held.epoch = epoch;
         turn.store(Family::Meta, layout::epoch(shard), &epoch);
-        self.kept.forget(shard);
+        self.strong.kept.forget(shard);
         self.restart_proposals(turn, shard);
         self.restart_reads(turn, shard);
     }
 
     /// Replicas have other roles: all that runs starts over, and no ballot or owner is counted on.
     pub(crate) fn restart_strong(&mut self, turn: &mut Turn<'_>) {
-        (self.kept, self.owners) = Default::default();
+        (self.strong.kept, self.strong.owners) = Default::default();
         let rows = self
+            .strong
             .coordinators
             .keys()
-            .chain(self.reads.values().map(|it| it.row()));
+            .chain(self.strong.reads.values().map(|it| it.row()));
         for shard in rows.map(Row::shard).collect::<BTreeSet<_>>() {
             self.restart_proposals(turn, shard);
             self.restart_reads(turn, shard);
@@ -192,7 +190,12 @@ impl Replica {
 
     /// The acceptor's record of a row.
     pub(crate) fn load_slot(&self, turn: &Turn<'_>, row: &Row) -> Result<Slot, Damaged> {
-        let unwritten = self.unwritten.get(row).copied().unwrap_or(Ballot::ZERO);
+        let unwritten = self
+            .strong
+            .unwritten
+            .get(row)
+            .copied()
+            .unwrap_or(Ballot::ZERO);
         let promised: Option<Ballot> =
             turn.load(Family::Slot, &layout::slot(row, layout::PROMISED))?;
         let accepted: Option<Accepted> =
@@ -289,7 +292,7 @@ impl Replica {
     /// Writes down a promise.
     pub(crate) fn store_promise(&mut self, turn: &mut Turn<'_>, row: &Row, ballot: Ballot) {
         if self.rules.broken(Mutant::PromiseNotDurable) {
-            self.unwritten.insert(row.clone(), ballot);
+            self.strong.unwritten.insert(row.clone(), ballot);
         } else {
             turn.store(Family::Slot, layout::slot(row, layout::PROMISED), &ballot);
         }
@@ -357,7 +360,9 @@ impl Replica {
         let key = layout::slot(row, layout::ACCEPTED);
         turn.store(Family::Slot, key, &accepted);
         if value.state.is_some() {
-            self.unsettled.accepted(row, ballot, turn.now.monotonic);
+            self.strong
+                .unsettled
+                .accepted(row, ballot, turn.now.monotonic);
         }
         if self.rules.broken(Mutant::MergeAtAccept) {
             self.join_chosen(turn, row, ballot, value);

@@ -96,7 +96,7 @@ impl Replica {
         };
         // It is alive: should it have been asked before, its answer was late.
         group.combiners.retain(|asked| *asked != owner);
-        self.owners.keep(row, owner, now);
+        self.strong.owners.keep(row, owner, now);
         true
     }
 
@@ -127,7 +127,11 @@ impl Replica {
     /// gives way when it is refused in turn.
     pub(crate) fn goes_first(&self, now: Duration, row: &Row, promised: Ballot) -> bool {
         let combines = |group: &Group| !group.handed.is_empty();
-        let attempts = self.coordinators.get(row).map_or(0, |it| it.attempts);
+        let attempts = self
+            .strong
+            .coordinators
+            .get(row)
+            .map_or(0, |it| it.attempts);
         self.group(row).is_some_and(combines)
             && attempts < OWNER_ATTEMPTS_MAX
             && !self.ranks_before(now, promised.origin.node)
@@ -135,7 +139,7 @@ impl Replica {
 
     /// Gives back what others handed over: the owner of this ballot had better propose it.
     fn hand_back(&mut self, turn: &mut Turn<'_>, row: &Row, promised: Ballot) {
-        let Some(coordinator) = self.coordinators.get_mut(row) else {
+        let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
             return;
         };
         let mut handed = std::mem::take(&mut coordinator.handed);
@@ -161,18 +165,18 @@ impl Replica {
         promised: Ballot,
     ) -> bool {
         let (now, row) = (turn.now.monotonic, &vote.row);
-        let coordinator = self.coordinators.get_mut(row);
+        let coordinator = self.strong.coordinators.get_mut(row);
         let same = |group: &Group| group.round == vote.round;
         let Some(group) = coordinator.and_then(|c| c.take_away(same)) else {
             return false;
         };
-        self.proposals.remove(&vote.round);
+        self.strong.proposals.remove(&vote.round);
         let _ = self.clock.adopt(Hlc(promised.n));
         match promised.origin.node == self.me.node {
-            true => self.owners.forget(row),
-            false => self.owners.keep(row, promised.origin.node, now),
+            true => self.strong.owners.forget(row),
+            false => self.strong.owners.keep(row, promised.origin.node, now),
         }
-        if let Some(coordinator) = self.coordinators.get_mut(row) {
+        if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
             coordinator.back.push_back(group);
         }
         self.next_group(turn, row);
@@ -184,7 +188,7 @@ impl Replica {
         let now = turn.now.monotonic;
         // Whoever gave up meanwhile was told that nothing was applied.
         self.prune_group(row);
-        let (Some(owner), Some(group)) = (self.owners.of(row, now), self.group(row)) else {
+        let (Some(owner), Some(group)) = (self.strong.owners.of(row, now), self.group(row)) else {
             return false;
         };
         let stays = !group.handed.is_empty()
@@ -212,7 +216,7 @@ impl Replica {
         let round = self.next_round_within(turn, row, patience);
         let vote = self.vote(row, round);
         self.send(turn, owner, Message::Combine { vote, errand });
-        if let Some(coordinator) = self.coordinators.get_mut(row) {
+        if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
             let group = coordinator.group.take();
             coordinator.away.extend(group);
             coordinator.paced_until = now + (there + quorum) / GROUPS_AWAY_MAX as u32;
@@ -242,7 +246,7 @@ impl Replica {
     /// is asked again, since whoever goes on without it gets in its way. Whether it was.
     pub(crate) fn ask_owner_again(&mut self, turn: &mut Turn<'_>, row: &Row, round: u64) -> bool {
         let now = turn.now.monotonic;
-        let away = self.coordinators.get(row).map(|it| &it.away);
+        let away = self.strong.coordinators.get(row).map(|it| &it.away);
         let Some(group) = away.and_then(|away| away.iter().find(|it| it.round == round)) else {
             return false;
         };
@@ -259,7 +263,7 @@ impl Replica {
         };
         let patience = self.owner_patience(now, (row, owner), bytes);
         self.set_timer(now + patience, Timer::Attempt(row.clone(), round));
-        let away = self.coordinators.get_mut(row).map(|it| &mut it.away);
+        let away = self.strong.coordinators.get_mut(row).map(|it| &mut it.away);
         let group = away.and_then(|away| away.iter_mut().find(|it| it.round == round));
         if let Some(group) = group {
             group.combiners.push(owner);
@@ -303,7 +307,7 @@ impl Replica {
             return;
         }
         let row = vote.row.clone();
-        let coordinator = self.coordinators.entry(row.clone()).or_default();
+        let coordinator = self.strong.coordinators.entry(row.clone()).or_default();
         let handed = Handed {
             from,
             vote,
@@ -343,8 +347,8 @@ impl Replica {
         // The votes are used up here, whoever logs the outcome.
         self.store_all_seen(turn);
         // Who hands its own groups to somebody else is no owner.
-        let owner = self.owners.of(row, turn.now.monotonic).is_none();
-        let coordinator = self.coordinators.get(row);
+        let owner = self.strong.owners.of(row, turn.now.monotonic).is_none();
+        let coordinator = self.strong.coordinators.get(row);
         let others = |node: NodeId| {
             let waits = coordinator.is_some_and(|c| c.is_wanted_beside(node));
             let beside = group.handed.iter().any(|handed| handed.from != node);
@@ -400,7 +404,7 @@ impl Replica {
             round_trips,
             busy,
         } = combined;
-        let Some(coordinator) = self.coordinators.get_mut(row) else {
+        let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
             return;
         };
         let asked = |group: &Group| {
@@ -423,8 +427,8 @@ impl Replica {
             along: None,
         });
         match busy {
-            true => self.owners.keep(row, from, now),
-            false => self.owners.forget(row),
+            true => self.strong.owners.keep(row, from, now),
+            false => self.strong.owners.forget(row),
         }
         self.conclude(turn, row, &group);
         self.next_group(turn, row);
@@ -432,15 +436,15 @@ impl Replica {
 
     /// The time of a conversation with a row's owner is over: the group is proposed here. Whether it was one.
     pub(crate) fn take_back(&mut self, turn: &mut Turn<'_>, row: &Row, round: u64) -> bool {
-        let coordinator = self.coordinators.get_mut(row);
+        let coordinator = self.strong.coordinators.get_mut(row);
         let same = |group: &Group| group.round == round;
         let Some(mut group) = coordinator.and_then(|c| c.take_away(same)) else {
             return false;
         };
-        self.proposals.remove(&round);
-        self.owners.forget(row);
+        self.strong.proposals.remove(&round);
+        self.strong.owners.forget(row);
         group.refused = true;
-        if let Some(coordinator) = self.coordinators.get_mut(row) {
+        if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
             coordinator.back.push_back(group);
         }
         self.next_group(turn, row);
@@ -449,7 +453,7 @@ impl Replica {
 
     /// What a row's coordinator handed to a node, or to anybody, is proposed here.
     pub(crate) fn take_back_all(&mut self, turn: &mut Turn<'_>, row: &Row, from: Option<NodeId>) {
-        let Some(coordinator) = self.coordinators.get(row) else {
+        let Some(coordinator) = self.strong.coordinators.get(row) else {
             return;
         };
         let handed = |group: &&Group| match group.phase {
@@ -465,7 +469,7 @@ impl Replica {
     /// A node does not answer any more: what was handed to it is proposed here.
     pub(crate) fn take_back_combined(&mut self, turn: &mut Turn<'_>, node: NodeId) {
         let some = |(_, coordinator): &(&Row, &Coordinator)| !coordinator.away.is_empty();
-        let rows = self.coordinators.iter().filter(some);
+        let rows = self.strong.coordinators.iter().filter(some);
         for row in rows.map(|(row, _)| row.clone()).collect::<Vec<Row>>() {
             self.take_back_all(turn, &row, Some(node));
         }

@@ -111,7 +111,7 @@ impl Replica {
             return;
         }
         let jobs = &self.jobs;
-        let coordinator = self.coordinators.entry(row.clone()).or_default();
+        let coordinator = self.strong.coordinators.entry(row.clone()).or_default();
         if coordinator.queue.len() >= ROW_QUEUE_MAX {
             // Operations nobody waits for any more must not keep others out.
             coordinator.queue.retain(|id| jobs.contains_key(id));
@@ -128,7 +128,7 @@ impl Replica {
     /// Takes the next group from the queue, or closes the coordinator when there is none.
     fn begin_group(&mut self, turn: &mut Turn<'_>, row: &Row) {
         let number = self.clock.tick(turn.now).0;
-        let Some(coordinator) = self.coordinators.get_mut(row) else {
+        let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
             return;
         };
         coordinator.attempts = 0;
@@ -158,7 +158,7 @@ impl Replica {
     /// Fills a group that was not proposed yet with operations somebody still waits for.
     fn fill_group(&mut self, row: &Row) {
         let jobs = &self.jobs;
-        let Some(coordinator) = self.coordinators.get_mut(row) else {
+        let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
             return;
         };
         let Some(group) = coordinator.group.as_mut() else {
@@ -186,7 +186,7 @@ impl Replica {
     /// Takes operations nobody waits for out of a group that was not proposed yet.
     pub(crate) fn prune_group(&mut self, row: &Row) {
         let (jobs, topology) = (&self.jobs, &self.topology);
-        let coordinator = self.coordinators.get_mut(row);
+        let coordinator = self.strong.coordinators.get_mut(row);
         let group = coordinator.and_then(|c| c.group.as_mut());
         if let Some(group) = group.filter(|g| !g.proposed) {
             group.jobs.retain(|id| jobs.contains_key(id));
@@ -209,7 +209,7 @@ impl Replica {
     /// Takes out of a group what nobody waits for any more: it may have taken effect, and is not proposed again.
     fn drop_given_up(&mut self, now: Duration, row: &Row) {
         let jobs = &self.jobs;
-        let coordinator = self.coordinators.get_mut(row);
+        let coordinator = self.strong.coordinators.get_mut(row);
         let Some(group) = coordinator.and_then(|c| c.group.as_mut()) else {
             return;
         };
@@ -247,9 +247,13 @@ impl Replica {
 
     /// The group is done or abandoned: the next one, or none.
     fn end_group(&mut self, turn: &mut Turn<'_>, row: &Row) {
-        let group = self.coordinators.get_mut(row).and_then(|c| c.group.take());
+        let group = self
+            .strong
+            .coordinators
+            .get_mut(row)
+            .and_then(|c| c.group.take());
         if let Some(group) = group {
-            self.proposals.remove(&group.round);
+            self.strong.proposals.remove(&group.round);
         }
         self.next_group(turn, row);
     }
@@ -257,28 +261,28 @@ impl Replica {
     /// Begins the next group, unless one runs: what was woken meanwhile may have begun it.
     pub(crate) fn next_group(&mut self, turn: &mut Turn<'_>, row: &Row) {
         let now = turn.now.monotonic;
-        let free = self.coordinators.get(row).filter(|c| c.is_free(now));
+        let free = self.strong.coordinators.get(row).filter(|c| c.is_free(now));
         let Some(coordinator) = free else {
             return;
         };
         if coordinator.is_waited_for() {
             self.begin_group(turn, row);
         } else if coordinator.away.is_empty() {
-            self.coordinators.remove(row);
+            self.strong.coordinators.remove(row);
         }
     }
 
     pub(crate) fn group(&self, row: &Row) -> Option<&Group> {
-        self.coordinators.get(row)?.group.as_ref()
+        self.strong.coordinators.get(row)?.group.as_ref()
     }
 
     pub(crate) fn group_mut(&mut self, row: &Row) -> Option<&mut Group> {
-        self.coordinators.get_mut(row)?.group.as_mut()
+        self.strong.coordinators.get_mut(row)?.group.as_mut()
     }
 
     /// A fresh conversation for the row's group, with its own patience.
     fn next_round_for(&mut self, turn: &Turn<'_>, row: &Row) -> u64 {
-        let attempts = self.coordinators.get(row).map_or(0, |c| c.attempts);
+        let attempts = self.strong.coordinators.get(row).map_or(0, |c| c.attempts);
         let patience = self.attempt_patience(turn.now.monotonic, row.shard(), attempts);
         self.next_round_within(turn, row, patience)
     }
@@ -295,10 +299,10 @@ impl Replica {
             turn.now.monotonic + patience,
             Timer::Attempt(row.clone(), round),
         );
-        self.proposals.insert(round, row.clone());
+        self.strong.proposals.insert(round, row.clone());
         if let Some(group) = self.group_mut(row) {
             let old = std::mem::replace(&mut group.round, round);
-            self.proposals.remove(&old);
+            self.strong.proposals.remove(&old);
         }
         round
     }
@@ -356,7 +360,7 @@ impl Replica {
         promise: Promise,
     ) {
         let rules = self.rules;
-        let Some(row) = self.proposals.get(&vote.round).cloned() else {
+        let Some(row) = self.strong.proposals.get(&vote.round).cloned() else {
             return;
         };
         let Some(voters) = self.shards.get(&row.shard()).map(|h| h.voters().clone()) else {
@@ -452,7 +456,11 @@ impl Replica {
     }
 
     fn ask_to_accept(&mut self, turn: &mut Turn<'_>, row: &Row, accept: &Message) {
-        let tried = self.coordinators.get(row).is_some_and(|c| c.attempts > 0);
+        let tried = self
+            .strong
+            .coordinators
+            .get(row)
+            .is_some_and(|c| c.attempts > 0);
         match tried {
             false => self.ask_regions(turn, row.shard(), accept),
             // Should a relay be silent, the next attempt does without.
@@ -498,7 +506,11 @@ impl Replica {
 
     /// A group of this coordinator, without what this node has applied.
     pub(crate) fn own_errand(&self, row: &Row, group: &Group) -> Errand {
-        let oldest = self.coordinators.get(row).and_then(Coordinator::oldest);
+        let oldest = self
+            .strong
+            .coordinators
+            .get(row)
+            .and_then(Coordinator::oldest);
         Errand {
             proposer: self.own_proposer(),
             group: group.number,
@@ -531,7 +543,7 @@ impl Replica {
         if !self.rules.broken(Mutant::DoubleBallot) {
             return None;
         }
-        let id = self.coordinators.get_mut(row)?.queue.pop_front()?;
+        let id = self.strong.coordinators.get_mut(row)?.queue.pop_front()?;
         let operation = operation_of(&self.topology, &self.jobs.get(&id)?.request)?;
         let errand = Errand {
             proposer: place.ballot.origin,
@@ -583,7 +595,12 @@ impl Replica {
 
     /// The group's value is chosen: logs it, answers when the entry is durable, goes on.
     pub(crate) fn on_chosen(&mut self, turn: &mut Turn<'_>, row: &Row) {
-        let Some(group) = self.coordinators.get_mut(row).and_then(|c| c.group.take()) else {
+        let Some(group) = self
+            .strong
+            .coordinators
+            .get_mut(row)
+            .and_then(|c| c.group.take())
+        else {
             return;
         };
         self.keep_ballot(turn.now.monotonic, row, &group);
@@ -593,7 +610,7 @@ impl Replica {
 
     /// A group that is chosen: logs the value, answers when the entry is durable.
     pub(crate) fn conclude(&mut self, turn: &mut Turn<'_>, row: &Row, group: &Group) {
-        self.proposals.remove(&group.round);
+        self.strong.proposals.remove(&group.round);
         if let Phase::Accept(proposal) = &group.phase {
             let results = self.results(turn, row, group, proposal);
             if !group.jobs.is_empty() {
@@ -629,7 +646,7 @@ impl Replica {
         }
         let round_trip = self.quorum_round_trip(turn.now.monotonic, row.shard());
         let goes_first = self.goes_first(turn.now.monotonic, row, promised);
-        let Some(coordinator) = self.coordinators.get_mut(row) else {
+        let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
             return;
         };
         let Some(group) = &mut coordinator.group else {
@@ -642,7 +659,7 @@ impl Replica {
             return;
         }
         group.phase = Phase::Paused;
-        self.proposals.remove(&group.round);
+        self.strong.proposals.remove(&group.round);
         let doublings = coordinator.attempts.min(4);
         coordinator.attempts += 1;
         let pause = round_trip.max(Duration::from_millis(1)) * 2u32.pow(doublings);
@@ -667,13 +684,13 @@ impl Replica {
         if self.ask_owner_again(turn, row, round) || self.take_back(turn, row, round) {
             return;
         }
-        if self.proposals.contains_key(&round) {
+        if self.strong.proposals.contains_key(&round) {
             self.miss_delegates(turn, row);
             let accepting = |group: &Group| matches!(group.phase, Phase::Accept(_));
             if self.group(row).is_some_and(accepting) {
                 self.shun_relays(turn);
             }
-            if let Some(coordinator) = self.coordinators.get_mut(row) {
+            if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
                 coordinator.attempts += 1;
             }
             self.begin_attempt(turn, row);
@@ -683,6 +700,7 @@ impl Replica {
     /// Restarts what runs in a shard under new ballots: its epoch changed.
     pub(crate) fn restart_proposals(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let rows: Vec<Row> = self
+            .strong
             .coordinators
             .keys()
             .filter(|row| row.shard() == shard)
@@ -713,13 +731,13 @@ impl Replica {
 
     /// Closes a row's coordinator; who waited for it.
     pub(crate) fn abandon(&mut self, row: &Row) -> Vec<JobId> {
-        let Some(coordinator) = self.coordinators.remove(row) else {
+        let Some(coordinator) = self.strong.coordinators.remove(row) else {
             return Vec::new();
         };
         let mut jobs = Vec::from(coordinator.queue);
         let groups = coordinator.group.into_iter().chain(coordinator.away);
         for group in groups.chain(coordinator.back) {
-            self.proposals.remove(&group.round);
+            self.strong.proposals.remove(&group.round);
             jobs.extend(group.jobs);
         }
         jobs

@@ -28,10 +28,10 @@ use crate::request::Path;
 use crate::rules::Mutant;
 use crate::version::Ballot;
 
+use crate::replica::Replica;
 use crate::replica::strong::acceptor::promise_of;
 use crate::replica::strong::group::{Phase, Proposal};
 use crate::replica::turn::Turn;
-use crate::replica::{Replica, Standing};
 
 /// A way to a quorum of this region and another one.
 #[derive(Clone, Debug)]
@@ -91,7 +91,7 @@ impl Replica {
 
     /// Whether this node remembers all its votes: its promise is one, and so is what it accepts.
     pub(crate) fn may_delegate(&self) -> bool {
-        self.standing == Standing::Voting || self.rules.broken(Mutant::DelegatesWithoutVote)
+        self.votes() || self.rules.broken(Mutant::DelegatesWithoutVote)
     }
 
     /// Delegates the row's group, which somebody waits for, if that takes one round trip; whether it did.
@@ -173,7 +173,7 @@ impl Replica {
             slot.prepare(ballot).ok()?;
         }
         if self.rules.broken(Mutant::ShippedPromiseNotDurable) {
-            self.unwritten.insert(row.clone(), ballot);
+            self.strong.unwritten.insert(row.clone(), ballot);
         } else {
             turn.store(Family::Slot, layout::slot(row, layout::PROMISED), &ballot);
         }

@@ -76,14 +76,14 @@ impl Replica {
         let along: Option<&Along> = proposal.along.as_ref();
         let kept = along.zip(voters);
         if let Some(kept) = kept.and_then(|(next, voters)| next.keep(proposal.ballot, voters)) {
-            self.kept.keep(row, kept, now);
+            self.strong.kept.keep(row, kept, now);
         }
     }
 
     /// Proposes the row's group under the kept ballot, if there is one and nobody came by; whether it did.
     pub(crate) fn begin_kept(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
         let accepted = layout::slot(row, layout::ACCEPTED);
-        if self.kept.has(row) && turn.wrote(Family::Slot, &accepted) {
+        if self.strong.kept.has(row) && turn.wrote(Family::Slot, &accepted) {
             // A step writes one accepted value of a row, and this one's counts. So every vote that counts is written, and
             // who watches what is written (the simulator) sees them all.
             if let Some(group) = self.group_mut(row) {
@@ -108,9 +108,9 @@ impl Replica {
     /// The kept ballot of a row, and what its group rests on.
     fn take_kept(&mut self, turn: &Turn<'_>, row: &Row) -> Option<(Ballot, Base)> {
         let now = turn.now.monotonic;
-        let kept = self.kept.take(row, now)?;
+        let kept = self.strong.kept.take(row, now)?;
         if self.rules.broken(Mutant::KeptTwice) {
-            self.kept.keep(row, kept, now);
+            self.strong.kept.keep(row, kept, now);
         }
         // A read is proposed to show what a quorum holds: it has to ask one.
         let errands = self.errands(row);

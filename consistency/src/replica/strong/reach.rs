@@ -11,7 +11,7 @@ use crate::request::{Reason, Refusal};
 
 use crate::replica::jobs::{Asker, JobId};
 use crate::replica::turn::Turn;
-use crate::replica::{Replica, Standing, eventual::local};
+use crate::replica::{Replica, eventual::local};
 
 /// Why a strong operation is refused whose quorum does not answer.
 pub(crate) const UNREACHABLE: &str = "no majority of regions is reachable from this node; \
@@ -45,7 +45,7 @@ impl Replica {
     /// Whether a quorum of a shard's voters answers and votes: enough to read what is logged here.
     pub(crate) fn voters_reachable(&self, now: Duration, shard: ShardId) -> bool {
         let votes = |node: NodeId| match node == self.me.node {
-            true => self.standing == Standing::Voting,
+            true => self.votes(),
             false => {
                 let peer = self.peers.get(&node);
                 peer.is_some_and(|peer| peer.is_voting(now))
@@ -114,6 +114,7 @@ impl Replica {
     pub(crate) fn refuse_unreachable(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         let rows: Vec<Row> = self
+            .strong
             .coordinators
             .keys()
             .filter(|row| !self.quorum_reachable(now, row.shard()))

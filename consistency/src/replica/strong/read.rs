@@ -97,7 +97,7 @@ impl Replica {
             attempts,
             until,
         };
-        self.reads.insert(round, read);
+        self.strong.reads.insert(round, read);
         let vote = self.vote(&row, round);
         self.ask_voters(turn, row.shard(), &Message::Read { vote, have });
     }
@@ -124,7 +124,7 @@ impl Replica {
         else {
             return;
         };
-        let Some(read) = self.reads.get_mut(&vote.round) else {
+        let Some(read) = self.strong.reads.get_mut(&vote.round) else {
             return;
         };
         if read.helped.is_some() {
@@ -148,7 +148,7 @@ impl Replica {
     /// Sends the newest value again, under its own ballot, to whoever lacks it.
     fn help(&mut self, turn: &mut Turn<'_>, round: u64, ballot: Ballot, value: Arc<StrongValue>) {
         turn.note(Note::ReadHelped);
-        let Some(read) = self.reads.get_mut(&round) else {
+        let Some(read) = self.strong.reads.get_mut(&round) else {
             return;
         };
         let votes = Tally::from_iter(read.reading.accepted_by(ballot));
@@ -169,7 +169,7 @@ impl Replica {
         let now = turn.now.monotonic;
         let until = now + self.attempt_patience(now, row.shard(), attempts);
         self.set_timer(until, Timer::Read(round));
-        if let Some(read) = self.reads.get_mut(&round) {
+        if let Some(read) = self.strong.reads.get_mut(&round) {
             read.until = until;
         }
         let vote = self.vote(&row, round);
@@ -194,7 +194,7 @@ impl Replica {
         round: u64,
         ballot: Ballot,
     ) {
-        let Some(read) = self.reads.get_mut(&round) else {
+        let Some(read) = self.strong.reads.get_mut(&round) else {
             return;
         };
         let Some(voters) = self.shards.get(&read.row.shard()).map(|h| h.voters()) else {
@@ -211,13 +211,13 @@ impl Replica {
 
     /// A higher ballot is about: the read is proposed like a write.
     pub(crate) fn on_help_refused(&mut self, turn: &mut Turn<'_>, round: u64) {
-        if self.reads.contains_key(&round) {
+        if self.strong.reads.contains_key(&round) {
             self.propose_read(turn, round);
         }
     }
 
     fn propose_read(&mut self, turn: &mut Turn<'_>, round: u64) {
-        let Some(read) = self.reads.remove(&round) else {
+        let Some(read) = self.strong.reads.remove(&round) else {
             return;
         };
         if let Some(job) = self.jobs.get_mut(&read.job) {
@@ -235,7 +235,7 @@ impl Replica {
         ballot: Ballot,
         value: &StrongValue,
     ) {
-        let Some(read) = self.reads.get(&round) else {
+        let Some(read) = self.strong.reads.get(&round) else {
             return;
         };
         let record = self.record(turn, &read.row);
@@ -249,7 +249,7 @@ impl Replica {
             self.restart_read(turn, round);
             return;
         }
-        let Some(read) = self.reads.remove(&round) else {
+        let Some(read) = self.strong.reads.remove(&round) else {
             return;
         };
         match record {
@@ -325,13 +325,18 @@ impl Replica {
     /// A read has lasted long enough: answers were lost.
     pub(crate) fn on_read_timer(&mut self, turn: &mut Turn<'_>, round: u64) {
         let now = turn.now.monotonic;
-        if self.reads.get(&round).is_some_and(|read| read.until <= now) {
+        if self
+            .strong
+            .reads
+            .get(&round)
+            .is_some_and(|read| read.until <= now)
+        {
             self.restart_read(turn, round);
         }
     }
 
     fn restart_read(&mut self, turn: &mut Turn<'_>, round: u64) {
-        if let Some(read) = self.reads.remove(&round)
+        if let Some(read) = self.strong.reads.remove(&round)
             && let Some(job) = self.jobs.get_mut(&read.job)
         {
             job.round_trips = job.round_trips.saturating_add(read.round_trips);
@@ -342,6 +347,7 @@ impl Replica {
     /// Restarts the reads of a shard: its epoch changed.
     pub(crate) fn restart_reads(&mut self, turn: &mut Turn<'_>, shard: crate::key::ShardId) {
         let rounds: Vec<u64> = self
+            .strong
             .reads
             .iter()
             .filter(|(_, read)| read.row.shard() == shard)
@@ -355,12 +361,15 @@ impl Replica {
     /// Takes the reads whose quorum is gone.
     pub(crate) fn take_unreachable_reads(&mut self, now: Duration) -> Vec<JobId> {
         let rounds: Vec<u64> = self
+            .strong
             .reads
             .iter()
             .filter(|(_, read)| !self.voters_reachable(now, read.row.shard()))
             .map(|(round, _)| *round)
             .collect();
-        let taken = rounds.iter().filter_map(|round| self.reads.remove(round));
+        let taken = rounds
+            .iter()
+            .filter_map(|round| self.strong.reads.remove(round));
         taken.map(|read| read.job).collect()
     }
 }

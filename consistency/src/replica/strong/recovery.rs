@@ -27,7 +27,7 @@ use crate::version::Ballot;
 
 use crate::replica::jobs::{Asker, JobId};
 use crate::replica::turn::{Turn, damaged};
-use crate::replica::{Replica, Standing, Timer};
+use crate::replica::{Replica, Timer};
 
 /// Rows whose accepted value is not known chosen.
 #[derive(Clone, Debug, Default)]
@@ -111,7 +111,7 @@ impl Replica {
             && accepted.value.state.is_some()
             && chosen().is_none_or(|it| it < accepted.ballot)
         {
-            let known = self.unsettled.rows.entry(row);
+            let known = self.strong.unsettled.rows.entry(row);
             known.or_insert((accepted.ballot, turn.now.monotonic));
         }
         Ok(())
@@ -119,7 +119,7 @@ impl Replica {
 
     /// Looks at rows that have waited long enough.
     pub(crate) fn settle_some(&mut self, turn: &mut Turn<'_>) {
-        if self.standing != Standing::Voting {
+        if !self.votes() {
             return;
         }
         let now = turn.now.monotonic;
@@ -133,6 +133,7 @@ impl Replica {
             *reachable.entry(shard).or_insert_with(reached)
         };
         let due: Vec<(Row, Ballot)> = self
+            .strong
             .unsettled
             .rows
             .iter()
@@ -143,19 +144,19 @@ impl Replica {
         for (row, ballot) in due {
             match self.record(turn, &row) {
                 Ok(Some(record)) if record.chosen >= ballot => {
-                    self.unsettled.settle(&row, ballot);
+                    self.strong.unsettled.settle(&row, ballot);
                     continue;
                 }
                 Ok(_) => {}
                 Err(damage) => {
                     self.meet_damage(turn, damage);
                     // Once its row is rebuilt it can be settled.
-                    self.unsettled.accepted(&row, ballot, now);
+                    self.strong.unsettled.accepted(&row, ballot, now);
                     continue;
                 }
             }
             turn.note(Note::Settled);
-            self.unsettled.accepted(&row, ballot, now);
+            self.strong.unsettled.accepted(&row, ballot, now);
             let job = self.open_own_read(turn, &row);
             self.begin_read(turn, job, row);
         }

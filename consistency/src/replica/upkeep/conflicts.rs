@@ -26,7 +26,7 @@ use crate::replica::turn::Turn;
 
 /// What of the ledger is in memory.
 #[derive(Clone, Debug)]
-pub(crate) struct Ledger {
+pub(crate) struct ConflictLog {
     /// What is stored.
     extent: Extent,
     /// The oldest was not found before this.
@@ -53,22 +53,22 @@ impl Replica {
     pub(crate) fn keep_loser(&mut self, turn: &mut Turn<'_>, row: &Row, a: &State, b: &State) {
         let found = self.clock.moment(turn.now);
         if let Some(conflict) = Conflict::between(row, a, b, found) {
-            self.ledger.keep(turn, &conflict, [a, b]);
+            self.upkeep.conflicts.keep(turn, &conflict, [a, b]);
         }
     }
 
     /// Drops what the ledger need not keep any more.
-    pub(crate) fn shorten_ledger(&mut self, turn: &mut Turn<'_>) {
-        self.ledger.shorten(turn);
+    pub(crate) fn shorten_conflict_log(&mut self, turn: &mut Turn<'_>) {
+        self.upkeep.conflicts.shorten(turn);
     }
 }
 
-impl Ledger {
+impl ConflictLog {
     /// Takes up what an earlier start left. One that can not be read begins anew: nothing rests on it.
-    pub(crate) fn load(reader: &dyn Reader) -> Ledger {
+    pub(crate) fn load(reader: &dyn Reader) -> ConflictLog {
         let stored = reader.get(Family::Ledger, layout::LEDGER);
         let extent = stored.ok().flatten().map(|it| Extent::from_record(&it));
-        Ledger {
+        ConflictLog {
             extent: extent.and_then(Result::ok).unwrap_or_default(),
             oldest: Hlc::ZERO,
             found: BTreeMap::new(),
@@ -240,7 +240,7 @@ mod tests {
     }
 
     /// At this time two nodes' writes of a row meet; the first one's value has so many bytes and loses.
-    fn meet(ledger: &mut Ledger, turn: &mut Turn<'_>, key: u64, bytes: usize) {
+    fn meet(ledger: &mut ConflictLog, turn: &mut Turn<'_>, key: u64, bytes: usize) {
         let ms = turn.now.wall_ms;
         let row = Row::new(KeyspaceId(0), 1, &key.to_be_bytes(), b"", None).unwrap();
         let (lost, won) = (write(1, ms, bytes), write(2, ms + 1, 1));
@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn the_oldest_go_when_there_are_too_many() {
-        let mut ledger = Ledger::load(&Empty);
+        let mut ledger = ConflictLog::load(&Empty);
         ledger.bytes_max = 10_000;
         let mut turn = Turn::new(at(1000), &Empty);
         for key in 0..50 {
@@ -278,7 +278,7 @@ mod tests {
 
     #[test]
     fn the_oldest_go_when_they_are_too_old() {
-        let mut ledger = Ledger::load(&Empty);
+        let mut ledger = ConflictLog::load(&Empty);
         let mut turn = Turn::new(at(1000), &Empty);
         meet(&mut ledger, &mut turn, 1, 10);
         turn.now = at(1000 + LEDGER_AGE_MS / 2);

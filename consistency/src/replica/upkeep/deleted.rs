@@ -52,7 +52,7 @@ impl Replica {
             batch: (batch, tries),
             helped,
             ..
-        } = &mut self.collection.search;
+        } = &mut self.upkeep.collection.search;
         *tries = match std::mem::take(helped) && *tries < COLLECT_TRIES_MAX {
             true => *tries + 1,
             false => 0,
@@ -66,16 +66,16 @@ impl Replica {
     pub(crate) fn find_tombstones(&mut self, turn: &Turn<'_>) -> Result<Option<Deleted>, Damaged> {
         let mut room = COLLECT_BYTES_SEEN;
         while room > 0 {
-            let seen = self.collection.search.seen.take();
+            let seen = self.upkeep.collection.search.seen.take();
             let Some((shard, after)) = seen.or_else(|| self.next_deleted(turn)) else {
                 break;
             };
             let (rows, last) = self.find_in(turn, (shard, after.clone()), &mut room)?;
             // Also a shard without rows takes a search of the store, and after a start all that were ever written are due.
             room = room.saturating_sub(COLLECT_ROW_BYTES);
-            self.collection.search.seen = last.map(|last| (shard, last));
+            self.upkeep.collection.search.seen = last.map(|last| (shard, last));
             if !rows.is_empty() {
-                self.collection.search.batch.0 = Some((shard, after));
+                self.upkeep.collection.search.batch.0 = Some((shard, after));
                 return Ok(Some((shard, rows)));
             }
         }
@@ -87,18 +87,20 @@ impl Replica {
         let before = oldest_kept(turn.now, self.retention.deleted);
         for _ in 0..COLLECT_SHARDS_LOOKED {
             let behind = self
+                .upkeep
                 .collection
                 .search
                 .passed
                 .map_or(Bound::Unbounded, Bound::Excluded);
             let mut deleted = self
+                .upkeep
                 .collection
                 .search
                 .deleted
                 .range((behind, Bound::Unbounded));
             let next = deleted.next().filter(|(since, _)| *since < before);
-            self.collection.search.passed = next.copied();
-            let (_, shard) = self.collection.search.passed?;
+            self.upkeep.collection.search.passed = next.copied();
+            let (_, shard) = self.upkeep.collection.search.passed?;
             if self.may_collect(turn, shard) && self.leads(turn, shard) {
                 return Some((shard, Bytes::new()));
             }
@@ -165,16 +167,24 @@ impl Replica {
         };
         if held.deleted.is_none_or(|first| since < first) {
             if let Some(before) = held.deleted.replace(since) {
-                self.collection.search.deleted.remove(&(before, shard));
+                self.upkeep
+                    .collection
+                    .search
+                    .deleted
+                    .remove(&(before, shard));
             }
-            self.collection.search.deleted.insert((since, shard));
+            self.upkeep.collection.search.deleted.insert((since, shard));
         }
     }
 
     pub(crate) fn forget_deleted(&mut self, shard: ShardId) {
         let held = self.shards.get_mut(&shard);
         if let Some(since) = held.and_then(|held| held.deleted.take()) {
-            self.collection.search.deleted.remove(&(since, shard));
+            self.upkeep
+                .collection
+                .search
+                .deleted
+                .remove(&(since, shard));
         }
     }
 

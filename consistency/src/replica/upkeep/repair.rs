@@ -25,7 +25,7 @@ use crate::limits::{
 use crate::message::{Message, Repair, secret};
 use crate::record::Record;
 use crate::replica::turn::Turn;
-use crate::replica::{Replica, Standing, Timer};
+use crate::replica::{Replica, Timer};
 use crate::rules::Mutant;
 use crate::sketch::{Difference, Differing, Item, Symbols, Undecodable, guess};
 use crate::version::Seq;
@@ -165,7 +165,7 @@ impl Replica {
             .collect();
         let mut left = VecDeque::new();
         for (node, shared) in with {
-            let pair = self.repairs.pairs.entry(node).or_default();
+            let pair = self.upkeep.repairs.pairs.entry(node).or_default();
             pair.begin_sweep(shared.len());
             let together = self.together(&shared).into_iter();
             left.extend(together.map(|shards| Left {
@@ -176,7 +176,7 @@ impl Replica {
                 at: now,
             }));
         }
-        let repairs = &mut self.repairs;
+        let repairs = &mut self.upkeep.repairs;
         repairs.led.clear();
         repairs.passes.retain(|pass| !pass.led);
         repairs.next_at = Some(now + Duration::from_millis(REPAIR_PAUSE_MS));
@@ -190,7 +190,7 @@ impl Replica {
 
     /// A row came that can not be taken as it was read: its shard is compared again soon.
     fn compare_again(&mut self, now: Duration, with: NodeId, shard: ShardId) {
-        let sweep = self.repairs.sweep.get_or_insert_with(|| Sweep {
+        let sweep = self.upkeep.repairs.sweep.get_or_insert_with(|| Sweep {
             whole: false,
             urgent: false,
             left: VecDeque::new(),
@@ -230,16 +230,17 @@ impl Replica {
     pub(crate) fn look_after_repairs(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         let silent = |(number, led): (&u64, &Led)| led.patience.is_over(now).then_some(*number);
-        let silent: Vec<u64> = self.repairs.led.iter().filter_map(silent).collect();
+        let silent: Vec<u64> = self.upkeep.repairs.led.iter().filter_map(silent).collect();
         for number in silent {
             self.give_up(now, number);
         }
-        self.repairs
+        self.upkeep
+            .repairs
             .answered
             .retain(|_, answer| !answer.patience.is_over(now));
         let pause = Duration::from_millis(REPAIR_PAUSE_MS);
-        let due = *self.repairs.next_at.get_or_insert(now + pause);
-        if due <= now && self.repairs.sweep.is_none() {
+        let due = *self.upkeep.repairs.next_at.get_or_insert(now + pause);
+        if due <= now && self.upkeep.repairs.sweep.is_none() {
             self.begin_sweep(now, true, false);
         }
         self.fetch_damaged(turn);
@@ -249,18 +250,19 @@ impl Replica {
     /// Begins comparisons, as many as may be under way.
     fn lead_some(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        while self.repairs.led.len() < REPAIRS_AT_ONCE
-            && let Some(sweep) = &mut self.repairs.sweep
+        while self.upkeep.repairs.led.len() < REPAIRS_AT_ONCE
+            && let Some(sweep) = &mut self.upkeep.repairs.sweep
         {
             let urgent = sweep.urgent;
             let due = sweep.left.iter().position(|left| left.at <= now);
             let Some(left) = due.and_then(|due| sweep.left.remove(due)) else {
-                if self.repairs.led.is_empty() && sweep.left.is_empty() {
+                if self.upkeep.repairs.led.is_empty() && sweep.left.is_empty() {
                     let whole = sweep.whole;
-                    self.repairs.sweep = None;
+                    self.upkeep.repairs.sweep = None;
                     if whole {
-                        self.repairs.ended_at = Some(now);
-                        self.repairs.next_at = Some(now + Duration::from_millis(REPAIR_PAUSE_MS));
+                        self.upkeep.repairs.ended_at = Some(now);
+                        self.upkeep.repairs.next_at =
+                            Some(now + Duration::from_millis(REPAIR_PAUSE_MS));
                     }
                 }
                 return;
@@ -308,7 +310,7 @@ impl Replica {
                 sending: false,
                 getting: false,
             };
-            self.repairs.led.insert(number, led);
+            self.upkeep.repairs.led.insert(number, led);
             self.read_rows(turn, pass);
             self.say_repair(turn, with, ask);
         }
@@ -319,7 +321,7 @@ impl Replica {
         let odd = u64::from(self.me.node > with);
         loop {
             let number = (self.random.next() >> (u64::BITS - 14)) & !1 | odd;
-            if !self.repairs.led.contains_key(&number) {
+            if !self.upkeep.repairs.led.contains_key(&number) {
                 return number;
             }
         }
@@ -332,7 +334,7 @@ impl Replica {
             held.is_some_and(|held| held.snapshot.is_none() && held.placement.stage().is_none())
                 && !self.refilling().contains_key(shard)
         };
-        self.standing != Standing::Lost && shards.iter().all(whole)
+        !self.is_lost() && shards.iter().all(whole)
     }
 
     fn applied_in_all(&self, shards: &[ShardId]) -> Seq {
@@ -341,7 +343,7 @@ impl Replica {
 
     /// A comparison that can not be made now has its turn again later.
     fn put_off(&mut self, now: Duration, left: Left) {
-        let sweep = self.repairs.sweep.as_mut();
+        let sweep = self.upkeep.repairs.sweep.as_mut();
         if let Some(sweep) = sweep.filter(|_| left.tries < REPAIR_TRIES_MAX) {
             sweep.left.push_back(Left {
                 tries: left.tries + 1,
@@ -353,8 +355,8 @@ impl Replica {
 
     /// The same of one that has begun.
     fn give_up(&mut self, now: Duration, number: u64) {
-        if let Some(led) = self.repairs.led.remove(&number) {
-            let passes = &mut self.repairs.passes;
+        if let Some(led) = self.upkeep.repairs.led.remove(&number) {
+            let passes = &mut self.upkeep.repairs.passes;
             passes.retain(|pass| !(pass.led && pass.name.number == number));
             let left = Left {
                 with: led.name.with,
@@ -372,35 +374,36 @@ impl Replica {
 impl Replica {
     /// Rows have to be read, a few at a time.
     fn read_rows(&mut self, turn: &Turn<'_>, pass: Pass) {
-        self.repairs.passes.push_back(pass);
+        self.upkeep.repairs.passes.push_back(pass);
         self.set_repair_timer(turn);
     }
 
     fn set_repair_timer(&mut self, turn: &Turn<'_>) {
-        if self.repairs.passes.is_empty() || self.repairs.stepping {
+        if self.upkeep.repairs.passes.is_empty() || self.upkeep.repairs.stepping {
             return;
         }
-        let pause = match self.repairs.passes.iter().any(|pass| pass.urgent) {
+        let pause = match self.upkeep.repairs.passes.iter().any(|pass| pass.urgent) {
             true => REPAIR_STEP_URGENT_MS,
             false => REPAIR_STEP_MS,
         };
-        self.repairs.stepping = true;
+        self.upkeep.repairs.stepping = true;
         let at = turn.now.monotonic + Duration::from_millis(pause);
         self.set_timer(at, Timer::Repair);
     }
 
     /// Time to read some more rows.
     pub(crate) fn on_repair_timer(&mut self, turn: &mut Turn<'_>) {
-        self.repairs.stepping = false;
-        if let Some(mut pass) = self.repairs.passes.pop_front() {
+        self.upkeep.repairs.stepping = false;
+        if let Some(mut pass) = self.upkeep.repairs.passes.pop_front() {
             match pass.step(turn, &|shard| self.retired_in(shard)) {
                 Ok(done) => self.after_step(turn, pass, done),
                 Err(damage) => {
                     match damage.key.is_empty() {
-                        false => self.repairs.passes.push_back(pass),
+                        false => self.upkeep.repairs.passes.push_back(pass),
                         true if pass.led => self.give_up(turn.now.monotonic, pass.name.number),
                         true => {
-                            self.repairs
+                            self.upkeep
+                                .repairs
                                 .answered
                                 .remove(&(pass.name.with, pass.name.number));
                         }
@@ -415,7 +418,7 @@ impl Replica {
     fn after_step(&mut self, turn: &mut Turn<'_>, mut pass: Pass, done: bool) {
         let Name { with, number, .. } = pass.name;
         if let Some(rows) = pass.take_found(done) {
-            let led = self.repairs.led.get(&number).filter(|_| pass.led);
+            let led = self.upkeep.repairs.led.get(&number).filter(|_| pass.led);
             let told = led.is_none_or(|led| led.mend);
             if pass.led {
                 self.name_rows(with, &rows);
@@ -426,33 +429,33 @@ impl Replica {
             }
         }
         if !done {
-            return self.repairs.passes.push_back(pass);
+            return self.upkeep.repairs.passes.push_back(pass);
         }
         let now = turn.now.monotonic;
         match pass.job {
             Job::Sketch { rows, symbols } if pass.led => {
-                if let Some(led) = self.repairs.led.get_mut(&number) {
+                if let Some(led) = self.upkeep.repairs.led.get_mut(&number) {
                     led.patience.wait(now);
                     led.ours = Some(Sketch { rows, symbols });
                     self.look_closer(turn, number);
                 }
             }
             Job::Sketch { rows, symbols } => {
-                if let Some(answer) = self.repairs.answered.get_mut(&(with, number)) {
+                if let Some(answer) = self.upkeep.repairs.answered.get_mut(&(with, number)) {
                     answer.patience.wait(now);
                     answer.sketch = Some(Sketch { rows, symbols });
                     self.send_symbols(turn, (with, number), 0..REPAIR_SYMBOLS_FIRST);
                 }
             }
             Job::Find { .. } if pass.led => {
-                if let Some(led) = self.repairs.led.get_mut(&number) {
+                if let Some(led) = self.upkeep.repairs.led.get_mut(&number) {
                     led.sending = false;
                     led.patience.wait(now);
                 }
                 self.end_if_equal(turn, number);
             }
             Job::Find { .. } => {
-                self.repairs.answered.remove(&(with, number));
+                self.upkeep.repairs.answered.remove(&(with, number));
             }
         }
     }
@@ -462,7 +465,7 @@ impl Replica {
 impl Replica {
     /// Takes in the other one's symbols, once there are own ones.
     fn look_closer(&mut self, turn: &mut Turn<'_>, number: u64) {
-        let Some(led) = self.repairs.led.get_mut(&number) else {
+        let Some(led) = self.upkeep.repairs.led.get_mut(&number) else {
             return;
         };
         let Some(ours) = &led.ours else {
@@ -505,7 +508,7 @@ impl Replica {
 
     /// Too many differ to be told apart.
     fn exchange_all(&mut self, turn: &mut Turn<'_>, number: u64) {
-        let led = self.repairs.led.get(&number);
+        let led = self.upkeep.repairs.led.get(&number);
         let rows = led
             .and_then(|led| led.ours.as_ref())
             .map_or(0, |it| it.rows);
@@ -520,7 +523,7 @@ impl Replica {
         rows: u64,
         (here, there): (Option<BTreeSet<u32>>, Option<BTreeSet<u32>>),
     ) {
-        let Some(led) = self.repairs.led.get_mut(&number) else {
+        let Some(led) = self.upkeep.repairs.led.get_mut(&number) else {
             return;
         };
         let (name, shards) = (led.name, led.shards.clone());
@@ -530,10 +533,15 @@ impl Replica {
         led.getting = some(&there);
         (led.ours, led.difference) = (None, Difference::new());
         let (sending, getting) = (led.sending, led.getting);
-        let pair = self.repairs.pairs.entry(with).or_default();
+        let pair = self.upkeep.repairs.pairs.entry(with).or_default();
         pair.compared(shards.len(), rows);
         if sending {
-            let urgent = self.repairs.sweep.as_ref().is_some_and(|it| it.urgent);
+            let urgent = self
+                .upkeep
+                .repairs
+                .sweep
+                .as_ref()
+                .is_some_and(|it| it.urgent);
             let pass = Pass::led(name, &shards, Job::find(here), urgent);
             self.read_rows(turn, pass);
         }
@@ -546,9 +554,9 @@ impl Replica {
 
     /// Everything was sent and came.
     fn end_if_equal(&mut self, turn: &mut Turn<'_>, number: u64) {
-        let led = self.repairs.led.get(&number);
+        let led = self.upkeep.repairs.led.get(&number);
         if led.is_some_and(|led| led.ours.is_none() && !led.sending && !led.getting) {
-            self.repairs.led.remove(&number);
+            self.upkeep.repairs.led.remove(&number);
             self.lead_some(turn);
         }
     }
@@ -557,20 +565,20 @@ impl Replica {
 /// A comparison goes on.
 impl Replica {
     fn say_repair(&mut self, turn: &mut Turn<'_>, to: NodeId, what: Repair) {
-        let pair = self.repairs.pairs.entry(to).or_default();
+        let pair = self.upkeep.repairs.pairs.entry(to).or_default();
         pair.bytes += what.to_record().len() as u64;
         self.send(turn, to, Message::Repair(what));
     }
 
     /// The comparison with a peer that this replica leads under a number.
     fn led_with(&mut self, with: NodeId, number: u64) -> Option<&mut Led> {
-        let led = self.repairs.led.get_mut(&number);
+        let led = self.upkeep.repairs.led.get_mut(&number);
         led.filter(|led| led.name.with == with)
     }
 
     /// A peer says something about rows that differ.
     pub(crate) fn on_repair(&mut self, turn: &mut Turn<'_>, from: NodeId, what: Repair) {
-        let pair = self.repairs.pairs.entry(from).or_default();
+        let pair = self.upkeep.repairs.pairs.entry(from).or_default();
         pair.bytes += what.to_record().len() as u64;
         match what {
             Repair::Compare {
@@ -658,13 +666,14 @@ impl Replica {
             .filter(|shard| (first..=last).contains(*shard));
         let shards: Vec<ShardId> = within.copied().collect();
         let near = self.applied_in_all(&shards).abs_diff(applied) <= REPAIR_LAG_MAX;
-        let room = self.repairs.answered.len() < REPAIRS_ANSWERED_MAX;
+        let room = self.upkeep.repairs.answered.len() < REPAIRS_ANSWERED_MAX;
         if !(near && room && self.may_compare(&shards)) {
             return self.say_repair(turn, with, Repair::Later { number });
         }
-        if let Some(before) = self.repairs.answered.remove(&(with, number)) {
+        if let Some(before) = self.upkeep.repairs.answered.remove(&(with, number)) {
             // Said twice, or by another start of its leader.
-            self.repairs
+            self.upkeep
+                .repairs
                 .passes
                 .retain(|it| it.led || it.name != before.name);
         }
@@ -676,7 +685,7 @@ impl Replica {
             patience: Patience::new(turn.now.monotonic),
             sketch: None,
         };
-        self.repairs.answered.insert((with, number), answer);
+        self.upkeep.repairs.answered.insert((with, number), answer);
         self.read_rows(turn, pass);
     }
 
@@ -686,7 +695,7 @@ impl Replica {
         name: (NodeId, u64),
         range: std::ops::Range<u32>,
     ) {
-        let Some(answer) = self.repairs.answered.get_mut(&name) else {
+        let Some(answer) = self.upkeep.repairs.answered.get_mut(&name) else {
             return;
         };
         let Some(sketch) = &answer.sketch else {
@@ -707,7 +716,7 @@ impl Replica {
 
     /// A peer asks for rows.
     fn send_rows(&mut self, turn: &Turn<'_>, name: (NodeId, u64), rows: Option<Vec<u32>>) {
-        let answer = self.repairs.answered.get_mut(&name);
+        let answer = self.upkeep.repairs.answered.get_mut(&name);
         if let Some(answer) = answer.filter(|answer| answer.sketch.is_some()) {
             answer.sketch = None;
             answer.patience = Patience::new(turn.now.monotonic);
@@ -756,19 +765,19 @@ impl Replica {
 
     /// Remembers some rows that differ.
     fn name_rows(&mut self, with: NodeId, rows: &[Sent]) {
-        let pair = self.repairs.pairs.entry(with).or_default();
+        let pair = self.upkeep.repairs.pairs.entry(with).or_default();
         rows.iter().for_each(|(row, _)| pair.name(row));
     }
 
     fn count_mended(&mut self, turn: &mut Turn<'_>, with: NodeId) {
         turn.note(Note::RowMended);
-        self.repairs.pairs.entry(with).or_default().mended += 1;
+        self.upkeep.repairs.pairs.entry(with).or_default().mended += 1;
     }
 
     /// Remembers a damaged row, so that it is fetched from a peer.
     pub(crate) fn remember_damaged(&mut self, key: &Bytes) {
         if let Some(row) = Row::from_bytes(key.clone()) {
-            self.repairs.damaged.insert(row);
+            self.upkeep.repairs.damaged.insert(row);
         }
     }
 }

@@ -49,7 +49,7 @@ use crate::replica::membership::start::read_named;
 use crate::replica::shard::Shard;
 use crate::replica::turn::Turn;
 use crate::replica::upkeep::deleted::{Rows, Search};
-use crate::replica::{Replica, Standing, Timer};
+use crate::replica::{Replica, Timer};
 
 /// What stands in for the rows of a shard that are forgotten.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -128,7 +128,10 @@ impl Replica {
     /// Goes on with a collection, or looks at some rows for the next one.
     pub(crate) fn on_collect_timer(&mut self, turn: &mut Turn<'_>) {
         self.collect_some(turn);
-        let pause = match (&self.collection.round, &self.collection.search.seen) {
+        let pause = match (
+            &self.upkeep.collection.round,
+            &self.upkeep.collection.search.seen,
+        ) {
             (None, Some(_)) => COLLECT_STEP_MS,
             _ => COLLECT_LOOK_MS,
         };
@@ -137,19 +140,19 @@ impl Replica {
 
     /// Sets the timer for the next look.
     pub(crate) fn schedule_collection(&mut self, at: Duration) {
-        let before = std::mem::replace(&mut self.collection.due, at);
+        let before = std::mem::replace(&mut self.upkeep.collection.due, at);
         self.timers.remove(&(before, Timer::Collect));
         self.set_timer(at, Timer::Collect);
     }
 
     fn collect_some(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        if self.standing != Standing::Voting {
-            self.collection.round = None;
+        if !self.votes() {
+            self.upkeep.collection.round = None;
             return;
         }
-        match &self.collection.round {
-            Some(round) if now >= round.until => self.collection.round = None,
+        match &self.upkeep.collection.round {
+            Some(round) if now >= round.until => self.upkeep.collection.round = None,
             Some(round) if now >= round.again_at => return self.ask_to_collect(turn),
             Some(_) => return,
             None => {}
@@ -210,7 +213,7 @@ impl Replica {
             },
         };
         round.learn_logged(&self.logged_in(shard));
-        self.collection.round = Some(round);
+        self.upkeep.collection.round = Some(round);
         self.ask_to_collect(turn);
     }
 
@@ -247,8 +250,8 @@ impl Replica {
             let is_told = self
                 .record(turn, &row)
                 .is_ok_and(|it| it.is_none_or(retired));
-            if !is_told && !self.coordinators.contains_key(&row) {
-                self.collection.search.helped = true;
+            if !is_told && !self.strong.coordinates(&row) {
+                self.upkeep.collection.search.helped = true;
                 self.propose_row(turn, row);
             }
         }
@@ -257,7 +260,7 @@ impl Replica {
     /// Asks whoever has not answered this step; goes on when nobody is left.
     fn ask_to_collect(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        let Some(round) = &mut self.collection.round else {
+        let Some(round) = &mut self.upkeep.collection.round else {
             return;
         };
         round.again_at = now + Duration::from_millis(COLLECT_AGAIN_MS);
@@ -272,7 +275,7 @@ impl Replica {
 
     /// A replica answers a step.
     pub(crate) fn on_collected(&mut self, turn: &mut Turn<'_>, from: NodeId, answer: Collected) {
-        let Some(round) = &mut self.collection.round else {
+        let Some(round) = &mut self.upkeep.collection.round else {
             return;
         };
         let asked = (round.ask.shard, round.ask.round, round.ask.step);
@@ -320,7 +323,7 @@ impl Replica {
             slot.is_ok_and(|slot| slot.accepted > asked.accepted) && !duels
         };
         let (moved, same): (Vec<_>, Vec<_>) = asked.into_iter().partition(has_moved);
-        self.collection.search.helped |= !moved.is_empty();
+        self.upkeep.collection.search.helped |= !moved.is_empty();
         self.absorb_deletions(turn, same.into_iter().map(|it| it.row).collect());
     }
 
@@ -345,13 +348,13 @@ impl Replica {
             value,
             next: None,
         };
-        self.collection.search.helped = true;
+        self.upkeep.collection.search.helped = true;
         self.send(turn, to, accept);
     }
 
     /// Everybody has answered.
     fn next_step(&mut self, turn: &mut Turn<'_>) {
-        let Some(mut round) = self.collection.round.take() else {
+        let Some(mut round) = self.upkeep.collection.round.take() else {
             return;
         };
         let shard = round.ask.shard;
@@ -368,13 +371,13 @@ impl Replica {
             round.ask.logged = std::mem::take(&mut round.logged).into_iter().collect();
             round.awaited = self.others_of(shard);
             if round.ask.step == Step::Retire && !round.awaited.is_empty() {
-                self.collection.round = Some(round);
+                self.upkeep.collection.round = Some(round);
                 return self.ask_to_collect(turn);
             }
         }
         if !self.has_all(&round.ask) {
             // Only this replica is missing something.
-            self.collection.round = Some(round);
+            self.upkeep.collection.round = Some(round);
             return;
         }
         let Some(findings) = self.inspect_all(turn, &round.ask) else {
@@ -414,7 +417,7 @@ impl Replica {
                 && held.snapshot.is_none()
                 && held.placement.stage().is_none()
         };
-        if self.standing != Standing::Voting || !held.is_some_and(takes_part) {
+        if !self.votes() || !held.is_some_and(takes_part) {
             return;
         }
         if !self.has_all(&ask) || !self.leaves_out(&ask) {
@@ -468,15 +471,14 @@ impl Replica {
         turn: &mut Turn<'_>,
         ask: &Collect,
     ) -> Option<Vec<(Finding, Ballot)>> {
-        let read: BTreeSet<&Row> = self.reads.values().map(|read| read.row()).collect();
-        let found = ask.rows.iter().map(|tombstone| {
-            let busy =
-                self.coordinators.contains_key(&tombstone.row) || read.contains(&tombstone.row);
-            match busy {
+        let busy: BTreeSet<&Row> = self.strong.rows().collect();
+        let found = ask
+            .rows
+            .iter()
+            .map(|tombstone| match busy.contains(&tombstone.row) {
                 true => Ok((Finding::Other, Ballot::ZERO)),
                 false => self.inspect(turn, ask, tombstone),
-            }
-        });
+            });
         match found.collect::<Result<Vec<_>, Damaged>>() {
             Ok(found) => Some(found),
             Err(damage) => {
@@ -551,7 +553,7 @@ impl Replica {
                     turn.delete(Family::Slot, key);
                 }
             }
-            self.unsettled.settle(row, slot.accepted);
+            self.strong.note_chosen(row, slot.accepted);
             let Some(mut record) = record else {
                 continue;
             };
@@ -575,8 +577,7 @@ impl Replica {
             let Ok(Some(record)) = self.record(turn, row) else {
                 continue;
             };
-            let is_read = self.reads.values().any(|read| read.row() == row);
-            let is_used = is_read || self.coordinators.contains_key(row);
+            let is_used = self.strong.rows().any(|it| it == row);
             if (record.retired || any) && record.state.digest() == *state && !is_used {
                 turn.delete(Family::Data, row.as_bytes().clone());
                 turn.note(Note::DeletionForgotten);

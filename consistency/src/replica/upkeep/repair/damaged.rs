@@ -18,8 +18,8 @@ use crate::limits::{
 use crate::message::{End, Repair};
 use crate::port::Family;
 use crate::record::{Entry, Record};
+use crate::replica::Replica;
 use crate::replica::turn::Turn;
-use crate::replica::{Replica, Standing};
 use crate::rules::Mutant;
 use crate::version::{Origin, Seq};
 
@@ -47,13 +47,13 @@ impl Replica {
     /// Asks for damaged rows, another peer each time.
     pub(super) fn fetch_damaged(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        if self.repairs.damaged.rows.is_empty() || now < self.repairs.damaged.ask_at {
+        if self.upkeep.repairs.damaged.rows.is_empty() || now < self.upkeep.repairs.damaged.ask_at {
             return;
         }
-        self.repairs.damaged.ask_at = now + Duration::from_millis(DAMAGED_ROWS_MS);
+        self.upkeep.repairs.damaged.ask_at = now + Duration::from_millis(DAMAGED_ROWS_MS);
         let mut asks: BTreeMap<(NodeId, ShardId), Vec<Row>> = BTreeMap::new();
         let mut rows: Vec<(usize, Row)> = Vec::new();
-        let damaged = self.repairs.damaged.rows.iter();
+        let damaged = self.upkeep.repairs.damaged.rows.iter();
         rows.extend(damaged.map(|(row, asked)| (*asked, row.clone())));
         rows.sort_unstable();
         for (asked, row) in rows.into_iter().take(DAMAGED_ROWS_ASKED) {
@@ -64,7 +64,11 @@ impl Replica {
             };
             let peers: Vec<NodeId> = self.peers.iter().filter_map(holds).collect();
             if let Some(node) = asked.checked_rem(peers.len()).map(|at| peers[at]) {
-                self.repairs.damaged.rows.insert(row.clone(), asked + 1);
+                self.upkeep
+                    .repairs
+                    .damaged
+                    .rows
+                    .insert(row.clone(), asked + 1);
                 asks.entry((node, shard)).or_default().push(row);
             }
         }
@@ -82,7 +86,7 @@ impl Replica {
             return;
         };
         let lacks = self.refilling().contains_key(&shard) || self.is_learner(shard);
-        if self.standing == Standing::Lost || lacks {
+        if self.is_lost() || lacks {
             return;
         }
         let ends = held.applied_ends();
@@ -121,7 +125,7 @@ impl Replica {
     ) {
         let ends: BTreeMap<Origin, Seq> = ends.iter().map(|end| (end.origin, end.seq)).collect();
         for (row, record) in rows {
-            if !self.repairs.damaged.rows.contains_key(&row) {
+            if !self.upkeep.repairs.damaged.rows.contains_key(&row) {
                 continue;
             }
             let held = self.shards.get(&row.shard());
@@ -140,7 +144,7 @@ impl Replica {
                 // Another peer is asked next.
                 None => continue,
             }
-            self.repairs.damaged.rows.remove(&row);
+            self.upkeep.repairs.damaged.rows.remove(&row);
             self.count_mended(turn, from);
         }
     }
