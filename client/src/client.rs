@@ -7,12 +7,15 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use crate::dial::{Bearer, Certs};
-use crate::discovery::{DISCOVER_EVERY, Discovery};
 use crate::endpoint::{Endpoint, Shared};
 use crate::error::{Error, ErrorKind};
 use crate::hedge::HEDGE_AFTER;
 use crate::request_ids::Lanes;
 use crate::route::{Candidate, order};
+
+mod discovery;
+
+use discovery::{DISCOVER_EVERY, Discovery};
 
 /// Longest time a call may take: 60 s.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
@@ -29,10 +32,10 @@ const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);
 /// an endpoint is down, calls go to the next one, and come back when it answers again: it is tried
 /// in the background, about every second.
 #[derive(Clone, Debug)]
-pub struct Client(pub(crate) Arc<Inner>);
+pub struct Client(Arc<Inner>);
 
 #[derive(Debug)]
-pub(crate) struct Inner {
+struct Inner {
     /// None is ever taken out: calls know them by their places.
     endpoints: RwLock<Vec<Arc<Endpoint>>>,
     home: Option<String>,
@@ -85,11 +88,11 @@ impl Client {
     }
 
     /// Also those that are gone.
-    pub(crate) fn all_endpoints(&self) -> Vec<Arc<Endpoint>> {
+    fn all_endpoints(&self) -> Vec<Arc<Endpoint>> {
         self.lock_endpoints().clone()
     }
 
-    pub(crate) fn add_endpoint(&self, endpoint: Arc<Endpoint>) {
+    fn add_endpoint(&self, endpoint: Arc<Endpoint>) {
         let all = self.0.endpoints.write();
         all.unwrap_or_else(PoisonError::into_inner).push(endpoint);
     }

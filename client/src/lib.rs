@@ -72,7 +72,6 @@ mod call;
 mod client;
 mod consistency;
 mod dial;
-mod discovery;
 mod endpoint;
 mod error;
 mod etag;

@@ -374,8 +374,14 @@ rules! {
     GivenUpUntold: Script("a_node_that_was_given_up_shows_no_session_the_past");
     /// A store that has not done a stage which all have done goes on voting.
     StageSkipped: Script("a_store_that_missed_a_stage_has_lost_data");
+    /// Each replica of a new region copies its shards over the border.
+    EachLearnerCopies: Script("a_new_region_copies_a_shard_over_the_border_once");
     /// A new replica set commits entries before the old one is sealed.
     SealNotAwaited: Script("a_new_set_waits_for_the_seal_of_the_old");
+    /// A move ends before the old replica sets are sealed.
+    MoveEndsUnsealed: Script("a_move_ends_when_its_sets_are_sealed");
+    /// A set is sealed while a replica that leaves has a strong write under way.
+    SealedUndrained: Script("a_seal_waits_for_what_a_leaving_replica_has_begun");
     /// Who promises to seal its set goes on taking entries.
     SealWithoutFence: Script("who_promises_a_seal_takes_no_more_entries");
     /// A replica goes on in a log that a seal has ended.

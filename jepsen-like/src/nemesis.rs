@@ -330,7 +330,7 @@ pub enum Action {
     Clone(NodeIndex),
     /// All nodes and users get new certificates.
     RenewCerts,
-    /// The operator takes his next step in changing the topology; of what he may do about this node, the number chooses one.
+    /// The next step in changing the topology; of what may be done about this node, the number chooses one.
     Topology(NodeIndex, u8),
 }
 

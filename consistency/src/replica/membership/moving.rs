@@ -373,7 +373,7 @@ impl Replica {
             if self.membership.moving.done < since
                 && self.membership.transfers.shards_left() == 0
                 && !self.awaits_deletion()
-                && !self.tally.examples().any(|it| self.is_seal_due(it))
+                && !self.tally.examples().any(|it| self.stage_needs_seal(it))
             {
                 self.membership.moving.keep_done(turn, since);
                 self.name_store(turn);

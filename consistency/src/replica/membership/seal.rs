@@ -47,6 +47,11 @@ impl Replica {
         self.stage() == Some(Stage::Moved) && self.shards.get(&shard).is_some_and(is_unsealed)
     }
 
+    /// Whether that holds stage moved up: until the seal old replicas may write, and its roster is dropped with the end of the move.
+    pub(crate) fn stage_needs_seal(&self, shard: ShardId) -> bool {
+        self.is_seal_due(shard) && !self.rules.broken(Mutant::MoveEndsUnsealed)
+    }
+
     /// Whether a set of this region is to decide nothing but its seal.
     pub(crate) fn is_to_be_sealed(&self, set: &ReplicaSet) -> bool {
         let [_, next] = self.moves().generations_of(self.me.region);
@@ -61,7 +66,9 @@ impl Replica {
             (set.has(me) && self.is_seal_due(shard)).then(|| (set.clone(), shard))
         };
         let mut sets: BTreeMap<_, _> = self.tally.examples().filter_map(unsealed).collect();
-        if !sets.is_empty() && turn.now.monotonic < self.drained_by() {
+        let waits =
+            turn.now.monotonic < self.drained_by() && !self.rules.broken(Mutant::SealedUndrained);
+        if waits && !sets.is_empty() {
             let begun = self.strong.rows().map(Row::shard);
             let begun = begun.chain(
                 self.logs

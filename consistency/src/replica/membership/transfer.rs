@@ -98,6 +98,7 @@ impl Replica {
             };
             let others = from
                 .nodes()
+                .chain(self.first_to_copy(*shard))
                 .filter(|it| *it != me && !self.moves().gives_up(*it));
             let left: Left = others.map(|node| (node, Bytes::new())).collect();
             waiting.extend((!left.is_empty()).then_some((*shard, left)));
@@ -106,6 +107,19 @@ impl Replica {
             waiting,
             ..Transfers::default()
         }
+    }
+
+    /// Of several replicas of a shard that is new to this region, the one that copies it over the border. The others copy from that one.
+    fn first_to_copy(&self, shard: ShardId) -> Option<NodeId> {
+        let placement = &self.shards.get(&shard)?.placement;
+        let sets = placement.sets_near(self.me.node)?;
+        let is_first_copy = placement.stage() == Some(Stage::Learning)
+            && sets.old.is_none()
+            && !self.rules.broken(Mutant::EachLearnerCopies);
+        let nodes = &sets.new.as_ref().filter(|_| is_first_copy)?.nodes;
+        nodes
+            .get(usize::from(shard.index) % nodes.len().max(1))
+            .copied()
     }
 
     /// Goes on with the transfers, as many as may be under way.
@@ -154,7 +168,11 @@ impl Replica {
             let peer = self.peers.get(node).filter(|it| it.is_voting(now))?;
             Some((placement.is_learner(*node), peer.round_trip(), *node))
         };
-        left.keys().filter_map(rank).min().map(|(.., node)| node)
+        let first = self.first_to_copy(shard).filter(|it| left.contains_key(it));
+        let asked = left
+            .keys()
+            .filter(|it| first.is_none_or(|first| first == **it));
+        asked.filter_map(rank).min().map(|(.., node)| node)
     }
 
     fn ask_next_holder(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
@@ -338,12 +356,18 @@ impl Replica {
         match word {
             Transfer::Page(page) => self.on_page(turn, from, page),
             Transfer::Fetch(fetch) if self.is_about_to_write_last(fetch.shard) => {}
-            Transfer::Fetch(fetch) if self.is_seal_due(fetch.shard) => {}
+            Transfer::Fetch(fetch) if self.is_copying(fetch.shard) => {}
+            Transfer::Fetch(fetch) if self.stage_needs_seal(fetch.shard) => {}
             Transfer::Fetch(fetch) => match self.page_for(turn, &fetch) {
                 Ok(page) => self.send(turn, from, Message::Transfer(Transfer::Page(page))),
                 Err(damage) => drop(self.meet_damage(turn, damage)),
             },
         }
+    }
+
+    /// Whether this node is still at its first copy of a shard.
+    fn is_copying(&self, shard: ShardId) -> bool {
+        self.stage() == Some(Stage::Learning) && self.membership.transfers.lacks(shard)
     }
 
     /// Whether this node serves a shard no longer, and has begun something there that may still end in an entry.

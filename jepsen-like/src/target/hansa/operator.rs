@@ -25,14 +25,14 @@ const RESTORED_WITHIN: Duration = Duration::from_secs(90);
 /// One in so many steps takes back the move that it finds.
 const BACK_ONE_IN: u8 = 8;
 
-/// What he remembers.
+/// What is remembered between steps.
 #[derive(Debug, Default)]
 pub(super) struct Operator {
     /// What was asked last; its outcome is whether two changes of one epoch were both made.
     asked: Option<JoinHandle<bool>>,
-    /// The newest version of the configuration that he has seen: an older one may lack a node that is back.
+    /// The newest version of the configuration that was seen: an older one may lack a node that is back.
     version: u64,
-    /// The epoch in which he last gave the nodes that had left an empty disk.
+    /// The epoch in which the nodes that had left were last given an empty disk.
     wiped_in: u64,
     has_begun: bool,
 }
@@ -119,7 +119,7 @@ impl Operator {
         }
     }
 
-    /// What the nodes that stay tell, unless he knows better. Nodes that have left are made ready to come back.
+    /// What the nodes that stay tell, unless a newer version was seen. Nodes that have left are made ready to come back.
     async fn look(&mut self, cluster: &mut Cluster) -> Result<Option<View>, Refused> {
         let ask = async |node| {
             let admin =

@@ -5,22 +5,22 @@ use std::time::Duration;
 
 use hansa_proto::v1::TopologyReply;
 
-use crate::client::{Client, Inner};
+use super::{Client, Inner};
 use crate::dial::{Bearer, Certs};
 use crate::endpoint::Endpoint;
 use crate::error::Error;
 
 /// How often a client asks for the topology, unless it is told otherwise.
-pub(crate) const DISCOVER_EVERY: Duration = Duration::from_secs(10);
+pub(super) const DISCOVER_EVERY: Duration = Duration::from_secs(10);
 
 /// What it takes to make further endpoints.
 #[derive(Debug)]
-pub(crate) struct Discovery {
-    pub(crate) certs: Option<Certs>,
-    pub(crate) bearer: Bearer,
-    pub(crate) connect_timeout: Duration,
+pub(super) struct Discovery {
+    pub(super) certs: Option<Certs>,
+    pub(super) bearer: Bearer,
+    pub(super) connect_timeout: Duration,
     /// That of the newest topology seen: a node that is behind must not bring back those that have left.
-    pub(crate) epoch: u64,
+    pub(super) epoch: u64,
 }
 
 impl Discovery {
@@ -28,7 +28,7 @@ impl Discovery {
     ///
     /// # Errors
     /// The first one, where no endpoint tells.
-    pub(crate) async fn look(&mut self, client: &Client) -> Result<(), Error> {
+    pub(super) async fn look(&mut self, client: &Client) -> Result<(), Error> {
         let mut first = None;
         for index in client.order() {
             let asked = client.endpoint(index);
@@ -102,7 +102,7 @@ impl Discovery {
     }
 
     /// Looks again and again, until the client is gone. While nobody tells, the client goes on with the endpoints that it has.
-    pub(crate) async fn keep(mut self, client: Weak<Inner>, every: Duration) {
+    pub(super) async fn keep(mut self, client: Weak<Inner>, every: Duration) {
         loop {
             tokio::time::sleep(every.mul_f64(0.75 + rand::random::<f64>() / 2.0)).await;
             let Some(client) = client.upgrade().map(Client) else {
