@@ -36,7 +36,7 @@ fn a_cell_is_green_when_everything_held_and_not_applicable_with_a_reason() {
     assert!(
         matrix
             .table()
-            .contains("topology             1 n/a (a plan has fixed nodes")
+            .contains("topology             1 n/a (not possible here: a plan has fixed nodes")
     );
 }
 

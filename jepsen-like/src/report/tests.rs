@@ -374,7 +374,7 @@ fn a_large_run_stays_within_its_bound_and_shows_all_that_is_wrong() {
     assert!(page.contains("linearizable: &lt;seen&gt; &amp; promised"));
     assert_eq!(page.matches("data:application/jsonl;base64,").count(), 2);
     assert_eq!(page.matches("<svg ").count(), 40 * 2 + 2);
-    assert!(page.contains("install faketime") && page.contains("nobody joins"));
+    assert!(page.contains("install faketime"));
     assert!(!page.contains(page::NO_ROOM));
     // Somebody wants to look at it.
     if let Some(folder) = std::env::var_os("HANSA_REPORT_SAMPLE") {

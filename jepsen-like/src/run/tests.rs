@@ -522,7 +522,7 @@ fn every_workload_level_and_fault_comes_up_before_any_comes_again() {
     let workloads: BTreeSet<_> = cells[..all].iter().map(|cell| cell.workload).collect();
     assert_eq!(workloads.len(), all);
     let nemeses: BTreeSet<_> = cells.iter().flat_map(|cell| &cell.nemeses).collect();
-    assert_eq!(nemeses.len(), Nemesis::value_variants().len() - 1);
+    assert_eq!(nemeses.len(), Nemesis::value_variants().len());
     let mut again = Deck::new(&options);
     for cell in &cells {
         let upcoming = again.upcoming(3);
