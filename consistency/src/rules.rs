@@ -376,6 +376,8 @@ rules! {
     StageSkipped: Script("a_store_that_missed_a_stage_has_lost_data");
     /// Each replica of a new region copies its shards over the border.
     EachLearnerCopies: Script("a_new_region_copies_a_shard_over_the_border_once");
+    /// The seal of a set that was given up ends the logs of the set that has followed it.
+    LateSealCuts: Script("a_seal_that_is_heard_after_its_set_was_given_up_ends_nothing");
     /// A new replica set commits entries before the old one is sealed.
     SealNotAwaited: Script("a_new_set_waits_for_the_seal_of_the_old");
     /// A move ends before the old replica sets are sealed.

@@ -426,11 +426,19 @@ impl Replica {
         if all.is_empty() && roster.gaps().is_empty() {
             return;
         }
-        let (shards, before) = (self.shards_of(&set), self.keep_roster(turn, &set, roster));
-        let is_own_seal = roster.is_sealed()
-            && !before.is_sealed()
-            && self.region_of_set(&set) == Some(self.me.region);
-        let sealed = is_own_seal.then(|| self.leave_logs(turn, &shards));
+        let shards = self.shards_of(&set);
+        // Not those of a set that was given up: they have gone on without its seal.
+        let waits = |shard: &&ShardId| {
+            let unsealed = self
+                .shards
+                .get(shard)
+                .and_then(|it| it.unsealed_near(self.me.node));
+            roster.is_sealed()
+                && (unsealed == Some(&set) || self.rules.broken(Mutant::LateSealCuts))
+        };
+        let sealed: Vec<ShardId> = shards.iter().filter(waits).copied().collect();
+        let before = self.keep_roster(turn, &set, roster);
+        let left = (!sealed.is_empty()).then(|| self.leave_logs(turn, &sealed));
         for shard in &all {
             self.show_roster(*shard, roster);
         }
@@ -442,8 +450,8 @@ impl Replica {
             }
             self.follow_roster(turn, &shards, &before, roster);
         }
-        if let Some(sealed) = sealed {
-            self.begin_generation(turn, &sealed, true);
+        if let Some(left) = left {
+            self.begin_generation(turn, &left, true);
         }
         self.forget_unnamed(&shards, &before, roster);
         for shard in shards {

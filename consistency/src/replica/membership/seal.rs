@@ -140,14 +140,13 @@ impl Replica {
         held.is_some_and(|it| it.awaits_seal(self.me.node))
     }
 
-    /// Whether this node takes part in deciding the rosters of a set. In a new one it does once some shard goes by that: only then would
-    /// it tell a neighbour that lost its data what they have promised.
+    /// Whether this node takes part in deciding the rosters of a set. Some shard has to go by it: only then would this node
+    /// tell a neighbour that lost its data what they have promised, and keep what is chosen.
     pub(crate) fn decides_in(&self, set: &ReplicaSet) -> bool {
         let [present, _] = self.moves().generations_of(self.me.region);
         let mut shards = self.tally.examples().filter_map(|it| self.shards.get(&it));
-        let has_begun = set.generation == present
-            || (self.stage() == Some(Stage::Moved) && shards.any(|it| it.goes_by(set)));
-        set.has(self.me.node) && has_begun
+        let has_begun = set.generation == present || self.stage() == Some(Stage::Moved);
+        set.has(self.me.node) && has_begun && shards.any(|it| it.goes_by(set))
     }
 
     /// The own logs of these shards end with their sets: new entries go to an origin that has none there.
