@@ -232,7 +232,7 @@ impl Builder {
     }
 
     /// Also uses the other nodes that the topology names, at their `client_address`, and asks for it again about every 10 s. New nodes
-    /// get calls once their data has come, those that have left get none. Under access rules it takes the verb `status`.
+    /// get calls once their data has come, and until they have left; endpoints that were named here stay. Under access rules it takes the verb `status`.
     pub fn discover(self) -> Builder {
         self.discover_every(DISCOVER_EVERY)
     }

@@ -63,7 +63,7 @@ pub(crate) struct Health {
     pub(crate) round_trip: Option<Duration>,
     /// The last attempt to reach it failed.
     pub(crate) down: bool,
-    /// The topology names it no more.
+    /// The topology names it no more, or its data has not come yet.
     pub(crate) gone: bool,
     /// Somebody tries to reach it in the background.
     probed: bool,
@@ -124,7 +124,7 @@ impl Endpoint {
         self.lock_health().clone()
     }
 
-    /// Says whether the topology lacks it. Calls that are under way go on.
+    /// Says whether it is to get no calls. Calls that are under way go on.
     pub(crate) fn set_gone(&self, gone: bool) {
         self.lock_health().gone = gone;
         if gone && let Ok(mut link) = self.link.try_lock() {

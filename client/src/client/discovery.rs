@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use hansa_proto::v1::TopologyReply;
+use hansa_proto::v1::{NodeInfo, TopologyReply};
 
 use super::{Client, Inner};
 use crate::dial::{Bearer, Certs};
@@ -24,20 +24,34 @@ pub(super) struct Discovery {
 }
 
 impl Discovery {
-    /// Asks the nearest endpoint that answers, and has the client go by what it tells.
+    /// Asks the nearest endpoints until one is a node of the newest topology, and has the client go by what they tell. Those that get no
+    /// calls are asked last: they may be the new ones, and all that is left.
     ///
     /// # Errors
     /// The first one, where no endpoint tells.
     pub(super) async fn look(&mut self, client: &Client) -> Result<(), Error> {
-        let mut first = None;
-        for index in client.order() {
-            let asked = client.endpoint(index);
+        let used = client.order().into_iter().map(|it| client.endpoint(it));
+        let unused = client
+            .all_endpoints()
+            .into_iter()
+            .rev()
+            .filter(|it| it.health().gone);
+        let (mut first, mut was_told) = (None, false);
+        for asked in used.chain(unused).collect::<Vec<_>>() {
             match asked.topology().await {
-                Ok(topology) => return self.go_by(client, &asked, &topology),
+                Ok(topology) if topology.epoch >= self.epoch => {
+                    self.go_by(client, &asked, &topology)?;
+                    let name = asked.health().node;
+                    if nodes(&topology).any(|(_, it)| Some(&it.name) == name.as_ref()) {
+                        return Ok(());
+                    }
+                    was_told = true;
+                }
+                Ok(_older) => was_told = true,
                 Err(error) => drop(first.get_or_insert(error)),
             }
         }
-        first.map_or(Ok(()), Err)
+        first.filter(|_| !was_told).map_or(Ok(()), Err)
     }
 
     fn go_by(
@@ -46,57 +60,41 @@ impl Discovery {
         asked: &Endpoint,
         topology: &TopologyReply,
     ) -> Result<(), Error> {
-        // New nodes would hand every request on until their shards have come.
-        if topology.epoch < self.epoch || topology.moving.is_some() {
-            return Ok(());
-        }
         self.epoch = topology.epoch;
-        let scheme = if asked.url.starts_with("https://") {
-            "https"
-        } else {
-            "http"
-        };
-        let regions = topology.regions.iter();
-        let nodes =
-            regions.flat_map(|region| region.nodes.iter().map(move |it| (&region.name, it)));
-        let nodes: Vec<_> = nodes
-            .map(|(region, it)| {
-                (
-                    region,
-                    &it.name,
-                    format!("{scheme}://{}", it.client_address),
-                )
-            })
-            .collect();
+        let is_secure = asked.url.starts_with("https://");
+        let scheme = if is_secure { "https" } else { "http" };
+        let url_of = |node: &NodeInfo| format!("{scheme}://{}", node.client_address);
         let known = client.all_endpoints();
-        for endpoint in known.iter().filter(|it| it.is_discovered) {
-            endpoint.set_gone(!nodes.iter().any(|(.., url)| *url == endpoint.url));
-        }
-        for (region, name, url) in nodes
-            .into_iter()
-            .filter(|(region, ..)| client.may_ask(region))
-        {
+        for (region, node) in nodes(topology).filter(|(region, _)| client.may_ask(region)) {
             // An application may reach a node at another address than the topology says.
             let is_named =
-                |it: &Endpoint| !it.is_discovered && it.health().node.as_ref() == Some(name);
-            if known.iter().any(|it| it.url == url || is_named(it)) {
-                continue;
+                |it: &Endpoint| !it.is_discovered && it.health().node.as_ref() == Some(&node.name);
+            let url = url_of(node);
+            if !known.iter().any(|it| it.url == url || is_named(it)) {
+                let shown = (self.certs.as_ref(), self.bearer.clone());
+                let (place, shared) = ((&*url, Some(region.clone())), Arc::clone(client.shared()));
+                let mut endpoint = Endpoint::new(place, shown, self.connect_timeout, shared)?;
+                endpoint.is_discovered = true;
+                endpoint.set_gone(true);
+                client.add_endpoint(Arc::new(endpoint));
             }
-            let (place, shown) = (
-                (&*url, Some(region.clone())),
-                (self.certs.as_ref(), self.bearer.clone()),
-            );
-            let mut endpoint = Endpoint::new(
-                place,
-                shown,
-                self.connect_timeout,
-                Arc::clone(client.shared()),
-            )?;
-            endpoint.is_discovered = true;
-            let endpoint = Arc::new(endpoint);
-            client.add_endpoint(Arc::clone(&endpoint));
-            // Its round trip decides whether it gets calls.
-            tokio::spawn(async move { endpoint.stream().await.map(drop) });
+        }
+        // New nodes would hand every request on until their shards have come.
+        if topology.moving.is_some() {
+            return Ok(());
+        }
+        for endpoint in client
+            .all_endpoints()
+            .into_iter()
+            .filter(|it| it.is_discovered)
+        {
+            let was_gone = endpoint.health().gone;
+            let is_gone = !nodes(topology).any(|(_, it)| url_of(it) == endpoint.url);
+            endpoint.set_gone(is_gone);
+            if was_gone && !is_gone {
+                // Its round trip decides whether it gets calls.
+                tokio::spawn(async move { endpoint.stream().await.map(drop) });
+            }
         }
         Ok(())
     }
@@ -111,4 +109,10 @@ impl Discovery {
             let _calls_tell_what_is_down = self.look(&client).await;
         }
     }
+}
+
+/// The nodes of a topology, each with the name of its region.
+fn nodes(topology: &TopologyReply) -> impl Iterator<Item = (&String, &NodeInfo)> {
+    let regions = topology.regions.iter();
+    regions.flat_map(|region| region.nodes.iter().map(move |it| (&region.name, it)))
 }
