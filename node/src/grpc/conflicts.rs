@@ -144,10 +144,11 @@ impl Edge {
             && conflict.found >= wanted.since
             && (wanted.id == 0 || wanted.id == id);
         let shows = self.holds(row.shard()) && !conflict.loser.is_expired(wanted.now);
-        if !(asked_for && shows) {
+        let name = names.keyspace_name(keyspace);
+        let is_dropped = names.keyspace(name).is_none();
+        if !(asked_for && shows) || is_dropped {
             return None;
         }
-        let name = names.keyspace_name(keyspace);
         let parts = row
             .parts()
             .filter(|it| self.shows(&wanted.asker, name, &it.partition))?;

@@ -157,7 +157,7 @@ impl Edge {
         request: &v1::ApplyTopologyRequest,
     ) -> Result<v1::ApplyTopologyReply, Failure> {
         if request.plan_only {
-            return Ok(next_of(&self.names(), request, super::now(&self.driver).ms())?.reply);
+            return Ok(next_of(&self.names(), request, self.driver.now().wall_ms)?.reply);
         }
         // What came of it is in the log of every node, as `use_configuration`.
         let asked = [request.file.as_str(), &request.set.join("\n")].concat();
@@ -191,7 +191,9 @@ impl Edge {
     pub(super) async fn keep_purging(&self) {
         loop {
             tokio::time::sleep(DROPPED_LOOK_EVERY).await;
-            let Some(request) = purge_due(&self.names(), super::now(&self.driver).ms()) else {
+            let due = purge_due(&self.names(), self.driver.now().wall_ms);
+            // A node that is ahead of the others takes no writes.
+            let Some(request) = due.filter(|_| self.driver.status().writable) else {
                 continue;
             };
             match self.decide(&request).await {
@@ -225,7 +227,7 @@ impl Edge {
                 names: next,
                 given_up,
                 reply,
-            } = next_of(&before, request, super::now(&self.driver).ms())?;
+            } = next_of(&before, request, self.driver.now().wall_ms)?;
             self.may_decide()?;
             self.may_give_up(&before, &given_up)?;
             self.driver.propose(Proposal {

@@ -105,15 +105,7 @@ impl Described {
         let moved =
             Moves::default().followed_by((old.topology(), new.topology()), &BTreeSet::new(), 1);
         moved.map_err(|it| ChangeRefused::of_move(it, &new))?;
-        let mut ids = (0..).map(KeyspaceId).zip(old.keyspaces());
-        if let Some((_, it)) =
-            ids.find(|(id, it)| it.restricted && old.holders(*id) != new.holders(*id))
-        {
-            return Err(ChangeRefused(format!(
-                "keyspace `{}` is restricted to its regions, which no call changes: keep them, or restore a backup into another keyspace",
-                it.name
-            )));
-        }
+        keeps_borders(&old, &new)?;
         let mut both = old.keyspaces().iter().zip(new.keyspaces());
         if let Some((it, _)) = both.find(|(old, new)| old.restricted && !new.restricted) {
             return Err(ChangeRefused(format!(
@@ -168,6 +160,8 @@ impl Names {
         let next = self
             .followed_by(&next, dropped)
             .map_err(|it| ChangeRefused(it.to_string()))?;
+        // Also of keyspaces that are dropped, or come back.
+        keeps_borders(self, &next)?;
         if next.keyspaces().len() > KEYSPACES_MAX {
             return Err(ChangeRefused(format!(
                 "a cluster has at most {KEYSPACES_MAX} keyspaces in its life, dropped ones included: use one that there is"
@@ -201,6 +195,26 @@ impl ChangeRefused {
                                           `hansa admin recover`".to_owned(),
         })
     }
+}
+
+/// Refuses other regions for a restricted keyspace: nothing of it crosses its border, so its move would never end.
+fn keeps_borders(old: &Names, new: &Names) -> Result<(), ChangeRefused> {
+    let both = old.keyspaces().iter().zip(new.keyspaces());
+    for (id, (was, is)) in (0..).map(KeyspaceId).zip(both) {
+        let moves = !new.holders(id).is_empty() && old.holders(id) != new.holders(id);
+        if moves && (was.restricted || is.restricted) {
+            let way_out = match old.keyspace(&was.name).and(new.keyspace(&was.name)) {
+                _ if !was.restricted => "restrict it when it has moved",
+                Some(_) => "restore a backup into another keyspace",
+                None => "first have it dropped and purged",
+            };
+            return Err(ChangeRefused(format!(
+                "keyspace `{}` is restricted to its regions, which no call changes: keep them, or {way_out}",
+                was.name
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses what nodes could not serve or carry.
@@ -449,6 +463,7 @@ mod tests {
             ("keyspaces.people=none keyspaces.carts.v2.shards=2", "refused", "changes: ~ keyspaces.carts.v2.shards: 64 -> 2. Leave"),
             ("nodes.b.region=eu", "invalid", "another region"),
             ("keyspaces.people.regions=eu,us", "refused", "no call changes"),
+            ("keyspaces.carts.v2.regions=eu keyspaces.carts.v2.residency=restricted", "refused", "when it has moved"),
             ("ttl", "invalid", "sets nothing"),
         ];
         for (set, begins, says) in cases {

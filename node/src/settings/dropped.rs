@@ -114,7 +114,9 @@ impl Dropped {
                         .get(&named.name)
                         .cloned()
                         .unwrap_or_default();
-                    may_return((settings, &protection), (named, &wanted))?;
+                    let mut parts = next.protections.values();
+                    let gets_parts = parts.any(|it| it.part_of.as_ref() == Some(&named.name));
+                    may_return((settings, &protection), (named, &wanted), gets_parts)?;
                 }
                 (None, Some(_)) => {}
             }
@@ -153,18 +155,19 @@ impl Dropped {
     }
 }
 
-/// A keyspace comes back only as one that its rows fit, and that protects them as well.
+/// A keyspace comes back only as one that its rows fit, and that protects them as well. A new part would hide some.
 fn may_return(
     (was, protected): (&KeyspaceSettings, &Protection),
     (is, wanted): (&KeyspaceSettings, &Protection),
+    gets_parts: bool,
 ) -> Result<(), ChangeRefused> {
-    let is_within = is.regions.iter().all(|it| was.regions.contains(it));
     let fits = (&was.value_type, was.shards) == (&is.value_type, is.shards)
         && (&protected.encrypted_by, &None) == (&wanted.encrypted_by, &wanted.part_of)
-        && (!protected.restricted || (wanted.restricted && is_within));
+        && protected.restricted <= wanted.restricted
+        && !gets_parts;
     fits.then_some(()).ok_or_else(|| {
         ChangeRefused::new(format!(
-            "the data of the dropped keyspace `{name}` is still there: name it as it was (type {}, {} shards, protected as before) to bring \
+            "the data of the dropped keyspace `{name}` is still there: name it as it was (type {}, {} shards, protected as before, no parts) to bring \
              it back, or first `hansa topology apply --purge {name}`",
             was.value_type,
             was.shards,
@@ -285,6 +288,14 @@ mod tests {
         let first = file().names().unwrap();
         let dropped = apply(&first, "keyspaces.carts=none", "").unwrap();
         let abroad = BACK.replace("=us", "=us,eu");
+        let part = BACK.replace("carts", "x") + " keyspaces.x.part_of=carts keyspaces.x.prefix=x";
+        let with_part = format!("{BACK} {part}");
+        let in_both = apply(
+            &first,
+            "keyspaces.y.type=set keyspaces.y.residency=restricted keyspaces.carts=none",
+            "",
+        );
+        let dropped_in_both = apply(&in_both.unwrap(), "keyspaces.y=none", "carts").unwrap();
         for (names, set, purge, says) in [
             (&first, "keyspaces.first=none", "", "own settings"),
             (&first, "keyspaces.people=none", "", "data subjects"),
@@ -292,7 +303,9 @@ mod tests {
             (&first, "", "carts", "no keyspace `carts` is dropped"),
             (&dropped, "keyspaces.carts.type=map", "", "still there"),
             (&dropped, "keyspaces.carts.type=set", "", "still there"),
-            (&dropped, &abroad, "", "still there"),
+            (&dropped, &abroad, "", "dropped and purged"),
+            (&dropped, &with_part, "", "no parts"),
+            (&dropped_in_both, "nodes.b=none", "", "dropped and purged"),
             (&dropped, "nodes.b=none", "", "no region would be left"),
         ] {
             let said = apply(names, set, purge).unwrap_err();
