@@ -107,9 +107,35 @@ mod tests {
     use std::time::Duration;
 
     use hansa_client::Admin;
-    use hansa_client::admin::{RepairPair, RepairRow};
+    use hansa_client::admin::{DroppedKeyspace, RepairPair, RepairRow, TopologyMove};
 
     use super::*;
+
+    /// The demo, by which the rest of the schema is tested, neither moves nor drops anything.
+    #[test]
+    fn a_move_and_a_dropped_keyspace_are_as_described() {
+        let topology = TopologyReply {
+            digest: "0".repeat(32),
+            moving: Some(TopologyMove {
+                stage: "joint".to_owned(),
+                ..TopologyMove::default()
+            }),
+            dropped: vec![DroppedKeyspace::default()],
+            ..TopologyReply::default()
+        };
+        let said = (
+            StatusReply::default(),
+            topology,
+            RepairReply::default(),
+            String::new(),
+        );
+        let value = describe("http://host:7101", &said).unwrap();
+        let schema: Json = serde_json::from_str(include_str!("schema.json")).unwrap();
+        let schema = schema
+            .pointer("/$defs/debug node/properties/topology")
+            .unwrap();
+        jsonschema::validate(schema, &value["topology"]).unwrap();
+    }
 
     #[tokio::test]
     async fn no_key_is_in_it_and_no_address_if_told() {
