@@ -189,6 +189,30 @@ mod tests {
 
     use super::*;
 
+    fn names(kind: Kind) -> Vec<&'static str> {
+        let steps = STEPS.iter().filter(|step| step.1 == kind);
+        steps.map(|step| step.0).collect()
+    }
+
+    #[test]
+    fn no_gate_is_missing_and_the_build_comes_first() {
+        assert_eq!((STEPS[0].0, STEPS[0].1), ("build", Kind::Build));
+        assert_eq!(names(Kind::Tests), ["test"]);
+        assert_eq!(
+            names(Kind::Offline),
+            [
+                "fmt",
+                "sim",
+                "model",
+                "clippy",
+                "doc",
+                "tidy",
+                "test-mutants"
+            ]
+        );
+        assert_eq!(names(Kind::Live), ["run", "matrix", "documented"]);
+    }
+
     #[test]
     fn a_failing_command_is_reported_as_failed() {
         let quiet = |argument: &str| {

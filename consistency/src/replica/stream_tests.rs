@@ -736,6 +736,7 @@ fn what_is_finished_leaves_no_timer() {
     let seen = Context::of(RegionId(1), Hlc::from_ms(bench.now.wall_ms));
     let id = bench.ask(Command::Get(row(1, 0)), Level::Session, seen, 0);
     assert_eq!(bench.replica.sessions.waiting(), 1);
+    assert_eq!(bench.replica.waited_for(), [row(1, 0).shard()]);
     bench.feed(Event::Cancelled { id });
     assert!(!bench.replica.somebody_waits());
     let left: Vec<_> = bench
