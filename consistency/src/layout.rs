@@ -17,6 +17,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 
 use crate::key::{KeyspaceId, NodeId, RegionId, Row, ShardId};
+use crate::roster::ReplicaSet;
 use crate::version::{Origin, Seq};
 
 /// Under which the clock's reserved bound stands.
@@ -116,13 +117,23 @@ pub fn renewed(node: NodeId) -> Bytes {
 }
 
 /// Where stands the newest roster of these replicas that is known to be chosen.
-pub fn roster(nodes: &[NodeId], generation: u64) -> Bytes {
-    named(&[ROSTER, &set(nodes, generation)])
+pub fn roster_of(of: &ReplicaSet) -> Bytes {
+    named(&[ROSTER, &set(&of.nodes, of.generation)])
+}
+
+/// The same in the first generation.
+pub fn roster(nodes: &[NodeId]) -> Bytes {
+    named(&[ROSTER, &set(nodes, 0)])
 }
 
 /// Where stands what this node promised of the rosters of these replicas.
-pub fn fence(nodes: &[NodeId], generation: u64) -> Bytes {
-    named(&[FENCE, &set(nodes, generation)])
+pub fn fence_of(of: &ReplicaSet) -> Bytes {
+    named(&[FENCE, &set(&of.nodes, of.generation)])
+}
+
+/// The same in the first generation.
+pub fn fence(nodes: &[NodeId]) -> Bytes {
+    named(&[FENCE, &set(nodes, 0)])
 }
 
 /// Where stands how far an origin's logs of these shards are held.

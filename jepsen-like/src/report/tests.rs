@@ -132,6 +132,7 @@ fn outcome(rounds: Vec<Round>) -> Outcome {
             ("helper_read".to_owned(), 0),
             ("refused_epoch".to_owned(), 12),
         ]),
+        not_applicable: BTreeMap::new(),
     }
 }
 

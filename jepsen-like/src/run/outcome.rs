@@ -232,6 +232,8 @@ pub struct Outcome {
     pub rounds: Vec<Round>,
     /// How often rare paths were taken.
     pub probes: BTreeMap<String, u64>,
+    /// Empty, since every kind of fault can be played. Programs that read `verdict.json` count on the field.
+    pub not_applicable: BTreeMap<Nemesis, String>,
 }
 
 impl Outcome {
@@ -249,6 +251,7 @@ impl Outcome {
             wanted: options.rounds,
             rounds: Vec::new(),
             probes: BTreeMap::new(),
+            not_applicable: BTreeMap::new(),
         }
     }
 

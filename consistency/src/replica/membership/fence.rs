@@ -149,7 +149,7 @@ impl Replica {
             self.membership.rosters.keep(&set).known = roster;
         }
         for (set, kept) in &mut self.membership.rosters.kept {
-            let key = layout::fence(&set.nodes, set.generation);
+            let key = layout::fence_of(set);
             // The name of more nodes may begin with that of fewer.
             read_named::<Acceptor>(reader, &key, |name, acceptor| {
                 if name == &key[..] {
@@ -481,7 +481,7 @@ impl Replica {
             .rosters
             .gaps
             .extend(new.filter_map(|gap| Some((region?, *gap))));
-        let key = layout::roster(&set.nodes, set.generation);
+        let key = layout::roster_of(set);
         turn.store(Family::Meta, key, roster.as_ref());
         if set.has(me) {
             self.store_acceptor(turn, set);
@@ -518,11 +518,7 @@ impl Replica {
         if self.rules.broken(Mutant::FenceNotDurable) {
             stored.fences.clear();
         }
-        turn.store(
-            Family::Meta,
-            layout::fence(&set.nodes, set.generation),
-            &stored,
-        );
+        turn.store(Family::Meta, layout::fence_of(set), &stored);
     }
 
     /// Lets a shard know a roster.

@@ -245,8 +245,8 @@ impl Replica {
         let over = self.membership.rosters.kept.iter().filter(is_over);
         for set in over.map(|(set, _)| set.clone()).collect::<Vec<_>>() {
             self.membership.rosters.kept.remove(&set);
-            for key in [layout::roster, layout::fence] {
-                turn.delete(Family::Meta, key(&set.nodes, set.generation));
+            for key in [layout::roster_of(&set), layout::fence_of(&set)] {
+                turn.delete(Family::Meta, key);
             }
         }
     }
