@@ -4323,7 +4323,7 @@ pub mod admin_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Status, topology, digests, backups and lost values of a node; links of a demo. Repair and changes of the topology are to come.
+    /// Status, topology, digests, backups and lost values of a node; links of a demo. The service Cluster changes the topology.
     #[derive(Debug, Clone)]
     pub struct AdminClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -4777,7 +4777,7 @@ pub mod admin_server {
             request: tonic::Request<super::HotKeysRequest>,
         ) -> std::result::Result<tonic::Response<super::HotKeysReply>, tonic::Status>;
     }
-    /// Status, topology, digests, backups and lost values of a node; links of a demo. Repair and changes of the topology are to come.
+    /// Status, topology, digests, backups and lost values of a node; links of a demo. The service Cluster changes the topology.
     #[derive(Debug)]
     pub struct AdminServer<T> {
         inner: Arc<T>,
