@@ -297,13 +297,8 @@ impl Builder {
                 connect_timeout: self.connect_timeout,
                 epoch: 0,
             };
-            let is_passing =
-                |it: &Error| !matches!(it.kind(), ErrorKind::Denied | ErrorKind::Invalid);
-            if let Some(error) = discovery
-                .look(&client)
-                .await
-                .err()
-                .filter(|it| !is_passing(it))
+            if let Err(error) = discovery.look(&client).await
+                && matches!(error.kind(), ErrorKind::Denied | ErrorKind::Invalid)
             {
                 return Err(error);
             }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use hansa_consistency::codec::{DecodeError, Decoder, Encode as _, Encoder};
-use hansa_consistency::configuration::Stage;
+use hansa_consistency::configuration::{Moves, Placement};
 use hansa_consistency::key::{ClusterId, KeyspaceId, Row, RowParts, ShardId};
 use hansa_consistency::layout;
 use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS, SCAN_ROWS_MAX};
@@ -168,11 +168,9 @@ impl Edge {
     /// Whether this node holds a whole replica of a shard.
     pub(super) fn holds(&self, shard: ShardId) -> bool {
         let names = self.names();
-        let before = names.under_way().filter(|it| it.stage < Stage::Moved);
-        let replicas = before
-            .map_or(names.topology(), |it| &it.from)
-            .replicas(shard);
-        replicas.values().any(|it| it.contains(&self.node)) && !self.is_joining()
+        let none = Moves::default();
+        let placement = Placement::of(names.topology(), names.moves().unwrap_or(&none), shard);
+        placement.servers().contains(self.node) && !self.is_joining()
     }
 
     /// The keyspace of this name, if somebody may read and merge its pages. Who has subjects' keys can undo erasures, and make them.

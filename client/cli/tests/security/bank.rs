@@ -300,15 +300,13 @@ impl Bank {
     /// Repeats a command until it does so.
     #[track_caller]
     pub(crate) fn until(&self, line: &str, code: i32, says: &str) {
-        let begun = Instant::now();
-        loop {
+        wait_until(|| {
             let (ended, said) = self.run(line);
-            if ended == code && said.contains(says) {
-                return;
+            match ended == code && said.contains(says) {
+                true => Ok(()),
+                false => Err(format!("{line}: {ended}: {said}")),
             }
-            assert!(begun.elapsed() < PATIENCE, "{line}: {ended}: {said}");
-            thread::sleep(Duration::from_millis(50));
-        }
+        });
     }
 
     /// What a command prints as JSON, which is as the schema's definition of this name says.
@@ -386,4 +384,14 @@ pub(crate) fn contents(path: &Path) -> String {
         .read_to_end(&mut bytes)
         .unwrap();
     String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Looks until something is so that no event tells of; the test fails with what was seen last.
+#[track_caller]
+pub(crate) fn wait_until(look: impl Fn() -> Result<(), String>) {
+    let begun = Instant::now();
+    while let Err(seen) = look() {
+        assert!(begun.elapsed() < PATIENCE, "{seen}");
+        thread::sleep(Duration::from_millis(50));
+    }
 }

@@ -2,11 +2,11 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hansa_client::Client;
 
-use crate::bank::{Bank, DE, FR, US};
+use crate::bank::{Bank, DE, FR, US, wait_until};
 
 /// Writes `next.toml`: a topology with one more node, which has the ports of this number.
 fn with_node(bank: &Bank, file: &str, (region, name): (&str, &str), number: usize) {
@@ -194,20 +194,15 @@ fn a_client_that_discovers_goes_on_when_the_only_node_that_it_was_told_has_left(
     let client = runtime.block_on(builder.discover_every(Duration::from_millis(50)).build());
     let client = client.unwrap();
     let until_it_knows = |wanted: &[&str]| {
-        let began = Instant::now();
-        loop {
+        wait_until(|| {
             let mut known: Vec<_> = client
                 .endpoints()
                 .into_iter()
                 .filter_map(|it| it.node)
                 .collect();
             known.sort();
-            if known == wanted {
-                return;
-            }
-            assert!(began.elapsed() < Duration::from_secs(60), "{known:?}");
-            thread::sleep(Duration::from_millis(10));
-        }
+            (known == wanted).then_some(()).ok_or(format!("{known:?}"))
+        });
     };
 
     with_node(&bank, &bank.read("topology.toml"), ("fr", "fr-2"), 5);

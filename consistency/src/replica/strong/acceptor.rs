@@ -176,12 +176,7 @@ impl Replica {
     /// Replicas have other roles: all that runs starts over, and no ballot or owner is counted on.
     pub(crate) fn restart_strong(&mut self, turn: &mut Turn<'_>) {
         (self.strong.kept, self.strong.owners) = Default::default();
-        let rows = self
-            .strong
-            .coordinators
-            .keys()
-            .chain(self.strong.reads.values().map(|it| it.row()));
-        for shard in rows.map(Row::shard).collect::<BTreeSet<_>>() {
+        for shard in self.strong.rows().map(Row::shard).collect::<BTreeSet<_>>() {
             self.restart_proposals(turn, shard);
             self.restart_reads(turn, shard);
         }
