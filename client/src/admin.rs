@@ -127,6 +127,17 @@ impl Admin {
         self.bounded(client.apply_topology(wanted), lost).await
     }
 
+    /// Says that a node waits to join a region, and returns the topology. The asked node forgets it unless that is repeated.
+    ///
+    /// # Errors
+    /// `CHANGE_REFUSED` while another one of that name waits; without the certificate of that node, or the verb `access`; when no
+    /// answer comes in time.
+    pub async fn join(&self, region: &str, node: NodeInfo) -> Result<TopologyReply, Error> {
+        let (mut client, region, node) = (self.cluster.clone(), region.to_owned(), Some(node));
+        self.bounded(client.join(v1::JoinRequest { region, node }), Applied::No)
+            .await
+    }
+
     /// What the node counts and measures, in the text format of OpenMetrics.
     ///
     /// # Errors

@@ -104,6 +104,7 @@ impl Cluster {
                 .collect(),
             system: None,
             former: BTreeMap::new(),
+            read_only: [].into(),
             keyspaces: vec![Keyspace {
                 value_type: ValueType::Register,
                 regions: all.clone(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
-use crate::key::{ClusterId, NodeId, RegionId};
+use crate::key::{ClusterId, KeyspaceId, NodeId, RegionId};
 use crate::limits::DECIDERS_PER_REGION;
 use crate::quorum::Voters;
 use crate::topology::{Keyspace, Mixing, Topology, ValueType};
@@ -22,6 +22,9 @@ pub use placement::{Placement, RegionSets};
 
 /// Set in the encoded version of a configuration once a shard has moved: former nodes and the moves follow its description.
 const HAS_MOVES: u64 = 1 << 63;
+
+/// Set in the encoded number of a region that is read-only for a keyspace.
+const READ_ONLY: u64 = 1 << 8;
 
 /// The format from which on a cluster may have a configuration.
 pub const FORMAT_CONFIGURED: u8 = 2;
@@ -135,7 +138,12 @@ pub fn may_follow(before: &Topology, next: &Topology) -> bool {
         let known = |region| next.regions.contains_key(region);
         keyspace.shards > 0 && keyspace.replicas > 0 && keyspace.regions.iter().all(known)
     };
+    let is_voted_on = |(id, _): &(KeyspaceId, RegionId)| {
+        next.voting_regions(*id).next().is_some()
+            || next.keyspace(*id).is_some_and(|it| it.regions.is_empty())
+    };
     before.cluster == next.cluster
+        && next.read_only.iter().all(is_voted_on)
         && known.all(|node| before.region_of(node) == next.region_of(node))
         && before.keyspaces.len() <= next.keyspaces.len()
         && before.keyspaces.iter().zip(&next.keyspaces).all(stays)
@@ -149,20 +157,29 @@ fn numbers<T: TryFrom<u64>>(numbers: Vec<u64>, what: &'static str) -> Decoded<Ve
     numbers.into_iter().map(small).collect()
 }
 
-impl Encode for Keyspace {
+/// A keyspace, and which of its regions are read-only: their numbers are stored with [`READ_ONLY`].
+struct Placed(Keyspace, Vec<RegionId>);
+
+impl Encode for Placed {
     fn encode(&self, out: &mut Encoder) {
-        out.u8(self.value_type as u8);
-        out.list(self.regions.iter().map(|region| u64::from(region.0)));
-        out.number(self.replicas.into());
-        out.number(self.shards.into());
-        out.bool(self.mixing == Mixing::StrongOnly);
-        out.option(self.ttl.map(|ttl| ttl.as_millis() as u64).as_ref());
+        let Placed(keyspace, read_only) = self;
+        let mark = |region| READ_ONLY * u64::from(read_only.contains(region));
+        out.u8(keyspace.value_type as u8);
+        out.list(keyspace.regions.iter().map(|it| u64::from(it.0) | mark(it)));
+        out.number(keyspace.replicas.into());
+        out.number(keyspace.shards.into());
+        out.bool(keyspace.mixing == Mixing::StrongOnly);
+        out.option(keyspace.ttl.map(|ttl| ttl.as_millis() as u64).as_ref());
     }
-    fn decode(input: &mut Decoder) -> Decoded<Keyspace> {
+    fn decode(input: &mut Decoder) -> Decoded<Placed> {
         let what = "type of a keyspace";
         let value_type = ValueType::ALL.get(usize::from(input.u8(what)?));
-        let regions = numbers(input.list("regions")?, "region")?;
-        Ok(Keyspace {
+        let marked: Vec<u64> = input.list("regions")?;
+        let regions = numbers(marked.iter().map(|it| it & !READ_ONLY).collect(), "region")?;
+        let read_only = marked.iter().zip(&regions);
+        let read_only = read_only.filter(|(marked, _)| *marked & READ_ONLY != 0);
+        let read_only = read_only.map(|(_, region)| RegionId(*region)).collect();
+        let keyspace = Keyspace {
             value_type: *value_type.ok_or(DecodeError::Malformed { what })?,
             regions: regions.into_iter().map(RegionId).collect(),
             replicas: input.small("replicas")?,
@@ -172,7 +189,8 @@ impl Encode for Keyspace {
                 false => Mixing::StrongWins,
             },
             ttl: input.option()?.map(Duration::from_millis),
-        })
+        };
+        Ok(Placed(keyspace, read_only))
     }
 }
 
@@ -184,8 +202,12 @@ impl Encode for Topology {
             out.u8(region.0);
             out.list(nodes.iter().map(|node| u64::from(node.0)));
         }
-        out.list(self.keyspaces.iter().cloned());
-        out.option(self.system.as_ref());
+        out.list(self.keyspaces.iter().enumerate().map(|(at, keyspace)| {
+            let read_only = self.read_only.iter().filter(|it| usize::from(it.0.0) == at);
+            Placed(keyspace.clone(), read_only.map(|it| it.1).collect())
+        }));
+        let system = self.system.clone().map(|it| Placed(it, Vec::new()));
+        out.option(system.as_ref());
     }
     fn decode(input: &mut Decoder) -> Decoded<Topology> {
         let cluster = ClusterId(input.number("cluster")?);
@@ -195,11 +217,15 @@ impl Encode for Topology {
             let nodes = numbers(input.list("nodes")?, "node")?;
             regions.insert(region, nodes.into_iter().map(NodeId).collect());
         }
+        let keyspaces: Vec<Placed> = input.list("keyspaces")?;
+        let numbered = (0..=u16::MAX).map(KeyspaceId).zip(&keyspaces);
+        let read_only = numbered.flat_map(|(id, it)| it.1.iter().map(move |region| (id, *region)));
         Ok(Topology {
             cluster,
             regions,
-            keyspaces: input.list("keyspaces")?,
-            system: input.option()?,
+            read_only: read_only.collect(),
+            keyspaces: keyspaces.into_iter().map(|it| it.0).collect(),
+            system: input.option::<Placed>()?.map(|it| it.0),
             former: BTreeMap::new(),
         })
     }

@@ -99,6 +99,13 @@ impl Voters {
         Voters::new(regions)
     }
 
+    /// Those of some regions.
+    #[must_use]
+    pub fn within(&self, regions: impl Iterator<Item = RegionId>) -> Voters {
+        let nodes = |region| Some((region, self.regions.get(&region)?.clone()));
+        Voters::new(regions.filter_map(nodes).collect())
+    }
+
     /// Whether a node votes.
     pub fn contains(&self, node: NodeId) -> bool {
         self.nodes().any(|n| n == node)

@@ -386,7 +386,7 @@ impl Replica {
             self.set_timer(until, Timer::Answered);
             return;
         }
-        if !self.serves(shard) {
+        if !self.serves_request(&job.request) {
             if !self.refuse_repeated(turn, id) {
                 self.forward_to_holder(turn, id, shard);
             }

@@ -368,6 +368,12 @@ rules! {
     ForgetsLeavers: Script("a_move_ends_with_the_last_entries_of_the_old_replica");
     /// An old replica tells where its log ends while it may still write to it.
     LeaverAnswersEarly: Script("an_old_replica_finishes_what_it_began");
+    /// A replica in a read-only region takes writes, for which no session waits.
+    ReadOnlyWrites: Script("a_read_only_region_serves_reads_and_forwards_writes");
+    /// A read-only region counts for the majority of regions.
+    ReadOnlyVotes: Script("a_read_only_region_costs_no_quorum");
+    /// A deletion is forgotten only when a read-only replica has accepted it, which that never does.
+    ReadOnlyAwaitsVote: Script("deletions_are_forgotten_in_a_read_only_region");
     /// A session is served by a node that knows no stage as new as its token.
     BareTokens: Script("a_node_that_was_given_up_shows_no_session_the_past");
     /// A session that may have seen what a node that was given up took along is not told.

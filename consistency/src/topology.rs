@@ -5,10 +5,11 @@
 //! hashing (Thaler and Ravishankar, 1998): every node computes the same replicas
 //! without talking to anybody.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::key::{ClusterId, FieldType, KeyspaceId, NodeId, RegionId, Row, ShardId};
+use crate::quorum::Voters;
 
 /// What the rows of a keyspace are. Declared once, so that no two regions can create one key with two types.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -102,6 +103,8 @@ pub struct Topology {
     pub system: Option<Keyspace>,
     /// Nodes that have left or are leaving, with their regions. Their numbers are not used again: rows and logs name them.
     pub former: BTreeMap<NodeId, RegionId>,
+    /// Regions that hold a keyspace and serve its reads, but neither write it nor vote on it.
+    pub read_only: BTreeSet<(KeyspaceId, RegionId)>,
 }
 
 impl Topology {
@@ -145,6 +148,23 @@ impl Topology {
         held.flat_map(|(keyspace, policy)| {
             (0..policy.shards).map(move |index| ShardId { keyspace, index })
         })
+    }
+
+    /// The regions that hold a keyspace and are not read-only for it: they write it, and vote on it.
+    pub fn voting_regions(&self, id: KeyspaceId) -> impl Iterator<Item = RegionId> + '_ {
+        let id = match id {
+            KeyspaceId::SYSTEM => KeyspaceId(0),
+            _ => id,
+        };
+        let holders = self.keyspace(id).into_iter().flat_map(|it| &it.regions);
+        holders
+            .copied()
+            .filter(move |region| !self.read_only.contains(&(id, *region)))
+    }
+
+    /// The replicas of a shard in those regions.
+    pub fn voters(&self, shard: ShardId) -> Voters {
+        Voters::new(self.replicas(shard)).within(self.voting_regions(shard.keyspace))
     }
 
     /// The replicas of a shard, by region.
@@ -200,6 +220,7 @@ mod tests {
             regions,
             system: None,
             former: BTreeMap::new(),
+            read_only: [].into(),
             keyspaces: vec![Keyspace {
                 value_type: ValueType::Register,
                 regions: vec![RegionId(0), RegionId(1), RegionId(2)],

@@ -113,6 +113,7 @@ mod alone {
             regions: [(here, [ME].into()), (there, [FAR].into())].into(),
             system: None,
             former: BTreeMap::new(),
+            read_only: [].into(),
             keyspaces: vec![
                 keyspace(ValueType::Register, &[here, there]),
                 keyspace(ValueType::Register, &[here]),

@@ -49,13 +49,14 @@ pub struct Seeds {
 }
 
 /// Shapes that are only asked for: one of how many seeds is run once more in each.
-const AGAIN: [(Shape, u64); 9] = [
+const AGAIN: [(Shape, u64); 10] = [
     (Shape::Types, 3),
     (Shape::Configured, 10),
     (Shape::Homes, 10),
     (Shape::Moving, 15),
     (Shape::Sealing, 15),
     (Shape::Astray, 15),
+    (Shape::ReadOnly, 30),
     (Shape::Five, 30),
     (Shape::Old, 30),
     (Shape::OldNeighbours, 100),

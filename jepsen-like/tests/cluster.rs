@@ -616,7 +616,7 @@ async fn wall_clocks_show_what_they_are_told() {
         return;
     };
     let url = format!("http://{}", target.cluster().addresses(0).client);
-    let admin = Admin::connect(&url, DEADLINE).await.unwrap();
+    Admin::connect(&url, DEADLINE).await.unwrap();
     // A rate counts from when the process has loaded the library, which the harness takes for the moment of the spawn.
     let loading = wall_ms() - spawned;
     let mut scribe = scribe(&target, 1, 0, RunClock::start());
@@ -641,9 +641,11 @@ async fn wall_clocks_show_what_they_are_told() {
         let before = wall_ms();
         let value = format!("v{number}");
         let put = Intent::plain(Op::Put, "registers/r", text(&value), Level::Eventual);
-        scribe.succeeds(put).await;
+        // The stamp of the write, whose milliseconds follow the four bytes of the strong version. The clock in a node's status would
+        // not do: it is carried on from the last time that the driver published it, at the true rate.
+        let etag = scribe.succeeds(put).await.etag.unwrap();
         let after = wall_ms();
-        let shown = (admin.status().await.unwrap().server_hlc >> 16) as f64;
+        let shown = u64::from_str_radix(&etag[8..20], 16).unwrap() as f64;
         let (low, high) = match clock {
             Clock::True => (before, after),
             Clock::Offset(ms) => (before + ms as f64, after + ms as f64),
@@ -654,11 +656,6 @@ async fn wall_clocks_show_what_they_are_told() {
             }
             // Who notices that it stands still goes on without it.
             Clock::Frozen => (early, after),
-        };
-        // The server's clock is read once more for the status.
-        let high = match clock {
-            Clock::Frozen => high,
-            _ => high + (wall_ms() - after) * 2.0,
         };
         assert!(
             (low - SLACK_MS..=high + SLACK_MS).contains(&shown),

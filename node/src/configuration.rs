@@ -9,7 +9,7 @@
 //! ```
 
 use std::ops::ControlFlow;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
@@ -27,7 +27,7 @@ use crate::identity::Identity;
 use crate::metrics::Metrics;
 use crate::peers::Outboxes;
 use crate::settings::{Described, Names, Settings, SettingsError};
-use crate::store::directory::replace_file;
+use crate::store::directory::{make_durable, replace_file};
 use crate::store::keyring::Keyring;
 use crate::store::{Store, StoreError};
 
@@ -50,6 +50,26 @@ pub fn names_at_start(settings: &Settings) -> Result<Arc<Names>, SettingsError> 
     }
 }
 
+/// Whether a data directory has the copy of a configuration: its node has been one of the cluster.
+pub fn is_kept(data_dir: &Path) -> bool {
+    data_dir.join(FILE).exists()
+}
+
+/// Where a node that joins without a topology file keeps the one that it has fetched. Later starts go by it, whether the node that
+/// told it is there or not.
+pub fn fetched_file(data_dir: &Path) -> PathBuf {
+    data_dir.join("fetched-topology.toml")
+}
+
+/// Writes that file, whole or not at all.
+///
+/// # Errors
+/// The system's.
+pub fn keep_fetched(data_dir: &Path, text: &str) -> io::Result<()> {
+    make_durable(data_dir)?;
+    replace_file(&fetched_file(data_dir), text.as_bytes())
+}
+
 /// The names of a configuration, if a node with these settings can go by them.
 pub(crate) fn names_of(
     configuration: &Arc<Configuration>,
@@ -59,10 +79,12 @@ pub(crate) fn names_of(
     let Described {
         topology,
         protections,
+        witnesses,
     } = names.described().clone();
     let mut configured = Settings {
         topology,
         protections,
+        witnesses,
         ..settings.clone()
     };
     // A node that is leaving goes on as it was, and so may the files of the others.
@@ -229,11 +251,10 @@ impl Follower {
             // It goes by that file.
             return;
         }
-        let file = Described {
-            topology: self.settings.topology.clone(),
-            protections: self.settings.protections.clone(),
+        let drift = match self.settings.is_fetched {
+            true => 0,
+            false => names.described().drift_of(&self.settings.described()).len(),
         };
-        let drift = names.described().drift_of(&file).len();
         self.metrics.goes_by(names, drift);
         tracing::info!(
             epoch = names.epoch(),

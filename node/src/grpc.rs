@@ -11,7 +11,7 @@
 //! | `scan` | pages of rows, of a key or of a whole keyspace |
 //! | `pipe` | all of that over one stream |
 //! | `admin` | status, topology, digests; a demo's links |
-//! | `topology` | changes of the topology |
+//! | `topology`, `joining` | changes of the topology; nodes that wait for one |
 //! | `security` | statements of residency, data keys |
 //! | `audited` | what goes into the audit log |
 //! | `documents` | how the next two are changed, and come to every node |
@@ -43,6 +43,7 @@ mod gate;
 pub mod health;
 mod heard;
 mod hot;
+mod joining;
 mod kv;
 mod needs;
 mod parts;
@@ -126,6 +127,7 @@ pub struct Edge {
     stopping: AtomicBool,
     /// Set as long as clients are to ask other nodes.
     drained: AtomicBool,
+    joining: joining::Joining,
     /// Requests of clients under way.
     serving: AtomicUsize,
     /// Of the unary batches; a `Pipe` has its own.
@@ -221,6 +223,7 @@ impl Edge {
             defaults,
             stopping: AtomicBool::new(false),
             drained: AtomicBool::new(false),
+            joining: joining::Joining::default(),
             serving: AtomicUsize::new(0),
             batch_room: kv::BatchRoom::default(),
             digest_turn: tokio::sync::Mutex::default(),
@@ -263,6 +266,11 @@ impl Edge {
     /// Whether this node waits to be told a configuration that names it.
     pub(crate) fn is_joining(&self) -> bool {
         self.safeguards.is_joining
+    }
+
+    /// Whether this node is of a region that serves no client.
+    fn is_witness(&self, names: &Names) -> bool {
+        names.is_witness(names.region_of(self.node))
     }
 
     fn border(&self) -> Arc<Border> {

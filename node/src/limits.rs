@@ -267,6 +267,9 @@ pub const SHARDS_ADDED_MAX: usize = 16_384;
 /// Values that one change of the topology sets.
 pub const TOPOLOGY_VALUES_MAX: usize = 4096;
 
+/// A node that waits to join is listed for so long after it said so last.
+pub const JOINING_KEPT_FOR: Duration = Duration::from_secs(10);
+
 /// For so long a node tries to have a change of the topology decided.
 pub const APPLY_WITHIN: Duration = Duration::from_secs(8);
 

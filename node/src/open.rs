@@ -7,6 +7,7 @@
 //! DATA/store/                the store (`store`)
 //! DATA/quarantine-START/     a damaged or shortened store, put aside by the start of that number
 //! DATA/unmerged              how much was written since the store's files were merged last (`maintenance`)
+//! DATA/fetched-topology.toml what a node that joined by a URL began with (`configuration`)
 //! DATA/default-levels        the level of requests that name none, as operators chose it (`defaults`)
 //! DATA/configuration         a copy of the cluster's configuration (`configuration`)
 //! DATA/access                the access rules (`access`)

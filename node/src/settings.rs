@@ -11,7 +11,9 @@ mod apply;
 mod change;
 mod dropped;
 mod example;
+mod file;
 mod filter;
+mod fleet;
 pub(crate) mod lines;
 mod names;
 mod numbers;
@@ -20,8 +22,9 @@ mod protection;
 mod source;
 mod topology;
 mod units;
+mod values;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -32,13 +35,16 @@ use crate::provider::Provider;
 use crate::store::Engine;
 
 pub use self::apply::ChangeRefused;
-pub use self::change::{Change, Described, Procedure};
+pub use self::change::{Change, Procedure};
 pub use self::example::{NODE_EXAMPLE, TOPOLOGY_EXAMPLE};
+pub use self::file::Described;
 pub(crate) use self::filter::{FILTER_ADVICE, parse_filter};
+pub use self::fleet::Fleet;
 pub use self::names::{KeyspaceNames, Names, NodeNames};
 pub use self::problem::{Place, Problem, SettingsError};
 pub use self::protection::{KEYS_TYPE, Protection, Protections};
 pub use self::source::{Origin, Partial};
+pub(crate) use self::topology::address_problem;
 pub use self::topology::{
     KeyspaceSettings, NodeSettings, RegionSettings, TopologySettings, is_name, level_from,
     level_name, mixing_name, ttl_from, value_type_name,
@@ -259,8 +265,12 @@ pub struct Settings {
     pub reflection: bool,
     /// The whole cluster.
     pub topology: TopologySettings,
-    /// Which of its keyspaces are restricted, parts, or encrypted.
+    /// Which of its keyspaces are restricted, parts, encrypted, or read-only somewhere.
     pub protections: Protections,
+    /// Which of its regions serve no client.
+    pub witnesses: BTreeSet<String>,
+    /// Whether the topology was fetched from another node. No operator keeps that file up to date, so it has no drift.
+    pub is_fetched: bool,
     /// Addresses that replace the topology's when dialling a peer, by its name.
     pub dial: BTreeMap<String, String>,
     /// Whether a damaged or shortened store is put aside and refilled from the peers. A flag only, never
@@ -294,7 +304,7 @@ impl Settings {
             ("data_dir", data_dir.display().to_string()),
         ];
         let partial = Partial::flags(given)?.over(Partial::defaults());
-        let mut settings = build(&partial, (topology, Protections::new()))?;
+        let mut settings = build(&partial, topology.into())?;
         settings.data_dir = data_dir;
         settings.check()?;
         Ok(settings)
@@ -317,7 +327,7 @@ impl Settings {
             Place::Unknown => partial.place_in_file("topology"),
             given => given,
         };
-        let topology = TopologySettings::read(&path, named)?;
+        let topology = Described::read_own(&path, named)?;
         let settings = build(&partial, topology)?;
         SettingsError::none_of(settings.problems(|field| partial.place(field)))?;
         Ok(Loaded {
@@ -326,12 +336,40 @@ impl Settings {
         })
     }
 
+    /// The same values with a topology of nothing: for a node that has yet to fetch one.
+    ///
+    /// # Errors
+    /// [`SettingsError`] with the first value that can not be understood.
+    pub fn load_alone(
+        flags: Partial,
+        environment: Partial,
+        file: Partial,
+    ) -> Result<Settings, SettingsError> {
+        let nothing = TopologySettings {
+            cluster_id: String::new(),
+            epoch: 0,
+            regions: Vec::new(),
+            keyspaces: Vec::new(),
+        };
+        let partial = flags.over(environment).over(file).over(Partial::defaults());
+        build(&partial, nothing.into())
+    }
+
+    /// All that its topology file says.
+    pub fn described(&self) -> Described {
+        Described {
+            topology: self.topology.clone(),
+            protections: self.protections.clone(),
+            witnesses: self.witnesses.clone(),
+        }
+    }
+
     /// Checks the values against each other.
     ///
     /// # Errors
     /// [`SettingsError`] with every problem found.
     pub fn check(&self) -> Result<(), SettingsError> {
-        let mut problems = self.topology.problems_with(&self.protections);
+        let mut problems = self.described().problems();
         problems.extend(self.problems(|_| Place::Unknown));
         SettingsError::none_of(problems)
     }
@@ -355,7 +393,7 @@ impl Settings {
             ));
         }
         for (name, address) in &self.dial {
-            problems.extend(topology::address_problem(&format!("dial.{name}"), address));
+            problems.extend(address_problem(&format!("dial.{name}"), address));
         }
         problems.extend(self.equal_listeners(&place));
         problems.extend(self.bare_keys());
@@ -371,7 +409,7 @@ impl Settings {
     /// # Errors
     /// [`SettingsError`] when the topology has problems.
     pub fn names(&self) -> Result<Arc<Names>, SettingsError> {
-        Names::protected(&self.topology, &self.protections).map(Arc::new)
+        self.described().names().map(Arc::new)
     }
 
     /// Subjects' keys on a disk that is not encrypted would outlive their erasure there.
@@ -447,10 +485,7 @@ impl Settings {
 }
 
 /// Reads each value out of the merged texts.
-fn build(
-    partial: &Partial,
-    (topology, protections): (TopologySettings, Protections),
-) -> Result<Settings, SettingsError> {
+fn build(partial: &Partial, described: Described) -> Result<Settings, SettingsError> {
     let address = "write ip:port, for example 127.0.0.1:7101";
     let metrics = partial.text("metrics_listen")?;
     Ok(Settings {
@@ -490,8 +525,10 @@ fn build(
             .parse::<Collector>("traces", "write http://host:port, or off")?
             .0,
         reflection: partial.parse::<Switch>("reflection", "write on or off")?.0,
-        topology,
-        protections,
+        topology: described.topology,
+        protections: described.protections,
+        witnesses: described.witnesses,
+        is_fetched: false,
         dial: partial
             .parse::<Dial>("dial", "write NAME=host:port, separated by commas")?
             .0,
@@ -578,7 +615,7 @@ impl FromStr for Collector {
         let address = text
             .strip_prefix("http://")
             .ok_or("not an address that begins with http://")?;
-        match topology::address_problem("traces", address) {
+        match address_problem("traces", address) {
             None => Ok(Collector(Some(text.to_owned()))),
             Some(_) => Err("not http://host:port"),
         }

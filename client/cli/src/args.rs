@@ -528,6 +528,7 @@ impl NodeArgs {
 Examples:
   hansa config init /etc/hansa && hansa serve --config /etc/hansa/node.toml
   hansa serve --node us-east-1 --data-dir data --topology topology.toml
+  hansa serve --node us-east-2 --data-dir data --region us-east --join http://us-east-1:7101
 
 Ends with 0 after a signal, with 2 when a setting is wrong, with 3 when the node can not serve. \
 A second signal ends it at once; nothing that was acknowledged is lost.")]
@@ -537,12 +538,35 @@ pub(crate) struct ServeArgs {
     /// Put a damaged or shortened store aside and refill this node from its peers
     #[arg(long)]
     pub(crate) rebuild: bool,
-    /// A new node of a running cluster: without data it serves nothing until `topology apply` has added it
-    #[arg(long, env = "HANSA_JOIN")]
-    pub(crate) join: bool,
+    /// A new node of a running cluster: without data it serves nothing until `topology apply` has added it. With the URL of a node it needs no topology file
+    #[arg(long, env = "HANSA_JOIN", value_name = "URL", value_parser = join, num_args = 0..=1, default_missing_value = "true", default_value = "false", hide_default_value = true)]
+    pub(crate) join: Join,
+    /// With --join URL: the region that it wants to join
+    #[arg(long, env = "HANSA_REGION", value_name = "NAME")]
+    pub(crate) region: Option<String>,
+    /// With --join URL: the host at which others dial it [default: the addresses that it listens on]
+    #[arg(long, env = "HANSA_ADVERTISE", value_name = "HOST")]
+    pub(crate) advertise: Option<String>,
     /// Stop when standard input ends: how `demo` makes sure that no node outlives it
     #[arg(long, hide = true)]
     pub(crate) parent_pipe: bool,
+}
+
+/// Whether a node joins a running cluster, and where it has its first topology from.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Join {
+    No,
+    File,
+    Url(String),
+}
+
+fn join(text: &str) -> Result<Join, &'static str> {
+    match text.trim() {
+        "" | "false" => Ok(Join::No),
+        "true" => Ok(Join::File),
+        url if url.contains(':') => Ok(Join::Url(url.to_owned())),
+        _ => Err("write the URL of a node, as http://us-east-1:7101, or true or false"),
+    }
 }
 
 #[derive(Args, Debug)]

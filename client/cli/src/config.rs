@@ -25,7 +25,17 @@ use crate::output::{Output, bytes};
 
 /// Flag over environment over file over default.
 pub(crate) fn load(args: &NodeArgs) -> Result<Loaded, Failure> {
-    let wrong = |error: SettingsError| Failure::local(error.to_string());
+    let [flags, environment, file] = sources(args)?;
+    Settings::load(flags, environment, file).map_err(wrong)
+}
+
+/// What is wrong with settings, as a command says it.
+pub(crate) fn wrong(error: SettingsError) -> Failure {
+    Failure::local(error.to_string())
+}
+
+/// What flags, environment and file say, in this order.
+pub(crate) fn sources(args: &NodeArgs) -> Result<[Partial; 3], Failure> {
     let flags = Partial::flags(args.flags()).map_err(wrong)?;
     // A variable that is no text can be no setting of ours.
     let text = |value: OsString| Some(value.into_string().ok()?.trim().to_owned());
@@ -37,7 +47,7 @@ pub(crate) fn load(args: &NodeArgs) -> Result<Loaded, Failure> {
         Some(path) => Partial::file(path).map_err(wrong)?,
         None => Partial::default(),
     };
-    Settings::load(flags, environment, file).map_err(wrong)
+    Ok([flags, environment, file])
 }
 
 /// Whether the node can use its certificates, if it has any.

@@ -107,11 +107,11 @@ mod tests {
     use std::time::Duration;
 
     use hansa_client::Admin;
-    use hansa_client::admin::{DroppedKeyspace, RepairPair, RepairRow, TopologyMove};
+    use hansa_client::admin::{DroppedKeyspace, RegionInfo, RepairPair, RepairRow, TopologyMove};
 
     use super::*;
 
-    /// The demo, by which the rest of the schema is tested, neither moves nor drops anything.
+    /// The demo, by which the rest of the schema is tested, neither moves nor drops anything, and nobody joins it.
     #[test]
     fn a_move_and_a_dropped_keyspace_are_as_described() {
         let topology = TopologyReply {
@@ -121,6 +121,7 @@ mod tests {
                 ..TopologyMove::default()
             }),
             dropped: vec![DroppedKeyspace::default()],
+            joining: vec![RegionInfo::default()],
             ..TopologyReply::default()
         };
         let said = (
@@ -130,11 +131,9 @@ mod tests {
             String::new(),
         );
         let value = describe("http://host:7101", &said).unwrap();
-        let schema: Json = serde_json::from_str(include_str!("schema.json")).unwrap();
-        let schema = schema
-            .pointer("/$defs/debug node/properties/topology")
-            .unwrap();
-        jsonschema::validate(schema, &value["topology"]).unwrap();
+        let mut schema: Json = serde_json::from_str(include_str!("schema.json")).unwrap();
+        schema["$ref"] = "#/$defs/debug%20node/properties/topology".into();
+        jsonschema::validate(&schema, &value["topology"]).unwrap();
     }
 
     #[tokio::test]

@@ -2,7 +2,7 @@
 
 use hansa_client::admin::{KeyspaceInfo, RegionInfo, TopologyReply};
 use hansa_node::settings::{
-    Described, KEYS_TYPE, KeyspaceSettings, NodeSettings, Protection, RegionSettings,
+    Described, Fleet, KEYS_TYPE, KeyspaceSettings, NodeSettings, Protection, RegionSettings,
     TopologySettings,
 };
 
@@ -16,12 +16,15 @@ pub(crate) fn described(reply: &TopologyReply) -> Described {
         part_of: named(&it.part_of),
         prefix: it.prefix.clone(),
         encrypted_by: named(&it.encrypted_by),
+        read_only: it.read_only.iter().cloned().collect(),
     };
     let protections = reply
         .keyspaces
         .iter()
         .map(|it| (it.name.clone(), protection(it)));
+    let witnesses = reply.regions.iter().filter(|it| it.witness);
     Described {
+        witnesses: witnesses.map(|it| it.name.clone()).collect(),
         topology: TopologySettings {
             cluster_id: reply.cluster_id.clone(),
             epoch: reply.epoch,
@@ -31,6 +34,14 @@ pub(crate) fn described(reply: &TopologyReply) -> Described {
         protections: protections
             .filter(|(_, it)| *it != Protection::default())
             .collect(),
+    }
+}
+
+/// The nodes that it has, and those that wait to join.
+pub(crate) fn fleet(reply: &TopologyReply) -> Fleet {
+    Fleet {
+        running: reply.regions.iter().map(region_settings).collect(),
+        joining: reply.joining.iter().map(region_settings).collect(),
     }
 }
 

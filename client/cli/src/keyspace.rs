@@ -79,6 +79,7 @@ fn print(output: Output, topology: &TopologyReply) -> Result<(), Failure> {
                 "keyspace": keyspace.name,
                 "type": keyspace.r#type,
                 "regions": keyspace.regions,
+                "read_only": keyspace.read_only,
                 "replicas": keyspace.replicas,
                 "shards": keyspace.shards,
                 "default_level": keyspace.default_level,

@@ -23,6 +23,7 @@ mod exit;
 mod health;
 mod hint;
 mod interrupt;
+mod join;
 mod keys;
 mod keyspace;
 mod kv;

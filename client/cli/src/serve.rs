@@ -1,12 +1,14 @@
 //! `hansa serve`: one node until a signal.
 
 use hansa_node::format::NEXT_VERSION;
+use hansa_node::settings::{Partial, Settings};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::args::ServeArgs;
-use crate::config::load;
+use crate::args::{Join, ServeArgs};
+use crate::config::{load, sources, wrong};
 use crate::demo::parent_gone;
 use crate::exit::{Code, Failure};
+use crate::join::Joiner;
 
 /// Serves until SIGTERM or SIGINT, then stops in bounded time. A second signal ends the process at
 /// once: what was acknowledged is durable already.
@@ -18,28 +20,56 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
     }
     #[cfg(feature = "mutants")]
     break_a_rule()?;
-    let mut settings = load(&args.node)?.settings;
-    settings.rebuild = args.rebuild;
-    settings.join = args.join;
+    let [flags, environment, file] = sources(&args.node)?;
+    let mut settings = match &args.join {
+        Join::Url(_) => Settings::load_alone(flags, environment, file).map_err(wrong)?,
+        _ => load(&args.node)?.settings,
+    };
     hansa_node::telemetry::init(settings.log_format, &settings.log_level)
         .map_err(|error| Failure::local(error.to_string()))?;
     #[cfg(feature = "mutants")]
     hansa_node::mutant::warn();
     let (mut terminate, mut interrupt) = signals()?;
+    let has_parent = args.parent_pipe;
     let shutdown = async move {
         tokio::select! {
             () = either(&mut terminate, &mut interrupt) => {}
-            () = parent_gone(), if args.parent_pipe => {}
+            () = parent_gone(), if has_parent => {}
         }
         tokio::spawn(async move {
             either(&mut terminate, &mut interrupt).await;
             std::process::exit(i32::from(Code::Refused as u8));
         });
     };
+    tokio::pin!(shutdown);
+    if let Join::Url(url) = &args.join {
+        tokio::select! {
+            fetched = join(url, &args, &settings) => settings = fetched?,
+            () = &mut shutdown => return Ok(Code::Ok),
+        }
+    }
+    settings.rebuild = args.rebuild;
+    settings.join = args.join != Join::No;
     match hansa_node::server::serve(settings, shutdown).await {
         Ok(()) => Ok(Code::Ok),
         Err(error) => Err(Failure::Node(error.to_string())),
     }
+}
+
+/// The settings with the topology of the node at a URL. From then on the cluster is told that this node waits, as long as it does.
+async fn join(url: &str, args: &ServeArgs, own: &Settings) -> Result<Settings, Failure> {
+    let joiner = Joiner::new(url, args, own)?;
+    let path = joiner.topology_file().await?.display().to_string();
+    let [flags, environment, file] = sources(&args.node)?;
+    let flags = Partial::flags([("topology", path)])
+        .map_err(wrong)?
+        .over(flags);
+    let mut settings = Settings::load(flags, environment, file)
+        .map_err(wrong)?
+        .settings;
+    settings.is_fetched = true;
+    tokio::spawn(joiner.keep_telling(settings.clone()));
+    Ok(settings)
 }
 
 /// Breaks the rule that the variable `HANSA_MUTANT` names, if it is set.

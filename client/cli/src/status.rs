@@ -93,9 +93,10 @@ fn node_row((url, answer): &Answer) -> Vec<String> {
             reply.node.clone(),
             reply.region.clone(),
             standing(reply).to_owned(),
-            match reply.drained {
-                true => "drained".to_owned(),
-                false => reply.levels.join(","),
+            match (reply.drained, reply.witness) {
+                (true, _) => "drained".to_owned(),
+                (_, true) => "witness".to_owned(),
+                _ => reply.levels.join(","),
             },
             about(reply.uptime_ms),
             reply.open_requests.to_string(),
@@ -185,6 +186,7 @@ fn node_json((url, answer): &Answer) -> Json {
         "start": reply.start,
         "start_text": reply.start.to_string(),
         "drained": reply.drained,
+        "witness": reply.witness,
         "peers": reply.peers.iter().map(peer).collect::<Vec<_>>(),
     })
 }

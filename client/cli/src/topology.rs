@@ -9,12 +9,12 @@ use std::path::Path;
 
 use hansa_client::Admin;
 use hansa_client::admin::{DroppedKeyspace, TopologyMove};
-use hansa_node::settings::{Change, Described, Procedure};
+use hansa_node::settings::{Change, Described, Fleet, Procedure, SettingsError};
 use serde_json::{Value as Json, json};
 
 use crate::args::{Reach, TopologyArgs, TopologyCommand, WantedTopology};
 use crate::backup::nodes::Nodes;
-use crate::described::described;
+use crate::described::{described, fleet};
 use crate::exit::{Code, Failure, told};
 use crate::output::Output;
 
@@ -31,6 +31,7 @@ struct Running {
 /// What one node runs with.
 struct Its {
     described: Described,
+    fleet: Fleet,
     /// Of the cluster's configuration; 0 while the node goes by a file of its own.
     version: u64,
     may_apply: bool,
@@ -45,19 +46,43 @@ pub(crate) async fn run(args: &TopologyArgs) -> Result<Code, Failure> {
     let (json, text, code) = match &args.command {
         TopologyCommand::Show => show(&running.await?)?,
         TopologyCommand::Plan(wanted) => {
-            let file = wanted.file.as_deref().map(read).transpose()?;
-            plan((wanted, file), &running.await?)?
+            check(wanted.file.as_deref())?;
+            plan(wanted, &running.await?)?
         }
         TopologyCommand::Apply(wanted) => return apply::run(&args.reach, wanted, output).await,
         TopologyCommand::Status => status::status(&running.await?)?,
         TopologyCommand::Back => return apply::back(&args.reach, output).await,
-        TopologyCommand::Drift { file } => drift(&read(file)?, &running.await?),
+        TopologyCommand::Drift { file } => {
+            check(Some(file))?;
+            let running = running.await?;
+            drift(
+                &running.newest()?.1.fleet.read(file).map_err(wrong)?,
+                &running,
+            )
+        }
     };
     told(output.either(&json, &text), code)
 }
 
-fn read(file: &Path) -> Result<Described, Failure> {
-    Described::read(file).map_err(wrong)
+/// Says what is wrong with a file before any node is asked. Whether its numbers of nodes can be filled is not known yet.
+fn check(file: Option<&Path>) -> Result<(), Failure> {
+    match file.map(Described::read) {
+        Some(Err(error)) if !error.has_numbers() => Err(wrong(error)),
+        _ => Ok(()),
+    }
+}
+
+impl Its {
+    /// What a file and single values make of this topology.
+    fn wanted(&self, asked: &WantedTopology) -> Result<Described, SettingsError> {
+        let file = asked
+            .file
+            .as_deref()
+            .map(|it| self.fleet.read(it))
+            .transpose()?;
+        self.fleet
+            .with_values(file.as_ref().unwrap_or(&self.described), &asked.set)
+    }
 }
 
 impl Running {
@@ -71,6 +96,7 @@ impl Running {
             let Ok(reply) = reply else { continue };
             let its = Its {
                 described: described(&reply),
+                fleet: fleet(&reply),
                 version: reply.configuration_version,
                 may_apply: reply.may_apply,
                 moving: reply.moving.clone(),
@@ -139,14 +165,10 @@ fn show(running: &Running) -> Result<Shown, Failure> {
 /// What would change, what that takes, and the same in words.
 type Plan = (Vec<Change>, Procedure, String);
 
-fn plan(
-    (asked, file): (&WantedTopology, Option<Described>),
-    running: &Running,
-) -> Result<Shown, Failure> {
+fn plan(asked: &WantedTopology, running: &Running) -> Result<Shown, Failure> {
     let (_, newest) = running.newest()?;
     let epoch = newest.described.topology.epoch;
-    let wanted = file.as_ref().unwrap_or(&newest.described);
-    let wanted = wanted.with_values(&asked.set).map_err(wrong)?;
+    let wanted = newest.wanted(asked).map_err(wrong)?;
     let may_apply = newest.may_apply && running.stranger()?.is_none();
     let (changes, procedure, advice) = match newest.described.followed_by(&wanted) {
         Ok((_, changes)) if may_apply && !changes.is_empty() => {

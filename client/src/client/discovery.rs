@@ -111,8 +111,8 @@ impl Discovery {
     }
 }
 
-/// The nodes of a topology, each with the name of its region.
+/// The nodes of a topology that serve clients, each with the name of its region.
 fn nodes(topology: &TopologyReply) -> impl Iterator<Item = (&String, &NodeInfo)> {
-    let regions = topology.regions.iter();
+    let regions = topology.regions.iter().filter(|it| !it.witness);
     regions.flat_map(|region| region.nodes.iter().map(move |it| (&region.name, it)))
 }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use super::{deciders, may_follow};
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
-use crate::key::{NodeId, RegionId};
-use crate::quorum::{Voters, is_majority};
+use crate::key::{KeyspaceId, NodeId, RegionId};
+use crate::quorum::is_majority;
 use crate::topology::{Keyspace, Topology};
 
 /// How far a move has come.
@@ -92,12 +92,15 @@ pub enum MoveRefused {
     MinorityLeft,
 }
 
-/// Whether both have the same nodes, and the keyspaces that both have lie on the same, but for those that the other has purged.
+/// Whether both have the same nodes, and the keyspaces that both have lie on the same in the same roles, but for those that the other
+/// has purged.
 pub fn same_places(one: &Topology, other: &Topology) -> bool {
-    let same = |(a, b): (&Keyspace, &Keyspace)| {
-        b.regions.is_empty() || (&a.regions, a.replicas) == (&b.regions, b.replicas)
+    let same = |(id, (a, b)): (KeyspaceId, (&Keyspace, &Keyspace))| {
+        let vote_alike = one.voting_regions(id).eq(other.voting_regions(id));
+        b.regions.is_empty() || (vote_alike && (&a.regions, a.replicas) == (&b.regions, b.replicas))
     };
-    one.regions == other.regions && one.keyspaces.iter().zip(&other.keyspaces).all(same)
+    let both = one.keyspaces.iter().zip(&other.keyspaces);
+    one.regions == other.regions && (0..).map(KeyspaceId).zip(both).all(same)
 }
 
 /// Whether some keyspace lies nowhere any more in a later topology. That is no move: each node deletes its shards when it hears of it.
@@ -184,7 +187,7 @@ impl Moves {
         {
             return Err(MoveRefused::MinorityLeft);
         }
-        let has_quorum = |shard| Voters::new(from.replicas(shard)).reached(stays);
+        let has_quorum = |shard| from.voters(shard).reached(stays);
         let is_known = || under_way.stage == Stage::Moved || from.shards().all(has_quorum);
         // The deciders from before also decide the end of the move.
         match nodes.is_empty() || (deciders(&from).reached(stays) && is_known()) {

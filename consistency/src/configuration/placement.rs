@@ -1,4 +1,4 @@
-//! Which nodes have which role for one shard. The roles differ only while it moves:
+//! Which nodes have which role for one shard. While it moves:
 //!
 //! | stage | get entries | may have written | vote | serve clients |
 //! | --- | --- | --- | --- | --- |
@@ -7,6 +7,9 @@
 //! | moved | old and new | old and new | new | new |
 //!
 //! A new replica counts as a writer one stage before it writes: by then every node waits for its word.
+//!
+//! A replica in a read-only region gets entries, and serves reads below level strong. It is no writer and no voter, so it takes a move
+//! to make it one, and one to make it read-only again.
 
 use super::{Moves, Stage};
 use crate::key::{NodeId, RegionId, ShardId};
@@ -17,13 +20,43 @@ use crate::topology::Topology;
 /// The replicas of a shard.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Placement {
-    old: Voters,
-    new: Voters,
+    old: Replicas,
+    new: Replicas,
     /// Both together, with joint quorums.
-    both: Voters,
+    both: Replicas,
     regions: Vec<RegionSets>,
     /// `None` where old and new are the same.
     stage: Option<Stage>,
+}
+
+/// The replicas of a shard in one topology.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Replicas {
+    all: Voters,
+    /// Those outside of read-only regions.
+    voting: Voters,
+}
+
+impl Replicas {
+    fn of(topology: &Topology, shard: ShardId) -> Replicas {
+        let all = Voters::new(topology.replicas(shard));
+        let voting = match topology.read_only.is_empty() {
+            true => all.clone(),
+            false => all.within(topology.voting_regions(shard.keyspace)),
+        };
+        Replicas { all, voting }
+    }
+
+    fn and(&self, new: &Replicas) -> Replicas {
+        let both = |old: &Voters, new: &Voters| match old == new {
+            true => new.clone(),
+            false => Voters::joint(old, new),
+        };
+        Replicas {
+            all: both(&self.all, &new.all),
+            voting: both(&self.voting, &new.voting),
+        }
+    }
 }
 
 /// The replica sets of a shard in one region.
@@ -67,14 +100,11 @@ impl Placement {
     /// That of a shard of a topology, to which a move may be under way.
     pub fn of(topology: &Topology, moves: &Moves, shard: ShardId) -> Placement {
         let under_way = moves.under_way.as_ref();
-        let new = Voters::new(topology.replicas(shard));
-        let old = under_way.map_or_else(|| new.clone(), |it| Voters::new(it.from.replicas(shard)));
-        let both = match old == new {
-            true => new.clone(),
-            false => Voters::joint(&old, &new),
-        };
-        let sets = |region: &RegionId| RegionSets::of(*region, [&old, &new], moves);
-        let regions: Vec<RegionSets> = both.regions().keys().map(sets).collect();
+        let new = Replicas::of(topology, shard);
+        let old = under_way.map_or_else(|| new.clone(), |it| Replicas::of(&it.from, shard));
+        let both = old.and(&new);
+        let sets = |region: &RegionId| RegionSets::of(*region, [&old.all, &new.all], moves);
+        let regions: Vec<RegionSets> = both.all.regions().keys().map(sets).collect();
         let changes = old != new || regions.iter().any(|it| it.new.is_some());
         Placement {
             stage: under_way.filter(|_| changes).map(|it| it.stage),
@@ -97,10 +127,18 @@ impl Placement {
     /// The same with the quorums of the old replicas alone, or of the new. Only mutants call it.
     pub(crate) fn with_one_quorum(&self, old: bool) -> Placement {
         let one = if old { &self.old } else { &self.new };
-        Placement {
-            both: self.both.with_quorums_of(one),
-            ..self.clone()
+        let mut placement = self.clone();
+        placement.both.voting = self.both.voting.with_quorums_of(&one.voting);
+        placement
+    }
+
+    /// The same where read-only regions vote. Only a mutant calls it.
+    pub(crate) fn with_all_voting(&self) -> Placement {
+        let mut placement = self.clone();
+        for it in [&mut placement.old, &mut placement.new, &mut placement.both] {
+            it.voting = it.all.clone();
         }
+        placement
     }
 
     /// How far the shard has moved; `None` where it stays.
@@ -108,29 +146,43 @@ impl Placement {
         self.stage
     }
 
+    /// Whether other nodes hold it after the move, or vote on it.
+    pub fn has_other_replicas(&self) -> bool {
+        self.old != self.new
+    }
+
     /// Who gets entries.
     pub fn holders(&self) -> &Voters {
-        &self.both
+        &self.both.all
     }
 
     /// Whose entries a session may have seen.
     pub fn writers(&self) -> &Voters {
         match self.stage {
-            Some(Stage::Learning) => &self.old,
-            _ => &self.both,
+            Some(Stage::Learning) => &self.old.voting,
+            _ => &self.both.voting,
         }
     }
 
     /// Whose quorum decides strong operations.
     pub fn voters(&self) -> &Voters {
         match self.stage {
-            Some(Stage::Joint) => &self.both,
+            Some(Stage::Joint) => &self.both.voting,
             _ => self.servers(),
         }
     }
 
-    /// Who serves clients. A quorum of these knows everything that was decided.
+    /// Who serves writes and strong operations. A quorum of these knows everything that was decided.
     pub fn servers(&self) -> &Voters {
+        &self.serving().voting
+    }
+
+    /// Who serves reads below level strong: the servers, and the replicas in read-only regions.
+    pub fn readers(&self) -> &Voters {
+        &self.serving().all
+    }
+
+    fn serving(&self) -> &Replicas {
         match self.stage {
             Some(Stage::Learning | Stage::Joint) => &self.old,
             Some(Stage::Moved) | None => &self.new,
@@ -139,14 +191,19 @@ impl Placement {
 
     /// Who holds the shard when the move has ended.
     pub fn target(&self) -> &Voters {
-        &self.new
+        &self.new.all
+    }
+
+    /// Whether a node has to take over the votes of the others now.
+    pub fn takes_votes(&self, node: NodeId) -> bool {
+        self.voters().is_joint() && self.new.voting.contains(node)
     }
 
     /// Whether a node is new here, and may lack anything.
     pub fn is_learner(&self, node: NodeId) -> bool {
         self.stage.is_some_and(|it| it < Stage::Moved)
-            && self.new.contains(node)
-            && !self.old.contains(node)
+            && self.new.all.contains(node)
+            && !self.old.all.contains(node)
     }
 
     /// The replica sets of all regions.

@@ -21,6 +21,7 @@ fn topology(nodes: &[u16]) -> Topology {
         keyspaces: ValueType::ALL.map(keyspace).into(),
         system: Some(keyspace(ValueType::Register)),
         former: BTreeMap::new(),
+        read_only: [].into(),
     }
 }
 

@@ -72,6 +72,7 @@ fn topology(nodes: u16, replicas: u16, shards: u16) -> Topology {
         regions: (0..3u8).map(|r| (RegionId(r), of(u16::from(r)))).collect(),
         system: None,
         former: BTreeMap::new(),
+        read_only: [].into(),
         keyspaces: vec![Keyspace {
             value_type: ValueType::Register,
             regions: (0..3).map(RegionId).collect(),

@@ -159,6 +159,7 @@ pub(crate) fn topology(regions: u8, nodes_per_region: u16) -> Topology {
             .collect(),
         system: None,
         former: BTreeMap::new(),
+        read_only: [].into(),
         keyspaces: vec![
             keyspace(ValueType::Register, Mixing::StrongWins),
             keyspace(ValueType::Counter, Mixing::StrongWins),

@@ -8,6 +8,7 @@
 //! found NODE,NODE.. shards=N           after `cluster nodes=N`: start over with these nodes alone, and one replica in each region
 //! move NODE NODE,NODE.. lose=NODE      the first one proposes that these are the nodes, and gives that one up
 //! found .. replicas=N, move .. replicas=N      so many replicas in each region instead
+//! found .. read_only=REGION,.., move ..        these regions are read-only for all keyspaces
 //! join NODE                            a new node starts with the newest configuration that anybody knows
 //! until NODE STAGE                     time passes until the node knows this stage, `none` at the end; for 30 s at most
 //! stages                               the stage that each node knows; `*` where it waits for others
@@ -19,7 +20,7 @@ use std::time::Duration;
 
 use hansa_consistency::configuration::{Configuration, FORMAT_CONFIGURED, Proposal};
 use hansa_consistency::event::Event;
-use hansa_consistency::key::{NodeId, RegionId};
+use hansa_consistency::key::{KeyspaceId, NodeId, RegionId};
 use hansa_consistency::topology::Topology;
 
 use super::cluster::{Cluster, Machine, topology};
@@ -30,7 +31,14 @@ const PROPOSED_FOR: Duration = Duration::from_secs(5);
 
 /// Runs one of them in a cluster of so many regions, and nodes in each.
 pub(crate) fn run(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) -> Vec<String> {
-    words.allow(&["keyspaces", "lose", "purge", "replicas", "shards"]);
+    words.allow(&[
+        "keyspaces",
+        "lose",
+        "purge",
+        "read_only",
+        "replicas",
+        "shards",
+    ]);
     let node = || words::node(words.at(1), shape.1);
     match words.at(0) {
         "configurations" => return shown(cluster, shape, version),
@@ -120,6 +128,13 @@ fn placed(before: &Topology, shape: (u8, u16), nodes: &str, words: &Words<'_>) -
     for keyspace in &mut next.keyspaces {
         (keyspace.regions, keyspace.replicas) = (next.regions.keys().copied().collect(), replicas);
     }
+    let read_only = words.named("read_only").into_iter();
+    let read_only = read_only.flat_map(|it| it.split(','));
+    let read_only = read_only.map(|it| RegionId(words::node(it, 1).0 as u8));
+    let keyspaces = (0..next.keyspaces.len() as u16).map(KeyspaceId);
+    next.read_only = read_only
+        .flat_map(|region| keyspaces.clone().map(move |id| (id, region)))
+        .collect();
     let known = before.nodes().chain(before.former.keys().copied());
     let former = known.filter(|it| !next.has(*it));
     next.former = former

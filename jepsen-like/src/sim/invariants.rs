@@ -6,7 +6,7 @@
 //! * H1: no hybrid clock runs ahead by more than the bound of what its own wall clock or a majority of them ever did: one
 //!   wrong clock takes nobody along. Clocks that were ahead within two seconds of each other were so together.
 //! * C1: at most one configuration is told as chosen under each version.
-//! * Q1: the replicas that a strong reply names are a quorum of its shard, in some topology that there was.
+//! * Q1: the replicas that a strong reply names are a quorum of its shard's voters, in some topology that there was.
 //! * A1: a node goes on in the logs that it has: there is a new one only after a start that ended before its peers had
 //!   answered. Only watched where that is sure to happen ([`Profile::stays_connected`](super::profile::Profile)).
 
@@ -18,7 +18,7 @@ use hansa_consistency::codec::Encode;
 use hansa_consistency::configuration::{Chain, Configuration};
 use hansa_consistency::key::{NodeId, Row, ShardId};
 use hansa_consistency::message::{Delegated, Envelope, Message};
-use hansa_consistency::quorum::{Tally, Voters};
+use hansa_consistency::quorum::Tally;
 use hansa_consistency::register::StrongValue;
 use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::topology::Topology;
@@ -149,7 +149,7 @@ impl Invariants {
 
     fn is_quorum(&self, topology: &Topology, shard: ShardId, votes: &Tally) -> bool {
         let mut all = self.earlier.iter().map(|it| &**it).chain([topology]);
-        all.any(|it| votes.reached(&Voters::new(it.replicas(shard))))
+        all.any(|it| votes.reached(&it.voters(shard)))
     }
 
     /// Watches the replicas by which a strong operation says that it was decided.

@@ -64,6 +64,8 @@ pub struct Profile {
     pub move_us: u64,
     /// Whether those changes are of the nodes of regions with several replicas, and of the number of replicas.
     pub seals: bool,
+    /// Whether regions also become read-only for a keyspace, and cease to be.
+    pub read_only: bool,
     /// Syncs do nothing. Only a mutant's disks are like that.
     pub lying_sync: bool,
     /// The sequence file is not synced with votes. Only a mutant's.
@@ -118,7 +120,11 @@ impl Profile {
             profile.configure_us = 300_000;
             bent = Shape::drawn(seed);
         }
-        let moves = matches!(shape, Some(Shape::Moving | Shape::Sealing));
+        let moves = matches!(
+            shape,
+            Some(Shape::Moving | Shape::Sealing | Shape::ReadOnly)
+        );
+        profile.read_only = shape == Some(Shape::ReadOnly);
         if moves {
             bent = Shape::drawn(seed);
         }
@@ -186,6 +192,7 @@ impl Profile {
             configure_us: 0,
             move_us: 0,
             seals: false,
+            read_only: false,
             lying_sync: false,
             sequence_late: false,
             hides_pending: false,
@@ -260,6 +267,8 @@ pub enum Shape {
     Moving,
     /// As the seed has it, while the replicas of a shard in a region become other ones, more or fewer.
     Sealing,
+    /// As `moving`, while regions also become read-only for a keyspace, and vote again.
+    ReadOnly,
 }
 
 /// Seeds draw among so many shapes, the first ones. One that comes later is only asked for, so that a seed goes on to stand for
@@ -516,7 +525,8 @@ impl Shape {
             Shape::Pairs => Shape::pair(profile),
             Shape::Astray => Shape::stray(profile),
             // The seed says the rest: see `Profile::of`.
-            Shape::Types | Shape::Configured | Shape::Moving | Shape::Sealing => {}
+            Shape::Types | Shape::Configured | Shape::Moving | Shape::Sealing | Shape::ReadOnly => {
+            }
             Shape::Old => Shape::age(profile),
             Shape::OldNeighbours => Shape::age_neighbours(profile),
             Shape::Five => Shape::crowd(profile),

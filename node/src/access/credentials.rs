@@ -6,6 +6,8 @@ use std::sync::Arc;
 use axum::extract::ConnectInfo;
 use axum::http::header::AUTHORIZATION;
 use axum::http::{Extensions, HeaderMap};
+use hansa_certs::tls::names_in;
+use hansa_certs::{Kind, dns_name};
 use hansa_consistency::key::NodeId;
 
 use crate::cipher::{fingerprint, sha256};
@@ -32,6 +34,8 @@ pub(crate) struct Credentials {
     pub(super) connection: Caller,
     /// The SHA-256 of its certificate's public key.
     pub(super) fingerprint: Option<Arc<str>>,
+    /// The names in its certificate.
+    certified: Option<Arc<[String]>>,
     /// Whether others may have read along: it is plain text from another machine.
     pub(super) is_overheard: bool,
     /// The SHA-256 of its token.
@@ -45,9 +49,18 @@ impl Credentials {
             who,
             connection: Caller::fresh(),
             fingerprint: certificate.and_then(fingerprint).map(Arc::from),
+            certified: certificate.map(|it| names_in(&it.into()).into()),
             is_overheard: false,
             token: None,
         }
+    }
+
+    /// Whether its certificate is that of a node of this name, which the topology need not have.
+    pub(crate) fn proves_node(&self, name: &str, cluster: &str) -> bool {
+        let wanted = dns_name(Kind::Node, name, cluster);
+        self.certified
+            .as_ref()
+            .is_some_and(|it| it.contains(&wanted))
     }
 
     /// Of one in plain text.

@@ -215,6 +215,7 @@ fn config() -> Config {
             regions: [(RegionId(0), vec![NodeId(0)])].into(),
             system: None,
             former: Default::default(),
+            read_only: [].into(),
             keyspaces: vec![Keyspace {
                 value_type: ValueType::Register,
                 regions: vec![RegionId(0)],

@@ -24,7 +24,7 @@ use crate::access::{Asker, Who};
 use crate::driver::Condition;
 use crate::limits::DIGEST_WITHIN;
 use crate::metrics::Health as _;
-use crate::settings::{KEYS_TYPE, NodeSettings, mixing_name, value_type_name};
+use crate::settings::{KEYS_TYPE, NodeSettings, RegionSettings, mixing_name, value_type_name};
 
 /// The service `hansa.v1.Admin` of a node.
 pub(crate) struct NodeAdmin {
@@ -99,6 +99,7 @@ impl NodeAdmin {
             incarnation: edge.opened.incarnation,
             trips: edge.trips.between(names, &status),
             drained: edge.drained.load(Ordering::Relaxed),
+            witness: edge.is_witness(names),
             keyspaces: keyspaces
                 .map(|(id, keyspace)| v1::KeyspaceStatus {
                     keyspace: keyspace.name.clone(),
@@ -164,7 +165,17 @@ impl NodeAdmin {
             peer_address: node.peer_address.clone(),
             client_address: node.client_address.clone(),
         };
-        let regions = names.described().topology.regions.iter();
+        let described = names.described();
+        let region_info = |region: &RegionSettings| v1::RegionInfo {
+            name: region.name.clone(),
+            nodes: region.nodes.iter().map(node_info).collect(),
+            witness: described.witnesses.contains(&region.name),
+        };
+        let joining = self.edge.joining.by_region(names, Instant::now());
+        let read_only = |name: &String| {
+            let own = described.protections.get(name).into_iter();
+            own.flat_map(|it| it.read_only.iter().cloned()).collect()
+        };
         let with_policy = |(id, it)| Some((id, (names.topology().keyspace(id)?, it)));
         let policies = names.named_keyspaces().filter_map(with_policy);
         let dropped = |(name, kept_until_ms): (&str, u64)| v1::DroppedKeyspace {
@@ -182,12 +193,8 @@ impl NodeAdmin {
             moving: self.edge.moving(names),
             dropped: names.dropped().map(dropped).collect(),
             may_apply: self.edge.driver.status().may_configure,
-            regions: regions
-                .map(|region| v1::RegionInfo {
-                    name: region.name.clone(),
-                    nodes: region.nodes.iter().map(node_info).collect(),
-                })
-                .collect(),
+            regions: described.topology.regions.iter().map(region_info).collect(),
+            joining: joining.iter().map(region_info).collect(),
             keyspaces: policies
                 .map(|(id, (policy, keyspace))| v1::KeyspaceInfo {
                     name: keyspace.name.clone(),
@@ -200,6 +207,7 @@ impl NodeAdmin {
                     prefix: keyspace.prefix.clone(),
                     encrypted_by: name_of(keyspace.encrypted_by),
                     regions: names.listed_holders(id),
+                    read_only: read_only(&keyspace.name),
                     replicas: u32::from(policy.replicas),
                     shards: u32::from(policy.shards),
                     default_level: self.edge.defaults.of(id).name().to_owned(),

@@ -17,7 +17,7 @@ use crate::residency::barred_by;
 /// Every call that is not one of `Kv`: its path, its name in the audit log and over HTTP, and the verb that it needs at least.
 /// What does not stand here is refused. Calls about a keyspace, and those that may change something, ask once more.
 #[rustfmt::skip]
-const CALLS: [(&str, &str, Verb); 20] = [
+const CALLS: [(&str, &str, Verb); 21] = [
     ("/hansa.v1.Admin/Status", "status", Verb::Status),
     ("/hansa.v1.Admin/Topology", "topology", Verb::Status),
     ("/hansa.v1.Admin/Conflicts", "conflicts", Verb::Status),
@@ -32,6 +32,7 @@ const CALLS: [(&str, &str, Verb); 20] = [
     ("/hansa.v1.Admin/ReadShard", "read_shard", Verb::Backup),
     ("/hansa.v1.Admin/MergePage", "merge_page", Verb::Backup),
     ("/hansa.v1.Cluster/ApplyTopology", "apply_topology", Verb::Access),
+    (JOIN, "join", Verb::Access),
     ("/hansa.v1.Security/Access", "access", Verb::Access),
     ("/hansa.v1.Security/SetAccess", "set_access", Verb::Access),
     ("/hansa.v1.Security/Residency", "residency", Verb::Audit),
@@ -40,10 +41,13 @@ const CALLS: [(&str, &str, Verb); 20] = [
     ("/hansa.v1.Security/Erase", "erase", Verb::Erase),
 ];
 
+/// It lets a node in by its certificate, which no topology names yet: so the call looks at the table itself.
+const JOIN: &str = "/hansa.v1.Cluster/Join";
+
 /// Stands before the services of `hansa.v1` on the port for clients.
 pub(super) async fn gate(State(edge): State<Arc<Edge>>, request: Request, next: Next) -> Response {
     let path = request.uri().path();
-    if !path.starts_with("/hansa.v1.Kv/") {
+    if !path.starts_with("/hansa.v1.Kv/") && path != JOIN {
         let name = CALLS
             .iter()
             .find(|(known, ..)| *known == path)

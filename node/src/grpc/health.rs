@@ -9,7 +9,7 @@
 //!
 //! A node that lost data lists eventual only, though it answers those session reads it has everything for: who
 //! asks for a node to hold a session with wants one that takes writes. A node that stops serves nothing.
-//! A drained node says that it serves nothing, too. `/healthz?level=strong` says the same of a level with 200 and 503. `/healthz` answers
+//! A drained node and a witness say that they serve nothing, too. `/healthz?level=strong` says the same of a level with 200 and 503. `/healthz` answers
 //! 200 with the levels, also with none on a drained node
 //! and while lost data is fetched: a restart would only begin that again. It answers 503 when nothing answers.
 
@@ -78,6 +78,8 @@ pub(super) enum Down {
     Stopping,
     #[error("drained: clients are to ask other nodes")]
     Drained,
+    #[error("a witness: it votes, and clients are to ask other nodes")]
+    Witness,
     #[error(
         "joining: no level is served before `hansa topology apply` has added this node, and a peer has told it so"
     )]
@@ -109,6 +111,9 @@ impl Edge {
         }
         if status.moves.is_removed {
             return Err(Down::Removed);
+        }
+        if self.is_witness(&self.names()) {
+            return Err(Down::Witness);
         }
         let (disk, answers) = (self.driver.condition(), self.disk_answers());
         Ok(levels(&status, &disk, answers))
@@ -213,7 +218,7 @@ impl metrics::Health for Edge {
     fn check(&self) -> Result<String, String> {
         let levels = match self.levels() {
             // It is well: whoever restarts what is ill must leave it alone.
-            Err(Down::Drained) => return Ok(Down::Drained.to_string()),
+            Err(down @ (Down::Drained | Down::Witness)) => return Ok(down.to_string()),
             levels => levels.map_err(|down| down.to_string())?,
         };
         let names: Vec<_> = levels.iter().map(|level| level.name()).collect();

@@ -173,6 +173,7 @@ impl Edge {
             .find(|(is_closed, _)| is_closed.load(Ordering::SeqCst));
         let result = match closed.filter(|_| !self.is_awaited(options)) {
             Some((_, why)) => Err(Failure::closed(why)),
+            None if self.is_witness(&names) => Err(Failure::closed("a witness")),
             None => request.await,
         };
         let outcome = outcome(&result);

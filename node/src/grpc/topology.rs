@@ -16,11 +16,13 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
 
 use super::Edge;
+use super::admin::NodeAdmin;
+use super::gate::shown;
 use super::status::Failure;
 use crate::access::Asker;
 use crate::cipher::sha256;
 use crate::limits::{APPLY_WITHIN, DROPPED_LOOK_EVERY, TOPOLOGY_BYTES_MAX, TOPOLOGY_VALUES_MAX};
-use crate::settings::{ChangeRefused, Described, Names, SettingsError};
+use crate::settings::{ChangeRefused, Described, Fleet, Names, SettingsError};
 
 /// The service `hansa.v1.Cluster` of a node.
 pub(super) struct NodeCluster {
@@ -37,6 +39,15 @@ impl Cluster for NodeCluster {
         self.edge
             .answer(self.edge.apply_topology(&asker, request.get_ref()).await)
     }
+
+    async fn join(
+        &self,
+        request: Request<v1::JoinRequest>,
+    ) -> Result<Response<v1::TopologyReply>, Status> {
+        let heard = self.edge.join(&shown(&request), request.get_ref()).await;
+        let admin = NodeAdmin::new(Arc::clone(&self.edge));
+        self.edge.answer(heard.map(|()| admin.topology_reply()))
+    }
 }
 
 /// A topology that is to follow another one.
@@ -52,11 +63,11 @@ fn wrong(field: &'static str) -> impl Fn(SettingsError) -> Failure {
 
 /// What a request makes of the topology that runs.
 fn next_of(
-    names: &Names,
+    (names, fleet): (&Names, &Fleet),
     request: &v1::ApplyTopologyRequest,
     now_ms: u64,
 ) -> Result<Next, Failure> {
-    let wanted = wanted_by(names, request)?;
+    let wanted = wanted_by((names, fleet), request)?;
     let (next, changes) = names
         .applying(&wanted, (&request.purge, now_ms))
         .map_err(|it| Failure::change_refused(it.to_string()))?;
@@ -111,7 +122,10 @@ fn next_of(
 }
 
 /// The topology that a request asks for, if it may be made now.
-fn wanted_by(names: &Names, request: &v1::ApplyTopologyRequest) -> Result<Described, Failure> {
+fn wanted_by(
+    (names, fleet): (&Names, &Fleet),
+    request: &v1::ApplyTopologyRequest,
+) -> Result<Described, Failure> {
     if request.file.len() + request.set.iter().map(String::len).sum::<usize>() > TOPOLOGY_BYTES_MAX
         || request.set.len() + request.accept_loss.len() + request.purge.len() > TOPOLOGY_VALUES_MAX
     {
@@ -130,12 +144,12 @@ fn wanted_by(names: &Names, request: &v1::ApplyTopologyRequest) -> Result<Descri
     let file = match (request.file.is_empty(), request.back) {
         (true, false) => names.decided().clone(),
         (true, true) => names.before_move(),
-        (false, false) => {
-            Described::from_text(Path::new("file"), &request.file).map_err(wrong("file"))?
-        }
+        (false, false) => fleet
+            .parse(Path::new("file"), &request.file)
+            .map_err(wrong("file"))?,
         (false, true) => return Err(Failure::invalid("back", "name a file or go back, not both")),
     };
-    file.with_values(&request.set).map_err(wrong("set"))
+    fleet.with_values(&file, &request.set).map_err(wrong("set"))
 }
 
 /// The request that purges what has been dropped for long enough, unless somebody brings it back meanwhile.
@@ -157,7 +171,7 @@ impl Edge {
         request: &v1::ApplyTopologyRequest,
     ) -> Result<v1::ApplyTopologyReply, Failure> {
         if request.plan_only {
-            return Ok(next_of(&self.names(), request, self.driver.now().wall_ms)?.reply);
+            return Ok(self.next_of(&self.names(), request)?.reply);
         }
         // What came of it is in the log of every node, as `use_configuration`.
         let asked = [request.file.as_str(), &request.set.join("\n")].concat();
@@ -185,6 +199,14 @@ impl Edge {
         }
         self.recorded(asker, ("apply_topology", None, about), self.decide(request))
             .await
+    }
+
+    fn next_of(&self, names: &Names, request: &v1::ApplyTopologyRequest) -> Result<Next, Failure> {
+        next_of(
+            (names, &self.fleet(names)),
+            request,
+            self.driver.now().wall_ms,
+        )
     }
 
     /// Purges dropped keyspaces when their time is over, until the future is dropped. Every node tries, and the first one does.
@@ -227,7 +249,7 @@ impl Edge {
                 names: next,
                 given_up,
                 reply,
-            } = next_of(&before, request, self.driver.now().wall_ms)?;
+            } = self.next_of(&before, request)?;
             self.may_decide()?;
             self.may_give_up(&before, &given_up)?;
             self.driver.propose(Proposal {
@@ -390,10 +412,17 @@ mod tests {
             set: vec![format!("keyspaces.{name}=none")],
             ..v1::ApplyTopologyRequest::default()
         };
-        let dropped = next_of(&file.names().unwrap(), &drop, 7).unwrap().names;
+        let dropped = next_of((&file.names().unwrap(), &Fleet::default()), &drop, 7)
+            .unwrap()
+            .names;
         let due_ms = 7 + DROPPED_KEPT_FOR.as_millis() as u64;
         assert_eq!(purge_due(&dropped, due_ms - 1), None);
-        let purged = next_of(&dropped, &purge_due(&dropped, due_ms).unwrap(), due_ms).unwrap();
+        let purged = next_of(
+            (&dropped, &Fleet::default()),
+            &purge_due(&dropped, due_ms).unwrap(),
+            due_ms,
+        )
+        .unwrap();
         assert_eq!(
             purged.reply.changes,
             [format!("- the data of keyspaces.{name}")]

@@ -13,7 +13,7 @@ use hansa_consistency::session::Context;
 use super::*;
 use crate::driver::plain;
 use crate::mutant::holds_unless;
-use crate::settings::TopologySettings;
+use crate::settings::Described;
 use crate::store::{Engine, Options, open};
 
 const HOME: NodeId = NodeId(0);
@@ -32,9 +32,9 @@ pub(crate) fn names() -> Arc<Names> {
           { name = "all", type = "register" },
           { name = "de", type = "register", regions = ["eu"], residency = "restricted", part_of = "all", prefix = "de/" },
         ]"#;
-    assert!(TopologySettings::from_text("t".as_ref(), text).is_err());
-    let (topology, protections) = TopologySettings::with_protections("t".as_ref(), text).unwrap();
-    Arc::new(Names::protected(&topology, &protections).unwrap())
+    assert!(Described::from_text("t".as_ref(), text).is_err());
+    let described = Described::from_text("t".as_ref(), text).unwrap();
+    Arc::new(described.names().unwrap())
 }
 
 fn border(node: NodeId) -> Border {

@@ -1,23 +1,22 @@
-//! The topology that follows the one that runs, by what an operator wants: a file, and single values on top of it.
+//! The topology that follows the one that runs, by what an operator wants, and what a running cluster refuses.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use hansa_consistency::configuration::{MoveRefused, Moves};
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::limits::REGIONS_MAX;
 use hansa_consistency::request::Level;
 use hansa_consistency::topology::Mixing;
-use toml::{Table, Value};
 
 use super::dropped::Dropped;
 use super::names::layout;
-use super::{Change, Described, KEYS_TYPE, Names, Place, Problem, SettingsError};
+use super::{Change, Described, KEYS_TYPE, Names, SettingsError};
 use crate::limits::{KEYSPACES_MAX, NODES_MAX, SHARDS_ADDED_MAX, TOPOLOGY_BYTES_MAX};
 
 /// Fields that may change while the cluster serves.
-const CHANGING: [&str; 8] = [
+const CHANGING: [&str; 9] = [
     "regions",
+    "read_only",
     "replicas",
     "peer_address",
     "client_address",
@@ -33,27 +32,6 @@ const CHANGING: [&str; 8] = [
 pub struct ChangeRefused(String);
 
 impl Described {
-    /// The same with single values set, each `PATH=VALUE`.
-    ///
-    /// # Errors
-    /// [`SettingsError`] when one is no such thing, or what comes of them has problems.
-    pub fn with_values(&self, set: &[String]) -> Result<Described, SettingsError> {
-        // Lines of a text that nobody has seen tell nothing.
-        let flag = Place::Flag("--set".into());
-        self.assigned(set).map_err(|error| error.at(&flag))
-    }
-
-    fn assigned(&self, set: &[String]) -> Result<Described, SettingsError> {
-        let unreadable = |error: String| Problem::new("", error, "check the values");
-        let file = self.to_text()?.parse::<Table>();
-        let mut file = file.map_err(|it| unreadable(it.to_string()))?;
-        for assignment in set {
-            assign(&mut file, assignment)?;
-        }
-        let text = toml::to_string(&file).map_err(|it| unreadable(it.to_string()))?;
-        Described::from_text(Path::new("set"), &text)
-    }
-
     /// How a file differs from this configuration, for which its order and its epoch do not count.
     pub fn drift_of(&self, file: &Described) -> Vec<Change> {
         let mut changes = self.changes_to(&file.in_order_of(self));
@@ -132,16 +110,21 @@ impl Described {
 
     /// Whether it begins with the keyspaces of another one, and stores their rows alike, wherever they lie.
     fn keeps_keyspaces_of(&self, running: &Described) -> bool {
-        let mut unmoved = self.topology.clone();
-        unmoved.regions.clone_from(&running.topology.regions);
+        let mut unmoved = self.clone();
+        let topology = &running.topology;
+        unmoved.topology.regions.clone_from(&topology.regions);
         for (it, old) in unmoved
+            .topology
             .keyspaces
             .iter_mut()
-            .zip(&running.topology.keyspaces)
+            .zip(&topology.keyspaces)
         {
             (it.regions, it.replicas) = (old.regions.clone(), old.replicas);
         }
-        layout(&unmoved, &self.protections)
+        for old in &topology.keyspaces {
+            unmoved.set_read_only(&old.name, &running.protection(&old.name).read_only);
+        }
+        layout(&unmoved.topology, &unmoved.protections)
             .starts_with(&layout(&running.topology, &running.protections))
     }
 }
@@ -274,129 +257,10 @@ fn sort_like<T>(things: &mut [T], like: &[T], name: impl Fn(&T) -> &String) {
     things.sort_by_cached_key(|it| place(it).unwrap_or(usize::MAX));
 }
 
-/// Sets one value of a file.
-fn assign(file: &mut Table, assignment: &str) -> Result<(), Problem> {
-    let wrong = |what: String| {
-        let advice = "write keyspaces.NAME.FIELD=VALUE or nodes.NAME.FIELD=VALUE; a new keyspace needs its `type`, a new node first its `region`";
-        Problem::new("", what, advice)
-    };
-    let leaving = assignment.strip_suffix("=none");
-    let is_removed = match leaving.and_then(|it| it.split_once('.')) {
-        Some(("nodes", name)) => remove_node(file, name).is_some() || !name.contains('.'),
-        Some(("keyspaces", name)) => remove_keyspace(file, name).is_some() || !name.contains('.'),
-        _ => false,
-    };
-    if is_removed {
-        // Also what was not there: a command may be repeated.
-        return Ok(());
-    }
-    let parts = assignment.split_once('=').and_then(|(path, value)| {
-        // Names may have dots, kinds and fields have none.
-        let (kind, rest) = path.split_once('.')?;
-        Some((kind, rest.rsplit_once('.')?, value))
-    });
-    let Some((kind, (name, field), value)) = parts.filter(|(_, (_, field), _)| *field != "name")
-    else {
-        return Err(wrong(format!("`{assignment}` sets nothing")));
-    };
-    let thing = match kind {
-        "keyspaces" => named(file, "keyspaces", name),
-        "nodes" if field == "region" => {
-            return add_node(file, name, value)
-                .ok_or_else(|| wrong(format!("`{name}` is a node of another region")));
-        }
-        "nodes" => node_named(file, name),
-        _ => return Err(wrong(format!("nothing of `{kind}` can be set"))),
-    };
-    let thing = thing.ok_or_else(|| wrong(format!("there is no `{kind}.{name}`")))?;
-    let value = match field {
-        _ if value == "none" => None,
-        "regions" => Some(value.split(',').map(str::trim).collect::<Vec<_>>().into()),
-        "replicas" | "shards" => {
-            let number = value
-                .parse::<u16>()
-                .map_err(|_| wrong(format!("`{value}` is no number of {field}")))?;
-            Some(Value::Integer(number.into()))
-        }
-        _ => Some(value.into()),
-    };
-    match value {
-        Some(value) => thing.insert(field.to_owned(), value),
-        None => thing.remove(field),
-    };
-    Ok(())
-}
-
-fn is_named(thing: &Value, name: &str) -> bool {
-    thing.get("name").and_then(Value::as_str) == Some(name)
-}
-
-/// One of a list of a table; a new one where it has none of that name.
-fn named<'a>(table: &'a mut Table, list: &str, name: &str) -> Option<&'a mut Table> {
-    let all = table
-        .entry(list)
-        .or_insert_with(|| Value::Array(Vec::new()));
-    let all = all.as_array_mut()?;
-    if !all.iter().any(|it| is_named(it, name)) {
-        all.push(Table::from_iter([("name".to_owned(), name.into())]).into());
-    }
-    all.iter_mut().find(|it| is_named(it, name))?.as_table_mut()
-}
-
-/// Sees to it that a region has a node; `None` where another one has it.
-fn add_node(file: &mut Table, name: &str, region: &str) -> Option<()> {
-    let is_known = node_named(file, name).is_some();
-    let region = named(file, "regions", region)?;
-    let nodes = region.get("nodes").and_then(Value::as_array);
-    if is_known && !nodes.is_some_and(|nodes| nodes.iter().any(|it| is_named(it, name))) {
-        return None;
-    }
-    named(region, "nodes", name).map(drop)
-}
-
-/// Takes a node out of a file, and its region with the last one; `None` where there is no such node.
-fn remove_node(file: &mut Table, name: &str) -> Option<()> {
-    node_named(file, name)?;
-    let mut left = Vec::new();
-    file.get_mut("regions")?
-        .as_array_mut()?
-        .retain_mut(|region| {
-            let nodes = region.get_mut("nodes").and_then(Value::as_array_mut);
-            let stays = nodes.is_none_or(|nodes| {
-                nodes.retain(|it| !is_named(it, name));
-                !nodes.is_empty()
-            });
-            left.extend(region.get("name").cloned().filter(|_| stays));
-            stays
-        });
-    let keyspaces = file.get_mut("keyspaces").and_then(Value::as_array_mut);
-    for regions in keyspaces
-        .into_iter()
-        .flatten()
-        .filter_map(|it| it.get_mut("regions")?.as_array_mut())
-    {
-        regions.retain(|it| left.contains(it));
-    }
-    Some(())
-}
-
-/// Takes a keyspace out of a file; `None` where there is no such keyspace.
-fn remove_keyspace(file: &mut Table, name: &str) -> Option<Value> {
-    let all = file.get_mut("keyspaces")?.as_array_mut()?;
-    let at = all.iter().position(|it| is_named(it, name))?;
-    Some(all.remove(at))
-}
-
-fn node_named<'a>(file: &'a mut Table, name: &str) -> Option<&'a mut Table> {
-    let regions = file.get_mut("regions")?.as_array_mut()?.iter_mut();
-    let mut nodes = regions
-        .filter_map(|it| it.get_mut("nodes")?.as_array_mut())
-        .flatten();
-    nodes.find(|it| is_named(it, name))?.as_table_mut()
-}
-
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
 
     const FILE: &str = r#"cluster_id = "c"
@@ -452,7 +316,23 @@ mod tests {
             ("keyspaces.people.shards=-1", "invalid", "no number"),
             ("keyspaces.people.name=x", "invalid", "sets nothing"),
             ("nodes.z.peer_address=z:1", "invalid", "no `nodes.z`"),
-            ("regions.eu.nodes=5", "invalid", "nothing of `regions`"),
+            ("regions.eu.nodes=2", "invalid", "is a number"),
+            ("regions.eu.nodes=many", "invalid", "no number"),
+            ("regions.eu.colour=red", "invalid", "colour"),
+            ("regions.ap.serves=false", "invalid", "no `regions.ap`"),
+            ("regions.us.serves=no", "invalid", "neither true nor false"),
+            ("regions.us.serves=false", "5 + regions.us.serves: false", ""),
+            ("regions.us.serves=true", "4 ", ""),
+            ("regions.us.serves=false regions.eu.serves=false", "invalid", "every region is a witness"),
+            ("regions.us.serves=false nodes.y.region=eu nodes.y.peer_address=y:1 nodes.y.client_address=y:2 keyspaces.carts.v2.replicas=2", "5", "replicas: 1 -> 2"),
+            ("regions.us=none", "5 - regions.us", "regions: eu,us -> eu"),
+            ("regions.gone=none", "4 ", ""),
+            ("keyspaces.carts.v2.read_only=us", "5 + keyspaces.carts.v2.read_only: us", ""),
+            ("keyspaces.carts.v2.read_only=us keyspaces.carts.v2.read_only=none", "4 ", ""),
+            ("keyspaces.carts.v2.read_only=us,eu", "invalid", "all are read-only"),
+            ("keyspaces.people.read_only=us", "invalid", "`us` is none of them"),
+            ("keyspaces.cart.read_only=us", "invalid", "no `cart`"),
+            ("things.eu.nodes=5", "invalid", "nothing of `things`"),
             ("nodes.z.region=us nodes.z.peer_address=z:1 nodes.z.client_address=z:2", "5 + nodes.z: region=us", ""),
             ("nodes.z.region=us nodes.z.peer_address=z:1 nodes.z.client_address=z:2 \
               nodes.y.region=eu nodes.y.peer_address=y:1 nodes.y.client_address=y:2 keyspaces.carts.v2.replicas=2", "5 + nodes.y", "replicas: 1 -> 2"),
@@ -501,6 +381,31 @@ mod tests {
         assert!(old != new && !again.takes_part(old) && again.takes_part(new));
         assert_eq!(again.region_of(new), first.region_of(old));
         assert_eq!(again.layout(), first.layout());
+    }
+
+    #[test]
+    fn roles_outlive_other_changes_and_come_back_with_a_move_that_is_taken_back() {
+        let set = |from: &Described, values: &[&str]| {
+            let values: Vec<String> = values.iter().map(|it| (*it).to_owned()).collect();
+            from.with_values(&values).unwrap()
+        };
+        let first = set(
+            &read(FILE),
+            &["keyspaces.carts.v2.read_only=us", "regions.us.serves=false"],
+        );
+        assert_eq!(read(&first.to_text().unwrap()), first);
+        let other_ttl = set(&first, &["keyspaces.carts.v2.ttl=1h"]);
+        assert_eq!(first.drift_of(&other_ttl).len(), 1);
+
+        let first = first.names().unwrap();
+        let without = set(first.decided(), &["regions.us=none"]);
+        let (without, _) = first.applying(&without, (&[], 0)).unwrap();
+        assert!(without.topology().read_only.is_empty());
+        assert!(without.is_witness(first.region("us").unwrap()));
+        let back = without
+            .numbers()
+            .placed_as(without.decided(), first.topology());
+        assert_eq!(first.decided().drift_of(&back), []);
     }
 
     #[test]

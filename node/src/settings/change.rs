@@ -2,24 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::Path;
 
 use serde::Serialize;
 
-use super::lines::text_of;
 use super::units::Span;
-use super::{
-    KeyspaceSettings, Names, Problem, Protections, SettingsError, TopologySettings, ttl_from,
-};
-
-/// All that a topology file says.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Described {
-    /// Who there is, and what is kept where.
-    pub topology: TopologySettings,
-    /// What protects its keyspaces.
-    pub protections: Protections,
-}
+use super::{Described, KeyspaceSettings, RegionSettings, SettingsError, ttl_from};
 
 /// One difference.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
@@ -54,45 +41,6 @@ type Things<'a> = Vec<(&'a str, Fields)>;
 type Fields = Vec<(&'static str, Option<String>)>;
 
 impl Described {
-    /// Reads and checks a topology file.
-    ///
-    /// # Errors
-    /// [`SettingsError`] with every problem found.
-    pub fn read(path: &Path) -> Result<Described, SettingsError> {
-        let advice = "name a topology file; `hansa config init` writes one";
-        let text = text_of(path, |what| Problem::new("topology", what, advice))?;
-        Described::from_text(path, &text)
-    }
-
-    /// Takes and checks the text of one; `path` is used in messages.
-    ///
-    /// # Errors
-    /// [`SettingsError`] with every problem found.
-    pub fn from_text(path: &Path, text: &str) -> Result<Described, SettingsError> {
-        let (topology, protections) = TopologySettings::with_protections(path, text)?;
-        Ok(Described {
-            topology,
-            protections,
-        })
-    }
-
-    /// The text of a file that says the same.
-    ///
-    /// # Errors
-    /// [`SettingsError`] for values that TOML has no form for; a checked topology has none.
-    pub fn to_text(&self) -> Result<String, SettingsError> {
-        let text = self.topology.to_text_with(&self.protections);
-        Ok(text.map_err(|error| Problem::new("topology", error.to_string(), "check the file"))?)
-    }
-
-    /// The same as nodes work with it.
-    ///
-    /// # Errors
-    /// [`SettingsError`] when it has problems.
-    pub fn names(&self) -> Result<Names, SettingsError> {
-        Names::protected(&self.topology, &self.protections)
-    }
-
     /// Everything that `next` has otherwise.
     pub fn changes_to(&self, next: &Described) -> Vec<Change> {
         let mut changes: Vec<Change> = of_fields("", &self.head(), &next.head()).collect();
@@ -129,11 +77,12 @@ impl Described {
     }
 
     fn regions(&self) -> Things<'_> {
-        self.topology
-            .regions
-            .iter()
-            .map(|it| (&*it.name, Fields::new()))
-            .collect()
+        let serves = |it: &RegionSettings| {
+            let is_witness = self.witnesses.contains(&it.name);
+            vec![("serves", is_witness.then(|| "false".to_owned()))]
+        };
+        let regions = self.topology.regions.iter();
+        regions.map(|it| (&*it.name, serves(it))).collect()
     }
 
     fn nodes(&self) -> Things<'_> {
@@ -157,15 +106,13 @@ impl Described {
     }
 
     fn fields_of(&self, keyspace: &KeyspaceSettings) -> Fields {
-        let own = self
-            .protections
-            .get(&keyspace.name)
-            .cloned()
-            .unwrap_or_default();
+        let own = self.protection(&keyspace.name);
+        let read_only = Vec::from_iter(own.read_only).join(",");
         let ttl = keyspace.ttl.as_deref().and_then(ttl_from);
         vec![
             field("type", &keyspace.value_type),
             field("regions", keyspace.regions.join(",")),
+            ("read_only", Some(read_only).filter(|it| !it.is_empty())),
             field("replicas", keyspace.replicas),
             field("shards", keyspace.shards),
             field("default_level", &keyspace.default_level),
@@ -293,7 +240,7 @@ mod tests {
 
     /// What is replaced in the file, by what, what that takes, and a part of what is told.
     #[rustfmt::skip]
-    const CASES: [(&str, &str, Procedure, &str); 13] = [
+    const CASES: [(&str, &str, Procedure, &str); 15] = [
         ("2m", "120s", Nothing, ""),
         ("ttl =", "shards = 64, ttl =", Nothing, ""),
         (r#""keys""#, r#""keys", residency = "restricted""#, Nothing, ""),
@@ -306,19 +253,14 @@ mod tests {
         ("#last", r#"{ name = "n", type = "register", part_of = "carts", prefix = "d\n" }"#, NewCluster, r#"prefix="d\n" part_of=carts"#),
         ("ttl =", r#"regions = ["us", "eu"], ttl ="#, NewCluster, "~ keyspaces.carts.regions: eu,us -> us,eu"),
         (r#""us""#, r#""ap""#, NewCluster, "+ regions.ap\n- regions.us\n~ nodes.b.region: us -> ap"),
+        (r#""us", nodes"#, r#""us", serves = false, nodes"#, Restart, "+ regions.us.serves: false"),
+        ("ttl =", r#"regions = ["eu", { name = "us", read_only = true }], ttl ="#, NewCluster, "+ keyspaces.carts.read_only: us"),
         (r#""c""#, r#""d""#, NewCluster, "~ cluster_id: c -> d"),
     ];
 
     #[test]
     fn every_difference_is_told_with_what_it_takes() {
-        let described = |text: &str| {
-            let (topology, protections) =
-                TopologySettings::with_protections("t".as_ref(), text).unwrap();
-            Described {
-                topology,
-                protections,
-            }
-        };
+        let described = |text: &str| Described::from_text("t".as_ref(), text).unwrap();
         for (was, is, procedure, says) in CASES {
             assert!(FILE.contains(was), "{was}");
             let (old, new) = (described(FILE), described(&FILE.replace(was, is)));

@@ -1,6 +1,8 @@
 //! Keyspaces that a topology names no more. Each keeps its number. Until it is *purged* its replicas keep its data, too, and a
 //! topology that names it again brings it back.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::{ChangeRefused, Described, KEYS_TYPE, KeyspaceSettings, Protection};
@@ -13,6 +15,8 @@ struct Keyspace {
     settings: KeyspaceSettings,
     restricted: bool,
     encrypted_by: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    read_only: BTreeSet<String>,
     /// When it is to be purged, milliseconds since 1970; `None` once it is.
     kept_until_ms: Option<u64>,
 }
@@ -66,8 +70,16 @@ impl Dropped {
                 settings.name += &format!("#{}", it.number);
                 settings.regions.clear();
             }
+            // Where all that voted have left, the others do.
+            let is_voted_on = settings
+                .regions
+                .iter()
+                .any(|name| !it.read_only.contains(name));
             let keyspaces = &mut all.topology.keyspaces;
             keyspaces.insert(it.number.min(keyspaces.len()), settings);
+            if is_voted_on {
+                all.set_read_only(&it.settings.name, &it.read_only);
+            }
         }
         all
     }
@@ -94,11 +106,7 @@ impl Dropped {
         for (number, settings) in all.topology.keyspaces.iter().enumerate() {
             let known = self.0.iter().find(|it| it.number == number);
             let named = keyspaces.iter().find(|it| it.name == settings.name);
-            let protection = all
-                .protections
-                .get(&settings.name)
-                .cloned()
-                .unwrap_or_default();
+            let protection = all.protection(&settings.name);
             match (known, named) {
                 (Some(known), None) => dropped.push(known.clone()),
                 (None, None) => dropped.push(Keyspace {
@@ -106,6 +114,7 @@ impl Dropped {
                     settings: settings.clone(),
                     restricted: protection.restricted,
                     encrypted_by: protection.encrypted_by,
+                    read_only: protection.read_only,
                     kept_until_ms: Some(now_ms + DROPPED_KEPT_FOR.as_millis() as u64),
                 }),
                 (Some(_), Some(named)) => {

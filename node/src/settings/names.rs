@@ -1,6 +1,6 @@
 //! Names and numbers: people and clients use names, the core uses numbers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -10,8 +10,8 @@ use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, RegionId};
 use hansa_consistency::request::Level;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 
-use super::change::Described;
 use super::dropped::Dropped;
+use super::file::Described;
 use super::numbers::Numbers;
 use super::problem::{Problem, SettingsError};
 use super::protection::{KEYS_TYPE, Protections};
@@ -78,27 +78,16 @@ impl Names {
     /// # Errors
     /// [`SettingsError`] when the topology has problems.
     pub fn new(settings: &TopologySettings) -> Result<Names, SettingsError> {
-        Names::protected(settings, &Protections::new())
-    }
-
-    /// The same where keyspaces are restricted or encrypted.
-    ///
-    /// # Errors
-    /// [`SettingsError`] when either has problems.
-    pub fn protected(
-        settings: &TopologySettings,
-        protections: &Protections,
-    ) -> Result<Names, SettingsError> {
-        Names::numbered(settings, protections, None)
+        Described::from(settings.clone()).names()
     }
 
     pub(super) fn numbered(
-        settings: &TopologySettings,
-        protections: &Protections,
+        described: &Described,
         numbers: Option<Numbers>,
     ) -> Result<Names, SettingsError> {
-        SettingsError::none_of(settings.problems_with(protections))?;
-        let all = numbers.clone().unwrap_or_else(|| Numbers::of(settings));
+        SettingsError::none_of(described.problems())?;
+        let settings = &described.topology;
+        let all = numbers.clone().unwrap_or_else(|| Numbers::of(described));
         let (mut nodes, mut regions, mut former) =
             (Vec::new(), BTreeMap::<_, Vec<_>>::new(), BTreeMap::new());
         for (id, it) in (0..).map(NodeId).zip(all.nodes) {
@@ -114,11 +103,7 @@ impl Names {
                 client_address: it.node.client_address,
             });
         }
-        let described = Described {
-            topology: settings.clone(),
-            protections: protections.clone(),
-        };
-        let stored = all.dropped.among(&described);
+        let stored = all.dropped.among(described);
         let (policies, keyspaces): (Vec<_>, Vec<_>) = (stored.topology.keyspaces.iter())
             .map(|it| policy((&stored.topology, &all.regions), &stored.protections, it))
             .collect::<Option<Vec<_>>>()
@@ -137,9 +122,9 @@ impl Names {
             .skip(all.layout.len());
         Ok(Names {
             decided: described.clone(),
-            described,
+            described: described.clone(),
             configuration: None,
-            digest: digest(settings, protections),
+            digest: digest(described),
             layout: all.layout.iter().copied().chain(later).collect(),
             numbers,
             topology: Arc::new(Topology {
@@ -147,6 +132,7 @@ impl Names {
                 regions,
                 system: policies.first().map(system),
                 former,
+                read_only: read_only(&stored, &all.regions),
                 keyspaces: policies,
             }),
             regions: all.regions,
@@ -187,7 +173,7 @@ impl Names {
         Ok(Names {
             configuration: Some(Arc::clone(configuration)),
             decided,
-            ..Names::numbered(&described.topology, &described.protections, numbers)?
+            ..Names::numbered(&described, numbers)?
         })
     }
 
@@ -213,8 +199,8 @@ impl Names {
             dropped,
             ..self.numbers()
         };
-        let numbers = numbers.followed_by(&next.topology, |node| self.takes_part(node));
-        let names = Names::numbered(&next.topology, &next.protections, Some(numbers))?;
+        let numbers = numbers.followed_by(next, |node| self.takes_part(node));
+        let names = Names::numbered(next, Some(numbers))?;
         match are_positions && same_places(&self.topology, &names.topology) {
             true => next.names(),
             false => Ok(names),
@@ -229,7 +215,7 @@ impl Names {
     pub(super) fn numbers(&self) -> Numbers {
         self.numbers
             .clone()
-            .unwrap_or_else(|| Numbers::of(&self.described.topology))
+            .unwrap_or_else(|| Numbers::of(&self.described))
     }
 
     /// What its configuration says of moves.
@@ -244,11 +230,17 @@ impl Names {
 
     /// The topology that was decided, with the places that it had before the move under way.
     pub(crate) fn before_move(&self) -> Described {
-        let mut before = self.decided.clone();
-        if let Some(under_way) = self.under_way() {
-            before.topology = self.numbers().placed_as(&before.topology, &under_way.from);
+        match self.under_way() {
+            Some(under_way) => self.numbers().placed_as(&self.decided, &under_way.from),
+            None => self.decided.clone(),
         }
-        before
+    }
+
+    /// Whether a region serves no client. One that is leaving stays what it was.
+    pub(crate) fn is_witness(&self, region: RegionId) -> bool {
+        let numbers = self.numbers.as_ref();
+        let witnesses = numbers.map_or(&self.described.witnesses, |it| &it.witnesses);
+        witnesses.contains(self.region_name(region))
     }
 
     /// Whether a node is one of the topology, or is leaving for it.
@@ -304,7 +296,7 @@ impl Names {
     }
 
     /// What data is stored under: a digest of the regions and nodes in their order, then one of each
-    /// keyspace (name, type, regions, replicas, shards, parts, encryption) in order. Policies, levels and addresses may change
+    /// keyspace (name, type, regions and their roles, replicas, shards, parts, encryption) in order. Policies, levels and addresses may change
     /// under stored data; in a file these may not, but for keyspaces appended to the end. A move leaves it as it is.
     pub fn layout(&self) -> &[u64] {
         &self.layout
@@ -470,6 +462,17 @@ fn system(first: &Keyspace) -> Keyspace {
     }
 }
 
+/// The read-only regions of each keyspace, by their numbers.
+fn read_only(stored: &Described, regions: &[String]) -> BTreeSet<(KeyspaceId, RegionId)> {
+    let mut all = BTreeSet::new();
+    for (id, keyspace) in (0..).map(KeyspaceId).zip(&stored.topology.keyspaces) {
+        let own = stored.protection(&keyspace.name).read_only;
+        let regions = (0..).map(RegionId).zip(regions);
+        all.extend(regions.filter(|it| own.contains(it.1)).map(|it| (id, it.0)));
+    }
+    all
+}
+
 fn policy(
     (settings, regions): (&TopologySettings, &[String]),
     protections: &Protections,
@@ -548,6 +551,10 @@ pub(super) fn layout(settings: &TopologySettings, protections: &Protections) -> 
             if let Some(keys) = it.encrypted_by.as_ref().filter(|_| *name == keyspace.name) {
                 out.bytes(keys.as_bytes());
             }
+            // Other voters would not know what was decided.
+            for region in it.read_only.iter().filter(|_| *name == keyspace.name) {
+                out.bytes(region.as_bytes());
+            }
         }
         hash(out)
     });
@@ -555,7 +562,8 @@ pub(super) fn layout(settings: &TopologySettings, protections: &Protections) -> 
 }
 
 /// Over the core's canonical encoding, so that it does not depend on how a file is laid out.
-fn digest(settings: &TopologySettings, protections: &Protections) -> u128 {
+fn digest(described: &Described) -> u128 {
+    let settings = &described.topology;
     let mut out = Encoder::record();
     out.bytes(settings.cluster_id.as_bytes());
     out.number(settings.epoch);
@@ -587,7 +595,7 @@ fn digest(settings: &TopologySettings, protections: &Protections) -> u128 {
             out.number(ttl.as_millis() as u64);
         }
     }
-    for (name, it) in protections {
+    for (name, it) in &described.protections {
         out.bool(it.restricted);
         for text in [
             Some(name),
@@ -597,6 +605,11 @@ fn digest(settings: &TopologySettings, protections: &Protections) -> u128 {
         ] {
             out.bytes(text.map_or(&[], |it| it.as_bytes()));
         }
+        it.read_only.iter().for_each(|it| out.bytes(it.as_bytes()));
     }
+    described
+        .witnesses
+        .iter()
+        .for_each(|it| out.bytes(it.as_bytes()));
     xxhash_rust::xxh3::xxh3_128(&out.finish())
 }

@@ -1,12 +1,14 @@
 //! The numbers under which regions and nodes stand in stored data. They begin as the positions in the first topology file. Once nodes
 //! have come or gone the configuration lists them: a node's number is never used again, and a region that comes back gets its own.
 
+use std::collections::BTreeSet;
+
 use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::topology::Topology;
 use serde::{Deserialize, Serialize};
 
 use super::dropped::Dropped;
-use super::{NodeSettings, RegionSettings, TopologySettings};
+use super::{Described, NodeSettings, RegionSettings};
 
 /// All regions and nodes that a cluster ever had, each at the place of its number.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -18,6 +20,9 @@ pub(crate) struct Numbers {
     /// The other keyspaces have the numbers between theirs, in the order of the topology.
     #[serde(default, skip_serializing_if = "Dropped::is_empty")]
     pub(super) dropped: Dropped,
+    /// The regions that were witnesses when a topology named them last.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) witnesses: BTreeSet<String>,
 }
 
 /// A node.
@@ -31,12 +36,13 @@ pub(super) struct Numbered {
 
 impl Numbers {
     /// Those of a file.
-    pub(super) fn of(file: &TopologySettings) -> Numbers {
+    pub(super) fn of(file: &Described) -> Numbers {
         let none = Numbers {
             regions: Vec::new(),
             nodes: Vec::new(),
             layout: Vec::new(),
             dropped: Dropped::default(),
+            witnesses: BTreeSet::new(),
         };
         none.followed_by(file, |_| false)
     }
@@ -44,11 +50,13 @@ impl Numbers {
     /// The same where these are the nodes. One that `is_leaving` and is named again stays, with its number.
     pub(super) fn followed_by(
         mut self,
-        next: &TopologySettings,
+        next: &Described,
         is_leaving: impl Fn(NodeId) -> bool,
     ) -> Numbers {
         let mut stay = Vec::new();
-        for RegionSettings { name, nodes } in &next.regions {
+        for RegionSettings { name, nodes } in &next.topology.regions {
+            self.witnesses.remove(name);
+            self.witnesses.extend(next.witnesses.get(name).cloned());
             if !self.regions.contains(name) {
                 self.regions.push(name.clone());
             }
@@ -80,11 +88,7 @@ impl Numbers {
     }
 
     /// A file with the nodes of an earlier topology, and its keyspaces where that has them.
-    pub(super) fn placed_as(
-        &self,
-        file: &TopologySettings,
-        earlier: &Topology,
-    ) -> TopologySettings {
+    pub(super) fn placed_as(&self, file: &Described, earlier: &Topology) -> Described {
         let name = |region: &RegionId| self.regions.get(usize::from(region.0)).cloned();
         let node = |node: &NodeId| Some(self.nodes.get(usize::from(node.0))?.node.clone());
         let region = |(region, nodes): (&RegionId, &Vec<NodeId>)| {
@@ -94,14 +98,25 @@ impl Numbers {
                 nodes,
             })
         };
-        let mut file = file.clone();
-        file.regions = earlier.regions.iter().filter_map(region).collect();
+        let mut placed = file.clone();
+        placed.topology.regions = earlier.regions.iter().filter_map(region).collect();
+        let regions = placed.topology.regions.iter();
+        placed.witnesses = regions
+            .filter_map(|it| self.witnesses.get(&it.name).cloned())
+            .collect();
         let named = earlier.keyspaces.iter().enumerate();
         let named = named.filter(|(number, _)| !self.dropped.has(*number));
-        for (keyspace, (_, earlier)) in file.keyspaces.iter_mut().zip(named) {
-            keyspace.regions = earlier.regions.iter().filter_map(name).collect();
-            keyspace.replicas = earlier.replicas;
+        for (at, (number, was)) in named.enumerate() {
+            let Some(keyspace) = placed.topology.keyspaces.get_mut(at) else {
+                break;
+            };
+            keyspace.regions = was.regions.iter().filter_map(name).collect();
+            keyspace.replicas = was.replicas;
+            let read_only = earlier.read_only.iter();
+            let read_only = read_only.filter(|(id, _)| usize::from(id.0) == number);
+            let read_only = read_only.filter_map(|(_, region)| name(region)).collect();
+            placed.set_read_only(&file.topology.keyspaces[at].name, &read_only);
         }
-        file
+        placed
     }
 }

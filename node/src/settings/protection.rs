@@ -1,7 +1,7 @@
-//! What the topology file says of where a keyspace may be, and of who can read it. The core knows nothing of this: to it a part
-//! is a keyspace, and subjects' keys are registers.
+//! What the topology file says of where a keyspace may be, where it is only read, and who can read it. To the core a part is a keyspace,
+//! and subjects' keys are registers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hansa_consistency::limits::KEY_BYTES_MAX;
 
@@ -25,6 +25,8 @@ pub struct Protection {
     pub prefix: String,
     /// The keyspace of type `keys` under whose keys its values are encrypted.
     pub encrypted_by: Option<String>,
+    /// Those of its regions that serve its reads, and neither write it nor vote on it.
+    pub read_only: BTreeSet<String>,
 }
 
 /// A field, what is wrong with it, and what to do.
@@ -49,6 +51,7 @@ pub(super) fn problems(topology: &TopologySettings, all: &Protections) -> Vec<Pr
             of_part(keyspace, &own, &topology.keyspaces[..at], all),
             of_encryption(keyspace, &own, &topology.keyspaces),
             of_keys(keyspace, &own),
+            of_read_only(keyspace, &own),
         ];
         for (field, what, advice) in wrong.into_iter().flatten() {
             problems.push(Problem::new(
@@ -184,6 +187,31 @@ fn of_encryption(
     )
 }
 
+fn of_read_only(keyspace: &KeyspaceSettings, own: &Protection) -> Option<Wrong> {
+    let stranger = own
+        .read_only
+        .iter()
+        .find(|it| !keyspace.regions.contains(it));
+    let is_written = keyspace
+        .regions
+        .iter()
+        .any(|it| !own.read_only.contains(it));
+    let (what, advice) = match stranger {
+        _ if own.read_only.is_empty() => return None,
+        Some(name) => (
+            format!("read-only region `{name}` is none of them"),
+            "add it to `regions`",
+        ),
+        None if keyspace.value_type == KEYS_TYPE => (
+            "keys are read at level strong, which no read-only region serves".to_owned(),
+            "let all of them vote",
+        ),
+        None if !is_written => ("all are read-only".to_owned(), "let one of them write"),
+        None => return None,
+    };
+    Some(("regions", what, advice))
+}
+
 fn of_keys(keyspace: &KeyspaceSettings, own: &Protection) -> Option<Wrong> {
     let given = [
         ("ttl", keyspace.ttl.is_some()),
@@ -203,7 +231,7 @@ fn of_keys(keyspace: &KeyspaceSettings, own: &Protection) -> Option<Wrong> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::Names;
+    use crate::settings::{Described, Names};
 
     const PART: &str = r#"name = "de", type = "register", part_of = "all", prefix = "de/""#;
 
@@ -217,14 +245,10 @@ mod tests {
             keyspaces = [{{ name = "all", type = "register" }}, {{ name = "people", type = "keys", regions = ["eu"] }}, {}]"#,
             more.join(", ")
         );
-        let (topology, protections) =
-            TopologySettings::with_protections("t".as_ref(), &text).map_err(|it| it.to_string())?;
-        let again = TopologySettings::with_protections(
-            "t".as_ref(),
-            &topology.to_text_with(&protections).unwrap(),
-        );
-        assert_eq!(again.unwrap().1, protections);
-        Ok(Names::protected(&topology, &protections).unwrap())
+        let file = Described::from_text("t".as_ref(), &text).map_err(|it| it.to_string())?;
+        let again = Described::from_text("t".as_ref(), &file.to_text().unwrap());
+        assert_eq!(again.as_ref(), Ok(&file));
+        Ok(file.names().unwrap())
     }
 
     #[test]

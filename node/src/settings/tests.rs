@@ -93,12 +93,9 @@ fn bad_values_name_their_place() {
             ("data_dir", "d".to_owned()),
         ]);
         let partial = flags.over(environment).over(file).over(base.unwrap());
-        build(
-            &partial.over(Partial::defaults()),
-            (topology(), Protections::new()),
-        )
-        .unwrap_err()
-        .to_string()
+        build(&partial.over(Partial::defaults()), topology().into())
+            .unwrap_err()
+            .to_string()
     };
     let file = Partial::file_text(path, "\nlisten = \"nowhere\"\n").unwrap();
     let text = load(Partial::default(), Partial::default(), file);
@@ -120,7 +117,7 @@ fn bad_values_name_their_place() {
     );
     assert!(Partial::flags([("nonsense", String::new())]).is_err());
 
-    let missing = build(&Partial::defaults(), (topology(), Protections::new()))
+    let missing = build(&Partial::defaults(), topology().into())
         .unwrap_err()
         .to_string();
     assert!(missing.contains("HANSA_NODE"), "{missing}");

@@ -1,6 +1,6 @@
-//! The topology file: who there is, and what is kept where.
+//! A topology by names: who there is, what is kept where, and what may be wrong with that. `file` reads and writes it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use hansa_consistency::request::Level;
 use hansa_consistency::topology::{Mixing, ValueType};
 use serde::{Deserialize, Serialize};
 
-use super::lines::{self, text_of};
-use super::problem::{Place, Problem, SettingsError};
-use super::protection::{self, KEYS_TYPE, Protection, Protections};
+use super::Described;
+use super::problem::{Problem, SettingsError};
+use super::protection::KEYS_TYPE;
 use super::units::Span;
 use crate::limits::{KEYSPACES_MAX, NAME_BYTES_MAX, NODES_MAX, SHARDS_MAX};
 
@@ -76,116 +76,23 @@ pub struct KeyspaceSettings {
     pub ttl: Option<String>,
 }
 
-/// `topology.toml` as written.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct TopologyFile {
-    cluster_id: String,
-    epoch: u64,
-    #[serde(default)]
-    regions: Vec<RegionSettings>,
-    #[serde(default)]
-    keyspaces: Vec<KeyspaceFile>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct KeyspaceFile {
-    name: String,
-    #[serde(rename = "type")]
-    value_type: String,
-    regions: Option<Vec<String>>,
-    replicas: Option<u16>,
-    shards: Option<u16>,
-    default_level: Option<String>,
-    mixing: Option<String>,
-    ttl: Option<String>,
-    residency: Option<Residency>,
-    part_of: Option<String>,
-    prefix: Option<String>,
-    encrypted_by: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Residency {
-    Restricted,
-}
-
-impl KeyspaceFile {
-    fn protection(&self) -> Option<(String, Protection)> {
-        let protection = Protection {
-            // Keys are restricted anyway: saying so must not make a file another one.
-            restricted: self.residency.is_some() && self.value_type != KEYS_TYPE,
-            part_of: self.part_of.clone(),
-            prefix: self.prefix.clone().unwrap_or_default(),
-            encrypted_by: self.encrypted_by.clone(),
-        };
-        (protection != Protection::default()).then(|| (self.name.clone(), protection))
-    }
-}
-
 impl TopologySettings {
-    /// Reads and checks a topology file. `named` is where its path was given.
-    ///
-    /// # Errors
-    /// [`SettingsError`] with every problem found.
-    pub(super) fn read(
-        path: &Path,
-        named: Place,
-    ) -> Result<(TopologySettings, Protections), SettingsError> {
-        let advice = "name the topology file with --topology, HANSA_TOPOLOGY or in node.toml; \
-                      `hansa config init` writes one";
-        let text = text_of(path, |what| {
-            Problem::new("topology", what, advice).at(named)
-        })?;
-        TopologySettings::with_protections(path, &text)
-    }
-
     /// Takes and checks the text of a topology file; `path` is used in messages.
     ///
     /// # Errors
     /// [`SettingsError`] with every problem found.
     pub fn from_text(path: &Path, text: &str) -> Result<TopologySettings, SettingsError> {
-        let (topology, protections) = TopologySettings::with_protections(path, text)?;
+        let Described {
+            topology,
+            protections,
+            witnesses,
+        } = Described::from_text(path, text)?;
         let lost = |name| {
-            Problem::new(
-                "keyspaces",
-                format!("`{name}` would lose its protection"),
-                "read this file with `with_protections`",
-            )
+            let what = format!("`{name}` would lose its protection, or its role");
+            Problem::new("", what, "read this file with `Described::from_text`")
         };
-        SettingsError::none_of(protections.keys().map(lost).collect())?;
+        SettingsError::none_of(protections.keys().chain(&witnesses).map(lost).collect())?;
         Ok(topology)
-    }
-
-    /// The same for a file that may restrict or encrypt keyspaces.
-    ///
-    /// # Errors
-    /// [`SettingsError`] with every problem found.
-    pub fn with_protections(
-        path: &Path,
-        text: &str,
-    ) -> Result<(TopologySettings, Protections), SettingsError> {
-        let (file, lines) = lines::read::<TopologyFile>(path, text)?;
-        let protections = file
-            .keyspaces
-            .iter()
-            .filter_map(KeyspaceFile::protection)
-            .collect();
-        let topology = from_file(file);
-        let located = |problem: Problem| {
-            let place = lines.place(&problem.field);
-            problem.at(place)
-        };
-        SettingsError::none_of(
-            topology
-                .problems_with(&protections)
-                .into_iter()
-                .map(located)
-                .collect(),
-        )?;
-        Ok((topology, protections))
     }
 
     /// The text of a topology file that says the same.
@@ -196,33 +103,6 @@ impl TopologySettings {
         toml::to_string(self)
     }
 
-    /// The same with what protects its keyspaces.
-    ///
-    /// # Errors
-    /// As [`Self::to_text`].
-    pub fn to_text_with(&self, protections: &Protections) -> Result<String, toml::ser::Error> {
-        let mut text = self.to_text()?;
-        for (name, it) in protections {
-            let fields = [
-                ("residency", it.restricted.then_some("restricted")),
-                ("part_of", it.part_of.as_deref()),
-                ("prefix", it.part_of.as_ref().map(|_| it.prefix.as_str())),
-                ("encrypted_by", it.encrypted_by.as_deref()),
-            ];
-            let head = format!("[[keyspaces]]\nname = \"{name}\"\n");
-            text = text.replace(
-                &head,
-                &(head.clone() + &toml::to_string(&BTreeMap::from(fields))?),
-            );
-        }
-        Ok(text)
-    }
-
-    /// Everything that is wrong, also with what protects its keyspaces.
-    pub(super) fn problems_with(&self, protections: &Protections) -> Vec<Problem> {
-        [self.problems(), protection::problems(self, protections)].concat()
-    }
-
     /// Every node, with its region's position.
     pub fn nodes(&self) -> impl Iterator<Item = (usize, &NodeSettings)> {
         let regions = self.regions.iter().enumerate();
@@ -231,13 +111,18 @@ impl TopologySettings {
 
     /// Everything that is wrong.
     pub fn problems(&self) -> Vec<Problem> {
+        self.problems_beside(&BTreeSet::new())
+    }
+
+    /// The same where these regions are witnesses, which hold as many replicas as they have nodes.
+    pub(super) fn problems_beside(&self, witnesses: &BTreeSet<String>) -> Vec<Problem> {
         let mut problems = Vec::new();
         problems.extend(name_problem("cluster_id", &self.cluster_id));
         if self.epoch == 0 {
             problems.push(Problem::new("epoch", "is 0", "count from 1"));
         }
         self.region_problems(&mut problems);
-        self.keyspace_problems(&mut problems);
+        self.keyspace_problems(witnesses, &mut problems);
         problems
     }
 
@@ -295,7 +180,7 @@ impl TopologySettings {
         }
     }
 
-    fn keyspace_problems(&self, problems: &mut Vec<Problem>) {
+    fn keyspace_problems(&self, witnesses: &BTreeSet<String>, problems: &mut Vec<Problem>) {
         if self.keyspaces.len() > KEYSPACES_MAX {
             problems.push(Problem::new(
                 format!("keyspaces[{KEYSPACES_MAX}]"),
@@ -312,7 +197,7 @@ impl TopologySettings {
                 &keyspace.name,
                 &mut names,
             );
-            self.holder_problems(&field, keyspace, problems);
+            self.holder_problems((&field, keyspace), witnesses, problems);
             problems.extend(word_problems(&field, keyspace));
             problems.extend(ttl_problem(&field, keyspace));
             if !(1..=SHARDS_MAX).contains(&keyspace.shards) {
@@ -328,8 +213,8 @@ impl TopologySettings {
     /// What is wrong with the regions that hold a keyspace.
     fn holder_problems(
         &self,
-        field: &str,
-        keyspace: &KeyspaceSettings,
+        (field, keyspace): (&str, &KeyspaceSettings),
+        witnesses: &BTreeSet<String>,
         problems: &mut Vec<Problem>,
     ) {
         if keyspace.regions.is_empty() {
@@ -352,7 +237,7 @@ impl TopologySettings {
                 ));
                 continue;
             };
-            if usize::from(keyspace.replicas) > region.nodes.len() {
+            if usize::from(keyspace.replicas) > region.nodes.len() && !witnesses.contains(name) {
                 problems.push(Problem::new(
                     format!("{field}.replicas"),
                     format!(
@@ -368,43 +253,6 @@ impl TopologySettings {
             let (what, advice) = ("is 0", "write at least 1");
             problems.push(Problem::new(format!("{field}.replicas"), what, advice));
         }
-    }
-}
-
-fn from_file(file: TopologyFile) -> TopologySettings {
-    let all: Vec<String> = file.regions.iter().map(|r| r.name.clone()).collect();
-    let keyspaces = file.keyspaces.into_iter();
-    TopologySettings {
-        cluster_id: file.cluster_id,
-        epoch: file.epoch,
-        keyspaces: keyspaces.map(|one| keyspace_from(one, &all)).collect(),
-        regions: file.regions,
-    }
-}
-
-fn keyspace_from(keyspace: KeyspaceFile, all: &[String]) -> KeyspaceSettings {
-    let usual = match keyspace.value_type.as_str() {
-        KEYS_TYPE => Mixing::StrongOnly,
-        _ => Mixing::StrongWins,
-    };
-    let mixing = keyspace
-        .mixing
-        .unwrap_or_else(|| mixing_name(usual).to_owned());
-    // Eventual writes would all be refused there.
-    let level = match (mixing.as_str(), keyspace.value_type.as_str()) {
-        ("strong_only", _) | (_, "bundle") => Level::Strong,
-        _ => Level::Eventual,
-    };
-    let default_level = keyspace.default_level;
-    KeyspaceSettings {
-        name: keyspace.name,
-        value_type: keyspace.value_type,
-        regions: keyspace.regions.unwrap_or_else(|| all.to_vec()),
-        replicas: keyspace.replicas.unwrap_or(1),
-        shards: keyspace.shards.unwrap_or(64),
-        default_level: default_level.unwrap_or_else(|| level.name().to_owned()),
-        mixing,
-        ttl: keyspace.ttl,
     }
 }
 
@@ -488,7 +336,7 @@ fn check_unique(problems: &mut Vec<Problem>, field: &str, name: &str, seen: &mut
 }
 
 /// An address is host:port with a port that is not 0; the host may be a name.
-pub(super) fn address_problem(field: &str, address: &str) -> Option<Problem> {
+pub(crate) fn address_problem(field: &str, address: &str) -> Option<Problem> {
     let good = address.rsplit_once(':').is_some_and(|(host, port)| {
         let bare = host.starts_with('[') == host.ends_with(']');
         let host_fits = bare && !host.is_empty() && !host.contains(['/', ' ']);

@@ -3662,6 +3662,9 @@ pub struct StatusReply {
     /// What is to be done about its certificate, or about those that still speak plain text to it; empty when nothing is.
     #[prost(string, tag = "31")]
     pub certs_trouble: ::prost::alloc::string::String,
+    /// Whether it is of a region that votes, and serves no client.
+    #[prost(bool, tag = "32")]
+    pub witness: bool,
 }
 /// The way from one region to another.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3765,6 +3768,9 @@ pub struct TopologyReply {
     /// Keyspaces that the topology names no more, and whose data is still kept.
     #[prost(message, repeated, tag = "10")]
     pub dropped: ::prost::alloc::vec::Vec<DroppedKeyspace>,
+    /// Nodes that wait to join, by their regions: see Cluster.Join.
+    #[prost(message, repeated, tag = "11")]
+    pub joining: ::prost::alloc::vec::Vec<RegionInfo>,
 }
 /// A keyspace that can be brought back.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3802,6 +3808,9 @@ pub struct RegionInfo {
     /// Its nodes, in order.
     #[prost(message, repeated, tag = "2")]
     pub nodes: ::prost::alloc::vec::Vec<NodeInfo>,
+    /// Whether it votes, and serves no client: `serves = false`.
+    #[prost(bool, tag = "3")]
+    pub witness: bool,
 }
 /// A node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3855,6 +3864,9 @@ pub struct KeyspaceInfo {
     /// The keyspace of type "keys" under whose keys its values are encrypted; empty when they are not.
     #[prost(string, tag = "13")]
     pub encrypted_by: ::prost::alloc::string::String,
+    /// Those of its regions that serve its reads, and neither write it nor vote on it.
+    #[prost(string, repeated, tag = "14")]
+    pub read_only: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Asks for digests.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6306,14 +6318,22 @@ pub mod security_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// A node that waits to join.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JoinRequest {
+    #[prost(string, tag = "1")]
+    pub region: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub node: ::core::option::Option<NodeInfo>,
+}
 /// The topology that is wanted.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ApplyTopologyRequest {
     /// The text of a topology file; empty for the topology that runs. Its order and its `epoch` do not count.
     #[prost(string, tag = "1")]
     pub file: ::prost::alloc::string::String,
-    /// Changes on top of that, each PATH=VALUE: keyspaces.NAME.FIELD, or nodes.NAME.FIELD, where `region` makes a new node. The value `none` leaves a
-    /// field out, nodes.NAME=none a node, and keyspaces.NAME=none a keyspace.
+    /// Changes on top of that, each PATH=VALUE: keyspaces.NAME.FIELD, regions.NAME.FIELD, or nodes.NAME.FIELD, where `region` makes a new node. The
+    /// value `none` leaves a field out, and nodes.NAME=none a node; the same holds for regions and keyspaces.
     #[prost(string, repeated, tag = "2")]
     pub set: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Only if this is the epoch that runs, else CONDITION_FAILED; 0 for whichever.
@@ -6440,7 +6460,7 @@ pub mod cluster_client {
         }
         /// Changes the topology, and returns when that is decided: other nodes go by it a moment later. From the first call on the cluster keeps its topology itself,
         /// and the nodes' files only tell where their peers are. Nodes, regions and keyspaces' places change by a move of data, which goes on after the call: see
-        /// TopologyReply.moving. A second one meanwhile is CHANGE_UNDER_WAY. Keyspaces can be added, dropped and restricted, and addresses, `ttl`, `default_level` and
+        /// TopologyReply.moving. A second one meanwhile is CHANGE_UNDER_WAY. Keyspaces can be added, dropped and restricted, and addresses, `serves`, `ttl`, `default_level` and
         /// `mixing` be changed; anything else is CHANGE_REFUSED. Needs a majority of regions, the first time all of them. Repeated, it changes nothing more.
         pub async fn apply_topology(
             &mut self,
@@ -6466,6 +6486,26 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("hansa.v1.Cluster", "ApplyTopology"));
             self.inner.unary(req, path, codec).await
         }
+        /// Says that a node waits to join, and tells it the topology. The asked node lists it in TopologyReply.joining for 10 s, and a topology that
+        /// gives its region a number of nodes may take it. Needs the certificate of that node, or the verb `access`.
+        pub async fn join(
+            &mut self,
+            request: impl tonic::IntoRequest<super::JoinRequest>,
+        ) -> std::result::Result<tonic::Response<super::TopologyReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Cluster/Join");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Cluster", "Join"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -6483,7 +6523,7 @@ pub mod cluster_server {
     pub trait Cluster: std::marker::Send + std::marker::Sync + 'static {
         /// Changes the topology, and returns when that is decided: other nodes go by it a moment later. From the first call on the cluster keeps its topology itself,
         /// and the nodes' files only tell where their peers are. Nodes, regions and keyspaces' places change by a move of data, which goes on after the call: see
-        /// TopologyReply.moving. A second one meanwhile is CHANGE_UNDER_WAY. Keyspaces can be added, dropped and restricted, and addresses, `ttl`, `default_level` and
+        /// TopologyReply.moving. A second one meanwhile is CHANGE_UNDER_WAY. Keyspaces can be added, dropped and restricted, and addresses, `serves`, `ttl`, `default_level` and
         /// `mixing` be changed; anything else is CHANGE_REFUSED. Needs a majority of regions, the first time all of them. Repeated, it changes nothing more.
         async fn apply_topology(
             &self,
@@ -6492,6 +6532,12 @@ pub mod cluster_server {
             tonic::Response<super::ApplyTopologyReply>,
             tonic::Status,
         >;
+        /// Says that a node waits to join, and tells it the topology. The asked node lists it in TopologyReply.joining for 10 s, and a topology that
+        /// gives its region a number of nodes may take it. Needs the certificate of that node, or the verb `access`.
+        async fn join(
+            &self,
+            request: tonic::Request<super::JoinRequest>,
+        ) -> std::result::Result<tonic::Response<super::TopologyReply>, tonic::Status>;
     }
     /// Changes of the topology.
     #[derive(Debug)]
@@ -6600,6 +6646,49 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ApplyTopologySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Cluster/Join" => {
+                    #[allow(non_camel_case_types)]
+                    struct JoinSvc<T: Cluster>(pub Arc<T>);
+                    impl<T: Cluster> tonic::server::UnaryService<super::JoinRequest>
+                    for JoinSvc<T> {
+                        type Response = super::TopologyReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::JoinRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::join(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = JoinSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

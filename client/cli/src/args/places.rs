@@ -93,6 +93,8 @@ A keyspace that is left out is refused to clients at once; within 24 hours a top
 Examples:
   hansa topology apply topology.toml --if-epoch 12
   hansa topology apply --set keyspaces.drafts.type=register --set keyspaces.drafts.ttl=7d --wait 1m
+  hansa topology apply --set regions.us-east.nodes=5 --wait 1h
+  hansa topology apply --set keyspaces.profiles.read_only=ap-northeast
   hansa topology apply --set nodes.us-east-3=none --wait 1h")]
     Apply(ApplyTopologyArgs),
     /// Say how far data has moved for the last change, and what that waits for
@@ -126,7 +128,7 @@ pub(crate) struct WantedTopology {
     /// The topology that is wanted; else the one that runs
     #[arg(required_unless_present = "something")]
     pub(crate) file: Option<PathBuf>,
-    /// A value on top of it: keyspaces.NAME.FIELD=VALUE or nodes.NAME.FIELD=VALUE, `none` to leave it out, nodes.NAME=none the node, keyspaces.NAME=none the keyspace; may be repeated
+    /// A value on top of it: keyspaces.NAME.FIELD=VALUE, or the same for regions or nodes; `none` leaves it out, as in nodes.NAME=none; may be repeated
     #[arg(long, value_name = "PATH=VALUE", group = "something")]
     pub(crate) set: Vec<String>,
 }
@@ -144,7 +146,7 @@ pub(crate) struct ApplyTopologyArgs {
     /// A keyspace that the topology lacks: delete its data now, not after 24 hours; may be repeated
     #[arg(long, value_name = "KEYSPACE", group = "something")]
     pub(crate) purge: Vec<String>,
-    /// Also wait until every node goes by it and all data has moved, for so long at most: 30s, 10m; else exit code 6
+    /// Also wait for nodes that are to join, until every node goes by it, and until all data has moved, for so long at most: 30s, 10m; else exit code 6
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     pub(crate) wait: Option<Duration>,
 }

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use hansa_client::admin::{KeyspaceInfo, NodeInfo, RegionInfo, StatusReply};
-use hansa_node::settings::{KeyspaceSettings, TopologySettings};
+use hansa_node::settings::{Described, KeyspaceSettings, TopologySettings};
 use serde_json::{Value as Json, json};
 use tokio::time::sleep;
 
@@ -311,9 +311,13 @@ fn next_name(id: &str) -> String {
 fn write_topology(directory: &Path, old: &Cluster, next: &TopologySettings) -> Result<(), Failure> {
     let path = directory.join(TOPOLOGY);
     let failed = |what: String| Failure::local(format!("{}: {what}", path.display()));
-    let mut text = next
-        .to_text_with(&old.described.protections)
-        .map_err(|error| failed(error.to_string()))?;
+    // What is left has to vote and to serve.
+    let mut file = Described::from(next.clone());
+    file.protections.clone_from(&old.described.protections);
+    for keyspace in &next.keyspaces {
+        file.set_read_only(&keyspace.name, &[].into());
+    }
+    let mut text = file.to_text().map_err(|error| failed(error.to_string()))?;
     for (was, is) in old.keyspaces.iter().zip(&next.keyspaces) {
         if was.restricted && !is.regions.iter().all(|it| was.regions.contains(it)) {
             // No comment: no node starts with this file before somebody has decided.

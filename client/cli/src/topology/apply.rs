@@ -1,15 +1,17 @@
 //! `hansa topology apply` and `back`: has a node change the topology, and waits for the others.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use hansa_client::admin::{ApplyTopologyReply, ApplyTopologyRequest};
 use hansa_client::{Admin, Applied, ErrorKind};
+use hansa_node::settings::Described;
 use serde_json::json;
 
 use super::status::stage;
-use super::{Running, lines, read, wrong};
-use crate::args::{ApplyTopologyArgs, Reach};
+use super::{Its, Running, check, lines, wrong};
+use crate::args::{ApplyTopologyArgs, Reach, WantedTopology};
 use crate::backup::nodes::Nodes;
 use crate::exit::{Code, Failure, TOPOLOGY, told};
 use crate::output::Output;
@@ -23,20 +25,48 @@ pub(super) async fn run(
     output: Output,
 ) -> Result<Code, Failure> {
     // Read here, so that what is wrong with it is told by the lines of the user's file.
-    let file = args.wanted.file.as_deref().map(read).transpose()?;
+    check(args.wanted.file.as_deref())?;
+    let began = Instant::now();
+    if let Some(patience) = args.wait {
+        await_nodes(reach, &args.wanted, patience).await;
+    }
+    let file = match args.wanted.file.as_deref() {
+        Some(path) => filled(reach, path).await?.to_text().map_err(wrong)?,
+        None => String::new(),
+    };
     let request = ApplyTopologyRequest {
-        file: file
-            .map(|it| it.to_text())
-            .transpose()
-            .map_err(wrong)?
-            .unwrap_or_default(),
+        file,
         set: args.wanted.set.clone(),
         if_epoch: args.if_epoch.unwrap_or_default(),
         purge: args.purge.clone(),
         accept_loss: args.accept_loss.clone(),
         ..ApplyTopologyRequest::default()
     };
-    change(reach, (&request, args.wait), output).await
+    let patience = args.wait.map(|it| it.saturating_sub(began.elapsed()));
+    change(reach, (&request, patience), output).await
+}
+
+/// A file with nodes in place of their numbers.
+async fn filled(reach: &Reach, path: &Path) -> Result<Described, Failure> {
+    match Described::read(path) {
+        Err(error) if error.has_numbers() => {
+            Running::ask(reach).await?.newest()?.1.fleet.read(path)
+        }
+        read => read,
+    }
+    .map_err(wrong)
+}
+
+/// Returns when every node has heard of as many that wait to join as are wanted, or after this time.
+async fn await_nodes(reach: &Reach, wanted: &WantedTopology, time: Duration) {
+    let began = Instant::now();
+    let lacks_nodes = |its: &Its| its.wanted(wanted).is_err_and(|it| it.awaits_nodes());
+    while began.elapsed() < time
+        && let Ok(running) = Running::ask(reach).await
+        && running.by_node.values().any(lacks_nodes)
+    {
+        tokio::time::sleep(ASKED_EVERY).await;
+    }
 }
 
 /// Takes back the change for which data is moving.

@@ -24,8 +24,15 @@ pub(super) fn status(running: &Running) -> Result<Shown, Failure> {
             minutes % 60
         )
     }));
+    let regions = newest.fleet.joining.iter();
+    let joining = regions.flat_map(|region| region.nodes.iter().map(|it| (&it.name, &region.name)));
+    let joining: BTreeMap<&String, &String> = joining.collect();
+    let waiting = joining
+        .iter()
+        .map(|(node, region)| format!("waits to join {region}: {node}"));
+    let kept = kept + &lines(waiting);
     let Some(moving) = &newest.moving else {
-        let json = json!({"epoch": epoch, "stage": null, "waits_for": {}, "leaving": [], "given_up": [], "dropped": dropped});
+        let json = json!({"epoch": epoch, "stage": null, "waits_for": {}, "leaving": [], "given_up": [], "dropped": dropped, "joining": joining});
         return Ok((
             json,
             format!(
@@ -57,7 +64,7 @@ pub(super) fn status(running: &Running) -> Result<Shown, Failure> {
         ),
         lines(leaving)
     );
-    let json = json!({"epoch": epoch, "stage": moving.stage, "waits_for": waits_for, "leaving": moving.leaving, "given_up": moving.given_up, "dropped": dropped});
+    let json = json!({"epoch": epoch, "stage": moving.stage, "waits_for": waits_for, "leaving": moving.leaving, "given_up": moving.given_up, "dropped": dropped, "joining": joining});
     Ok((json, text, Code::Ok))
 }
 

@@ -195,6 +195,11 @@ impl Bank {
 
     /// Starts a further node on an empty disk, with the topology `next.toml`, at the ports of this number.
     pub(crate) fn join(&mut self, name: &str, number: usize) {
+        self.join_with(name, number, &["--join"]);
+    }
+
+    /// The same with these flags.
+    pub(crate) fn join_with(&mut self, name: &str, number: usize, flags: &[&str]) {
         self.kill_joined(name);
         let _there_was_none = fs::remove_dir_all(self.path(name));
         self.new_key(&format!("{name}.key"));
@@ -211,7 +216,13 @@ impl Bank {
              listen = \"{host}:1710{number}\"\npeer_listen = \"{host}:1720{number}\"\nmetrics_listen = \"{host}:1730{number}\"\n"
         );
         self.write(&format!("{name}.toml"), &settings);
-        let child = self.serve(name, &["--join"]);
+        self.restart_joined(name, flags);
+    }
+
+    /// Starts a further node on the disk that it has.
+    pub(crate) fn restart_joined(&mut self, name: &str, flags: &[&str]) {
+        self.kill_joined(name);
+        let child = self.serve(name, flags);
         self.joined.insert(name.to_owned(), child);
     }
 

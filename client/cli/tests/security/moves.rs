@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use hansa_client::Client;
+use hansa_client::admin::NodeInfo;
+use hansa_client::{Admin, Certs, Client};
 
 use crate::bank::{Bank, DE, FR, US, wait_until};
 
@@ -216,4 +217,117 @@ fn a_client_that_discovers_goes_on_when_the_only_node_that_it_was_told_has_left(
     bank.kill(FR);
     runtime.block_on(async { client.put("profiles", "ada", "found").await.unwrap() });
     bank.until("kv get profiles ada --level eventual @de", 0, "found");
+}
+
+#[test]
+fn a_node_joins_by_an_address_and_a_number_takes_it_and_lets_it_go() {
+    let mut bank = Bank::secured();
+    let session = "--level session --session s";
+    bank.ok(&format!("kv put profiles ada first {session}"));
+    with_node(&bank, &bank.read("topology.toml"), ("us", "us-2"), 5);
+    bank.ok("certs create certs --topology next.toml");
+    std::fs::remove_file(bank.path("next.toml")).unwrap();
+    let (url, at_new) = (
+        bank.endpoint(DE),
+        format!("HANSA_ENDPOINTS={}", bank.endpoint(5)),
+    );
+    let flags = ["--region", "us", "--join", &url];
+    let (grow, read) = (
+        "topology apply --set regions.us.nodes=2",
+        format!("kv get profiles ada {session}"),
+    );
+    bank.ends(grow, 3, "it has 1, and 0 wait to join");
+
+    // Nobody but that node may say where it is.
+    bank.apply("");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let joins = |shows: &str, name: &str| {
+        let (certs, url) = (
+            Certs::new(bank.path("certs")).user(shows),
+            format!("https://{url}"),
+        );
+        let node = NodeInfo {
+            name: name.to_owned(),
+            peer_address: "elsewhere:1".to_owned(),
+            client_address: "elsewhere:2".to_owned(),
+        };
+        runtime.block_on(async {
+            let admin = Admin::connect_with(&url, Some(&certs), Duration::from_secs(20)).await;
+            admin.unwrap().join("us", node).await.is_ok()
+        })
+    };
+    assert!(!joins("shop", "us-2") && !joins("us-2", "us-3"));
+
+    bank.join_with("us-2", 5, &flags);
+    bank.until("topology status", 0, "waits to join us: us-2");
+    assert_eq!(
+        bank.json("topology status", "topology status")["joining"]["us-2"],
+        "us"
+    );
+    let counted = bank.read("topology.toml");
+    let (counted, _) = counted.rsplit_once("nodes = [").unwrap();
+    bank.write("counted.toml", &format!("{counted}nodes = 2"));
+    bank.until("topology plan counted.toml", 0, "+ nodes.us-2");
+    bank.ends(&format!("{grow} --wait 1m"), 0, "+ nodes.us-2");
+    bank.ends(&format!("{read} {at_new}"), 0, "first");
+    bank.ends("topology apply counted.toml", 0, "nothing to change");
+    bank.ok("topology drift counted.toml");
+    assert!(
+        bank.read("us-2.log")
+            .contains(&format!("not in the topology yet: hansa {grow}"))
+    );
+
+    // It comes back on an empty disk, and then without the node that it had asked.
+    bank.join_with("us-2", 5, &flags);
+    bank.until("check", 0, "");
+    bank.stop(DE);
+    bank.restart_joined("us-2", &flags);
+    bank.until(
+        &format!("kv get profiles ada --level strong {at_new}"),
+        0,
+        "first",
+    );
+    bank.start(DE);
+    bank.until("topology apply --set regions.us.nodes=1 --wait 1m", 0, "");
+    bank.ok("topology drift topology.toml");
+    bank.ends(&read, 0, "first");
+}
+
+#[test]
+fn a_read_only_region_does_not_vote_and_a_witness_does_not_serve() {
+    let mut bank = Bank::plain("roles");
+    bank.ok("kv incr stock apples 1 --level strong @us");
+    let roles = "--set keyspaces.stock.read_only=us,fr --set regions.fr.serves=false";
+    bank.until(&format!("topology apply {roles} --wait 1m"), 0, "");
+    bank.write("shown.toml", &bank.ok("topology show"));
+    assert!(
+        bank.read("shown.toml")
+            .contains(r#"{ name = "us", read_only = true }"#)
+    );
+    bank.ok("topology drift shown.toml");
+    bank.ends("status @fr", 0, "witness");
+    bank.ends("kv get profiles ada @fr HANSA_TIMEOUT=1s", 3, "witness");
+    bank.ok("check");
+
+    bank.ok("kv incr stock apples 1 --level session --session s @us");
+    bank.ends(
+        "kv get stock apples --level session --session s @us",
+        0,
+        "2",
+    );
+    bank.stop(DE);
+    bank.ends("kv get stock apples --level eventual @us", 0, "2");
+    bank.until(
+        "kv incr stock apples 1 @us HANSA_TIMEOUT=1s",
+        3,
+        "read-only",
+    );
+    // The witness makes the majority for what all vote on.
+    bank.ok("kv put profiles ada there --level strong @us");
+
+    bank.start(DE);
+    bank.until("check", 0, "");
+    bank.stop(US);
+    bank.stop(FR);
+    bank.ok("kv incr stock apples 1 --level strong @de");
 }

@@ -82,11 +82,12 @@ pub(crate) fn check(topology: &Topology, request: &Request) -> Result<(), Refusa
         });
         return refuse(Reason::WrongType, usage);
     }
-    let others = keyspace.regions.len().saturating_sub(1);
-    if !command.is_read() && usize::from(request.ack_regions) > others {
+    let mut others = topology.voting_regions(shard_of(command).keyspace).skip(1);
+    let is_too_many = (0..request.ack_regions).any(|_| others.next().is_none());
+    if !command.is_read() && is_too_many {
         return refuse(
             Reason::Invalid,
-            "ack_regions asks for more further regions than hold the keyspace",
+            "ack_regions asks for more further regions than hold the keyspace, read-only ones not counted",
         );
     }
     if request.max_staleness.is_some() && (!command.is_read() || request.level != Level::Eventual) {

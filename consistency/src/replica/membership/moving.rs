@@ -15,6 +15,8 @@ use crate::key::{NodeId, RegionId, ShardId};
 use crate::layout;
 use crate::limits::{DELETED_AT_ONCE, MOVE_STEP_MS};
 use crate::port::{Damaged, Family, Reader};
+use crate::quorum::Voters;
+use crate::replica::eventual::local::shard_of;
 use crate::replica::membership::snapshot::range_behind;
 use crate::replica::membership::start::{read_meta, read_named};
 use crate::replica::membership::transfer::Transfers;
@@ -22,6 +24,7 @@ use crate::replica::peer::Peer;
 use crate::replica::shard::Shard;
 use crate::replica::turn::Turn;
 use crate::replica::{Replica, Timer};
+use crate::request::{Level, Request};
 use crate::rules::Mutant;
 use crate::topology::Topology;
 
@@ -165,13 +168,29 @@ impl Replica {
         Placement::of(&self.topology, self.moves(), shard)
     }
 
-    /// Whether this node reads and writes a shard for clients.
+    /// Whether this node writes a shard for clients.
     pub(crate) fn serves(&self, shard: ShardId) -> bool {
-        let serves = |it: &Placement| it.stage().is_none() || it.servers().contains(self.me.node);
-        self.shards
-            .get(&shard)
-            .is_some_and(|held| serves(&held.placement))
-            && !self.moves().gives_up(self.me.node)
+        self.is_among(shard, Placement::servers)
+    }
+
+    /// Whether this node serves a request itself.
+    pub(crate) fn serves_request(&self, request: &Request) -> bool {
+        self.is_among(shard_of(&request.command), self.role_for(request))
+    }
+
+    /// Which replicas of its shard may serve a request.
+    pub(crate) fn role_for(&self, request: &Request) -> fn(&Placement) -> &Voters {
+        let writes = self.rules.broken(Mutant::ReadOnlyWrites);
+        match request.level != Level::Strong && (request.command.is_read() || writes) {
+            true => Placement::readers,
+            false => Placement::servers,
+        }
+    }
+
+    fn is_among(&self, shard: ShardId, role: fn(&Placement) -> &Voters) -> bool {
+        let (me, held) = (self.me.node, self.shards.get(&shard));
+        let in_region = held.and_then(|it| role(&it.placement).regions().get(&self.me.region));
+        in_region.is_some_and(|nodes| nodes.contains(&me)) && !self.moves().gives_up(me)
     }
 
     /// Whether a shard is new here, and may lack anything.
@@ -299,8 +318,11 @@ impl Replica {
         }
     }
 
-    /// The placement as it is, unless a mutant does without seals, or one of two quorums.
+    /// The placement as it is, unless a mutant does without seals or one of two quorums, or lets everybody vote.
     fn as_ruled(&self, placement: Arc<Placement>) -> Arc<Placement> {
+        if self.rules.broken(Mutant::ReadOnlyVotes) {
+            return Arc::new(placement.with_all_voting());
+        }
         if self.rules.broken(Mutant::SealNotAwaited) {
             return Arc::new(placement.without_seals());
         }

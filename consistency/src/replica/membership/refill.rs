@@ -51,7 +51,7 @@ impl Replica {
                 continue;
             };
             let look = |node| Some((fetched.contains(&node), self.peers.get(&node)?, node));
-            let peers: Vec<_> = held.placement.servers().nodes().filter_map(look).collect();
+            let peers: Vec<_> = held.placement.readers().nodes().filter_map(look).collect();
             // A peer that did not vote yet when it sent its entries had lost none if it votes now.
             let votes = peers.iter().any(|(sent, peer, _)| *sent && peer.votes);
             if votes || peers.iter().all(|(sent, ..)| *sent) {

@@ -3,7 +3,7 @@
 //! A node asks one holder after the other, the nearest first. Who answers knows the stage, so it votes under no older one any more, and
 //! in stage moved an old replica answers when it has written its last entry. Rows and entries come by the ordinary pull.
 //!
-//! In stage joint every new replica, also one that stays, takes over all that anybody has accepted. It takes a value as a vote of its
+//! In stage joint every new voter, also one that stays, takes over all that anybody has accepted. It takes a value as a vote of its
 //! own. Where it has promised more it may not, or a read would take the value for chosen: then it proposes the row anew. Promises are
 //! not taken over: what was not accepted under an older stage never will be.
 //!
@@ -90,9 +90,9 @@ impl Replica {
             let placement = &held.placement;
             let from = match placement.stage() {
                 _ if !placement.target().contains(me) => continue,
-                Some(Stage::Learning) if placement.is_learner(me) => placement.servers(),
+                Some(Stage::Learning) if placement.is_learner(me) => placement.readers(),
                 Some(Stage::Moved) if self.rules.broken(Mutant::ForgetsLeavers) => continue,
-                Some(Stage::Joint) if !placement.holders().is_joint() => continue,
+                Some(Stage::Joint) if !placement.has_other_replicas() => continue,
                 Some(Stage::Joint | Stage::Moved) => placement.holders(),
                 Some(Stage::Learning) | None => continue,
             };
@@ -192,8 +192,10 @@ impl Replica {
         peer: NodeId,
         votes: Votes,
     ) {
-        let takes_votes =
-            self.stage() == Some(Stage::Joint) && !self.rules.broken(Mutant::VotesEmpty);
+        let held = self.shards.get(&shard);
+        let takes_votes = held.is_some_and(|it| it.placement.takes_votes(self.me.node))
+            && self.stage() == Some(Stage::Joint)
+            && !self.rules.broken(Mutant::VotesEmpty);
         let fetch = Fetch {
             shard,
             round: self.fresh_round(),

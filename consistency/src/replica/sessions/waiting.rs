@@ -29,6 +29,9 @@ const LOST: &str = "a region lost its disk and with it what it had acknowledged 
 
 const REMOVED: &str = "this node was removed from the cluster; ask another node";
 
+const READ_ONLY: &str = "this region is read-only for the keyspace, and reaches no region that writes it; \
+     ask another region, or read at level session or eventual";
+
 impl Replica {
     /// Up to which clock value a node's writes to a shard are applied here.
     pub(crate) fn safe_time(&self, shard: ShardId, node: NodeId) -> Hlc {
@@ -86,7 +89,11 @@ impl Replica {
     /// Whether the causes a job's session carries are applied here, and an answer is as fresh as it is wanted.
     pub(crate) fn covers_for(&self, now: Duration, id: JobId, shard: ShardId) -> bool {
         // What is not served here any more waits for nothing here.
-        let Some(job) = self.jobs.get(&id).filter(|_| self.serves(shard)) else {
+        let Some(job) = self
+            .jobs
+            .get(&id)
+            .filter(|it| self.serves_request(&it.request))
+        else {
             return true;
         };
         let put = matches!(job.request.command, Command::Put(..));
@@ -399,13 +406,14 @@ impl Replica {
         }
     }
 
-    /// Hands a job to a node of its keyspace when this one holds no replica of the shard.
+    /// Hands a job to the nearest replica that may serve it, when this node is none.
     pub(crate) fn forward_to_holder(&mut self, turn: &mut Turn<'_>, id: JobId, shard: ShardId) {
-        let now = turn.now.monotonic;
+        let Some(job) = self.jobs.get(&id) else {
+            return;
+        };
+        let (now, own) = (turn.now.monotonic, self.me.region);
         let placement = self.placement_of(shard);
-        let own = self.me.region;
-        let target = placement
-            .servers()
+        let target = self.role_for(&job.request)(&placement)
             .regions()
             .iter()
             .flat_map(|(region, nodes)| nodes.iter().map(move |n| (*region != own, *n)))
@@ -414,17 +422,13 @@ impl Replica {
                 Some((far, round_trip, node))
             })
             .min();
-        let may_forward = self.jobs.get(&id).is_some_and(|job| job.may_forward);
-        match target.filter(|_| may_forward && !self.is_removed()) {
-            Some((_, _, node)) => self.forward(turn, id, node),
-            None if self.is_removed() => self.refuse(turn, id, Reason::NotHere, REMOVED),
-            None => self.refuse(
-                turn,
-                id,
-                Reason::NotHere,
-                "this node holds no replica of the key and reaches none; ask another node",
-            ),
-        }
+        let why = match target.filter(|_| job.may_forward) {
+            _ if self.is_removed() => REMOVED,
+            Some((_, _, node)) => return self.forward(turn, id, node),
+            None if placement.readers().contains(self.me.node) => READ_ONLY,
+            None => "this node holds no replica of the key and reaches none; ask another node",
+        };
+        self.refuse(turn, id, Reason::NotHere, why);
     }
 
     /// Hands a repeated write to the node that took its first attempt.
@@ -531,7 +535,8 @@ impl Replica {
     fn has_moved_on(&self, id: JobId, from: NodeId) -> bool {
         self.jobs.get(&id).is_some_and(|job| {
             let placement = self.placement_of(shard_of(&job.request.command));
-            !placement.servers().contains(from) && self.first_taken_by(&job.request).is_none()
+            let serves = self.role_for(&job.request)(&placement).contains(from);
+            !serves && self.first_taken_by(&job.request).is_none()
         })
     }
 

@@ -26,6 +26,7 @@ use crate::session::Context;
 use crate::version::Ballot;
 
 use crate::replica::jobs::{Asker, JobId};
+use crate::replica::shard::Shard;
 use crate::replica::turn::{Turn, damaged};
 use crate::replica::{Replica, Timer};
 
@@ -122,6 +123,11 @@ impl Replica {
         if !self.votes() {
             return;
         }
+        // What a replica accepted before it became read-only, the voters have taken over.
+        let (me, shards) = (self.me.node, &self.shards);
+        let only_reads = |it: &Shard| it.placement.stage().is_none() && !it.voters().contains(me);
+        let unsettled = &mut self.strong.unsettled.rows;
+        unsettled.retain(|row, _| !shards.get(&row.shard()).is_some_and(only_reads));
         let now = turn.now.monotonic;
         // Replicas take turns, so that as a rule one of them does the work.
         let turn_of = u64::from(self.me.node.0 % 8) * (SETTLE_AFTER_MS / 2);

@@ -155,7 +155,7 @@ impl Replica {
             let peer = self.peers.get(&node);
             node == self.me.node || outdated(node) || peer.is_some_and(|it| it.is_voting(now))
         };
-        let enough = held.holders().reached(|node| !outdated(node));
+        let enough = held.voters().reached(|node| !outdated(node));
         let is_whole = held.snapshot.is_none() && held.placement.stage().is_none();
         is_whole && enough && held.holders().nodes().all(votes)
     }

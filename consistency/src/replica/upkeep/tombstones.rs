@@ -174,7 +174,9 @@ impl Replica {
         let mut tombstones = Vec::new();
         let mut promised = Ballot::ZERO;
         let mut unsettled = Vec::new();
-        for (row, record) in rows {
+        // A read-only replica has no votes to compare. It leads for rows that it has retired, which the voters may have forgotten.
+        let serves = self.serves(shard);
+        for (row, record) in rows.into_iter().filter(|(_, it)| serves || it.retired) {
             let Ok(slot) = self.load_slot(turn, &row) else {
                 continue;
             };
@@ -250,7 +252,7 @@ impl Replica {
             let is_told = self
                 .record(turn, &row)
                 .is_ok_and(|it| it.is_none_or(retired));
-            if !is_told && !self.strong.coordinates(&row) {
+            if !is_told && !self.strong.coordinates(&row) && self.serves(row.shard()) {
                 self.upkeep.collection.search.helped = true;
                 self.propose_row(turn, row);
             }
@@ -513,10 +515,12 @@ impl Replica {
         // A failed condition leaves a slot without a state.
         let is_empty = slot.value.as_ref().is_none_or(|it| it.state.is_none());
         let gone = record.as_ref().is_none_or(|it| it.retired) && is_empty && !young;
+        let is_read_only =
+            !self.serves(ask.shard) && !self.rules.broken(Mutant::ReadOnlyAwaitsVote);
         let finding = if record.as_ref().is_some_and(other) {
             Finding::Other
-        } else if gone {
-            // It was retired before. Whoever asks it for a promise since then was told nothing.
+        } else if gone || is_read_only {
+            // It was retired before, or is only read here. Whoever asks for a promise since then was told nothing.
             Finding::Same
         } else if late || young {
             Finding::Other

@@ -55,6 +55,7 @@ pub(super) fn topology(profile: &Profile) -> Topology {
         regions: regions.iter().map(nodes).collect(),
         system: None,
         former: BTreeMap::new(),
+        read_only: [].into(),
         keyspaces,
     }
 }

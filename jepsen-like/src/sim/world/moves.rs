@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hansa_consistency::configuration::{Configuration, Proposal, Stage};
 use hansa_consistency::event::Event;
-use hansa_consistency::key::{NodeId, RegionId, ShardId};
+use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, ShardId};
 use hansa_consistency::replica::Status;
 use hansa_consistency::topology::Topology;
 
@@ -62,10 +62,13 @@ impl World {
         let under_way = known.as_ref().and_then(|it| it.moves.under_way.as_ref());
         let next = match under_way {
             None => {
-                let next = match self.profile.seals {
+                let mut next = match self.profile.seals {
                     true => with_other_sets(&before, &mut self.random),
                     false => changed(&before, self.profile.replicas, &mut self.random),
                 };
+                if self.profile.read_only {
+                    next = with_other_roles(next, &mut self.random);
+                }
                 let may_lose = self.profile.faults.lost_tail + self.profile.faults.wiped > 0;
                 match may_lose
                     && !has_witnesses(&next)
@@ -276,6 +279,22 @@ fn changed(before: &Topology, replicas: u16, random: &mut Random) -> Topology {
     }
 }
 
+/// The same in which some regions have become read-only for some keyspaces, or have ceased to be. Two vote on each.
+fn with_other_roles(mut next: Topology, random: &mut Random) -> Topology {
+    let mut read_only = BTreeSet::new();
+    for (id, keyspace) in (0..).map(KeyspaceId).zip(&next.keyspaces) {
+        let mut room = keyspace.regions.len().saturating_sub(2);
+        for role in keyspace.regions.iter().map(|region| (id, *region)) {
+            if room > 0 && next.read_only.contains(&role) != random.chance(300) {
+                read_only.insert(role);
+                room -= 1;
+            }
+        }
+    }
+    next.read_only = read_only;
+    next
+}
+
 /// A topology in which one region has other nodes, or keyspaces have another number of replicas.
 fn with_other_sets(before: &Topology, random: &mut Random) -> Topology {
     let mut next = before.clone();
@@ -301,12 +320,13 @@ fn with_other_sets(before: &Topology, random: &mut Random) -> Topology {
     next
 }
 
-/// Whether each region shares a keyspace with two others. Else nobody vouches for a node that restarts while another has lost its
+/// Whether each region votes on a keyspace with two others. Else nobody vouches for a node that restarts while another has lost its
 /// store, and only an operator brings them back.
 fn has_witnesses(topology: &Topology) -> bool {
-    let wide = || topology.keyspaces.iter().filter(|it| it.regions.len() > 2);
-    let mut regions = topology.regions.keys();
-    regions.all(|region| wide().any(|it| it.regions.contains(region)))
+    let keyspaces = (0..topology.keyspaces.len() as u16).map(KeyspaceId);
+    let wide = keyspaces.filter(|id| topology.voting_regions(*id).count() > 2);
+    let vouched: BTreeSet<RegionId> = wide.flat_map(|id| topology.voting_regions(id)).collect();
+    topology.regions.keys().all(|it| vouched.contains(it))
 }
 
 /// Whether every shard has three replicas in each of its regions, which vouch for each other.

@@ -27,6 +27,7 @@ pub(super) fn pair(near: bool) -> Config {
             regions: regions.into_iter().collect(),
             system: None,
             former: Default::default(),
+            read_only: [].into(),
             keyspaces: vec![keyspace],
         }),
         ..one

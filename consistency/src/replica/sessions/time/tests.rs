@@ -27,6 +27,7 @@ impl Clocks {
             regions: regions.collect(),
             system: None,
             former: Default::default(),
+            read_only: [].into(),
             keyspaces: Vec::new(),
         });
         let now = at(Duration::ZERO, WALL_MS as i64);

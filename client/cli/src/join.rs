@@ -1,0 +1,219 @@
+//! `hansa serve --join URL`: a node without a topology file fetches one, and says that it waits until the cluster has taken it.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use hansa_client::admin::{NodeInfo, TopologyReply};
+use hansa_client::{Admin, Certs, Error, ErrorKind};
+use hansa_node::configuration::{fetched_file, is_kept, keep_fetched};
+use hansa_node::limits::JOINING_KEPT_FOR;
+use hansa_node::settings::Settings;
+use tokio::task::JoinSet;
+
+use crate::args::ServeArgs;
+use crate::described::described;
+use crate::exit::Failure;
+
+/// How often the others are told. One word may be lost before they forget this node.
+const TOLD_EVERY: Duration = JOINING_KEPT_FOR
+    .checked_div(5)
+    .expect("no division by zero");
+
+/// A node that wants to join.
+#[derive(Clone)]
+pub(crate) struct Joiner {
+    url: String,
+    region: String,
+    node: NodeInfo,
+    certs: Option<Certs>,
+    data_dir: PathBuf,
+}
+
+impl Joiner {
+    /// The one that these arguments and settings describe.
+    pub(crate) fn new(url: &str, args: &ServeArgs, own: &Settings) -> Result<Joiner, Failure> {
+        let no_region =
+            || Failure::local("--join URL needs the node's region: --region, or HANSA_REGION");
+        let address = |listen: SocketAddr| match &args.advertise {
+            _ if listen.port() == 0 => Err(Failure::local(
+                "--join URL needs ports that others can dial: not 0",
+            )),
+            Some(host) => Ok(format!("{host}:{}", listen.port())),
+            None if listen.ip().is_unspecified() => Err(Failure::local(format!(
+                "others can not dial {listen}: name this machine with --advertise, or HANSA_ADVERTISE"
+            ))),
+            None => Ok(listen.to_string()),
+        };
+        let certs = own
+            .certs
+            .as_ref()
+            .map(|dir| Certs::new(dir).user(&own.node));
+        Ok(Joiner {
+            url: with_scheme(url, certs.is_some()),
+            region: args.region.clone().ok_or_else(no_region)?,
+            node: NodeInfo {
+                name: own.node.clone(),
+                peer_address: address(own.peer_listen)?,
+                client_address: address(own.listen)?,
+            },
+            certs,
+            data_dir: own.data_dir.clone(),
+        })
+    }
+
+    /// The topology file of this node, which is fetched if it is not there. Waits while nobody answers.
+    pub(crate) async fn topology_file(&self) -> Result<PathBuf, Failure> {
+        let path = fetched_file(&self.data_dir);
+        if path.exists() {
+            return Ok(path);
+        }
+        let reply = loop {
+            match self.tell(&self.url).await {
+                Err(error) if error.kind() == ErrorKind::Unavailable => {
+                    tracing::warn!(%error, "the topology is not fetched yet");
+                    tokio::time::sleep(TOLD_EVERY).await;
+                }
+                reply => break reply.map_err(|it| Failure::local(format!("--join: {it}")))?,
+            }
+        };
+        keep_fetched(&self.data_dir, &self.file_of(&reply)?)
+            .map_err(|error| Failure::Node(format!("{}: {error}", path.display())))?;
+        Ok(path)
+    }
+
+    /// The text of a topology that has this node.
+    fn file_of(&self, reply: &TopologyReply) -> Result<String, Failure> {
+        let NodeInfo {
+            name,
+            peer_address,
+            client_address,
+        } = &self.node;
+        let wrong = |why: String| Failure::local(format!("--join: {why}"));
+        let values = match (self.listed_in(reply), reply.configuration_version) {
+            (Some(_), 0) => {
+                let why = format!(
+                    "the cluster goes by its files, which name `{name}`: start it with that file instead"
+                );
+                return Err(wrong(why));
+            }
+            (Some(it), _) if it != (&self.region, &self.node) => {
+                let (
+                    region,
+                    NodeInfo {
+                        peer_address,
+                        client_address,
+                        ..
+                    },
+                ) = it;
+                return Err(wrong(format!(
+                    "the topology has `{name}` in {region}, at {peer_address} and {client_address}: take that place, or another name"
+                )));
+            }
+            _ => [
+                ("region", &self.region),
+                ("peer_address", peer_address),
+                ("client_address", client_address),
+            ],
+        };
+        let values = values.map(|(field, value)| format!("nodes.{name}.{field}={value}"));
+        let file = described(reply)
+            .with_values(&values)
+            .and_then(|it| it.to_text());
+        file.map_err(|error| {
+            wrong(
+                error
+                    .problems
+                    .iter()
+                    .map(|it| it.what.clone())
+                    .collect::<Vec<_>>()
+                    .join("; "),
+            )
+        })
+    }
+
+    /// The region and the addresses that a topology has for this node.
+    fn listed_in<'a>(&self, reply: &'a TopologyReply) -> Option<(&'a String, &'a NodeInfo)> {
+        let regions = reply.regions.iter();
+        let mut nodes = regions.flat_map(|region| region.nodes.iter().map(|it| (&region.name, it)));
+        nodes.find(|(_, it)| it.name == self.node.name)
+    }
+
+    /// Tells all nodes again and again, until this one has a configuration: an operator may ask any of them to add it.
+    pub(crate) async fn keep_telling(self, settings: Settings) {
+        let others = settings
+            .topology
+            .nodes()
+            .filter(|(_, it)| it.name != self.node.name);
+        let mut addresses: Vec<String> = others.map(|(_, it)| it.client_address.clone()).collect();
+        let mut said = String::new();
+        while !is_kept(&self.data_dir) {
+            let next = tokio::time::sleep(TOLD_EVERY);
+            let news = match self.tell_all(&addresses).await {
+                Ok(reply) => {
+                    let nodes = reply.regions.iter().flat_map(|it| &it.nodes);
+                    let others = nodes.filter(|it| it.name != self.node.name);
+                    addresses = others.map(|it| it.client_address.clone()).collect();
+                    self.advice(&reply)
+                }
+                Err(error) => format!("no node hears that this one waits to join: {error}"),
+            };
+            if news != said {
+                tracing::info!("{news}");
+                said = news;
+            }
+            next.await;
+        }
+    }
+
+    fn advice(&self, reply: &TopologyReply) -> String {
+        let (name, region) = (&self.node.name, &self.region);
+        let regions = reply.regions.iter().chain(&reply.joining);
+        let count: usize = regions
+            .filter(|it| it.name == *region)
+            .map(|it| it.nodes.len())
+            .sum();
+        match self.listed_in(reply) {
+            Some(_) => format!("{name} is in the topology, and waits for its peers to dial it"),
+            None => format!(
+                "{name} is not in the topology yet: hansa topology apply --set regions.{region}.nodes={count}"
+            ),
+        }
+    }
+
+    /// The newest topology that any of them tells, or else why the node at the URL does not.
+    async fn tell_all(&self, addresses: &[String]) -> Result<TopologyReply, Error> {
+        let mut telling = JoinSet::new();
+        let urls = addresses
+            .iter()
+            .map(|it| with_scheme(it, self.certs.is_some()));
+        for url in urls.filter(|it| *it != self.url) {
+            let joiner = self.clone();
+            telling.spawn(async move { joiner.tell(&url).await });
+        }
+        let (first, others) = tokio::join!(self.tell(&self.url), telling.join_all());
+        let told = others
+            .into_iter()
+            .flatten()
+            .chain(first.as_ref().ok().cloned());
+        let mut by_version: BTreeMap<_, _> =
+            told.map(|it| (it.configuration_version, it)).collect();
+        by_version
+            .pop_last()
+            .map_or(first, |(_, newest)| Ok(newest))
+    }
+
+    async fn tell(&self, url: &str) -> Result<TopologyReply, Error> {
+        let admin = Admin::connect_with(url, self.certs.as_ref(), TOLD_EVERY).await?;
+        admin.join(&self.region, self.node.clone()).await
+    }
+}
+
+fn with_scheme(address: &str, has_certs: bool) -> String {
+    match (address.contains("://"), has_certs) {
+        (true, _) => address.to_owned(),
+        (false, true) => format!("https://{address}"),
+        (false, false) => format!("http://{address}"),
+    }
+}
