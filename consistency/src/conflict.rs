@@ -1,7 +1,7 @@
 //! Register writes that met without having seen each other: one wins, the other one's value is kept as a [`Conflict`].
 //!
 //! A write that wins never lies below one that it has seen, so the loser has not seen the winner. Whether the winner had
-//! seen the loser says its lineage (`value/lineage.rs`): then one simply followed the other.
+//! seen the loser says its causal history (`value/causal_history.rs`): then one simply followed the other.
 
 use std::cmp::Ordering;
 

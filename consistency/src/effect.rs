@@ -101,7 +101,7 @@ pub enum Note {
     Pulled,
     /// Version vectors were exchanged.
     Exchanged,
-    /// An orphaned accepted value was settled.
+    /// An orphaned accepted value was recovered.
     Settled,
     /// A message of a fenced start, of another cluster or incarnation was dropped.
     Fenced,

@@ -68,8 +68,10 @@ pub const ROSTER: &[u8] = b"roster/";
 pub const FENCE: &[u8] = b"fence/";
 /// First byte string of the keys of log prefixes.
 pub const LOGS: &[u8] = b"logs/";
-/// Under which stands from where to where the ledger of conflicts goes.
-pub const LEDGER: &[u8] = b"extent";
+/// Under which stands from where to where the conflict log goes.
+pub const CONFLICT_LOG: &[u8] = b"extent";
+#[doc(hidden)]
+pub use CONFLICT_LOG as LEDGER;
 /// First byte string of the keys of conflicts.
 const CONFLICT: &[u8] = b"c";
 /// So many shards that follow each other have the prefixes of one origin's logs in one record. Every write changes one,
@@ -301,7 +303,7 @@ mod tests {
         assert_eq!(renewed_of(&renewed(NodeId(9))), Some(NodeId(9)));
         assert_eq!(entry_of(&entry(shard, origin, 7)), Some((shard, origin, 7)));
         assert_eq!(conflict_number(&conflict(300)), Some(300));
-        assert!(conflict_number(LEDGER).is_none() && conflict(255) < conflict(256));
+        assert!(conflict_number(CONFLICT_LOG).is_none() && conflict(255) < conflict(256));
         assert!(entry(shard, origin, 255) < entry(shard, origin, 256));
     }
 }

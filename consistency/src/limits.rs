@@ -275,7 +275,7 @@ pub const HEARTBEAT_BUSY_FOR_MS: u64 = 200;
 
 /// Shortest time between two records of up to when each peer's writes are known, milliseconds. They go
 /// with batches that are written anyway.
-pub const SAFE_TIMES_STORE_MS: u64 = 1000;
+pub const CLOSED_TIMESTAMPS_STORE_MS: u64 = 1000;
 
 /// A peer not heard of for this long does not count as reachable, milliseconds.
 pub const PEER_SILENT_MS: u64 = 3500;
@@ -365,17 +365,17 @@ pub const BACKOFF_MS_MAX: u64 = 2000;
 /// Round trip assumed towards a peer that was not measured yet, milliseconds.
 pub const ROUND_TRIP_UNKNOWN_MS: u64 = 200;
 
-/// An accepted value not known chosen for this long is settled by its acceptor, milliseconds.
-pub const SETTLE_AFTER_MS: u64 = 2000;
+/// An accepted value not known chosen for this long is recovered by its acceptor, milliseconds.
+pub const RECOVERY_AFTER_MS: u64 = 2000;
 
 /// Rows whose unsettled state is looked at per tick.
-pub const SETTLE_ROWS_PER_TICK: usize = 64;
+pub const RECOVERY_ROWS_PER_TICK: usize = 64;
 
 /// Slots of earlier starts that are looked at in one step, for accepted values that nobody finished: below a millisecond.
-pub const SETTLE_SLOTS_LOOKED: usize = 256;
+pub const RECOVERY_SLOTS_LOOKED: usize = 256;
 
 /// Pause between two such steps, milliseconds: some ten thousand slots a second.
-pub const SETTLE_SLOTS_MS: u64 = 20;
+pub const RECOVERY_SLOTS_MS: u64 = 20;
 
 /// Deadline of a request that names none, milliseconds.
 pub const DEADLINE_DEFAULT_MS: u64 = 5000;
@@ -411,13 +411,13 @@ pub const ROSTER_ATTEMPT_MS: u64 = 500;
 pub const DRAIN_WITHIN_MS: u64 = 1000;
 
 /// Values that lost to concurrent writes, all together with what is said of them, bytes: about at most.
-pub const LEDGER_BYTES_MAX: u64 = 64 << 20;
+pub const CONFLICT_LOG_BYTES_MAX: u64 = 64 << 20;
 
 /// How long such a value is kept, milliseconds: a week, so that nobody has to look after it on a Sunday.
-pub const LEDGER_AGE_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+pub const CONFLICT_LOG_AGE_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 
 /// So many of them are dropped in one step at most, when there are too many or they are too old.
-pub const LEDGER_DROPPED_AT_ONCE: usize = 64;
+pub const CONFLICT_LOG_DROPPED_AT_ONCE: usize = 64;
 
 /// Coded symbols of a sketch that are kept up to date whenever a row is written: enough to find some 700 differing items
 /// without going through all rows. Twice as many would make each write dearer by a tenth of what the first ones cost.
@@ -489,3 +489,12 @@ pub const DAMAGED_ROWS_MS: u64 = 1000;
 /// Coded symbols of one sketch, at most: enough to find some 190 000 differing items. Whoever decodes them holds up to 40 MB
 /// meanwhile, even if they are damaged; with more differences whole shards are cheaper to send.
 pub const SKETCH_SYMBOLS_MAX: u32 = 1 << 18;
+
+// The names that version 0.1.0 had for some.
+#[doc(hidden)]
+pub use {
+    CLOSED_TIMESTAMPS_STORE_MS as SAFE_TIMES_STORE_MS, CONFLICT_LOG_AGE_MS as LEDGER_AGE_MS,
+    CONFLICT_LOG_BYTES_MAX as LEDGER_BYTES_MAX,
+    CONFLICT_LOG_DROPPED_AT_ONCE as LEDGER_DROPPED_AT_ONCE, RECOVERY_AFTER_MS as SETTLE_AFTER_MS,
+    RECOVERY_ROWS_PER_TICK as SETTLE_ROWS_PER_TICK,
+};

@@ -12,7 +12,7 @@ use crate::configuration::{Chain, StoreName};
 use crate::eviction::{Eviction, Renewed};
 use crate::key::{ClusterId, NodeId, Row, ShardId};
 use crate::register::{
-    Combined, Errand, Executed, Floor, Promise, Promises, ReadAnswer, StrongValue,
+    Batch, Combined, Executed, Promise, Promises, ReadAnswer, StrongValue, Watermark,
 };
 use crate::request::{Refusal, Reply, Request};
 use crate::roster::{Acceptor, Decree, Roster, Version};
@@ -177,7 +177,7 @@ pub struct HandoverRest {
     /// The newest one that it knows to be chosen.
     pub roster: Option<Arc<Roster>>,
     /// What stands in for slots that it dropped.
-    pub floor: Floor,
+    pub floor: Watermark,
     /// Up to when it has retired deleted rows.
     pub retired: Hlc,
 }
@@ -231,7 +231,7 @@ pub struct Delegate {
     /// Who comes after the receiver.
     pub ahead: Vec<NodeId>,
     /// The operations: of the proposer, and of those whose groups it combines.
-    pub errands: Vec<Errand>,
+    pub errands: Vec<Batch>,
 }
 
 /// What was made of a group, on its way back.
@@ -293,7 +293,7 @@ pub enum Message {
         /// The vectors.
         vectors: Vec<(ShardId, Vec<Prefix>)>,
     },
-    /// Asks for the entries behind these prefixes, and for what is known of safe time.
+    /// Asks for the entries behind these prefixes, and for what is known of closed timestamps.
     Pull {
         /// Which shard.
         shard: ShardId,
@@ -315,7 +315,7 @@ pub enum Message {
         shard: ShardId,
         /// The entries, per origin from the prefix asked for.
         runs: Vec<Run>,
-        /// What the sender knows of safe time, valid once the prefixes are reached.
+        /// What the sender knows of closed timestamps, valid once the prefixes are reached.
         statements: Vec<Statement>,
         /// Whether there is more: pull again.
         more: bool,
@@ -367,7 +367,7 @@ pub enum Message {
         /// Where; the receiver votes in this epoch.
         vote: Vote,
         /// The group.
-        errand: Errand,
+        errand: Batch,
     },
     /// Combined, and chosen.
     Combined {
@@ -541,8 +541,8 @@ impl Message {
     /// Whether the message is a vote: it leaves only when the store sequence it carries is synced.
     pub fn is_vote(&self) -> bool {
         // What a node has applied is taken up in a strong value on its word.
-        if let Message::Combine { errand, .. } = self {
-            return errand.eventual.is_some();
+        if let Message::Combine { errand: batch, .. } = self {
+            return batch.eventual.is_some();
         }
         if let Message::Roster(decree) = self {
             return decree.is_vote();

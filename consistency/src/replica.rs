@@ -250,9 +250,9 @@ impl Replica {
         self.restore_format(reader)?;
         self.restore_uncommitted(reader)?;
         self.restore_snapshots(reader)?;
-        self.restore_forgotten(reader)?;
+        self.restore_watermarks(reader)?;
         self.restore_tally();
-        self.restore_safe_times(reader)?;
+        self.restore_closed_timestamps(reader)?;
         Ok(self)
     }
 
@@ -328,7 +328,7 @@ impl Replica {
             }
         }
         if turn.has_written() {
-            self.store_safe_times(&mut turn);
+            self.store_closed_timestamps(&mut turn);
             self.store_sequence += 1;
             let sequence = self.store_sequence.to_record();
             turn.put(Family::Meta, layout::SEQUENCE.into(), sequence);

@@ -193,7 +193,7 @@ impl Roster {
     }
 
     /// Whether one more replica may be closed: a majority stays open. Any majority of the replicas has to meet one that
-    /// safe time counts, since it may be the majority that lets a closed one in again.
+    /// closed timestamp counts, since it may be the majority that lets a closed one in again.
     pub fn may_close(&self, node: NodeId) -> bool {
         let open = self.members.values().filter(|m| **m != Member::Closed);
         self.term(node).is_some() && open.count() > majority(self.members.len())
@@ -457,7 +457,7 @@ impl Acceptor {
         self.accepted.as_ref().map(|(_, roster)| roster.version)
     }
 
-    /// The newest roster accepted or known to be chosen: what this replica says of safe time is not to be believed by
+    /// The newest roster accepted or known to be chosen: what this replica says of closed timestamps is not to be believed by
     /// who knows no chosen roster as new as that.
     pub fn newest(&self, known: &Roster) -> Version {
         self.unresolved().unwrap_or(known.version)

@@ -66,7 +66,7 @@ rules! {
     MergeAtAccept: Model, Simulator;
     /// A request id is not looked up.
     NoDedup: Model, Simulator, Processes;
-    /// Request ids are forgotten without raising the floor.
+    /// Request ids are forgotten without raising the watermark.
     DedupFloorNotRaised: Model;
     /// A strong read returns after one answer.
     ReadQuorumOne: Model, Simulator, Processes;
@@ -112,11 +112,11 @@ rules! {
     GroupSharesDot: Model, Simulator;
     /// A heartbeat lists what changed since the last one sent, not echoed.
     HeartbeatSinceSent: Simulator;
-    /// A heartbeat raises the safe time over missing entries.
+    /// A heartbeat raises the closed timestamp over missing entries.
     HeartbeatOverGap: Simulator;
-    /// A heartbeat about a part of its sender's logs raises the safe time.
+    /// A heartbeat about a part of its sender's logs raises the closed timestamp.
     PartBelieved: Simulator;
-    /// A push raises the safe time over missing pushes.
+    /// A push raises the closed timestamp over missing pushes.
     PushesOverGap: Simulator;
     /// A push claims to be complete though older own entries are uncommitted.
     PushesHideUncommitted: Simulator;

@@ -21,7 +21,7 @@ pub struct Tombstone {
 pub enum Step {
     /// Say whether you hold just this, and how far you know every log.
     Agree,
-    /// Drop the slots behind a floor and retire the rows, once you have applied all that.
+    /// Drop the slots behind a watermark and retire the rows, once you have applied all that.
     Retire,
     /// All have: forget the rows.
     Forget,

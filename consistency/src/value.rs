@@ -24,14 +24,16 @@ use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 use crate::topology::ValueType;
 use crate::version::{Ballot, Dot, Origin, Stamp};
 
+mod causal_history;
 mod chains;
 mod distinct;
-mod lineage;
 mod quota;
 mod siblings;
 
+pub use causal_history::CausalHistory;
+#[doc(hidden)]
+pub use causal_history::CausalHistory as Lineage;
 pub use distinct::Distinct;
-pub use lineage::Lineage;
 pub use quota::Quota;
 pub use siblings::{Seen, Siblings, Unwritable};
 
@@ -43,7 +45,7 @@ pub struct Payload {
     /// When it ends; [`Hlc::ZERO`] for never. From then on it is shown as absent, and stored on.
     pub expires_at: Hlc,
     /// What it was written over.
-    pub lineage: Lineage,
+    pub lineage: CausalHistory,
 }
 
 /// Who counts: a single writer of totals.
@@ -117,7 +119,7 @@ impl State {
             val: Payload {
                 value,
                 expires_at: ttl.map_or(Hlc::ZERO, after),
-                lineage: Lineage::default(),
+                lineage: CausalHistory::default(),
             },
             marker: stamp,
         })

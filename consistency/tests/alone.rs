@@ -16,8 +16,9 @@ mod alone {
     use hansa_consistency::event::Event;
     use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, OpId, RegionId, Row};
     use hansa_consistency::limits::{
-        COLLECT_BYTES_SEEN, COLLECT_LOOK_MS, COLLECT_ROW_BYTES, ROW_QUEUE_MAX, SCAN_VISITED_MAX,
-        SETTLE_ROWS_PER_TICK, SETTLE_SLOTS_LOOKED, SETTLE_SLOTS_MS, SNAPSHOT_ROW_BYTES,
+        COLLECT_BYTES_SEEN, COLLECT_LOOK_MS, COLLECT_ROW_BYTES, RECOVERY_ROWS_PER_TICK,
+        RECOVERY_SLOTS_LOOKED, RECOVERY_SLOTS_MS, ROW_QUEUE_MAX, SCAN_VISITED_MAX,
+        SNAPSHOT_ROW_BYTES,
     };
     use hansa_consistency::message::{Envelope, Message, Snapshot, Vote};
     use hansa_consistency::port::{Damaged, Family, Reader};
@@ -409,14 +410,14 @@ mod alone {
     #[test]
     fn a_start_finds_accepted_values_in_small_steps_and_misses_none() {
         let mut alone = Alone::new();
-        let rows = 2 * SETTLE_SLOTS_LOOKED;
+        let rows = 2 * RECOVERY_SLOTS_LOOKED;
         for number in 0..rows {
             alone.accept(&row(WIDE_REGISTERS, &number.to_string()));
         }
         alone.restart();
-        assert!(alone.replica.status(alone.now).unsettled <= SETTLE_SLOTS_LOOKED);
+        assert!(alone.replica.status(alone.now).unsettled <= RECOVERY_SLOTS_LOOKED);
         for _ in 0..5 {
-            alone.now.monotonic += Duration::from_millis(SETTLE_SLOTS_MS);
+            alone.now.monotonic += Duration::from_millis(RECOVERY_SLOTS_MS);
             alone.feed(Event::Tick);
         }
         assert_eq!(alone.replica.status(alone.now).unsettled, rows);
@@ -477,7 +478,7 @@ mod alone {
     #[test]
     fn rows_that_nobody_can_settle_hold_up_no_others() {
         let mut alone = Alone::new();
-        for number in 0..SETTLE_ROWS_PER_TICK {
+        for number in 0..RECOVERY_ROWS_PER_TICK {
             alone.accept(&row(WIDE_REGISTERS, &number.to_string()));
         }
         alone.accept(&row(REGISTERS, "plums"));
@@ -488,7 +489,7 @@ mod alone {
             alone.run();
         }
         let unsettled = alone.replica.status(alone.now).unsettled;
-        assert_eq!(unsettled, SETTLE_ROWS_PER_TICK);
+        assert_eq!(unsettled, RECOVERY_ROWS_PER_TICK);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The ledger of conflicts, held against what really happened: whatever is written where, cut and healed in between, every
+//! The conflict log, held against what really happened: whatever is written where, cut and healed in between, every
 //! value that nobody knowingly replaced is found on some node, and none that was only followed.
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ mod laws {
     use hansa_consistency::record::{Change, Entry, Record, RequestId};
     use hansa_consistency::register::acceptor::Accepted;
     use hansa_consistency::register::strong_value::Place;
-    use hansa_consistency::register::{Action, Errand, Floor, Operation, StrongValue};
+    use hansa_consistency::register::{Action, Batch, Operation, StrongValue, Watermark};
     use hansa_consistency::rules::Rules;
     use hansa_consistency::session::{Context, SessionToken};
     use hansa_consistency::topology::ValueType;
@@ -282,18 +282,18 @@ mod laws {
                     ballot: ballot(number),
                     hlc: Hlc(number),
                     value_type: ValueType::Counter,
-                    floor: Floor::default(),
+                    floor: Watermark::default(),
                     dedup_sessions: 3,
                     rules: Rules::default(),
                 };
-                let errand = Errand {
+                let batch = Batch {
                     proposer: place.ballot.origin,
                     group: number,
                     oldest: number,
                     operations,
                     eventual: None,
                 };
-                value.apply_group(&errand, 0, place);
+                value.apply_group(&batch, 0, place);
             }
             value
         })

@@ -17,7 +17,7 @@
 //! | `documents` | how the next two are changed, and come to every node |
 //! | `rules` | the access rules |
 //! | `defaults` | the level of requests that name none |
-//! | `conflicts` | the ledger of conflicts, read |
+//! | `conflicts` | the conflict log, read |
 //! | `backup` | shards read for a backup, and merged back in |
 //! | `peer` | the receiving end of the links between nodes |
 //! | `health` | which levels can be served now |

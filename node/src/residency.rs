@@ -146,7 +146,7 @@ impl Border {
         &self,
         view: &dyn View,
     ) -> Result<BTreeMap<String, Whereabouts>, StoreError> {
-        let (names, lost, mut all) = (&self.names, in_ledger(view)?, BTreeMap::new());
+        let (names, lost, mut all) = (&self.names, in_conflict_log(view)?, BTreeMap::new());
         for (id, crossings) in &self.crossings {
             let sent = crossings.iter().map(|it| it.sent_bytes.get());
             let whereabouts = Whereabouts {
@@ -192,8 +192,8 @@ fn records(view: &dyn View, keyspace: KeyspaceId) -> Result<u64, StoreError> {
     Ok(all)
 }
 
-/// Lost values of each keyspace. The ledger is small, and ordered by time.
-fn in_ledger(view: &dyn View) -> Result<BTreeMap<KeyspaceId, u64>, StoreError> {
+/// Lost values of each keyspace. The conflict log is small, and ordered by time.
+fn in_conflict_log(view: &dyn View) -> Result<BTreeMap<KeyspaceId, u64>, StoreError> {
     let mut counts = BTreeMap::new();
     view.scan_each(
         Family::Ledger,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::clock::Hlc;
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 use crate::key::{Row, ShardId};
-use crate::register::{Floor, StrongValue};
+use crate::register::{StrongValue, Watermark};
 use crate::version::{Ballot, Origin, Seq};
 
 /// What is asked of a shard's votes.
@@ -59,7 +59,7 @@ pub struct Page {
     /// How far the sender holds every log.
     pub logs: Vec<(Origin, Seq)>,
     /// What stands in for the slots that it has dropped.
-    pub floor: Floor,
+    pub watermark: Watermark,
     /// Up to when it has retired deleted rows.
     pub retired: Hlc,
 }
@@ -113,7 +113,7 @@ impl Encode for Transfer {
                 out.list(it.votes.iter().cloned());
                 out.option(it.next.as_ref());
                 out.list(it.logs.iter().copied());
-                out.put(&it.floor);
+                out.put(&it.watermark);
                 out.put(&it.retired);
             }
         }
@@ -129,7 +129,7 @@ impl Encode for Transfer {
                 votes: input.list("votes")?,
                 next: input.option()?,
                 logs: input.list("logs")?,
-                floor: input.get()?,
+                watermark: input.get()?,
                 retired: input.get()?,
             }));
         }

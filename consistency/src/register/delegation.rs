@@ -14,7 +14,7 @@
 use crate::key::NodeId;
 use crate::quorum::Voters;
 use crate::register::acceptor::{Nack, Slot};
-use crate::register::errand::{Errand, Executed, recalls_any};
+use crate::register::batch::{Batch, Executed, recalls_any};
 use crate::register::proposer::{Base, Promise};
 use crate::register::strong_value::Place;
 use crate::rules::Mutant;
@@ -58,7 +58,7 @@ pub fn take(
     mut promises: Promises,
     own: (NodeId, Promise),
     voters: &Voters,
-    errands: &[Errand],
+    batches: &[Batch],
     place: Place,
 ) -> Result<Taken, Nack> {
     let rules = place.rules;
@@ -79,9 +79,9 @@ pub fn take(
         return Ok(Taken::Promised(promises));
     }
     let mut base = Base::of(promises.joined, false, rules);
-    base.absorb_all(errands, rules);
-    let (absorbed, recalled) = (base.absorbed, recalls_any(&base.value, errands));
-    let (value, outcomes) = base.propose(errands, place);
+    base.absorb_all(batches, rules);
+    let (absorbed, recalled) = (base.absorbed, recalls_any(&base.value, batches));
+    let (value, outcomes) = base.propose(batches, place);
     promised.accept(place.ballot, &value, rules)?;
     *slot = promised;
     Ok(Taken::Executed(Executed {
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
     use crate::clock::Hlc;
     use crate::key::RegionId;
-    use crate::register::{Action, Expect, Floor, Operation, Outcome};
+    use crate::register::{Action, Expect, Operation, Outcome, Watermark};
     use crate::rules::Rules;
     use crate::session::Context;
     use crate::topology::ValueType;
@@ -119,7 +119,7 @@ mod tests {
             ballot: ballot(n),
             hlc: Hlc(n),
             value_type: ValueType::Register,
-            floor: Floor::default(),
+            floor: Watermark::default(),
             dedup_sessions: 8,
             rules: Rules::default(),
         }
@@ -139,8 +139,8 @@ mod tests {
         }
     }
 
-    fn errand(n: u64, what: &[Operation]) -> Errand {
-        Errand {
+    fn batch(n: u64, what: &[Operation]) -> Batch {
+        Batch {
             proposer: ballot(n).origin,
             group: n,
             oldest: n,
@@ -160,7 +160,7 @@ mod tests {
     fn run(slot: &mut Slot, asker: &Slot, n: u64, what: &[Operation]) -> Result<Executed, Nack> {
         let asker = Promises::of(NodeId(0), promise(asker));
         let own = (NodeId(1), promise(slot));
-        match take(slot, asker, own, &voters(3), &[errand(n, what)], place(n))? {
+        match take(slot, asker, own, &voters(3), &[batch(n, what)], place(n))? {
             Taken::Executed(executed) => Ok(executed),
             Taken::Promised(promises) => panic!("{promises:?} are a quorum"),
         }
@@ -205,11 +205,11 @@ mod tests {
         let held = run(&mut slots[1], &Slot::default(), 3, &[put("held")]).unwrap();
         slots[0].prepare(ballot(5)).unwrap();
         let mut promises = Promises::of(NodeId(0), promise(&slots[0]));
-        let errands = [errand(5, &[put("new")])];
+        let batches = [batch(5, &[put("new")])];
         for node in [1, 3] {
             let own = (NodeId(node), promise(&slots[usize::from(node)]));
             let slot = &mut slots[usize::from(node)];
-            let taken = take(slot, promises, own, &voters, &errands, place(5)).unwrap();
+            let taken = take(slot, promises, own, &voters, &batches, place(5)).unwrap();
             let Taken::Promised(more) = taken else {
                 panic!("node {node} executed it");
             };
@@ -219,7 +219,7 @@ mod tests {
         assert_eq!(promises.by, [NodeId(0), NodeId(1), NodeId(3)]);
         assert_eq!(promises.joined.accepted, ballot(3));
         let own = (NodeId(4), promise(&slots[4]));
-        let taken = take(&mut slots[4], promises, own, &voters, &errands, place(5));
+        let taken = take(&mut slots[4], promises, own, &voters, &batches, place(5));
         let Ok(Taken::Executed(executed)) = taken else {
             panic!("{taken:?}");
         };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::key::NodeId;
 use crate::quorum::{Tally, Voters};
-use crate::register::errand::Errand;
+use crate::register::batch::Batch;
 use crate::register::strong_value::{Outcome, Place, StrongValue};
 use crate::rules::{Mutant, Rules};
 use crate::session::Context;
@@ -130,8 +130,8 @@ impl Base {
     }
 
     /// Takes in what the proposers of these groups have applied, where they handed them over.
-    pub fn absorb_all(&mut self, errands: &[Errand], rules: Rules) {
-        let told = errands.iter().filter_map(|errand| errand.eventual.as_ref());
+    pub fn absorb_all(&mut self, batches: &[Batch], rules: Rules) {
+        let told = batches.iter().filter_map(|batch| batch.eventual.as_ref());
         for eventual in told.filter(|_| !rules.broken(Mutant::CombinedWithoutView)) {
             self.absorb(eventual, rules);
         }
@@ -139,15 +139,15 @@ impl Base {
 
     /// Applies groups in order: the value to propose under the attempt's ballot, and the outcomes of all their
     /// operations, to reply with once it is chosen.
-    pub fn propose(mut self, errands: &[Errand], place: Place) -> (Arc<StrongValue>, Vec<Outcome>) {
+    pub fn propose(mut self, batches: &[Batch], place: Place) -> (Arc<StrongValue>, Vec<Outcome>) {
         if self.accepted == Ballot::ZERO {
             self.value.begin_above(&place.floor);
         }
         let mut outcomes = Vec::new();
-        for errand in errands {
+        for batch in batches {
             // At most 257 groups of 32 operations.
             let first = u16::try_from(outcomes.len()).unwrap_or(u16::MAX);
-            outcomes.extend(self.value.apply_group(errand, first, place));
+            outcomes.extend(self.value.apply_group(batch, first, place));
         }
         (Arc::new(self.value), outcomes)
     }

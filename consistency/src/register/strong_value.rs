@@ -14,9 +14,9 @@ use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::limits::GROUPS_KEPT_MAX;
 use crate::record::RequestId;
+use crate::register::batch::Batch;
 use crate::register::bundle::{Alteration, Bundle};
-use crate::register::errand::Errand;
-use crate::register::floor::Floor;
+use crate::register::watermark::Watermark;
 use crate::rules::{Mutant, Rules};
 use crate::session::Context;
 use crate::topology::ValueType;
@@ -37,14 +37,14 @@ pub struct StrongValue {
     pub deps: Context,
     groups: BTreeMap<Origin, Groups>,
     dedup: BTreeMap<u64, Remembered>,
-    dedup_floor: Hlc,
+    dedup_watermark: Hlc,
 }
 
 /// A proposer's groups that took effect and may still be proposed again.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Groups {
     /// Groups of lower numbers were given up.
-    floor: u64,
+    watermark: u64,
     /// When the last one took effect.
     hlc: Hlc,
     groups: Vec<Group>,
@@ -152,7 +152,7 @@ pub struct Place {
     /// What the row holds.
     pub value_type: ValueType,
     /// What stands in for dropped values of the shard.
-    pub floor: Floor,
+    pub floor: Watermark,
     /// Sessions whose latest request id the value remembers:
     /// [`DEDUP_SESSIONS_MAX`](crate::limits::DEDUP_SESSIONS_MAX) in the product.
     pub dedup_sessions: usize,
@@ -161,22 +161,28 @@ pub struct Place {
 }
 
 impl StrongValue {
-    /// The first value of a chain: there may have been one before, of which only the floor is left.
-    pub fn begin_above(&mut self, floor: &Floor) {
-        self.strong_version = self.strong_version.max(floor.strong_version);
-        self.dedup_floor = self.dedup_floor.max(floor.issued);
+    /// The first value of a chain: there may have been one before, of which only the watermark is left.
+    pub fn begin_above(&mut self, watermark: &Watermark) {
+        self.strong_version = self.strong_version.max(watermark.strong_version);
+        self.dedup_watermark = self.dedup_watermark.max(watermark.issued);
     }
 
     /// What has to stand in for this value when it is dropped, under a slot that promised this ballot.
-    pub fn floor(&self, promised: Ballot) -> Floor {
+    pub fn watermark(&self, promised: Ballot) -> Watermark {
         let state = self.state.as_ref().map_or(0, State::strong_version);
         let behind = |remembered: &Remembered| Hlc(remembered.id.issued.0 + 1);
         let issued = self.dedup.values().map(behind).max();
-        Floor {
+        Watermark {
             ballot: promised,
             strong_version: self.strong_version.max(state),
-            issued: self.dedup_floor.max(issued.unwrap_or(Hlc::ZERO)),
+            issued: self.dedup_watermark.max(issued.unwrap_or(Hlc::ZERO)),
         }
+    }
+
+    /// The name that version 0.1.0 had for [`Self::watermark`].
+    #[doc(hidden)]
+    pub fn floor(&self, promised: Ballot) -> Watermark {
+        self.watermark(promised)
     }
 
     /// Takes eventual state in: the only way in which eventual writes become visible to strong
@@ -221,16 +227,16 @@ impl StrongValue {
     /// A group that took effect before (found under the same proposer and number) is not applied
     /// again: its outcomes come back, its reads see the present state. One below those that its proposer had under way
     /// with its last was given up: a message was late, and nobody waits for it.
-    pub fn apply_group(&mut self, errand: &Errand, first: u16, place: Place) -> Vec<Outcome> {
-        let operations = &errand.operations;
-        if let Some(known) = self.groups.get(&errand.proposer) {
-            let same = |group: &&Group| group.number == errand.group;
+    pub fn apply_group(&mut self, batch: &Batch, first: u16, place: Place) -> Vec<Outcome> {
+        let operations = &batch.operations;
+        if let Some(known) = self.groups.get(&batch.proposer) {
+            let same = |group: &&Group| group.number == batch.group;
             if let Some(group) = known.groups.iter().find(same)
                 && !place.rules.broken(Mutant::NoDedup)
             {
                 return group.outcomes.clone();
             }
-            if errand.group < known.floor && !place.rules.broken(Mutant::StaleGroupApplied) {
+            if batch.group < known.watermark && !place.rules.broken(Mutant::StaleGroupApplied) {
                 let outcome = |operation: &Operation| match operation.action {
                     Action::Read => Outcome::Read,
                     _ => Outcome::Unknown,
@@ -243,7 +249,7 @@ impl StrongValue {
             .map(|(index, operation)| self.apply(operation, index, place))
             .collect();
         if outcomes.iter().any(|o| *o != Outcome::Read) {
-            self.remember_group(errand, outcomes.clone(), place);
+            self.remember_group(batch, outcomes.clone(), place);
         }
         outcomes
     }
@@ -452,7 +458,7 @@ impl StrongValue {
         match self.dedup.get(&id.session) {
             Some(known) if known.id.seq == id.seq => Some(known.outcome.clone()),
             Some(known) if known.id.seq > id.seq => Some(Outcome::Unknown),
-            _ => (id.issued < self.dedup_floor).then_some(Outcome::Unknown),
+            _ => (id.issued < self.dedup_watermark).then_some(Outcome::Unknown),
         }
     }
 
@@ -468,7 +474,7 @@ impl StrongValue {
         let hlc = place.hlc;
         if let Some(known) = self.dedup.get(&id.session) {
             // One entry stands for all of its session's requests, whatever clock each was issued by:
-            // when it is evicted, the floor must cover them all.
+            // when it is evicted, the watermark must cover them all.
             id.issued = id.issued.max(known.id.issued);
         }
         self.dedup
@@ -483,24 +489,24 @@ impl StrongValue {
             };
             self.dedup.remove(&session);
             if !place.rules.broken(Mutant::DedupFloorNotRaised) {
-                self.dedup_floor = self.dedup_floor.max(Hlc(evicted.issued.0 + 1));
+                self.dedup_watermark = self.dedup_watermark.max(Hlc(evicted.issued.0 + 1));
             }
         }
     }
 
-    fn remember_group(&mut self, errand: &Errand, outcomes: Vec<Outcome>, place: Place) {
-        let known = self.groups.entry(errand.proposer).or_default();
-        known.floor = known.floor.max(errand.oldest.min(errand.group));
+    fn remember_group(&mut self, batch: &Batch, outcomes: Vec<Outcome>, place: Place) {
+        let known = self.groups.entry(batch.proposer).or_default();
+        known.watermark = known.watermark.max(batch.oldest.min(batch.group));
         known.hlc = place.hlc;
         known.groups.push(Group {
-            number: errand.group,
+            number: batch.group,
             outcomes,
         });
-        let floor = known.floor;
-        known.groups.retain(|group| group.number >= floor);
+        let watermark = known.watermark;
+        known.groups.retain(|group| group.number >= watermark);
         while known.groups.len() > GROUPS_KEPT_MAX {
             let dropped = known.groups.remove(0);
-            known.floor = known.floor.max(dropped.number.saturating_add(1));
+            known.watermark = known.watermark.max(dropped.number.saturating_add(1));
         }
         while self.groups.len() > PROPOSERS_MAX {
             let silent = self.groups.iter().min_by_key(|(o, g)| (g.hlc, **o));
@@ -669,13 +675,13 @@ impl Encode for Group {
 
 impl Encode for Groups {
     fn encode(&self, out: &mut Encoder) {
-        out.number(self.floor);
+        out.number(self.watermark);
         out.put(&self.hlc);
         out.list(self.groups.iter().cloned());
     }
     fn decode(input: &mut Decoder) -> Decoded<Groups> {
         Ok(Groups {
-            floor: input.number("floor")?,
+            watermark: input.number("floor")?,
             hlc: input.get()?,
             groups: input.list("groups")?,
         })
@@ -704,7 +710,7 @@ impl Encode for StrongValue {
         out.put(&self.deps);
         out.list(self.groups.iter().map(|(o, g)| (*o, g.clone())));
         out.list(self.dedup.values().cloned());
-        out.put(&self.dedup_floor);
+        out.put(&self.dedup_watermark);
     }
     fn decode(input: &mut Decoder) -> Decoded<StrongValue> {
         Ok(StrongValue {
@@ -720,7 +726,7 @@ impl Encode for StrongValue {
                 .into_iter()
                 .map(|r| (r.id.session, r))
                 .collect(),
-            dedup_floor: input.get()?,
+            dedup_watermark: input.get()?,
         })
     }
 }

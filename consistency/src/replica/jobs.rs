@@ -25,8 +25,8 @@ pub(crate) enum Asker {
     Client(OpId),
     /// A peer that forwarded the request, under its number for it.
     Peer(NodeId, u64),
-    /// Nobody: the replica settles an orphaned value.
-    Settle,
+    /// Nobody: the replica recovers an orphaned value.
+    Recovery,
 }
 
 /// How far a request came: decides what a passed deadline means.
@@ -94,11 +94,11 @@ impl Replica {
         };
         self.forget_lost_causes(&job.request, &mut result);
         let unknown = |refusal: &Refusal| refusal.reason == Reason::UnknownOutcome;
-        if job.asker != Asker::Settle && result.as_ref().is_err_and(unknown) {
+        if job.asker != Asker::Recovery && result.as_ref().is_err_and(unknown) {
             turn.note(Note::OutcomeUnknown);
         }
         match job.asker {
-            Asker::Settle => {}
+            Asker::Recovery => {}
             Asker::Client(op) => {
                 self.clients.remove(&op);
                 self.name_stage(&job, &mut result);

@@ -2,7 +2,7 @@
 //!
 //! | file | what |
 //! | --- | --- |
-//! | `heartbeat` | liveness, safe time, staleness |
+//! | `heartbeat` | liveness, closed timestamps, staleness |
 //! | `time` | the time that a node goes by |
 //! | `waiting` | waiting for a session's causes, or forwarding |
 
@@ -24,7 +24,7 @@ pub(super) struct Sessions {
     waiting: BTreeMap<ShardId, BTreeSet<JobId>>,
     /// Requests forwarded, and to whom: our number for it is the job's.
     forwarded: BTreeMap<JobId, NodeId>,
-    safe_times: heartbeat::SafeTimes,
+    closed_timestamps: heartbeat::ClosedTimestamps,
     next_ping: u64,
     /// When the heartbeat timer is set for.
     heartbeat_due: Duration,

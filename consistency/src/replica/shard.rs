@@ -21,7 +21,7 @@ use super::jobs::JobId;
 use super::membership::snapshot::Progress;
 use super::peer::Behind;
 use super::tally::Count;
-use super::upkeep::tombstones::Forgotten;
+use super::upkeep::tombstones::Watermarks;
 
 /// How far one origin's log of a shard is held here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -151,14 +151,14 @@ pub(crate) struct Shard {
     pub(crate) count: Count,
     /// How far a snapshot came, while one is fetched.
     pub(crate) snapshot: Option<Progress>,
-    /// Safe times learned from relays, per node.
+    /// Closed timestamps learned from relays, per node.
     pub(crate) relayed: BTreeMap<NodeId, Hlc>,
     /// The newest roster of each set of its replicas that is known to be chosen; none where nobody was ever closed.
     pub(crate) rosters: Vec<Arc<Roster>>,
     /// Where the logs end that have ended and are not continued.
     pub(crate) ends: BTreeMap<Origin, Seq>,
     /// What stands in for rows that are forgotten.
-    pub(crate) forgotten: Forgotten,
+    pub(crate) watermarks: Watermarks,
     /// Since when the first of its rows may hold nothing that are deleted or end by themselves; none where there are none.
     pub(crate) deleted: Option<Hlc>,
 }
@@ -179,7 +179,7 @@ impl Shard {
             relayed: BTreeMap::new(),
             rosters: Vec::new(),
             ends: BTreeMap::new(),
-            forgotten: Forgotten::default(),
+            watermarks: Watermarks::default(),
             deleted: None,
         }
     }
@@ -327,7 +327,7 @@ impl Shard {
         self.roster_of(node).is_some() || self.set_of(node).is_some_and(|it| it.generation > 0)
     }
 
-    /// Whether safe time does without a node: its logs have ended, or not begun.
+    /// Whether the closed timestamp does without a node: its logs have ended, or not begun.
     pub(crate) fn is_closed(&self, node: NodeId) -> bool {
         let closed = |roster: &Arc<Roster>| roster.members().get(&node) == Some(&Member::Closed);
         self.roster_of(node).is_some_and(closed) || self.awaits_seal(node)
@@ -394,7 +394,7 @@ impl Shard {
     /// Entries of a node arrived up to `last`: if those and its other logs are applied, everything the
     /// node wrote up to that entry's clock is here. The last applied entry alone would not tell: a node
     /// may have written to another log before.
-    pub(crate) fn learn_safe_time(&mut self, origin: Origin, last: Seq, others: &[Prefix]) {
+    pub(crate) fn learn_closed_timestamp(&mut self, origin: Origin, last: Seq, others: &[Prefix]) {
         let complete = |prefix: &Prefix| self.has(prefix.origin, prefix.seq);
         let Some(log) = self.logs.get(&origin).filter(|log| log.applied >= last) else {
             return;

@@ -488,7 +488,7 @@ fn more_is_pulled_only_after_progress() {
 }
 
 #[test]
-fn what_was_pulled_has_its_safe_time_behind_it() {
+fn what_was_pulled_has_its_closed_timestamp_behind_it() {
     let mut bench = Bench::new(1, 1, 1);
     let row = row(1, 0);
     bench.put(&row, 1);
@@ -549,10 +549,10 @@ fn a_statement_counts_only_when_the_entries_it_speaks_of_are_here() {
     };
     let ends = vec![(origin(2), 2)];
     bench.receive(1, stated(ends.clone(), vec![run(&row, 2, 1, 1)]));
-    let safe = bench.replica.safe_time(row.shard(), NodeId(2));
+    let safe = bench.replica.closed_timestamp(row.shard(), NodeId(2));
     assert_eq!(safe, Hlc::ZERO, "the second entry is missing");
     bench.receive(1, stated(ends, vec![run(&row, 2, 2, 1)]));
-    assert_eq!(bench.replica.safe_time(row.shard(), NodeId(2)), hlc);
+    assert_eq!(bench.replica.closed_timestamp(row.shard(), NodeId(2)), hlc);
 }
 
 #[test]
@@ -858,7 +858,7 @@ fn a_session_read_is_forwarded_to_a_node_that_holds_its_shard() {
     assert_eq!(NodeId(to), holder);
 }
 
-// --- safe times
+// --- closed timestamps
 
 #[test]
 fn a_restart_claims_no_more_than_is_applied_in_every_shard() {
@@ -878,11 +878,11 @@ fn a_restart_claims_no_more_than_is_applied_in_every_shard() {
     bench.receive(1, Message::Heartbeat(announced));
     let later = Hlc::from_ms(bench.now.wall_ms);
     bench.wait(5000);
-    assert_eq!(bench.replica.safe_time(first, NodeId(1)), later);
-    assert_eq!(bench.replica.safe_time(second, NodeId(1)), complete);
+    assert_eq!(bench.replica.closed_timestamp(first, NodeId(1)), later);
+    assert_eq!(bench.replica.closed_timestamp(second, NodeId(1)), complete);
     bench.restart(2, false);
-    assert_eq!(bench.replica.safe_time(first, NodeId(1)), complete);
-    assert_eq!(bench.replica.safe_time(second, NodeId(1)), complete);
+    assert_eq!(bench.replica.closed_timestamp(first, NodeId(1)), complete);
+    assert_eq!(bench.replica.closed_timestamp(second, NodeId(1)), complete);
 
     // It comes: everything is known again, and still is after the next restart.
     bench.receive(1, entries(&rows[1], vec![run(&rows[1], 1, 1, 1)], false));
@@ -894,10 +894,10 @@ fn a_restart_claims_no_more_than_is_applied_in_every_shard() {
     let now = Hlc::from_ms(bench.now.wall_ms);
     bench.wait(5000);
     bench.restart(3, false);
-    assert_eq!(bench.replica.safe_time(second, NodeId(1)), now);
+    assert_eq!(bench.replica.closed_timestamp(second, NodeId(1)), now);
 
     bench.restart(4, true);
-    assert_eq!(bench.replica.safe_time(first, NodeId(1)), Hlc::ZERO);
+    assert_eq!(bench.replica.closed_timestamp(first, NodeId(1)), Hlc::ZERO);
 }
 
 fn acknowledgement(shard: ShardId, origin: Origin, seq: Seq) -> Message {

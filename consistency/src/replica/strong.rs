@@ -61,7 +61,7 @@ impl Strong {
 
     /// What was accepted of a row up to this ballot needs no recovery.
     pub(super) fn note_chosen(&mut self, row: &Row, chosen: Ballot) {
-        self.unsettled.settle(row, chosen);
+        self.unsettled.chosen(row, chosen);
     }
 
     /// The votes of a shard are gone from the store.

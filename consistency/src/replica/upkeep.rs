@@ -66,7 +66,7 @@ impl Replica {
     pub(crate) fn on_upkeep_timer(&mut self, turn: &mut Turn<'_>) {
         self.refill_some(turn);
         self.readmit_some(turn);
-        self.settle_some(turn);
+        self.recover_some(turn);
         self.drop_some(turn);
         self.look_after_repairs(turn);
         self.look_after_chain(turn);

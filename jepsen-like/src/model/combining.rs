@@ -2,7 +2,7 @@
 //! its own.
 
 use hansa_consistency::clock::Hlc;
-use hansa_consistency::register::{Combined, Errand, Executed, Outcome};
+use hansa_consistency::register::{Batch, Combined, Executed, Outcome};
 use hansa_consistency::rules::Mutant;
 use hansa_consistency::version::{Ballot, ShardEpoch};
 
@@ -18,7 +18,7 @@ pub(super) struct Handed {
     from: usize,
     round: u64,
     epoch: ShardEpoch,
-    pub(super) errand: Errand,
+    pub(super) batch: Batch,
     pub(super) calls: Calls,
 }
 
@@ -36,12 +36,12 @@ impl World {
         }
         let number = self.random.below(PROPOSERS as u64) as usize;
         let owner = self.proposer(number);
-        let Some(mut errand) = self.own_errand(at).filter(|_| owner != at) else {
+        let Some(mut batch) = self.own_batch(at).filter(|_| owner != at) else {
             return false;
         };
-        let Errands { calls, .. } = self.errands(at);
-        errand.eventual = self.eventual_unproven(at);
-        self.ask(at, owner, round, Body::Combine(errand, calls));
+        let Batches { calls, .. } = self.batches(at);
+        batch.eventual = self.eventual_unproven(at);
+        self.ask(at, owner, round, Body::Combine(batch, calls));
         let coordinator = &mut self.nodes[at].coordinator;
         if let Some(mut group) = coordinator.group.take() {
             group.proposed = true;
@@ -52,31 +52,31 @@ impl World {
         true
     }
 
-    /// The node's own group as an errand; none when no call is in it.
-    fn own_errand(&self, at: usize) -> Option<Errand> {
+    /// The node's own group as a batch; none when no call is in it.
+    fn own_batch(&self, at: usize) -> Option<Batch> {
         let group = self.nodes[at].coordinator.group.as_ref()?;
         let known = &self.history.calls;
         let operations = group.calls.iter().map(|c| known[*c].operation.clone());
-        let errand = Errand {
+        let batch = Batch {
             proposer: self.nodes[at].origin,
             group: group.number,
             oldest: self.nodes[at].coordinator.oldest()?,
             operations: operations.collect(),
             eventual: None,
         };
-        (!group.calls.is_empty()).then_some(errand)
+        (!group.calls.is_empty()).then_some(batch)
     }
 
     /// What goes out under the node's next ballot, and the calls of all of it.
-    pub(super) fn errands(&self, at: usize) -> Errands {
+    pub(super) fn batches(&self, at: usize) -> Batches {
         let group = self.nodes[at].coordinator.group.as_ref();
         let handed = group.map_or(&[][..], |group| &group.handed);
-        let own = self.own_errand(at).into_iter();
-        let others = handed.iter().map(|handed| handed.errand.clone());
+        let own = self.own_batch(at).into_iter();
+        let others = handed.iter().map(|handed| handed.batch.clone());
         let mut calls = group.map_or_else(Vec::new, |group| group.calls.clone());
         calls.extend(handed.iter().flat_map(|handed| &handed.calls));
-        Errands {
-            errands: own.chain(others).collect(),
+        Batches {
+            batches: own.chain(others).collect(),
             calls,
         }
     }
@@ -88,7 +88,7 @@ impl World {
             to: at,
             epoch,
             round,
-            body: Body::Combine(errand, calls),
+            body: Body::Combine(batch, calls),
         } = question
         else {
             return;
@@ -97,12 +97,12 @@ impl World {
             from,
             round,
             epoch,
-            errand,
+            batch,
             calls,
         };
         let coordinator = &mut self.nodes[at].coordinator;
-        let number = handed.errand.group;
-        let other = |it: &Handed| it.from != from || it.errand.group != number;
+        let number = handed.batch.group;
+        let other = |it: &Handed| it.from != from || it.batch.group != number;
         coordinator.handed.retain(other);
         coordinator.handed.push(handed);
         if coordinator.group.is_none() {
@@ -114,7 +114,7 @@ impl World {
     pub(super) fn answer_handed(&mut self, at: usize, group: &Group, proposal: &Proposal) {
         let mut outcomes = proposal.outcomes.iter().skip(proposal.calls.len()).cloned();
         for handed in &group.handed {
-            let count = handed.errand.operations.len();
+            let count = handed.batch.operations.len();
             let outcomes: Vec<Outcome> = outcomes.by_ref().take(count).collect();
             let combined = Combined {
                 executed: Executed {
@@ -194,8 +194,8 @@ impl World {
 }
 
 /// Groups that go out under one ballot.
-pub(super) struct Errands {
-    pub(super) errands: Vec<Errand>,
+pub(super) struct Batches {
+    pub(super) batches: Vec<Batch>,
     /// The calls of their operations, in order.
     pub(super) calls: Calls,
 }

@@ -10,7 +10,7 @@ use hansa_consistency::register::{Along, Promise, Promises};
 use hansa_consistency::rules::Mutant;
 use hansa_consistency::version::Ballot;
 
-use super::combining::Errands;
+use super::combining::Batches;
 use super::proposer::{Phase, Proposal};
 use super::world::{Body, Calls, Envelope, World};
 
@@ -28,7 +28,7 @@ impl World {
             return false;
         };
         let ahead = self.way(at);
-        let Errands { errands, calls } = self.errands(at);
+        let Batches { batches, calls } = self.batches(at);
         let Some(group) = &mut self.nodes[at].coordinator.group else {
             return false;
         };
@@ -44,7 +44,7 @@ impl World {
             next: self.random.chance(500).then(|| ballot.following()),
             promises: Promises::of(NodeId(at as u16), promise),
             ahead: ahead.clone(),
-            errands,
+            errands: batches,
         };
         if self.rules.broken(Mutant::DelegatedToTwo) {
             let ahead = self.way(at);

@@ -1,6 +1,6 @@
 //! Several nodes in a region: how a dead node's logs are closed, and how it begins new ones.
 //!
-//! The model runs one shard's logs, rosters and safe times and nothing else. Rosters and what replicas promise are the
+//! The model runs one shard's logs, rosters and closed timestamps and nothing else. Rosters and what replicas promise are the
 //! product's own (`hansa_consistency::roster`), as are entries, rows, contexts, dots and ballots. The protocol is written
 //! down in `docs/decisions/0013-how-a-dead-nodes-origins-are-closed.md`.
 //!

@@ -29,11 +29,11 @@ impl World {
             return false;
         };
         // A read is proposed to show what a quorum holds: it has to ask one.
-        let reads = |errand: &hansa_consistency::register::Errand| {
-            let mut actions = errand.operations.iter().map(|it| &it.action);
+        let reads = |batch: &hansa_consistency::register::Batch| {
+            let mut actions = batch.operations.iter().map(|it| &it.action);
             actions.any(|action| *action == Action::Read)
         };
-        if self.errands(at).errands.iter().any(reads) {
+        if self.batches(at).batches.iter().any(reads) {
             return false;
         }
         let own = self.eventual_beyond(at, Some(&base.value));

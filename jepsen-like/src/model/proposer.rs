@@ -9,7 +9,7 @@ use hansa_consistency::key::NodeId;
 use hansa_consistency::quorum::Tally;
 use hansa_consistency::register::strong_value::Place;
 use hansa_consistency::register::{
-    Action, Along, Attempt, Base, Errand, Floor, Kept, Outcome, Promise, StrongValue,
+    Action, Along, Attempt, Base, Batch, Kept, Outcome, Promise, StrongValue, Watermark,
 };
 use hansa_consistency::rules::Mutant;
 use hansa_consistency::session::Context;
@@ -17,7 +17,7 @@ use hansa_consistency::topology::ValueType;
 use hansa_consistency::version::Ballot;
 
 use super::calls::Version;
-use super::combining::{Errands, Handed};
+use super::combining::{Batches, Handed};
 use super::reading::StrongRead;
 use super::trace::short;
 use super::world::{Body, Envelope, World, describe_value};
@@ -283,7 +283,7 @@ impl World {
             hlc: self.tick(at),
             value_type: self.shape.value_type,
             // Nothing is forgotten here: the simulator does that.
-            floor: Floor::default(),
+            floor: Watermark::default(),
             dedup_sessions: self.shape.dedup_sessions,
             rules: self.rules,
         }
@@ -296,8 +296,8 @@ impl World {
         };
         group.proposed = true;
         let calls = group.calls.clone();
-        let all = self.errands(at);
-        base.absorb_all(&all.errands, self.rules);
+        let all = self.batches(at);
+        base.absorb_all(&all.batches, self.rules);
         let answers_early = self.rules.broken(Mutant::CasFalseAfterPrepare) && !base.settled;
         let second = self.second_proposal(at, ballot, &base);
         let mut proposal = self.apply(at, ballot, base, all);
@@ -326,11 +326,11 @@ impl World {
     }
 
     /// Applies calls to a base, and enters the proposal in the ledger.
-    fn apply(&mut self, at: usize, ballot: Ballot, base: Base, all: Errands) -> Proposal {
-        let Errands { errands, calls } = all;
+    fn apply(&mut self, at: usize, ballot: Ballot, base: Base, all: Batches) -> Proposal {
+        let Batches { batches, calls } = all;
         let place = self.place(at, ballot);
         let parent = base.accepted;
-        let (value, outcomes) = base.propose(&errands, place);
+        let (value, outcomes) = base.propose(&batches, place);
         self.trace.note(self.now, (b'P', at, ballot, &calls), || {
             let (ballot, parent) = (short(ballot), short(parent));
             let value = describe_value(Some(&value));
@@ -373,15 +373,15 @@ impl World {
             return None;
         }
         let call = self.nodes[at].coordinator.queue.pop_front()?;
-        let errand = Errand {
+        let batch = Batch {
             proposer: self.nodes[at].origin,
             group: ballot.n,
             oldest: ballot.n,
             operations: vec![self.history.calls[call].operation.clone()],
             eventual: None,
         };
-        let all = Errands {
-            errands: vec![errand],
+        let all = Batches {
+            batches: vec![batch],
             calls: vec![call],
         };
         Some(self.apply(at, ballot, base.clone(), all))

@@ -3,7 +3,7 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::record::RequestId;
 use hansa_consistency::register::strong_value::Place;
-use hansa_consistency::register::{Action as Does, Errand, Operation, Outcome, StrongValue};
+use hansa_consistency::register::{Action as Does, Batch, Operation, Outcome, StrongValue};
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
 use hansa_consistency::version::{Ballot, Dot, Origin};
@@ -139,18 +139,18 @@ fn an_evicted_session_s_earlier_request_stays_unknown() {
             },
             hlc: Hlc(n),
             value_type: ValueType::Counter,
-            floor: hansa_consistency::register::Floor::default(),
+            floor: hansa_consistency::register::Watermark::default(),
             dedup_sessions: 1,
             rules: Rules::default(),
         };
-        let errand = Errand {
+        let batch = Batch {
             proposer: place.ballot.origin,
             group: n,
             oldest: n,
             operations: vec![operation],
             eventual: None,
         };
-        value.apply_group(&errand, 0, place).pop()
+        value.apply_group(&batch, 0, place).pop()
     };
     apply(1, operation(1, 1, 9));
     apply(2, operation(1, 2, 3));

@@ -9,7 +9,7 @@ use hansa_consistency::limits::DEDUP_SESSIONS_MAX;
 use hansa_consistency::message::{Delegate, Delegated};
 use hansa_consistency::quorum::Voters;
 use hansa_consistency::record::{Entry, Record};
-use hansa_consistency::register::{Combined, Errand, Promise, ReadAnswer, Slot, StrongValue};
+use hansa_consistency::register::{Batch, Combined, Promise, ReadAnswer, Slot, StrongValue};
 use hansa_consistency::rules::Rules;
 use hansa_consistency::topology::ValueType;
 use hansa_consistency::value::State;
@@ -91,7 +91,7 @@ pub(super) enum Body {
     /// Executed, and on its way back.
     Delegated(Delegated),
     /// Propose this with your own.
-    Combine(Errand, Calls),
+    Combine(Batch, Calls),
     /// Proposed under this ballot, and chosen.
     Combined(Ballot, Combined),
     /// Refused: this higher ballot was promised.
@@ -103,7 +103,7 @@ pub(super) enum Body {
     Stale(ShardEpoch),
 }
 
-/// The calls that an errand's operations are of: for the ledger alone.
+/// The calls that a batch's operations are of: for the ledger alone.
 pub(super) type Calls = Vec<usize>;
 
 /// A message under way. An answer repeats the epoch and the round of its question.
@@ -378,7 +378,7 @@ impl Body {
                 describe_value(Some(&group.executed.value)),
                 group.accepted,
             ),
-            Body::Combine(errand, calls) => format!("combine {}, calls {calls:?}", errand.group),
+            Body::Combine(batch, calls) => format!("combine {}, calls {calls:?}", batch.group),
             Body::Combined(ballot, combined) => format!(
                 "combined {} {}",
                 short(*ballot),

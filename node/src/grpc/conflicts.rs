@@ -1,4 +1,4 @@
-//! The ledger of conflicts, page by page: what this node keeps of rows that it holds, and nothing that has ended.
+//! The conflict log, page by page: what this node keeps of rows that it holds, and nothing that has ended.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -59,7 +59,8 @@ impl Edge {
         };
         let refused = |refusal| Failure::of(names.cluster(), refusal);
         let unread = |error: &dyn std::fmt::Display| {
-            let message = format!("the ledger can not be read here: {error}; ask another node");
+            let message =
+                format!("the conflict log can not be read here: {error}; ask another node");
             refused(Refusal::not_applied(Reason::StoreFailed, message))
         };
         let view = self.driver.view().await.map_err(refused)?;

@@ -230,7 +230,6 @@ fn of_keys(keyspace: &KeyspaceSettings, own: &Protection) -> Option<Wrong> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::settings::{Described, Names};
 
     const PART: &str = r#"name = "de", type = "register", part_of = "all", prefix = "de/""#;

@@ -104,14 +104,14 @@ impl FjallStore {
                 db.keyspace(family.name(), options)
                     .map_err(|error| failure("opening a family", error))
             };
-            let [meta, data, slot, log, ledger] = Family::ALL;
+            let [meta, data, slot, log, conflicts] = Family::ALL;
             Ok(FjallStore {
                 families: [
                     keyspace(meta)?,
                     keyspace(data)?,
                     keyspace(slot)?,
                     keyspace(log)?,
-                    keyspace(ledger)?,
+                    keyspace(conflicts)?,
                 ],
                 db,
                 journal,

@@ -61,7 +61,7 @@ pub(super) struct Ready {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Rotation {
     All,
-    /// That of a keyspace, and that of all other records: the ledger holds its values, too.
+    /// That of a keyspace, and that of all other records: the conflict log holds its values, too.
     Keyspace(KeyspaceId),
     /// None: records are written plain.
     Plain,

@@ -20,7 +20,7 @@ fn place(n: u64, value_type: ValueType) -> Place {
         },
         hlc: Hlc(n),
         value_type,
-        floor: Floor::default(),
+        floor: Watermark::default(),
         dedup_sessions: 2,
         rules: Rules::default(),
     }
@@ -44,11 +44,11 @@ fn id(session: u64, seq: u32, issued: u64) -> Option<RequestId> {
 }
 
 fn apply(value: &mut StrongValue, group: &[Operation], place: Place) -> Vec<Outcome> {
-    value.apply_group(&errand(group, place.ballot), 0, place)
+    value.apply_group(&batch(group, place.ballot), 0, place)
 }
 
-fn errand(group: &[Operation], ballot: Ballot) -> Errand {
-    Errand {
+fn batch(group: &[Operation], ballot: Ballot) -> Batch {
+    Batch {
         proposer: ballot.origin,
         group: ballot.n,
         oldest: ballot.n,
@@ -86,7 +86,7 @@ fn a_repeated_request_id_gets_the_recorded_outcome() {
 }
 
 #[test]
-fn a_request_id_below_the_floor_is_unknown_and_not_applied() {
+fn a_request_id_below_the_watermark_is_unknown_and_not_applied() {
     let mut value = StrongValue::default();
     for session in 1..=3 {
         increment(&mut value, session, id(session, 1, 10 * session));
@@ -149,8 +149,8 @@ fn a_group_proposed_again_takes_effect_once() {
         },
         ..place
     };
-    let errand = errand(&group, place.ballot);
-    assert_eq!(value.apply_group(&errand, 0, again), first);
+    let batch = batch(&group, place.ballot);
+    assert_eq!(value.apply_group(&batch, 0, again), first);
     assert_eq!(value, chosen);
 }
 
@@ -164,7 +164,7 @@ fn a_group_that_comes_after_its_proposers_next_one_is_not_applied() {
         },
         ..place(n, ValueType::Register)
     };
-    let late = errand(&[put("late"), put("later")], at(5).ballot);
+    let late = batch(&[put("late"), put("later")], at(5).ballot);
     apply(&mut value, &[put("next")], at(6));
     let before = value.clone();
     // Another node brings it along, under a higher ballot.
@@ -177,10 +177,10 @@ fn a_group_that_comes_after_its_proposers_next_one_is_not_applied() {
 fn groups_under_way_together_take_effect_once_in_any_order() {
     let mut value = StrongValue::default();
     let place = place(9, ValueType::Counter);
-    let group = |number, oldest| Errand {
+    let group = |number, oldest| Batch {
         group: number,
         oldest,
-        ..errand(&[operation(Action::Increment(1), None)], place.ballot)
+        ..batch(&[operation(Action::Increment(1), None)], place.ballot)
     };
     for number in [3, 1, 2, 1, 3, 2] {
         value.apply_group(&group(number, 1), 0, place);
@@ -201,11 +201,11 @@ fn groups_under_one_ballot_have_their_own_tie_breakers() {
     let mut value = StrongValue::default();
     let place = place(4, ValueType::Set);
     let add = [operation(Action::AddElement, None)];
-    let other = Errand {
+    let other = Batch {
         proposer: origin(9),
-        ..errand(&add, place.ballot)
+        ..batch(&add, place.ballot)
     };
-    value.apply_group(&errand(&add, place.ballot), 0, place);
+    value.apply_group(&batch(&add, place.ballot), 0, place);
     let once = value.clone();
     value.apply_group(&other, 1, place);
     assert_ne!(value.state, once.state);

@@ -59,7 +59,7 @@ impl Replica {
         let Some(held) = self.shards.get(&row.shard()) else {
             return false;
         };
-        let gone = held.forgotten.retired;
+        let gone = held.watermarks.retired;
         let state = &self.merged_here(*cluster, state);
         let deleted = |it: Record| ends(&it).is_some() && !state.beyond(Some(&it.state));
         let record = self.record(turn, row).ok().flatten();

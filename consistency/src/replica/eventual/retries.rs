@@ -84,9 +84,9 @@ pub(crate) struct Recent {
     /// Sessions and numbers of requests that came with the entries of other nodes.
     elsewhere: Latest<(u64, u32), ()>,
     /// A request issued before this may have been taken and forgotten.
-    floor: Hlc,
+    watermark: Hlc,
     /// The same as long as it is not known that the store lost nothing.
-    floor_in_doubt: Hlc,
+    watermark_in_doubt: Hlc,
 }
 
 /// A request that was taken: the entry it became, and what it is told when that is durable.
@@ -110,13 +110,13 @@ enum Past {
 }
 
 impl Recent {
-    pub(crate) fn new(floor: Hlc) -> Recent {
+    pub(crate) fn new(watermark: Hlc) -> Recent {
         Recent {
             answers: Latest::new(ANSWERS_MAX),
             passed: Latest::new(SESSIONS_MAX),
             elsewhere: Latest::new(ELSEWHERE_MAX),
-            floor,
-            floor_in_doubt: floor,
+            watermark,
+            watermark_in_doubt: watermark,
         }
     }
 
@@ -125,12 +125,12 @@ impl Recent {
     /// between, and a store that went back as well, are two faults at once: then a retry may be taken again.)
     pub(crate) fn begin_start(&mut self, now: Now) {
         let newest = Hlc::from_ms(now.wall_ms).plus_ms(CLOCK_AHEAD_MAX_MS + 1);
-        self.floor_in_doubt = self.floor.max(newest);
+        self.watermark_in_doubt = self.watermark.max(newest);
     }
 
     /// The store is what it is: what it lost is not remembered, as what was forgotten is not.
     pub(crate) fn end_doubt(&mut self) {
-        self.floor = self.floor.max(self.floor_in_doubt);
+        self.watermark = self.watermark.max(self.watermark_in_doubt);
     }
 
     /// A request was taken here.
@@ -196,12 +196,12 @@ impl Recent {
             None => (id.seq, id.issued),
         };
         if let Some((_, issued)) = self.passed.insert(id.session, (seq, issued)) {
-            self.floor = self.floor.max(Hlc(issued.0.saturating_add(1)));
+            self.watermark = self.watermark.max(Hlc(issued.0.saturating_add(1)));
         }
     }
 
-    /// What became of a request, as far as memory goes. One that was issued before `floor` may be forgotten.
-    fn past(&self, id: RequestId, row: &Row, floor: Hlc) -> Past {
+    /// What became of a request, as far as memory goes. One that was issued before `watermark` may be forgotten.
+    fn past(&self, id: RequestId, row: &Row, watermark: Hlc) -> Past {
         match self.answers.get(&(id.session, row.clone())) {
             Some(taken) if taken.id.seq == id.seq => match taken.here.clone() {
                 Some((dot, answer, context)) => Past::Here(dot, answer, context),
@@ -217,7 +217,7 @@ impl Recent {
                 .passed
                 .get(&id.session)
                 .is_some_and(|(seq, _)| *seq >= id.seq)
-                || id.issued < floor =>
+                || id.issued < watermark =>
             {
                 Past::Unclear(
                     "the request is older than what this node remembers, and may have been taken: read, then decide; a new one \
@@ -251,7 +251,7 @@ impl Replica {
         let why = match self
             .eventual
             .recent
-            .past(name, row, self.recall_floor(request))
+            .past(name, row, self.recall_watermark(request))
         {
             Past::New | Past::Here(..) => return false,
             Past::Overtaken => OVERTAKEN,
@@ -277,7 +277,7 @@ impl Replica {
         match self
             .eventual
             .recent
-            .past(id, row, self.recall_floor(request))
+            .past(id, row, self.recall_watermark(request))
         {
             Past::New | Past::Overtaken => {}
             Past::Here(..) => return Err(unknown("it was taken here before: read, then decide")),
@@ -332,7 +332,7 @@ impl Replica {
         match self
             .eventual
             .recent
-            .past(id, row, self.recall_floor(request))
+            .past(id, row, self.recall_watermark(request))
         {
             Past::New => Ok(None),
             Past::Overtaken => Err(unknown(OVERTAKEN)),
@@ -350,19 +350,19 @@ impl Replica {
     }
 
     /// A request that was issued before this and is not remembered may have been taken by an earlier start. A store that went
-    /// back in time does not name a floor for what came after it: then only those are taken that are no retries.
-    fn recall_floor(&self, request: &Request) -> Hlc {
+    /// back in time does not name a watermark for what came after it: then only those are taken that are no retries.
+    fn recall_watermark(&self, request: &Request) -> Hlc {
         if request.retry_of.is_none() && self.rules.broken(Mutant::RepetitionTaken) {
             return Hlc::ZERO;
         }
         let sure = self.votes() || request.retry_of.is_none();
         match sure || self.rules.broken(Mutant::RetryTakenInDoubt) {
-            true => self.eventual.recent.floor,
+            true => self.eventual.recent.watermark,
             false => self
                 .eventual
                 .recent
-                .floor
-                .max(self.eventual.recent.floor_in_doubt),
+                .watermark
+                .max(self.eventual.recent.watermark_in_doubt),
         }
     }
 }

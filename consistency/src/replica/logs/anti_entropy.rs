@@ -198,7 +198,7 @@ impl Replica {
         turn.note(Note::Pulled);
         let have = self.prefixes(shard);
         let after = self.page_wanted(turn, shard, from);
-        let known = self.shards.get(&shard).map(|held| held.forgotten.retired);
+        let known = self.shards.get(&shard).map(|held| held.watermarks.retired);
         let pull = Message::Pull {
             shard,
             have,
@@ -208,7 +208,7 @@ impl Replica {
         self.send(turn, from, pull);
     }
 
-    /// A session waits at a shard: asks every replica of it for entries and safe times.
+    /// A session waits at a shard: asks every replica of it for entries and closed timestamps.
     pub(crate) fn ask_around(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let now = turn.now.monotonic;
         let Some(held) = self.shards.get(&shard) else {
@@ -241,7 +241,7 @@ impl Replica {
         let have: BTreeMap<Origin, Seq> = have.iter().map(|p| (p.origin, p.seq)).collect();
         if let Some(after) = &after
             && (self.lacks_dropped(shard, &have)
-                || retired.is_some_and(|it| it < held.forgotten.retired))
+                || retired.is_some_and(|it| it < held.watermarks.retired))
         {
             return self.send_snapshot(turn, from, shard, after.clone());
         }
@@ -275,7 +275,7 @@ impl Replica {
                 more,
             },
         );
-        // Whoever pulled the end has its safe time right behind it: the link keeps the order.
+        // Whoever pulled the end has its closed timestamp right behind it: the link keeps the order.
         let now = turn.now.monotonic;
         if !more && !self.peers.get(&from).is_none_or(|p| p.just_sent(now)) {
             self.send_heartbeat(turn, from);
@@ -290,7 +290,7 @@ impl Replica {
         };
         let statement = |node: NodeId| Statement {
             node,
-            hlc: self.safe_time(shard, node).min(own),
+            hlc: self.closed_timestamp(shard, node).min(own),
             ends: held
                 .logs
                 .iter()

@@ -368,7 +368,7 @@ impl Replica {
         let known = held.roster_version(from) >= roster;
         let blind = self.rules.broken(Mutant::StatementWithoutRoster);
         if (trusted || self.rules.broken(Mutant::TrustsWhoeverStarts)) && (known || blind) {
-            held.learn_safe_time(origin, last, &others);
+            held.learn_closed_timestamp(origin, last, &others);
         }
         let applied = held.applied(origin) >= last;
         if near || !silent {

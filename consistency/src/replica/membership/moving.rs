@@ -258,7 +258,7 @@ impl Replica {
             self.lose_data(turn);
         }
         self.follow_generations(turn, &generations);
-        self.settle_standing(turn);
+        self.vote_if_vouched_for(turn);
         self.membership.readmission = None;
         self.upkeep.abandon_collection();
         self.restart_strong(turn);

@@ -412,9 +412,9 @@ impl Replica {
         shard: ShardId,
         rest: HandoverRest,
     ) -> bool {
-        if let Some(mut forgotten) = self.shards.get(&shard).map(|held| held.forgotten) {
-            forgotten.floor.raise(&rest.floor);
-            self.keep_forgotten(turn, shard, forgotten);
+        if let Some(mut watermarks) = self.shards.get(&shard).map(|held| held.watermarks) {
+            watermarks.slots.raise(&rest.floor);
+            self.keep_watermarks(turn, shard, watermarks);
         }
         if let Some(roster) = &rest.roster {
             self.learn_roster(turn, roster);
@@ -620,11 +620,11 @@ impl Replica {
         page.rest = Some(HandoverRest {
             logs,
             tails,
-            safe: self.safe_time(ask.shard, to),
+            safe: self.closed_timestamp(ask.shard, to),
             seen: peer.map_or(0, |peer| peer.seen_before.max(peer.seen_sequence)),
             roster: set.as_ref().map(|it| self.membership.rosters.known(it)),
             acceptor: set.and_then(|it| self.promise_next_roster(turn, it, ask.ballot)),
-            floor: self.floor_of(ask.shard),
+            floor: self.watermark_of(ask.shard),
             retired: self.retired_in(ask.shard),
         });
         Ok(())

@@ -33,7 +33,7 @@ enum Want {
     /// The logs of all end, for good.
     Seal,
     /// Whatever was accepted is to be decided.
-    Settle,
+    Recover,
 }
 
 /// A proposal under way.
@@ -135,7 +135,7 @@ impl Replica {
         let patience = Duration::from_millis(ROSTER_TURN_MS) * turn_of;
         if kept.acceptor.unresolved().is_some() {
             let since = kept.accepted_at.0;
-            return (now >= since + attempt + patience).then_some(Want::Settle);
+            return (now >= since + attempt + patience).then_some(Want::Recover);
         }
         if self.is_to_be_sealed(set) {
             return (now >= self.sealed_from(now, set, kept) + patience).then_some(Want::Seal);
@@ -207,7 +207,7 @@ impl Replica {
         let closing = match proposal.want {
             Want::Close(node) => Some(node),
             Want::Begin => known.term(me).map(|_| me),
-            Want::Seal | Want::Settle => None,
+            Want::Seal | Want::Recover => None,
         };
         let prepare = match proposal.want {
             Want::Seal => Decree::Seal { ballot, known },
@@ -427,7 +427,7 @@ impl Replica {
         proposal.held = longest(std::mem::take(&mut proposal.held).into_iter().chain(held));
         let closing = match proposal.want {
             Want::Close(node) => Some(node),
-            Want::Begin | Want::Seal | Want::Settle => None,
+            Want::Begin | Want::Seal | Want::Recover => None,
         };
         let promised = proposal.promised.keys();
         let counted = promised.filter(|node| Some(**node) != closing).count();
@@ -450,7 +450,7 @@ impl Replica {
         let Some(proposal) = &kept.proposal else {
             return;
         };
-        // What this node accepted itself counts whether its own promise came by or not: else nobody might settle it.
+        // What this node accepted itself counts whether its own promise came by or not: else nobody might recover it.
         let accepted = proposal.promised.values().flatten();
         let accepted = accepted.chain(&kept.acceptor.accepted);
         let newest = accepted.max_by_key(|(ballot, _)| *ballot);
@@ -473,7 +473,7 @@ impl Replica {
     fn wanted(&self, set: &ReplicaSet, known: &Roster, proposal: &Proposal) -> Option<Roster> {
         let me = self.me.node;
         let of = match proposal.want {
-            Want::Settle => return None,
+            Want::Recover => return None,
             Want::Seal => return Some(known.sealed(&proposal.held)),
             Want::Begin => me,
             Want::Close(node) => node,

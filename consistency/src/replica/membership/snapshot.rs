@@ -129,7 +129,7 @@ impl Replica {
         let rows = records.into_iter().filter_map(row).collect();
         let held = self.shards.get(&shard);
         let ends = held.map_or_else(Vec::new, Shard::applied_ends);
-        let retired = held.map_or(Hlc::ZERO, |held| held.forgotten.retired);
+        let retired = held.map_or(Hlc::ZERO, |held| held.watermarks.retired);
         let page = Snapshot {
             shard,
             after,
@@ -241,11 +241,11 @@ impl Replica {
             return;
         };
         let expected = held.snapshot.as_ref().map(|progress| &progress.after);
-        if expected.unwrap_or(&Bytes::new()) != &page.after || page.retired < held.forgotten.gone {
+        if expected.unwrap_or(&Bytes::new()) != &page.after || page.retired < held.watermarks.gone {
             // Somebody else's page was there first, or this one was read when its sender still held what is forgotten here.
             return;
         }
-        let news = page.retired > held.forgotten.retired;
+        let news = page.retired > held.watermarks.retired;
         let mut progress = match held.snapshot.clone() {
             Some(progress) => progress,
             None => {
@@ -307,7 +307,7 @@ impl Replica {
             let reached = |(origin, (seq, _)): (&Origin, &(Seq, Hlc))| held.has(*origin, *seq);
             held.snapshot.as_ref().is_some_and(|it| {
                 it.ends.iter().all(reached)
-                    && !(awaits_pages && it.retired > held.forgotten.retired)
+                    && !(awaits_pages && it.retired > held.watermarks.retired)
             })
         });
         if needless {
@@ -401,9 +401,9 @@ impl Replica {
 
     /// All rows are here: what their senders had forgotten is forgotten here, too.
     fn take_retired(&mut self, turn: &mut Turn<'_>, shard: ShardId, retired: Hlc) {
-        if let Some(mut forgotten) = self.shards.get(&shard).map(|held| held.forgotten) {
-            forgotten.retired = forgotten.retired.max(retired);
-            self.keep_forgotten(turn, shard, forgotten);
+        if let Some(mut watermarks) = self.shards.get(&shard).map(|held| held.watermarks) {
+            watermarks.retired = watermarks.retired.max(retired);
+            self.keep_watermarks(turn, shard, watermarks);
         }
     }
 

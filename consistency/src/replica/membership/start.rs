@@ -356,7 +356,7 @@ impl Replica {
             turn.store(Family::Meta, layout::SURE.to_vec().into(), &sure);
         }
         self.tell_dropped(turn);
-        self.settle_standing(turn);
+        self.vote_if_vouched_for(turn);
         self.schedule_heartbeats(turn);
         self.schedule_upkeep(turn);
         self.schedule_collection(turn.now.monotonic);
@@ -531,7 +531,7 @@ impl Replica {
             } else if let Some(peer) = self.peers.get_mut(&from) {
                 peer.answered_lost = true;
             }
-            self.settle_standing(turn);
+            self.vote_if_vouched_for(turn);
         }
     }
 
@@ -558,7 +558,7 @@ impl Replica {
     }
 
     /// Votes from now on, if a quorum of every shard answered, or all that is left of one.
-    pub(crate) fn settle_standing(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn vote_if_vouched_for(&mut self, turn: &mut Turn<'_>) {
         let Standing::Asking { answered } = &self.membership.standing else {
             return;
         };

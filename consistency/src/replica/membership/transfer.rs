@@ -245,10 +245,10 @@ impl Replica {
             return self.fetch(turn, (shard, left), from, votes);
         }
         if self.stage() == Some(Stage::Joint)
-            && let Some(mut forgotten) = self.shards.get(&shard).map(|held| held.forgotten)
+            && let Some(mut watermarks) = self.shards.get(&shard).map(|held| held.watermarks)
         {
-            forgotten.floor.raise(&page.floor);
-            self.keep_forgotten(turn, shard, forgotten);
+            watermarks.slots.raise(&page.watermark);
+            self.keep_watermarks(turn, shard, watermarks);
         }
         let holds = Some((page.logs, page.retired));
         self.membership
@@ -333,7 +333,7 @@ impl Replica {
         };
         logs.iter()
             .all(|(origin, seq)| held.applied(*origin) >= *seq)
-            && (*retired <= held.forgotten.retired || !self.is_learner(shard))
+            && (*retired <= held.watermarks.retired || !self.is_learner(shard))
     }
 
     fn pull_what_was_told(&mut self, turn: &mut Turn<'_>, shard: ShardId, from: NodeId) {
@@ -408,7 +408,7 @@ impl Replica {
             votes,
             next: slots.last().filter(|_| more).map(|(key, _)| key.clone()),
             logs: self.logged_in(shard),
-            floor: self.floor_of(shard),
+            watermark: self.watermark_of(shard),
             retired: self.retired_in(shard),
         })
     }

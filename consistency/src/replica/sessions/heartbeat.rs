@@ -14,7 +14,7 @@ use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::NodeId;
 use crate::layout;
 use crate::limits::{
-    HEARTBEAT_BUSY_FOR_MS, HEARTBEAT_BUSY_MS, HEARTBEAT_IDLE_MS, SAFE_TIMES_STORE_MS,
+    CLOSED_TIMESTAMPS_STORE_MS, HEARTBEAT_BUSY_FOR_MS, HEARTBEAT_BUSY_MS, HEARTBEAT_IDLE_MS,
 };
 use crate::message::{Echo, Envelope, Heartbeat, Message};
 use crate::port::{Damaged, Family, Reader};
@@ -32,21 +32,21 @@ use crate::replica::{Replica, Standing, Timer};
 /// behind or with the entries it counts on, so a store that holds it holds them. Without it a restart
 /// would forget that nothing of a region is missing, and only that region could tell.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct SafeTimes {
+pub(crate) struct ClosedTimestamps {
     known: BTreeMap<NodeId, Hlc>,
     /// Not written again before.
     due: Duration,
 }
 
-impl Encode for SafeTimes {
+impl Encode for ClosedTimestamps {
     fn encode(&self, out: &mut Encoder) {
         let pairs = self.known.iter();
         out.list(pairs.map(|(node, hlc)| (u64::from(node.0), *hlc)));
     }
-    fn decode(input: &mut Decoder) -> Decoded<SafeTimes> {
+    fn decode(input: &mut Decoder) -> Decoded<ClosedTimestamps> {
         let node = |number| u16::try_from(number).ok().map(NodeId);
-        Ok(SafeTimes {
-            known: BTreeMap::from_iter(input.map("safe times", node)?),
+        Ok(ClosedTimestamps {
+            known: BTreeMap::from_iter(input.map("closed timestamps", node)?),
             due: Duration::ZERO,
         })
     }
@@ -54,14 +54,14 @@ impl Encode for SafeTimes {
 
 impl Replica {
     /// Takes up what an earlier start knew; not where the store may have lost what that rests on.
-    pub(crate) fn restore_safe_times(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
+    pub(crate) fn restore_closed_timestamps(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
         let stored = reader.get(Family::Meta, layout::SAFE)?;
         let Some(stored) = stored.filter(|_| !self.is_lost()) else {
             return Ok(());
         };
-        self.sessions.safe_times =
-            SafeTimes::from_record(&stored).map_err(|e| damaged(Family::Meta, &e))?;
-        for (node, hlc) in &self.sessions.safe_times.known {
+        self.sessions.closed_timestamps =
+            ClosedTimestamps::from_record(&stored).map_err(|e| damaged(Family::Meta, &e))?;
+        for (node, hlc) in &self.sessions.closed_timestamps.known {
             if let Some(peer) = self.peers.get_mut(node) {
                 peer.known.hlc = *hlc;
             }
@@ -70,25 +70,30 @@ impl Replica {
     }
 
     /// Writes down what is known now, once in a while.
-    pub(crate) fn store_safe_times(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn store_closed_timestamps(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        if now < self.sessions.safe_times.due {
+        if now < self.sessions.closed_timestamps.due {
             return;
         }
-        self.sessions.safe_times.due = now + Duration::from_millis(SAFE_TIMES_STORE_MS);
+        self.sessions.closed_timestamps.due =
+            now + Duration::from_millis(CLOSED_TIMESTAMPS_STORE_MS);
         // A peer may write only to shards that are not held here, and this node be its last witness (`start`).
         if !self.rules.broken(Mutant::WitnessForgets) {
             self.store_all_seen(turn);
         }
         let known = |(node, peer): (&NodeId, &Peer)| {
-            let before = self.sessions.safe_times.known.get(node).copied();
+            let before = self.sessions.closed_timestamps.known.get(node).copied();
             let hlc = before.unwrap_or(Hlc::ZERO).max(peer.known_everywhere());
             (hlc > Hlc::ZERO).then_some((*node, hlc))
         };
         let known: BTreeMap<NodeId, Hlc> = self.peers.iter().filter_map(known).collect();
-        if known != self.sessions.safe_times.known {
-            self.sessions.safe_times.known = known;
-            turn.store(Family::Meta, layout::SAFE.into(), &self.sessions.safe_times);
+        if known != self.sessions.closed_timestamps.known {
+            self.sessions.closed_timestamps.known = known;
+            turn.store(
+                Family::Meta,
+                layout::SAFE.into(),
+                &self.sessions.closed_timestamps,
+            );
         }
     }
 

@@ -34,7 +34,7 @@ const READ_ONLY: &str = "this region is read-only for the keyspace, and reaches 
 
 impl Replica {
     /// Up to which clock value a node's writes to a shard are applied here.
-    pub(crate) fn safe_time(&self, shard: ShardId, node: NodeId) -> Hlc {
+    pub(crate) fn closed_timestamp(&self, shard: ShardId, node: NodeId) -> Hlc {
         let Some(held) = self.shards.get(&shard) else {
             return Hlc::ZERO;
         };
@@ -77,7 +77,7 @@ impl Replica {
             // A region that does not hold the keyspace wrote nothing to it.
             nodes.is_none_or(|nodes| {
                 let mut open = nodes.iter().filter(|node| !held.is_closed(**node));
-                held.ends_reached(nodes) && open.all(|n| self.safe_time(shard, *n) >= hlc)
+                held.ends_reached(nodes) && open.all(|n| self.closed_timestamp(shard, *n) >= hlc)
             })
         };
         context
@@ -343,7 +343,7 @@ impl Replica {
         (peer.reachable(now) && heard && !peer.lost).then(|| peer.round_trip())
     }
 
-    /// Entries or safe times of a shard arrived: whoever waits may be served now.
+    /// Entries or closed timestamps of a shard arrived: whoever waits may be served now.
     pub(crate) fn wake_sessions(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         for id in self.sessions.waiting.remove(&shard).unwrap_or_default() {
             let Some(job) = self.jobs.get(&id) else {

@@ -54,9 +54,12 @@ impl Replica {
                     self.on_delegated_back(turn, from, group);
                 }
             }
-            Message::Combine { vote, errand } => {
+            Message::Combine {
+                vote,
+                errand: batch,
+            } => {
                 if self.may_vote(turn, from, &vote) {
-                    self.on_combine(turn, from, vote, errand);
+                    self.on_combine(turn, from, vote, batch);
                 }
             }
             Message::Read { vote, have } => {
@@ -195,11 +198,11 @@ impl Replica {
             turn.load(Family::Slot, &layout::slot(row, layout::PROMISED))?;
         let accepted: Option<Accepted> =
             turn.load(Family::Slot, &layout::slot(row, layout::ACCEPTED))?;
-        // An acceptor takes the very ballot that it promised: the floor of absent slots itself must not come.
+        // An acceptor takes the very ballot that it promised: the watermark of absent slots itself must not come.
         let absent = promised.is_none() && accepted.is_none();
-        let floor = absent.then(|| self.floor_of(row.shard()).ballot);
-        let floor = floor.filter(|it| *it > Ballot::ZERO);
-        let floor = floor.map_or(Ballot::ZERO, Ballot::following);
+        let watermark = absent.then(|| self.watermark_of(row.shard()).ballot);
+        let watermark = watermark.filter(|it| *it > Ballot::ZERO);
+        let watermark = watermark.map_or(Ballot::ZERO, Ballot::following);
         let (accepted, value) = match accepted {
             Some(accepted) => (accepted.ballot, Some(accepted.value)),
             None => (Ballot::ZERO, None),
@@ -209,7 +212,7 @@ impl Replica {
                 .unwrap_or(Ballot::ZERO)
                 .max(accepted)
                 .max(unwritten)
-                .max(floor),
+                .max(watermark),
             accepted,
             value,
         })

@@ -6,7 +6,7 @@
 //! all regions write to has one proposer, every ballot serves all who wait, and nobody starves.
 //!
 //! Only who proposes is decided here, so a wrong guess costs time and nothing else: the group keeps its name, and
-//! whoever proposes it, it takes effect once ([`crate::register::errand`]). An owner that does not answer in time is
+//! whoever proposes it, it takes effect once ([`crate::register::batch`]). An owner that does not answer in time is
 //! given up and the group prepared here.
 //!
 //! Who yields: the one whose proposal was refused, unless it is much nearer to its quorum than the owner. Who has been
@@ -24,7 +24,7 @@ use crate::limits::{
     HANDED_MAX, OWNER_ASKED_MAX, OWNER_ATTEMPTS_MAX, OWNER_KEPT_MS, OWNER_RANK_MS, OWNERS_MAX,
 };
 use crate::message::{Message, Vote};
-use crate::register::{Combined, Errand, Executed};
+use crate::register::{Batch, Combined, Executed};
 use crate::request::Path;
 use crate::rules::Mutant;
 use crate::version::Ballot;
@@ -41,7 +41,7 @@ pub(crate) struct Handed {
     pub(crate) from: NodeId,
     /// Its conversation about it: the newest, should it have asked again.
     vote: Vote,
-    pub(crate) errand: Errand,
+    pub(crate) batch: Batch,
     /// Round trips that the group it joined had made before.
     pub(crate) joined: u8,
     /// Then it is dropped: its coordinator proposes it itself, or has given it up.
@@ -197,7 +197,7 @@ impl Replica {
         if stays || !self.suits_as_owner(now, owner) {
             return false;
         }
-        let Some((errand, bytes)) = self.what_to_hand_over(turn, row, group) else {
+        let Some((batch, bytes)) = self.what_to_hand_over(turn, row, group) else {
             return false;
         };
         let Some(peer) = self.peers.get(&owner) else {
@@ -215,7 +215,14 @@ impl Replica {
         self.fix_group(row);
         let round = self.next_round_within(turn, row, patience);
         let vote = self.vote(row, round);
-        self.send(turn, owner, Message::Combine { vote, errand });
+        self.send(
+            turn,
+            owner,
+            Message::Combine {
+                vote,
+                errand: batch,
+            },
+        );
         if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
             let group = coordinator.group.take();
             coordinator.away.extend(group);
@@ -258,7 +265,7 @@ impl Replica {
         if !waits || asked >= OWNER_ASKED_MAX || !self.suits_as_owner(now, owner) {
             return false;
         }
-        let Some((errand, bytes)) = self.what_to_hand_over(turn, row, group) else {
+        let Some((batch, bytes)) = self.what_to_hand_over(turn, row, group) else {
             return false;
         };
         let patience = self.owner_patience(now, (row, owner), bytes);
@@ -269,7 +276,14 @@ impl Replica {
             group.combiners.push(owner);
         }
         let vote = self.vote(row, round);
-        self.send(turn, owner, Message::Combine { vote, errand });
+        self.send(
+            turn,
+            owner,
+            Message::Combine {
+                vote,
+                errand: batch,
+            },
+        );
         true
     }
 
@@ -280,14 +294,14 @@ impl Replica {
         turn: &Turn<'_>,
         row: &Row,
         group: &Group,
-    ) -> Option<(Errand, usize)> {
+    ) -> Option<(Batch, usize)> {
         let (slot, record) = self.load_row(turn, row).ok()?;
-        let errand = Errand {
+        let batch = Batch {
             eventual: unreported(record, &slot),
-            ..self.own_errand(row, group)
+            ..self.own_batch(row, group)
         };
-        let bytes = bytes_of(&errand);
-        (bytes <= COMBINE_BYTES_MAX).then_some((errand, bytes))
+        let bytes = bytes_of(&batch);
+        (bytes <= COMBINE_BYTES_MAX).then_some((batch, bytes))
     }
 
     /// A peer hands its group over: it goes out with the next ballot.
@@ -296,10 +310,10 @@ impl Replica {
         turn: &mut Turn<'_>,
         from: NodeId,
         vote: Vote,
-        errand: Errand,
+        batch: Batch,
     ) {
-        let honest = errand.operations.len() <= GROUP_OPERATIONS_MAX;
-        if !honest || errand.proposer.node != from {
+        let honest = batch.operations.len() <= GROUP_OPERATIONS_MAX;
+        if !honest || batch.proposer.node != from {
             return;
         }
         if !self.quorum_reachable(turn.now.monotonic, vote.row.shard()) {
@@ -311,7 +325,7 @@ impl Replica {
         let handed = Handed {
             from,
             vote,
-            errand,
+            batch,
             joined: 0,
             until: turn.now.monotonic + Duration::from_millis(HANDED_FOR_MS),
         };
@@ -322,10 +336,10 @@ impl Replica {
             (known.vote, known.until) = (handed.vote, handed.until);
             return;
         }
-        let number = handed.errand.group;
+        let number = handed.batch.group;
         coordinator
             .handed
-            .retain(|other| other.from != from || other.errand.group != number);
+            .retain(|other| other.from != from || other.batch.group != number);
         if coordinator.handed.len() < HANDED_MAX {
             coordinator.handed.push(handed);
         }
@@ -366,7 +380,7 @@ impl Replica {
             .cloned();
         for (handed, busy) in group.handed.iter().zip(busy) {
             turn.note(Note::Combined);
-            let count = handed.errand.operations.len();
+            let count = handed.batch.operations.len();
             let combined = Combined {
                 executed: Executed {
                     value: proposal.value.clone(),

@@ -23,10 +23,10 @@ use crate::limits::{
 use crate::message::{Message, Receiver, Vote};
 use crate::port::Damaged;
 use crate::quorum::Tally;
-use crate::register::errand::recalls_any;
+use crate::register::batch::recalls_any;
 use crate::register::proposer::Eventual;
 use crate::register::strong_value::Place;
-use crate::register::{Action, Along, Attempt, Errand, Operation, Outcome, Promise, StrongValue};
+use crate::register::{Action, Along, Attempt, Batch, Operation, Outcome, Promise, StrongValue};
 use crate::request::{Applied, Command, Level, Path, Reason, Refusal, Request};
 use crate::rules::Mutant;
 use crate::session::Context;
@@ -403,21 +403,21 @@ impl Replica {
         }
         // Whoever gave up meanwhile was told that nothing was applied.
         self.prune_group(row);
-        let errands = self.errands(row);
-        if errands.is_empty() {
+        let batches = self.batches(row);
+        if batches.is_empty() {
             self.end_group(turn, row);
             return;
         }
-        base.absorb_all(&errands, self.rules);
+        base.absorb_all(&batches, self.rules);
         let place = self.place(turn, row, ballot);
         let after_prepare = self.rules.broken(Mutant::CasFalseAfterPrepare) && !base.settled;
         let second = self.second_proposal(row, &base, place);
         let Some(group) = self.group_mut(row) else {
             return;
         };
-        note_group(turn, &base.value, &errands);
+        note_group(turn, &base.value, &batches);
         let absorbed = base.absorbed;
-        let (value, mut outcomes) = base.propose(&errands, place);
+        let (value, mut outcomes) = base.propose(&batches, place);
         if let Some((_, job, outcome)) = &second {
             group.jobs.push(*job);
             outcomes.push(outcome.clone());
@@ -494,24 +494,24 @@ impl Replica {
     }
 
     /// What goes out under the next ballot: the own group, unless nobody waits for it, then those of others.
-    pub(crate) fn errands(&self, row: &Row) -> Vec<Errand> {
+    pub(crate) fn batches(&self, row: &Row) -> Vec<Batch> {
         let Some(group) = self.group(row) else {
             return Vec::new();
         };
-        let own = Some(self.own_errand(row, group));
+        let own = Some(self.own_batch(row, group));
         let own = own.filter(|own| !own.operations.is_empty());
-        let handed = group.handed.iter().map(|handed| handed.errand.clone());
+        let handed = group.handed.iter().map(|handed| handed.batch.clone());
         own.into_iter().chain(handed).collect()
     }
 
     /// A group of this coordinator, without what this node has applied.
-    pub(crate) fn own_errand(&self, row: &Row, group: &Group) -> Errand {
+    pub(crate) fn own_batch(&self, row: &Row, group: &Group) -> Batch {
         let oldest = self
             .strong
             .coordinators
             .get(row)
             .and_then(Coordinator::oldest);
-        Errand {
+        Batch {
             proposer: self.own_proposer(),
             group: group.number,
             oldest: oldest.unwrap_or(group.number),
@@ -527,7 +527,7 @@ impl Replica {
             ballot,
             hlc: self.clock.tick(turn.now),
             value_type: value_type.unwrap_or(ValueType::Register),
-            floor: self.floor_of(row.shard()),
+            floor: self.watermark_of(row.shard()),
             dedup_sessions: DEDUP_SESSIONS_MAX,
             rules: self.rules,
         }
@@ -545,14 +545,14 @@ impl Replica {
         }
         let id = self.strong.coordinators.get_mut(row)?.queue.pop_front()?;
         let operation = operation_of(&self.topology, &self.jobs.get(&id)?.request)?;
-        let errand = Errand {
+        let batch = Batch {
             proposer: place.ballot.origin,
             group: place.ballot.n,
             oldest: place.ballot.n,
             operations: vec![operation],
             eventual: None,
         };
-        let (value, mut outcomes) = base.clone().propose(&[errand], place);
+        let (value, mut outcomes) = base.clone().propose(&[batch], place);
         Some((value, id, outcomes.pop()?))
     }
 
@@ -786,11 +786,11 @@ fn operation_of(topology: &Topology, request: &Request) -> Option<Operation> {
 }
 
 /// Counts what is rare about a group that goes out on top of a value.
-fn note_group(turn: &mut Turn<'_>, base: &StrongValue, errands: &[Errand]) {
-    if recalls_any(base, errands) {
+fn note_group(turn: &mut Turn<'_>, base: &StrongValue, batches: &[Batch]) {
+    if recalls_any(base, batches) {
         turn.note(Note::RequestRecalled);
     }
-    if errands.iter().any(|errand| errand.operations.len() > 1) {
+    if batches.iter().any(|batch| batch.operations.len() > 1) {
         turn.note(Note::OperationsShared);
     }
 }

@@ -23,7 +23,7 @@ use crate::port::Family;
 use crate::quorum::majority;
 use crate::register::acceptor::Nack;
 use crate::register::delegation::{Taken, take};
-use crate::register::{Along, Errand, Promise, Promises, Slot, StrongValue};
+use crate::register::{Along, Batch, Promise, Promises, Slot, StrongValue};
 use crate::request::Path;
 use crate::rules::Mutant;
 use crate::version::Ballot;
@@ -104,7 +104,7 @@ impl Replica {
             return false;
         };
         let ballot = self.ballot_to_delegate(turn, row);
-        let Some((promise, errands)) = self.what_to_ship(turn, row, ballot) else {
+        let Some((promise, batches)) = self.what_to_ship(turn, row, ballot) else {
             return false;
         };
         let Some(group) = self.group_mut(row) else {
@@ -124,7 +124,7 @@ impl Replica {
             next: (way.nodes.len() > 1).then(|| ballot.following()),
             promises: Promises::of(self.me.node, promise),
             ahead: Vec::new(),
-            errands,
+            errands: batches,
         };
         let all = self.rules.broken(Mutant::DelegatedToTwo);
         for way in ways.iter().filter(|it| all || it.region == way.region) {
@@ -156,15 +156,15 @@ impl Replica {
         turn: &mut Turn<'_>,
         row: &Row,
         ballot: Ballot,
-    ) -> Option<(Promise, Vec<Errand>)> {
+    ) -> Option<(Promise, Vec<Batch>)> {
         let (mut slot, record) = self.load_row(turn, row).ok()?;
-        let errands = self.errands(row);
+        let batches = self.batches(row);
         let eventual = record.as_ref().map_or(0, |record| bytes_of(&record.state));
         let value = slot
             .value
             .as_ref()
             .map_or(0, |value| bytes_of(value.as_ref()));
-        let shipped: usize = errands.iter().map(bytes_of).sum();
+        let shipped: usize = batches.iter().map(bytes_of).sum();
         if shipped + value + eventual > DELEGATE_BYTES_MAX {
             return None;
         }
@@ -177,12 +177,12 @@ impl Replica {
         } else {
             turn.store(Family::Slot, layout::slot(row, layout::PROMISED), &ballot);
         }
-        Some((promise_of(slot, record), errands))
+        Some((promise_of(slot, record), batches))
     }
 
     /// A group comes by: promises beside those who did, and executes it if that makes a quorum.
     pub(crate) fn on_delegate(&mut self, turn: &mut Turn<'_>, from: NodeId, group: Delegate) {
-        let short = |errand: &Errand| errand.operations.len() <= GROUP_OPERATIONS_MAX;
+        let short = |batch: &Batch| batch.operations.len() <= GROUP_OPERATIONS_MAX;
         if group.errands.len() > HANDED_MAX + 1 || !group.errands.iter().all(short) {
             // No honest coordinator sends so many.
             return;

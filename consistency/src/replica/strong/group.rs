@@ -130,7 +130,7 @@ impl Group {
     pub(crate) fn take_handed(&mut self, handed: &mut Vec<Handed>) {
         for mut new in handed.drain(..) {
             let given_up = |it: &Handed| {
-                it.errand.proposer == new.errand.proposer && it.errand.group < new.errand.oldest
+                it.batch.proposer == new.batch.proposer && it.batch.group < new.batch.oldest
             };
             self.handed.retain(|it| !given_up(it));
             if self.handed.len() < HANDED_MAX {
@@ -142,8 +142,8 @@ impl Group {
 
     /// The same group of the same coordinator, if it goes out with this one.
     pub(crate) fn known(&mut self, handed: &Handed) -> Option<&mut Handed> {
-        let number = handed.errand.group;
-        let same = |it: &&mut Handed| it.from == handed.from && it.errand.group == number;
+        let number = handed.batch.group;
+        let same = |it: &&mut Handed| it.from == handed.from && it.batch.group == number;
         self.handed.iter_mut().find(same)
     }
 

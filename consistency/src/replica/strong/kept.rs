@@ -113,8 +113,8 @@ impl Replica {
             self.strong.kept.keep(row, kept, now);
         }
         // A read is proposed to show what a quorum holds: it has to ask one.
-        let errands = self.errands(row);
-        let mut operations = errands.iter().flat_map(|errand| &errand.operations);
+        let batches = self.batches(row);
+        let mut operations = batches.iter().flat_map(|batch| &batch.operations);
         if !self.may_delegate() || operations.any(|it| it.action == Action::Read) {
             return None;
         }

@@ -129,8 +129,8 @@ impl Replica {
             let Some(job) = self.jobs.get(&id) else {
                 continue;
             };
-            // Who settles is nobody who asked.
-            if job.asker != Asker::Settle {
+            // No client waits for a recovery.
+            if job.asker != Asker::Recovery {
                 turn.note(Note::QuorumLost);
             }
             let shard = local::shard_of(&job.request.command);

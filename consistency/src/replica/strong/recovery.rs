@@ -15,8 +15,8 @@ use crate::effect::Note;
 use crate::key::{Row, ShardId};
 use crate::layout;
 use crate::limits::{
-    DEADLINE_DEFAULT_MS, SETTLE_AFTER_MS, SETTLE_ROWS_PER_TICK, SETTLE_SLOTS_LOOKED,
-    SETTLE_SLOTS_MS,
+    DEADLINE_DEFAULT_MS, RECOVERY_AFTER_MS, RECOVERY_ROWS_PER_TICK, RECOVERY_SLOTS_LOOKED,
+    RECOVERY_SLOTS_MS,
 };
 use crate::port::{Damaged, Family};
 use crate::register::acceptor::Accepted;
@@ -43,7 +43,7 @@ impl Unsettled {
     }
 
     /// An entry with a chosen value was applied.
-    pub(crate) fn settle(&mut self, row: &Row, chosen: Ballot) {
+    pub(crate) fn chosen(&mut self, row: &Row, chosen: Ballot) {
         if self
             .rows
             .get(row)
@@ -75,7 +75,7 @@ impl Replica {
         let scanned = turn
             .reader
             .scan(Family::Slot, after, None, &mut |key, value| {
-                if looked == SETTLE_SLOTS_LOOKED {
+                if looked == RECOVERY_SLOTS_LOOKED {
                     // The least key behind the last one.
                     last = Some(Bytes::copy_from_slice(key));
                     return ControlFlow::Break(());
@@ -96,7 +96,7 @@ impl Replica {
                 self.meet_damage(turn, damage);
             }
             (Ok(()), Some(next)) => {
-                let at = turn.now.monotonic + Duration::from_millis(SETTLE_SLOTS_MS);
+                let at = turn.now.monotonic + Duration::from_millis(RECOVERY_SLOTS_MS);
                 self.set_timer(at, Timer::Slots(next));
             }
             (Ok(()), None) => {}
@@ -119,7 +119,7 @@ impl Replica {
     }
 
     /// Looks at rows that have waited long enough.
-    pub(crate) fn settle_some(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn recover_some(&mut self, turn: &mut Turn<'_>) {
         if !self.votes() {
             return;
         }
@@ -130,11 +130,11 @@ impl Replica {
         unsettled.retain(|row, _| !shards.get(&row.shard()).is_some_and(only_reads));
         let now = turn.now.monotonic;
         // Replicas take turns, so that as a rule one of them does the work.
-        let turn_of = u64::from(self.me.node.0 % 8) * (SETTLE_AFTER_MS / 2);
-        let patience = Duration::from_millis(SETTLE_AFTER_MS + turn_of);
-        // Rows whose quorum is gone must not take the places of those that can be settled.
+        let turn_of = u64::from(self.me.node.0 % 8) * (RECOVERY_AFTER_MS / 2);
+        let patience = Duration::from_millis(RECOVERY_AFTER_MS + turn_of);
+        // Rows whose quorum is gone must not take the places of those that can be recovered.
         let mut reachable: BTreeMap<ShardId, bool> = BTreeMap::new();
-        let mut may_settle = |shard: ShardId| {
+        let mut may_recover = |shard: ShardId| {
             let reached = || self.serves(shard) && self.quorum_reachable(now, shard);
             *reachable.entry(shard).or_insert_with(reached)
         };
@@ -143,20 +143,20 @@ impl Replica {
             .unsettled
             .rows
             .iter()
-            .filter(|(row, (_, since))| now >= *since + patience && may_settle(row.shard()))
+            .filter(|(row, (_, since))| now >= *since + patience && may_recover(row.shard()))
             .map(|(row, (ballot, _))| (row.clone(), *ballot))
-            .take(SETTLE_ROWS_PER_TICK)
+            .take(RECOVERY_ROWS_PER_TICK)
             .collect();
         for (row, ballot) in due {
             match self.record(turn, &row) {
                 Ok(Some(record)) if record.chosen >= ballot => {
-                    self.strong.unsettled.settle(&row, ballot);
+                    self.strong.unsettled.chosen(&row, ballot);
                     continue;
                 }
                 Ok(_) => {}
                 Err(damage) => {
                     self.meet_damage(turn, damage);
-                    // Once its row is rebuilt it can be settled.
+                    // Once its row is rebuilt it can be recovered.
                     self.strong.unsettled.accepted(&row, ballot, now);
                     continue;
                 }
@@ -186,6 +186,6 @@ impl Replica {
             ack_regions: 0,
             deadline: turn.now.monotonic + Duration::from_millis(DEADLINE_DEFAULT_MS),
         };
-        self.open_job(Asker::Settle, request)
+        self.open_job(Asker::Recovery, request)
     }
 }

@@ -1,13 +1,13 @@
-//! The ledger of conflicts: register values that lost to writes that had not seen them (`conflict.rs`).
+//! The conflict log: register values that lost to writes that had not seen them (`conflict.rs`).
 //!
 //! Every node keeps what meets on it, in the batch that writes the row: no node asks another one, and nothing is done where
 //! writes follow each other. The node that took the losing write finds it in any case, when the winner arrives there; as a
-//! rule the others do, too. So the ledgers of several nodes name one conflict several times, under one id.
+//! rule the others do, too. So the conflict logs of several nodes name one conflict several times, under one id.
 //!
 //! Of a node that was cut off and wrote a row over and over, only what it wrote last lost to the others: what went before
 //! was replaced by its own next write. Here those come one by one. So each takes the place of the one before.
 //!
-//! The ledger is a list of which the oldest go: when it has grown too large, or they too old.
+//! The conflict log is a list of which the oldest go: when it has grown too large, or they too old.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::conflict::Conflict;
 use crate::key::{KeyspaceId, NodeId, Row};
 use crate::layout;
-use crate::limits::{LEDGER_AGE_MS, LEDGER_BYTES_MAX, LEDGER_DROPPED_AT_ONCE};
+use crate::limits::{CONFLICT_LOG_AGE_MS, CONFLICT_LOG_BYTES_MAX, CONFLICT_LOG_DROPPED_AT_ONCE};
 use crate::port::{Family, Reader};
 use crate::value::State;
 use crate::version::{Stamp, Tag};
@@ -24,7 +24,7 @@ use crate::version::{Stamp, Tag};
 use crate::replica::Replica;
 use crate::replica::turn::Turn;
 
-/// What of the ledger is in memory.
+/// What of the conflict log is in memory.
 #[derive(Clone, Debug)]
 pub(crate) struct ConflictLog {
     /// What is stored.
@@ -57,7 +57,7 @@ impl Replica {
         }
     }
 
-    /// Drops what the ledger need not keep any more.
+    /// Drops what the conflict log need not keep any more.
     pub(crate) fn shorten_conflict_log(&mut self, turn: &mut Turn<'_>) {
         self.upkeep.conflicts.shorten(turn);
     }
@@ -66,13 +66,13 @@ impl Replica {
 impl ConflictLog {
     /// Takes up what an earlier start left. One that can not be read begins anew: nothing rests on it.
     pub(crate) fn load(reader: &dyn Reader) -> ConflictLog {
-        let stored = reader.get(Family::Ledger, layout::LEDGER);
+        let stored = reader.get(Family::Ledger, layout::CONFLICT_LOG);
         let extent = stored.ok().flatten().map(|it| Extent::from_record(&it));
         ConflictLog {
             extent: extent.and_then(Result::ok).unwrap_or_default(),
             oldest: Hlc::ZERO,
             found: BTreeMap::new(),
-            bytes_max: LEDGER_BYTES_MAX,
+            bytes_max: CONFLICT_LOG_BYTES_MAX,
         }
     }
 
@@ -114,9 +114,9 @@ impl ConflictLog {
     /// Drops the oldest conflicts that are too many or too old, some at once.
     fn shorten(&mut self, turn: &mut Turn<'_>) {
         let now = Hlc::from_ms(turn.now.wall_ms);
-        let young = |found: Hlc| found.plus_ms(LEDGER_AGE_MS) > now;
+        let young = |found: Hlc| found.plus_ms(CONFLICT_LOG_AGE_MS) > now;
         let before = self.extent;
-        for _ in 0..LEDGER_DROPPED_AT_ONCE {
+        for _ in 0..CONFLICT_LOG_DROPPED_AT_ONCE {
             let Extent { first, next, bytes } = self.extent;
             let too_large = bytes > self.bytes_max;
             if first == next || (!too_large && young(self.oldest)) {
@@ -140,12 +140,12 @@ impl ConflictLog {
     }
 
     fn store_extent(&self, turn: &mut Turn<'_>) {
-        turn.store(Family::Ledger, layout::LEDGER.into(), &self.extent);
+        turn.store(Family::Ledger, layout::CONFLICT_LOG.into(), &self.extent);
     }
 
     /// Takes one out, with its place under its row if that is still its own.
     fn drop_conflict(&mut self, turn: &mut Turn<'_>, number: u64) {
-        // One that is damaged stays counted until the ledger is empty.
+        // One that is damaged stays counted until the conflict log is empty.
         if let Some((conflict, bytes)) = read(turn, number) {
             self.extent.bytes = self.extent.bytes.saturating_sub(bytes);
             if let Some((node, _)) = conflict.loser.stamp().and_then(written) {
@@ -240,12 +240,12 @@ mod tests {
     }
 
     /// At this time two nodes' writes of a row meet; the first one's value has so many bytes and loses.
-    fn meet(ledger: &mut ConflictLog, turn: &mut Turn<'_>, key: u64, bytes: usize) {
+    fn meet(conflicts: &mut ConflictLog, turn: &mut Turn<'_>, key: u64, bytes: usize) {
         let ms = turn.now.wall_ms;
         let row = Row::new(KeyspaceId(0), 1, &key.to_be_bytes(), b"", None).unwrap();
         let (lost, won) = (write(1, ms, bytes), write(2, ms + 1, 1));
         let conflict = Conflict::between(&row, &lost, &won, Hlc::from_ms(ms)).unwrap();
-        ledger.keep(turn, &conflict, [&lost, &won]);
+        conflicts.keep(turn, &conflict, [&lost, &won]);
     }
 
     fn at(wall_ms: u64) -> Now {
@@ -261,36 +261,36 @@ mod tests {
 
     #[test]
     fn the_oldest_go_when_there_are_too_many() {
-        let mut ledger = ConflictLog::load(&Empty);
-        ledger.bytes_max = 10_000;
+        let mut conflicts = ConflictLog::load(&Empty);
+        conflicts.bytes_max = 10_000;
         let mut turn = Turn::new(at(1000), &Empty);
         for key in 0..50 {
-            meet(&mut ledger, &mut turn, key, 900);
-            assert!(ledger.extent.bytes <= 10_000);
+            meet(&mut conflicts, &mut turn, key, 900);
+            assert!(conflicts.extent.bytes <= 10_000);
         }
         let all = kept(&turn, 0..50);
         assert_eq!(all, (50 - all.len() as u64..50).collect::<Vec<_>>());
         assert!((9..=11).contains(&all.len()), "{all:?}");
         // One large value takes the place of many, and the same key may lose again.
-        meet(&mut ledger, &mut turn, 0, 9_000);
+        meet(&mut conflicts, &mut turn, 0, 9_000);
         assert_eq!(kept(&turn, 0..51), [50]);
     }
 
     #[test]
     fn the_oldest_go_when_they_are_too_old() {
-        let mut ledger = ConflictLog::load(&Empty);
+        let mut conflicts = ConflictLog::load(&Empty);
         let mut turn = Turn::new(at(1000), &Empty);
-        meet(&mut ledger, &mut turn, 1, 10);
-        turn.now = at(1000 + LEDGER_AGE_MS / 2);
-        meet(&mut ledger, &mut turn, 2, 10);
-        turn.now = at(999 + LEDGER_AGE_MS);
-        ledger.shorten(&mut turn);
+        meet(&mut conflicts, &mut turn, 1, 10);
+        turn.now = at(1000 + CONFLICT_LOG_AGE_MS / 2);
+        meet(&mut conflicts, &mut turn, 2, 10);
+        turn.now = at(999 + CONFLICT_LOG_AGE_MS);
+        conflicts.shorten(&mut turn);
         assert_eq!(kept(&turn, 0..2), [0, 1]);
-        turn.now = at(1001 + LEDGER_AGE_MS);
-        ledger.shorten(&mut turn);
+        turn.now = at(1001 + CONFLICT_LOG_AGE_MS);
+        conflicts.shorten(&mut turn);
         assert_eq!(kept(&turn, 0..2), [1]);
-        turn.now = at(1001 + 2 * LEDGER_AGE_MS);
-        ledger.shorten(&mut turn);
-        assert_eq!((kept(&turn, 0..2), ledger.extent.bytes), (vec![], 0));
+        turn.now = at(1001 + 2 * CONFLICT_LOG_AGE_MS);
+        conflicts.shorten(&mut turn);
+        assert_eq!((kept(&turn, 0..2), conflicts.extent.bytes), (vec![], 0));
     }
 }

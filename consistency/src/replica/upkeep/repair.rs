@@ -733,10 +733,10 @@ impl Replica {
             return;
         };
         let shard = row.shard();
-        let Some(forgotten) = self.shards.get(&shard).map(|held| held.forgotten) else {
+        let Some(watermarks) = self.shards.get(&shard).map(|held| held.watermarks) else {
             return;
         };
-        if retired < forgotten.gone && !self.rules.broken(Mutant::MendsForgotten) {
+        if retired < watermarks.gone && !self.rules.broken(Mutant::MendsForgotten) {
             // It was read when its sender still held what is forgotten here.
             if !self.rules.broken(Mutant::RefusedForGood) {
                 self.compare_again(turn.now.monotonic, from, shard);
@@ -745,7 +745,7 @@ impl Replica {
         }
         // The sender's row may be the one that a disk lost something of. So it only wins as a whole, as one of a snapshot does,
         // where it is newer and the own one may really be what the sender has forgotten.
-        let behind = forgotten.retired < retired;
+        let behind = watermarks.retired < retired;
         let outdated = self.record(turn, &row).is_ok_and(|mine| {
             mine.is_some_and(|mine| {
                 (mine.retired || behind) && mine.touched.newest() < record.touched.newest()

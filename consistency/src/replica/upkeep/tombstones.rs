@@ -6,8 +6,8 @@
 //!
 //! 1. *Agree*: everybody has just this tombstone. Whoever writes the row from now on does it on top of it. All say how far
 //!    they know every log.
-//! 2. *Retire*: once a replica has applied all that, no older write can reach it. It drops the row's slot, behind a floor
-//!    ([`Floor`]) that keeps every older ballot out, and keeps the row as retired: its own clients still write on
+//! 2. *Retire*: once a replica has applied all that, no older write can reach it. It drops the row's slot, behind a watermark
+//!    ([`Watermark`]) that keeps every older ballot out, and keeps the row as retired: its own clients still write on
 //!    top of it, but whatever comes wins over it. For soon somebody will write without having known it.
 //! 3. *Forget*: everybody has retired it, so nobody needs it.
 //!
@@ -18,7 +18,7 @@
 //! data applies them alone; and rows that come from another replica (`snapshot`) say up to which clock value it has
 //! retired rows: what is older there and missing was deleted.
 //!
-//! The rules about slots are those of "GC of tombstones" in the `CASPaxos` paper (Rystsov 2018), with one floor instead of a number for
+//! The rules about slots are those of "GC of tombstones" in the `CASPaxos` paper (Rystsov 2018), with one watermark instead of a number for
 //! each proposer.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +38,7 @@ use crate::limits::{
 use crate::message::Message;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
-use crate::register::{Floor, Slot};
+use crate::register::{Slot, Watermark};
 use crate::rules::Mutant;
 use crate::tombstone::{Collect, Collected, Finding, Step, Tombstone};
 use crate::value::State;
@@ -53,8 +53,9 @@ use crate::replica::{Replica, Timer};
 
 /// What stands in for the rows of a shard that are forgotten.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Forgotten {
-    pub(crate) floor: Floor,
+pub(crate) struct Watermarks {
+    /// Of the slots that were dropped.
+    pub(crate) slots: Watermark,
     /// Everything that was written up to this clock value is applied here: a row that was not changed since, and is absent, was
     /// deleted.
     pub(crate) retired: Hlc,
@@ -108,15 +109,15 @@ impl Round {
     }
 }
 
-impl Encode for Forgotten {
+impl Encode for Watermarks {
     fn encode(&self, out: &mut Encoder) {
-        out.put(&self.floor);
+        out.put(&self.slots);
         out.put(&self.retired);
         out.put(&self.gone);
     }
-    fn decode(input: &mut Decoder) -> Decoded<Forgotten> {
-        Ok(Forgotten {
-            floor: input.get()?,
+    fn decode(input: &mut Decoder) -> Decoded<Watermarks> {
+        Ok(Watermarks {
+            slots: input.get()?,
             retired: input.get()?,
             gone: input.get()?,
         })
@@ -402,11 +403,11 @@ impl Replica {
 /// Every replica.
 impl Replica {
     /// Takes up what an earlier start had forgotten.
-    pub(crate) fn restore_forgotten(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
-        read_named::<Forgotten>(reader, layout::FORGOTTEN, |key, forgotten| {
+    pub(crate) fn restore_watermarks(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
+        read_named::<Watermarks>(reader, layout::FORGOTTEN, |key, watermarks| {
             let held = layout::forgotten_of(key).and_then(|shard| self.shards.get_mut(&shard));
             if let Some(held) = held {
-                held.forgotten = forgotten;
+                held.watermarks = watermarks;
             }
         })
     }
@@ -509,7 +510,7 @@ impl Replica {
         let young = slot
             .value
             .as_ref()
-            .is_some_and(|value| value.floor(slot.promised).issued >= remembered);
+            .is_some_and(|value| value.watermark(slot.promised).issued >= remembered);
         // A ballot that came by since all agreed may go on with the deleted value.
         let late = ask.step > Step::Agree && slot.promised > ask.promised;
         // A failed condition leaves a slot without a state.
@@ -537,20 +538,20 @@ impl Replica {
         Ok((finding, slot.promised))
     }
 
-    /// Drops the slots of these rows behind a floor, and lets whatever comes win over the rows.
+    /// Drops the slots of these rows behind a watermark, and lets whatever comes win over the rows.
     fn retire(&mut self, turn: &mut Turn<'_>, ask: &Collect) {
-        let Some(mut forgotten) = self.shards.get(&ask.shard).map(|held| held.forgotten) else {
+        let Some(mut watermarks) = self.shards.get(&ask.shard).map(|held| held.watermarks) else {
             return;
         };
-        forgotten.retired = forgotten.retired.max(ask.moment);
-        let floor = &mut forgotten.floor;
-        floor.ballot = floor.ballot.max(ask.promised);
+        watermarks.retired = watermarks.retired.max(ask.moment);
+        let watermark = &mut watermarks.slots;
+        watermark.ballot = watermark.ballot.max(ask.promised);
         for Tombstone { row, .. } in &ask.rows {
             let (Ok(slot), Ok(record)) = (self.load_slot(turn, row), self.record(turn, row)) else {
                 continue;
             };
             let value = slot.value.unwrap_or_default();
-            forgotten.floor.raise(&value.floor(slot.promised));
+            watermarks.slots.raise(&value.watermark(slot.promised));
             for part in [layout::PROMISED, layout::ACCEPTED] {
                 let key = layout::slot(row, part);
                 if turn.get(Family::Slot, &key).is_ok_and(|it| it.is_some()) {
@@ -562,16 +563,16 @@ impl Replica {
                 continue;
             };
             let version = record.state.strong_version();
-            forgotten.floor.strong_version = forgotten.floor.strong_version.max(version);
+            watermarks.slots.strong_version = watermarks.slots.strong_version.max(version);
             if !record.retired {
                 record.retired = true;
                 turn.store(Family::Data, row.as_bytes().clone(), &record);
             }
         }
         if self.rules.broken(Mutant::NoFloor) {
-            forgotten.floor = Floor::default();
+            watermarks.slots = Watermark::default();
         }
-        self.keep_forgotten(turn, ask.shard, forgotten);
+        self.keep_watermarks(turn, ask.shard, watermarks);
     }
 
     /// Forgets retired rows, and the log entries that everybody had applied before: nobody may apply them alone.
@@ -590,8 +591,8 @@ impl Replica {
         let Some(held) = self.shards.get(&ask.shard) else {
             return;
         };
-        let mut forgotten = held.forgotten;
-        forgotten.gone = forgotten.gone.max(ask.moment);
+        let mut watermarks = held.watermarks;
+        watermarks.gone = watermarks.gone.max(ask.moment);
         let dropped = ask.logged.iter().filter_map(|(origin, seq)| {
             let log = held.logs.get(origin)?;
             let upto = (*seq).min(log.applied);
@@ -600,36 +601,36 @@ impl Replica {
         for (origin, upto) in dropped.collect::<Vec<_>>() {
             self.drop_entries(turn, ask.shard, origin, upto);
         }
-        self.keep_forgotten(turn, ask.shard, forgotten);
+        self.keep_watermarks(turn, ask.shard, watermarks);
     }
 
     /// What stands in for forgotten rows was raised.
-    pub(crate) fn keep_forgotten(
+    pub(crate) fn keep_watermarks(
         &mut self,
         turn: &mut Turn<'_>,
         shard: ShardId,
-        forgotten: Forgotten,
+        watermarks: Watermarks,
     ) {
         if let Some(held) = self
             .shards
             .get_mut(&shard)
-            .filter(|it| it.forgotten != forgotten)
+            .filter(|it| it.watermarks != watermarks)
         {
-            held.forgotten = forgotten;
-            turn.store(Family::Meta, layout::forgotten(shard), &forgotten);
+            held.watermarks = watermarks;
+            turn.store(Family::Meta, layout::forgotten(shard), &watermarks);
         }
     }
 
     /// Up to when deleted rows of a shard are retired here.
     pub(crate) fn retired_in(&self, shard: ShardId) -> Hlc {
         let held = self.shards.get(&shard);
-        held.map_or(Hlc::ZERO, |held| held.forgotten.retired)
+        held.map_or(Hlc::ZERO, |held| held.watermarks.retired)
     }
 
     /// What stands in for the slots of a shard that are absent.
-    pub(crate) fn floor_of(&self, shard: ShardId) -> Floor {
+    pub(crate) fn watermark_of(&self, shard: ShardId) -> Watermark {
         let held = self.shards.get(&shard);
-        held.map_or_else(Floor::default, |held| held.forgotten.floor)
+        held.map_or_else(Watermark::default, |held| held.watermarks.slots)
     }
 }
 

@@ -45,9 +45,9 @@ pub enum Broken {
     MajorityClosed,
     /// A node that lost its disk acknowledges, promises and accepts.
     LostTakesPart,
-    /// Safe time leaves out nodes that are silent and not closed.
+    /// The closed timestamp leaves out nodes that are silent and not closed.
     SilentLeftOut,
-    /// Safe time leaves out a closed node though entries before its ends are missing.
+    /// The closed timestamp leaves out a closed node though entries before its ends are missing.
     EndsNotReached,
     /// A node that begins again does not name its logs that nobody had heard of.
     EmptyNotNamed,

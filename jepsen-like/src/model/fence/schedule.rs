@@ -85,7 +85,7 @@ impl World {
         // Clocks go on by themselves: everybody's turn comes.
         let at = (self.now % self.nodes.len() as u64) as usize;
         if self.nodes[at].life == Life::Up {
-            self.note_safe_time(at);
+            self.note_closed_timestamp(at);
         }
     }
 
@@ -335,7 +335,7 @@ impl World {
     fn settled(&self) -> bool {
         let newest = self.newest_token();
         let alive = (0..self.nodes.len()).filter(|at| self.nodes[*at].life == Life::Up);
-        let serves = |at: usize| self.safe_time(at) >= newest;
+        let serves = |at: usize| self.closed_timestamp(at) >= newest;
         let shows = |at: usize| self.shown_at(at) == self.shown_at(self.nodes.len() - 1);
         let writes = |at: usize| {
             let node = &self.nodes[at];

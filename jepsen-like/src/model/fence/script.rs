@@ -40,7 +40,7 @@ pub(super) fn one_is_let_in(broken: Option<Broken>) -> Option<String> {
     world.crash(4);
     world.resume(4);
     for at in 0..world.nodes.len() {
-        world.note_safe_time(at);
+        world.note_closed_timestamp(at);
     }
     world.write_of(0, 0, 0, false);
     world.pass(|m| m.from + m.to == 2 && m.from != m.to);

@@ -67,7 +67,7 @@ impl World {
         let (Some((_, term)), Life::Up) = (node.writes, node.life) else {
             return false;
         };
-        let covered = self.safe_time(at) >= token.get(HOME);
+        let covered = self.closed_timestamp(at) >= token.get(HOME);
         let fenced = node.acceptor.refuses(node_id(at), term) || node.refused;
         if self.calls.len() >= WRITES_MAX || fenced || node.lost || waits && !covered {
             return false;
@@ -119,7 +119,7 @@ impl World {
 
     fn read_of(&mut self, client: usize, at: usize, row: usize, session: bool) {
         let wanted = self.clients[client].token.get(HOME);
-        if session && self.safe_time(at) < wanted {
+        if session && self.closed_timestamp(at) < wanted {
             self.counts.session_waits += 1;
             return;
         }

@@ -1,4 +1,4 @@
-//! Safe time: up to when everything that the region wrote is applied.
+//! Closed timestamp: up to when everything that the region wrote is applied.
 //!
 //! A node states that all it wrote up to its clock lies within the prefixes it names, and which roster it has
 //! accepted. The statement is worth nothing to who does not know a roster as new as that: another node may have been
@@ -133,7 +133,7 @@ impl World {
         Hlc(before.min(node.clock))
     }
 
-    /// Whether safe time leaves a node out.
+    /// Whether the closed timestamp leaves a node out.
     fn left_out(&self, at: usize, about: usize) -> bool {
         let node = &self.nodes[at];
         let silent = self.broken(Broken::SilentLeftOut) && self.nodes[about].life != Life::Up;
@@ -141,7 +141,7 @@ impl World {
     }
 
     /// Up to when everything that the region wrote is applied at a node.
-    pub(super) fn safe_time(&self, at: usize) -> Hlc {
+    pub(super) fn closed_timestamp(&self, at: usize) -> Hlc {
         let node = &self.nodes[at];
         let mut ends = node.roster.ends().iter();
         let reached = ends.all(|((_, origin), end)| node.applied(*origin) >= *end);
@@ -154,8 +154,8 @@ impl World {
     }
 
     /// Holds a node to what it believes now, for good.
-    pub(super) fn note_safe_time(&mut self, at: usize) {
-        let safe = self.safe_time(at);
+    pub(super) fn note_closed_timestamp(&mut self, at: usize) {
+        let safe = self.closed_timestamp(at);
         self.ledger.believes(at, safe, &self.nodes);
     }
 }

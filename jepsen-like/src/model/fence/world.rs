@@ -322,7 +322,7 @@ impl World {
             self.learn_roster(to, &envelope.roster);
         }
         self.receive(envelope);
-        self.note_safe_time(to);
+        self.note_closed_timestamp(to);
     }
 
     fn receive(&mut self, envelope: Envelope) {

@@ -12,7 +12,7 @@ use hansa_consistency::message::{
     Run, Snapshot, Transfer, Vote,
 };
 use hansa_consistency::register::{
-    Combined, Errand, Executed, Floor, Promise, Promises, ReadAnswer,
+    Batch, Combined, Executed, Promise, Promises, ReadAnswer, Watermark,
 };
 use hansa_consistency::request::{Command, Level, Reason, Refusal, Request};
 use hansa_consistency::roster::Decree;
@@ -217,7 +217,7 @@ fn next(message: &Message) -> Option<Message> {
         }),
         Message::Delegated(_) => Message::Combine {
             vote,
-            errand: Errand {
+            errand: Batch {
                 proposer: ballot.origin,
                 group: 1,
                 oldest: 1,
@@ -325,7 +325,7 @@ fn next_of_pages(message: &Message) -> Option<Message> {
             votes: Vec::new(),
             next: None,
             logs: Vec::new(),
-            floor: Floor::default(),
+            watermark: Watermark::default(),
             retired: Hlc::ZERO,
         })),
         _ => return None,

@@ -1,4 +1,4 @@
-//! The ledger of conflicts over the service. One node meets writes of another one by a backup that holds them.
+//! The conflict log over the service. One node meets writes of another one by a backup that holds them.
 
 use hansa_consistency::codec::Encoder;
 use hansa_consistency::value::State;

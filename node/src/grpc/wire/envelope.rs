@@ -9,7 +9,7 @@ use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
 use hansa_consistency::message::{
     Append, Delegate, Delegated, Envelope, Message, Place, Prefix, Receiver, Run, Statement, Vote,
 };
-use hansa_consistency::register::errand::Errands;
+use hansa_consistency::register::batch::Batches;
 use hansa_consistency::register::proposer::Eventual;
 use hansa_consistency::register::{Promise, Promises, ReadAnswer, StrongValue};
 use hansa_consistency::version::{Ballot, Origin, ShardEpoch};
@@ -309,11 +309,11 @@ fn vote_body_to(message: Message) -> Option<Body> {
             vote: Some(vote_to(vote)),
             epoch: Some(epoch_to(epoch)),
         }),
-        other => return errand_body_to(other),
+        other => return batch_body_to(other),
     })
 }
 
-fn errand_body_to(message: Message) -> Option<Body> {
+fn batch_body_to(message: Message) -> Option<Body> {
     Some(match message {
         Message::Delegate(group) => Body::Delegate(delegate_to(group)),
         Message::Delegated(group) => Body::Delegated(v1::PeerDelegated {
@@ -324,9 +324,12 @@ fn errand_body_to(message: Message) -> Option<Body> {
             back: nodes_to(&group.back),
             next: group.next.and_then(ballot_to),
         }),
-        Message::Combine { vote, errand } => Body::Combine(v1::PeerCombine {
+        Message::Combine {
+            vote,
+            errand: batch,
+        } => Body::Combine(v1::PeerCombine {
             vote: Some(vote_to(vote)),
-            errand: errand.to_record(),
+            errand: batch.to_record(),
         }),
         Message::Combined {
             vote,
@@ -529,7 +532,7 @@ fn delegate_to(group: Delegate) -> v1::PeerDelegate {
         accepted: ballot_to(promise.accepted),
         value: promise.value.map(|value| value.to_record()),
         eventual: promise.eventual.map(eventual_to),
-        errand: Errands(group.errands).to_record(),
+        errand: Batches(group.errands).to_record(),
         promised: nodes_to(&group.promises.by),
         ahead: nodes_to(&group.ahead),
         next: group.next.and_then(ballot_to),
@@ -546,7 +549,7 @@ fn delegate_from(body: v1::PeerDelegate) -> Read<Delegate> {
             joined: promise_from(body.accepted, body.value.as_ref(), body.eventual)?,
         },
         ahead: nodes_from(&body.ahead)?,
-        errands: stored::<Errands>(&body.errand, "errand")?.0,
+        errands: stored::<Batches>(&body.errand, "errand")?.0,
     })
 }
 

@@ -13,8 +13,8 @@ use hansa_consistency::message::{
 };
 use hansa_consistency::register::proposer::Eventual;
 use hansa_consistency::register::{
-    Action, Alteration, Combined, Errand, Executed, Expect, Floor, Operation, Outcome, Promise,
-    Promises, ReadAnswer, StrongValue,
+    Action, Alteration, Batch, Combined, Executed, Expect, Operation, Outcome, Promise, Promises,
+    ReadAnswer, StrongValue, Watermark,
 };
 use hansa_consistency::request::{
     Answer, Applied, Found, Reason, Refusal, Reply, Scan, ScannedRow,
@@ -324,7 +324,7 @@ fn log_messages() -> Vec<Message> {
         seen: 12,
         acceptor: Some(Acceptor::default()),
         roster: Some(Arc::new(Roster::first([NodeId(1)]))),
-        floor: Floor {
+        floor: Watermark {
             ballot: ballot(5),
             strong_version: 6,
             issued: Hlc(7),
@@ -409,14 +409,14 @@ fn log_messages() -> Vec<Message> {
     ]
 }
 
-fn errand() -> Errand {
+fn batch() -> Batch {
     let put = Operation {
         action: Action::Put(Bytes::from_static(b"value")),
         request: None,
         deps: Context::new(),
         ttl: Some(Duration::from_secs(30)),
     };
-    Errand {
+    Batch {
         proposer: origin(),
         group: 12,
         oldest: 11,
@@ -486,13 +486,13 @@ fn votes() -> Vec<Message> {
                 },
             },
             ahead: vec![NodeId(2), NodeId(1)],
-            errands: vec![errand(), errand()],
+            errands: vec![batch(), batch()],
         }));
         messages.push(Message::Combine {
             vote: vote(),
-            errand: Errand {
+            errand: Batch {
                 eventual: eventual.clone(),
-                ..errand()
+                ..batch()
             },
         });
         messages.push(Message::Combined {

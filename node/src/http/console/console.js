@@ -79,7 +79,7 @@ function repair(progress) {
 /** Values that had been lost at the last look, and the newest of them. */
 const known = { count: -1, conflicts: [] };
 
-/** The newest conflicts. The node reads its whole ledger for them, so it is asked only when there are more. */
+/** The newest conflicts. The node reads its whole conflict log for them, so it is asked only when there are more. */
 async function newest(metrics) {
   const counted = metrics.filter((it) => it.name === "hansa_conflicts_total");
   const count = counted.reduce((sum, it) => sum + it.value, 0);

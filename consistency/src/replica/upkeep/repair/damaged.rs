@@ -129,7 +129,7 @@ impl Replica {
                 continue;
             }
             let held = self.shards.get(&row.shard());
-            if held.is_none_or(|held| retired < held.forgotten.gone) {
+            if held.is_none_or(|held| retired < held.watermarks.gone) {
                 // It may be what is forgotten here.
                 continue;
             }

@@ -14,7 +14,7 @@ use super::State;
 /// For each node, the clock of its newest eventual write that a write was made over, directly or not. Without the node that
 /// made the write, if it is an eventual one. Strong writes need no place: their number in the stamp tells who has seen them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Lineage(Vec<(NodeId, Hlc)>);
+pub struct CausalHistory(Vec<(NodeId, Hlc)>);
 
 /// The node that made an eventual write.
 fn writer(stamp: &Stamp) -> Option<NodeId> {
@@ -24,25 +24,25 @@ fn writer(stamp: &Stamp) -> Option<NodeId> {
     }
 }
 
-impl Lineage {
+impl CausalHistory {
     fn get(&self, node: NodeId) -> Hlc {
         let at = self.0.binary_search_by_key(&node, |(of, _)| *of);
         at.map_or(Hlc::ZERO, |at| self.0[at].1)
     }
 
     /// Of a write with stamp `by` over one with stamp `before`, which was made over `older`.
-    fn over(older: &Lineage, before: &Stamp, by: &Stamp) -> Lineage {
+    fn over(older: &CausalHistory, before: &Stamp, by: &Stamp) -> CausalHistory {
         // The commonest case, a row that one node writes, allocates nothing.
         let other = |node: &NodeId| writer(by) != Some(*node);
-        let mut lineage = older.clone();
-        lineage.0.retain(|(node, _)| other(node));
+        let mut history = older.clone();
+        history.0.retain(|(node, _)| other(node));
         if let Some(node) = writer(before).filter(other) {
-            match lineage.0.binary_search_by_key(&node, |(of, _)| *of) {
-                Ok(at) => lineage.0[at].1 = lineage.0[at].1.max(before.hlc),
-                Err(at) => lineage.0.insert(at, (node, before.hlc)),
+            match history.0.binary_search_by_key(&node, |(of, _)| *of) {
+                Ok(at) => history.0[at].1 = history.0[at].1.max(before.hlc),
+                Err(at) => history.0.insert(at, (node, before.hlc)),
             }
         }
-        lineage
+        history
     }
 }
 
@@ -51,7 +51,8 @@ impl State {
     #[must_use]
     pub fn over(mut self, before: Option<&State>) -> State {
         if let (State::Register(write), Some(State::Register(before))) = (&mut self, before) {
-            write.val.lineage = Lineage::over(&before.val.lineage, &before.marker, &write.marker);
+            write.val.lineage =
+                CausalHistory::over(&before.val.lineage, &before.marker, &write.marker);
         }
         self
     }
@@ -84,15 +85,15 @@ impl State {
 }
 
 /// Stands in a register's state, in order of the nodes.
-impl Encode for Lineage {
+impl Encode for CausalHistory {
     fn encode(&self, out: &mut Encoder) {
         out.list(self.0.iter().map(|(node, hlc)| (u64::from(node.0), *hlc)));
     }
-    fn decode(input: &mut Decoder) -> Decoded<Lineage> {
+    fn decode(input: &mut Decoder) -> Decoded<CausalHistory> {
         let node = |number| u16::try_from(number).ok().map(NodeId);
         let writes = input.map("lineage", node)?;
         match writes.iter().all(|(_, hlc)| *hlc > Hlc::ZERO) {
-            true => Ok(Lineage(writes)),
+            true => Ok(CausalHistory(writes)),
             false => Err(DecodeError::Malformed { what: "lineage" }),
         }
     }
@@ -169,7 +170,7 @@ mod tests {
         let read = |pairs: &[(u64, u64)]| {
             let mut out = Encoder::record();
             out.list(pairs.iter().map(|(node, hlc)| (*node, Hlc(*hlc))));
-            Lineage::from_record(&out.finish())
+            CausalHistory::from_record(&out.finish())
         };
         assert!(read(&[(1, 5), (2, 3)]).is_ok());
         for wrong in [

@@ -16,7 +16,7 @@ use crate::version::Origin;
 
 /// A group as its coordinator hands it over.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Errand {
+pub struct Batch {
     /// Whose group it is.
     pub proposer: Origin,
     /// The proposer's number for the group: equal when it is proposed again, higher for each later one.
@@ -33,7 +33,7 @@ pub struct Errand {
 
 /// Groups that go out under one ballot, in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Errands(pub Vec<Errand>);
+pub struct Batches(pub Vec<Batch>);
 
 /// What a delegate made of a group, accepted at its slot.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -64,12 +64,12 @@ pub struct Combined {
 }
 
 /// Whether one of these groups holds a repeated request whose outcome the value remembers.
-pub fn recalls_any(value: &StrongValue, errands: &[Errand]) -> bool {
-    let recalls = |errand: &Errand| value.recalls_any(&errand.operations);
-    errands.iter().any(recalls)
+pub fn recalls_any(value: &StrongValue, batches: &[Batch]) -> bool {
+    let recalls = |batch: &Batch| value.recalls_any(&batch.operations);
+    batches.iter().any(recalls)
 }
 
-impl Encode for Errand {
+impl Encode for Batch {
     fn encode(&self, out: &mut Encoder) {
         out.put(&self.proposer);
         out.number(self.group);
@@ -77,8 +77,8 @@ impl Encode for Errand {
         out.list(self.operations.iter().cloned());
         out.option(self.eventual.as_ref());
     }
-    fn decode(input: &mut Decoder) -> Decoded<Errand> {
-        Ok(Errand {
+    fn decode(input: &mut Decoder) -> Decoded<Batch> {
+        Ok(Batch {
             proposer: input.get()?,
             group: input.number("group")?,
             oldest: input.number("oldest group")?,
@@ -88,12 +88,15 @@ impl Encode for Errand {
     }
 }
 
-impl Encode for Errands {
+#[doc(hidden)]
+pub use {Batch as Errand, Batches as Errands};
+
+impl Encode for Batches {
     fn encode(&self, out: &mut Encoder) {
         out.list(self.0.iter().cloned());
     }
-    fn decode(input: &mut Decoder) -> Decoded<Errands> {
-        Ok(Errands(input.list("errands")?))
+    fn decode(input: &mut Decoder) -> Decoded<Batches> {
+        Ok(Batches(input.list("errands")?))
     }
 }
 
@@ -195,7 +198,7 @@ mod tests {
             hlc: Hlc(9),
             tag: Tag::Strong(Ballot::ZERO, 1),
         };
-        let errand = Errand {
+        let batch = Batch {
             proposer: Origin {
                 node: NodeId(4),
                 incarnation: 5,
@@ -208,7 +211,7 @@ mod tests {
                 context: Context::new(),
             }),
         };
-        assert_eq!(Errand::from_record(&errand.to_record()), Ok(errand));
+        assert_eq!(Batch::from_record(&batch.to_record()), Ok(batch));
         let combined = Combined {
             executed: Executed {
                 value: Arc::default(),
