@@ -213,6 +213,23 @@ pub struct Request {
     pub deadline: Duration,
 }
 
+impl Request {
+    /// One without a session, a name, a time to live or further regions to wait for.
+    pub fn new(command: Command, level: Level, deadline: Duration) -> Request {
+        Request {
+            command,
+            level,
+            context: Context::new(),
+            request_id: None,
+            retry_of: None,
+            ttl: None,
+            max_staleness: None,
+            ack_regions: 0,
+            deadline,
+        }
+    }
+}
+
 /// What a request found or did.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Found {

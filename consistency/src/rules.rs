@@ -364,6 +364,8 @@ rules! {
     VotesEmpty: Script("new_replicas_take_over_the_votes");
     /// A new replica that has promised more than a vote that it is to take over does without it.
     PromisedRowsLeftOut: Script("a_row_whose_vote_can_not_be_taken_is_proposed");
+    /// A vote that is taken over gets the state of the taker's row, whatever that holds.
+    VoteOfOtherRow: Script("a_vote_is_not_made_of_a_row_that_differs");
     /// A move ends before the new replicas have what the old ones wrote last.
     ForgetsLeavers: Script("a_move_ends_with_the_last_entries_of_the_old_replica");
     /// An old replica tells where its log ends while it may still write to it.

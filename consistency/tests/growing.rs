@@ -10,7 +10,6 @@ mod growing {
     use hansa_consistency::key::{KeyspaceId, NodeId, OpId, Row};
     use hansa_consistency::request::{Answer, Command, Level, Request};
     use hansa_consistency::rules::Rules;
-    use hansa_consistency::session::Context;
 
     use super::support::Play;
 
@@ -36,17 +35,11 @@ mod growing {
         fn increment(&mut self, key: usize) -> (OpId, Duration) {
             let cluster = &mut self.play.cluster;
             let row = Row::new(COUNTERS, SHARDS, &key.to_be_bytes(), b"", None).unwrap();
-            let request = Request {
-                command: Command::Increment(row, 1),
-                level: Level::Strong,
-                context: Context::new(),
-                request_id: None,
-                retry_of: None,
-                ttl: None,
-                max_staleness: None,
-                ack_regions: 0,
-                deadline: cluster.now + DEADLINE,
-            };
+            let request = Request::new(
+                Command::Increment(row, 1),
+                Level::Strong,
+                cluster.now + DEADLINE,
+            );
             let node = NodeId(ASKED[self.written % ASKED.len()]);
             let began = (cluster.ask(node, request), cluster.now);
             cluster.run_until(cluster.now + PACE);
@@ -130,5 +123,144 @@ mod growing {
             other => panic!("{other:?}"),
         });
         assert_eq!(totals.sum::<usize>(), load.written + KEYS);
+    }
+}
+
+/// The bytes that new nodes are sent. The data, a page of rows and the links are a 16th of 512 MiB, 1 MiB, 20 MB/s and 1 GB/s.
+#[cfg(test)]
+mod copying {
+    use std::collections::BTreeSet;
+    use std::time::Duration;
+
+    use hansa_consistency::key::{KeyspaceId, NodeId, Row};
+    use hansa_consistency::request::{Command, Level, Request};
+
+    use super::support::Play;
+    use super::support::post::Inlet;
+
+    const SHARDS: u16 = 16;
+    const ROWS: usize = 4096;
+    const VALUE_BYTES: usize = 8 << 10;
+    const LINK_BYTES_PER_SECOND: f64 = 20e6 / 16.0;
+    const LAN_BYTES_PER_SECOND: f64 = 1e9 / 16.0;
+
+    fn row(key: usize) -> Row {
+        Row::new(KeyspaceId(0), SHARDS, &key.to_be_bytes(), b"", None).unwrap()
+    }
+
+    /// Nodes of five regions of five, with rows of which every other one was written at level strong.
+    fn filled(nodes: &str, replicas: u16) -> Play {
+        let mut play = Play::new(Default::default());
+        play.run("cluster regions=5 nodes=5 keep=100000 page=65536");
+        play.run(&format!(
+            "found {nodes} shards={SHARDS} replicas={replicas}"
+        ));
+        for key in 0..ROWS {
+            let level = [Level::Eventual, Level::Strong][key % 2];
+            let put = Command::Put(row(key), vec![key as u8; VALUE_BYTES].into());
+            let deadline = play.cluster.now + Duration::from_secs(5);
+            play.cluster
+                .ask(NodeId(0), Request::new(put, level, deadline));
+            play.run("tick 2ms");
+        }
+        play.run("tick 10s");
+        assert!(play.cluster.outcomes.values().all(|(_, it)| it.is_ok()));
+        play
+    }
+
+    /// Has some nodes join over a link that breaks so often, and returns the bytes that it has carried.
+    fn grow(
+        play: &mut Play,
+        (nodes, replicas): (&str, u16),
+        new: &[u16],
+        (speed, breaks): (f64, u32),
+    ) -> usize {
+        let behind: BTreeSet<NodeId> = new.iter().copied().map(NodeId).collect();
+        let old: Vec<NodeId> = play.cluster.machines.keys().copied().collect();
+        play.cluster.post.inlet = Some(Inlet {
+            behind: behind.clone(),
+            bytes_per_second: speed,
+            carried: 0,
+            busy_until: Duration::ZERO,
+        });
+        play.run(&format!("move a1 {nodes} replicas={replicas}"));
+        play.run("tick 1s");
+        for number in new {
+            play.run(&format!(
+                "join {}{}",
+                char::from(b'a' + (number / 5) as u8),
+                number % 5 + 1
+            ));
+        }
+        for _ in 0..breaks {
+            play.run("tick 2s");
+            play.cluster.post.break_inlet(play.cluster.now);
+            for (old, new) in old
+                .iter()
+                .flat_map(|old| behind.iter().map(move |new| (*old, *new)))
+            {
+                play.cluster.disconnect(old, new);
+            }
+            play.run("tick 500ms");
+            play.run("heal");
+        }
+        assert!(
+            play.run("stages").contains("a1=learning"),
+            "the breaks came too late"
+        );
+        let has_ended = (0..10).any(|_| play.run("until a1 none").is_empty());
+        assert!(has_ended, "{}", play.run("stages"));
+        play.cluster.post.inlet.as_ref().unwrap().carried
+    }
+
+    #[track_caller]
+    fn is_at_most(bar: f64, carried: usize, rows: usize) {
+        let times = carried as f64 / (rows * VALUE_BYTES) as f64;
+        println!("{times:.3} times the values of {rows} rows");
+        assert!((1.0..bar).contains(&times), "{times}");
+    }
+
+    #[test]
+    fn a_region_is_added_over_a_link_that_breaks_ten_times() {
+        let mut play = filled("a1,b1,c1", 1);
+        let carried = grow(
+            &mut play,
+            ("a1,b1,c1,d1", 1),
+            &[15],
+            (LINK_BYTES_PER_SECOND, 10),
+        );
+        is_at_most(1.05, carried, ROWS);
+    }
+
+    #[test]
+    fn a_region_with_three_replicas_gets_one_copy() {
+        let old = "a1,a2,a3,b1,b2,b3";
+        let mut play = filled(old, 3);
+        let all = format!("{old},d1,d2,d3");
+        let carried = grow(
+            &mut play,
+            (&all, 3),
+            &[15, 16, 17],
+            (LINK_BYTES_PER_SECOND, 0),
+        );
+        is_at_most(1.1, carried, ROWS);
+    }
+
+    #[test]
+    fn two_more_nodes_get_their_shards_and_no_more() {
+        let mut play = filled("a1,a2,a3,b1,c1", 1);
+        let carried = grow(
+            &mut play,
+            ("a1,a2,a3,a4,a5,b1,c1", 1),
+            &[3, 4],
+            (LAN_BYTES_PER_SECOND, 0),
+        );
+        let first = play.cluster.machines[&NodeId(0)].replica.as_ref().unwrap();
+        let topology = &first.configuration().unwrap().topology;
+        let has_moved = |key: &usize| {
+            let voters = topology.voters(row(*key).shard());
+            voters.contains(NodeId(3)) || voters.contains(NodeId(4))
+        };
+        is_at_most(1.1, carried, (0..ROWS).filter(has_moved).count());
     }
 }

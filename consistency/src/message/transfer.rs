@@ -19,6 +19,8 @@ pub enum Votes {
     Ballots,
     /// Those, and the values.
     Values,
+    /// The same, but a value whose state is that of the sender's row has a digest for it: the asker has copied the rows.
+    BareValues,
 }
 
 /// A question.
@@ -43,6 +45,8 @@ pub struct Voted {
     pub ballot: Ballot,
     /// The value, if that was asked for.
     pub value: Option<Arc<StrongValue>>,
+    /// Where the value's state is left out: the digest of its encoding.
+    pub bare: Option<u128>,
 }
 
 /// An answer.
@@ -88,12 +92,16 @@ impl Encode for Voted {
         out.put(&self.row);
         out.put(&self.ballot);
         out.option(self.value.as_deref());
+        out.option(self.bare.map(|it| ((it >> 64) as u64, it as u64)).as_ref());
     }
     fn decode(input: &mut Decoder) -> Decoded<Voted> {
         Ok(Voted {
             row: input.get()?,
             ballot: input.get()?,
             value: input.option()?.map(Arc::new),
+            bare: input
+                .option::<(u64, u64)>()?
+                .map(|(high, low)| u128::from(high) << 64 | u128::from(low)),
         })
     }
 }
@@ -133,7 +141,13 @@ impl Encode for Transfer {
                 retired: input.get()?,
             }));
         }
-        let votes = [Votes::None, Votes::Ballots, Votes::Values].get(usize::from(kind));
+        let votes = [
+            Votes::None,
+            Votes::Ballots,
+            Votes::Values,
+            Votes::BareValues,
+        ]
+        .get(usize::from(kind));
         Ok(Transfer::Fetch(Fetch {
             shard,
             round,

@@ -9,7 +9,7 @@ pub(crate) mod cluster;
 mod configure;
 mod disk;
 mod play;
-mod post;
+pub(crate) mod post;
 mod render;
 
 mod words;

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::message::Envelope;
+use hansa_consistency::message::{Envelope, Message};
 
 /// A message under way.
 #[derive(Clone)]
@@ -42,6 +43,50 @@ pub(crate) struct Post {
     holds: Vec<Pattern>,
     /// Messages held back, in order of sending.
     pub(crate) held: Vec<Mail>,
+    /// Where bytes are counted.
+    pub(crate) inlet: Option<Inlet>,
+}
+
+/// The one link over which some nodes get all that others send them. It carries one message after the other.
+pub(crate) struct Inlet {
+    pub(crate) behind: BTreeSet<NodeId>,
+    pub(crate) bytes_per_second: f64,
+    /// Of rows, entries and votes, also of those that a break has lost on their way.
+    pub(crate) carried: usize,
+    pub(crate) busy_until: Duration,
+}
+
+impl Inlet {
+    fn carries(&self, mail: &Mail) -> bool {
+        self.behind.contains(&mail.to) && !self.behind.contains(&mail.envelope.from)
+    }
+
+    /// When the last byte of a message has left.
+    fn carry(&mut self, now: Duration, message: &Message) -> Duration {
+        let bytes = copied_bytes(message);
+        self.carried += bytes;
+        let takes = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second);
+        self.busy_until = self.busy_until.max(now) + takes;
+        self.busy_until
+    }
+}
+
+fn copied_bytes(message: &Message) -> usize {
+    match message {
+        Message::Entries { runs, .. } => runs
+            .iter()
+            .flat_map(|it| &it.entries)
+            .map(|it| it.len())
+            .sum(),
+        Message::Snapshot(page) => {
+            let rows = page.rows.iter();
+            rows.map(|(row, record)| row.as_bytes().len() + record.len())
+                .sum()
+        }
+        Message::Transfer(word) => word.to_record().len(),
+        Message::Relayed(envelope) => copied_bytes(&envelope.message),
+        _ => 0,
+    }
 }
 
 impl Post {
@@ -55,8 +100,22 @@ impl Post {
             self.held.push(mail);
             return;
         }
+        let inlet = self.inlet.as_mut().filter(|it| it.carries(&mail));
+        let left = inlet.map_or(now, |it| it.carry(now, &mail.envelope.message));
         self.sent += 1;
-        self.under_way.insert((now + latency, self.sent), mail);
+        self.under_way.insert((left + latency, self.sent), mail);
+    }
+
+    /// The inlet breaks: what is on its way is lost, and what waited for it was never carried.
+    #[allow(
+        dead_code,
+        reason = "of the tests that share this file, one has an inlet"
+    )]
+    pub(crate) fn break_inlet(&mut self, now: Duration) {
+        let inlet = self.inlet.as_mut().expect("an inlet");
+        self.under_way.retain(|_, mail| !inlet.carries(mail));
+        let waiting = std::mem::replace(&mut inlet.busy_until, now).saturating_sub(now);
+        inlet.carried -= (waiting.as_secs_f64() * inlet.bytes_per_second) as usize;
     }
 
     /// When the next message arrives.

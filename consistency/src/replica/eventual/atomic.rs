@@ -15,7 +15,6 @@ use crate::limits::{ATOMIC_BYTES_MAX, ATOMIC_CHANGES_MAX};
 use crate::record::Change;
 use crate::request::{Answer, Command, Level, Reason, Refusal, Request};
 use crate::rules::Mutant;
-use crate::session::Context;
 use crate::topology::Topology;
 use crate::version::Dot;
 
@@ -113,15 +112,9 @@ fn written(change: &Command) -> Option<&Bytes> {
 /// One change as a request of its own.
 fn alone(request: &Request, change: &Command) -> Request {
     Request {
-        command: change.clone(),
-        level: request.level,
-        context: Context::new(),
-        request_id: None,
-        retry_of: None,
         ack_regions: request.ack_regions,
         ttl: request.ttl.filter(|_| written(change).is_some()),
-        max_staleness: None,
-        deadline: request.deadline,
+        ..Request::new(change.clone(), request.level, request.deadline)
     }
 }
 

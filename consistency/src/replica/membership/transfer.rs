@@ -7,9 +7,13 @@
 //! own. Where it has promised more it may not, or a read would take the value for chosen: then it proposes the row anew. Promises are
 //! not taken over: what was not accepted under an older stage never will be.
 //!
+//! As a rule a value's state is that of its row, which was copied before. So it is left out where the sender's row has it, and the asker
+//! takes it from its own row, if that has the same digest.
+//!
 //! A restart asks again, and what came already is the same.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,11 +29,13 @@ use crate::limits::{
 };
 use crate::message::{Fetch, Message, Page, Transfer, Voted, Votes};
 use crate::port::{Damaged, Family};
+use crate::register::StrongValue;
 use crate::register::acceptor::Accepted;
 use crate::replica::Replica;
 use crate::replica::membership::snapshot::read_page;
 use crate::replica::turn::{Turn, damaged};
 use crate::rules::Mutant;
+use crate::value::State;
 use crate::version::{Ballot, Origin, Seq};
 
 /// What this node still has to get in the present stage.
@@ -51,6 +57,7 @@ type Left = BTreeMap<NodeId, Bytes>;
 struct Asked {
     peer: NodeId,
     round: u64,
+    votes: Votes,
     again_at: Duration,
     /// From its last page: how far it holds the logs, and up to when it has retired rows.
     holds: Option<(Vec<(Origin, Seq)>, Hlc)>,
@@ -205,6 +212,7 @@ impl Replica {
         let asked = Asked {
             peer,
             round: fetch.round,
+            votes: fetch.votes,
             again_at: turn.now.monotonic + Duration::from_millis(TRANSFER_AGAIN_MS),
             holds: None,
         };
@@ -223,7 +231,6 @@ impl Replica {
         let Some((mut left, asked)) = is_next.then(|| asking.remove(&shard)).flatten() else {
             return;
         };
-        let had_values = page.votes.iter().any(|it| it.value.is_some());
         let taken = match self.take_votes(turn, &page.votes) {
             Ok(taken) => taken,
             Err(damage) => {
@@ -233,14 +240,17 @@ impl Replica {
             }
         };
         let Some(taken) = taken else {
-            return self.fetch(turn, (shard, left), from, Votes::Values);
+            let more = match asked.votes {
+                Votes::None | Votes::Ballots => Votes::BareValues,
+                Votes::BareValues | Votes::Values => Votes::Values,
+            };
+            return self.fetch(turn, (shard, left), from, more);
         };
         if let Some(next) = page.next {
             left.insert(from, next);
-            let votes = if had_values && taken > 0 {
-                Votes::Values
-            } else {
-                Votes::Ballots
+            let votes = match taken {
+                0 => Votes::Ballots,
+                _ => Votes::BareValues,
             };
             return self.fetch(turn, (shard, left), from, votes);
         }
@@ -271,7 +281,7 @@ impl Replica {
         votes: &[Voted],
     ) -> Result<Option<usize>, Damaged> {
         let mut taken = 0;
-        for Voted { row, ballot, value } in votes {
+        for vote @ Voted { row, ballot, .. } in votes {
             let slot = self.load_slot(turn, row)?;
             if *ballot <= slot.accepted {
                 continue;
@@ -283,10 +293,10 @@ impl Replica {
                 let (wanted, _) = proposed.or_insert((*ballot, due));
                 *wanted = (*wanted).max(*ballot);
             } else if *ballot >= slot.promised {
-                let Some(value) = value else {
+                let Some(value) = self.value_of(turn, vote) else {
                     return Ok(None);
                 };
-                self.store_accepted(turn, row, *ballot, value);
+                self.store_accepted(turn, row, *ballot, &value);
                 if let Ok(Some(known)) = self.record(turn, row) {
                     self.strong.note_chosen(row, known.chosen);
                 }
@@ -294,6 +304,19 @@ impl Replica {
             }
         }
         Ok(Some(taken))
+    }
+
+    /// The whole value of a vote, if it was told, or this node's row has what was left out.
+    fn value_of(&self, turn: &Turn<'_>, vote: &Voted) -> Option<Arc<StrongValue>> {
+        let mut value = vote.value.clone()?;
+        if let Some(digest) = vote.bare {
+            let state = self.record(turn, &vote.row).ok().flatten()?.state;
+            if digest_of(&state) != digest && !self.rules.broken(Mutant::VoteOfOtherRow) {
+                return None;
+            }
+            Arc::make_mut(&mut value).state = Some(state);
+        }
+        Some(value)
     }
 
     /// Proposes rows whose votes could not be taken over, until this node has accepted something newer.
@@ -398,8 +421,7 @@ impl Replica {
             if let Some((row, layout::ACCEPTED)) = layout::slot_row(key) {
                 let Accepted { ballot, value } =
                     Accepted::from_record(record).map_err(|e| damaged(Family::Slot, &e))?;
-                let value = (fetch.votes == Votes::Values).then_some(value);
-                votes.push(Voted { row, ballot, value });
+                votes.push(self.voted(turn, (row, ballot, value), fetch.votes));
             }
         }
         Ok(Page {
@@ -412,4 +434,29 @@ impl Replica {
             retired: self.retired_in(shard),
         })
     }
+
+    /// So much of a vote as was asked for.
+    fn voted(
+        &self,
+        turn: &Turn<'_>,
+        (row, ballot, mut value): (Row, Ballot, Arc<StrongValue>),
+        asked: Votes,
+    ) -> Voted {
+        let is_in_row = asked == Votes::BareValues
+            && self
+                .record(turn, &row)
+                .is_ok_and(|it| it.map(|it| it.state) == value.state);
+        let left_out = is_in_row.then(|| Arc::make_mut(&mut value).state.take());
+        Voted {
+            row,
+            ballot,
+            bare: left_out.flatten().as_ref().map(digest_of),
+            value: (asked != Votes::Ballots).then_some(value),
+        }
+    }
+}
+
+/// Of all that a state holds: two replicas that have accepted one ballot must have the same value.
+fn digest_of(state: &State) -> u128 {
+    xxhash_rust::xxh3::xxh3_128(&state.to_record())
 }

@@ -22,7 +22,6 @@ use crate::port::{Damaged, Family};
 use crate::register::acceptor::Accepted;
 use crate::request::{Command, Level, Request};
 use crate::rules::Mutant;
-use crate::session::Context;
 use crate::version::Ballot;
 
 use crate::replica::jobs::{Asker, JobId};
@@ -175,17 +174,8 @@ impl Replica {
     }
 
     fn open_own_read(&mut self, turn: &Turn<'_>, row: &Row) -> JobId {
-        let request = Request {
-            command: Command::Get(row.clone()),
-            level: Level::Strong,
-            context: Context::new(),
-            request_id: None,
-            retry_of: None,
-            ttl: None,
-            max_staleness: None,
-            ack_regions: 0,
-            deadline: turn.now.monotonic + Duration::from_millis(DEADLINE_DEFAULT_MS),
-        };
+        let deadline = turn.now.monotonic + Duration::from_millis(DEADLINE_DEFAULT_MS);
+        let request = Request::new(Command::Get(row.clone()), Level::Strong, deadline);
         self.open_job(Asker::Recovery, request)
     }
 }
