@@ -90,6 +90,15 @@ impl Admin {
         })
     }
 
+    /// The same connection, on which calls end no sooner than after this time.
+    #[must_use]
+    pub fn waiting_at_least(&self, time: Duration) -> Admin {
+        Admin {
+            time: self.time.max(time),
+            ..self.clone()
+        }
+    }
+
     /// How the node sees itself and its peers.
     ///
     /// # Errors

@@ -2,6 +2,7 @@
 //! present one (`replica/membership/chain.rs`). Before the first version every node goes by its own topology file.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,6 +68,8 @@ pub struct Proposal {
     pub description: Bytes,
     /// Nodes that leave, and are not to be waited for.
     pub given_up: BTreeSet<NodeId>,
+    /// As in [`Move`]; `None` leaves it as it is.
+    pub max_rate: Option<NonZeroU64>,
     /// It is not begun again after this, on the monotonic clock. What was accepted by then is still decided.
     pub deadline: Duration,
 }

@@ -225,6 +225,13 @@ pub const MOVE_STEP_MS: u64 = 50;
 /// When all nodes have done a stage, each decider leaves the one before it so long to propose the next, milliseconds.
 pub const STAGE_TURN_MS: u64 = 1500;
 
+/// So much a node copies for a move, unless an operator names another rate: the disks and links that it takes are serving clients.
+pub const COPY_BYTES_PER_SECOND: std::num::NonZeroU64 =
+    std::num::NonZeroU64::new(32_000_000).expect("not 0");
+
+/// A copy makes up for so long in which nothing came, milliseconds: after each pause for its rate it waits a round trip.
+pub const COPY_MADE_UP_MS: u64 = 500;
+
 /// Moving shards of which a node asks the other replicas at once.
 pub const TRANSFER_SHARDS_MAX: usize = 64;
 

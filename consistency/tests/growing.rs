@@ -129,7 +129,6 @@ mod growing {
 /// The bytes that new nodes are sent. The data, a page of rows and the links are a 16th of 512 MiB, 1 MiB, 20 MB/s and 1 GB/s.
 #[cfg(test)]
 mod copying {
-    use std::collections::BTreeSet;
     use std::time::Duration;
 
     use hansa_consistency::key::{KeyspaceId, NodeId, Row};
@@ -168,6 +167,15 @@ mod copying {
         play
     }
 
+    fn inlet(behind: &[u16], bytes_per_second: f64) -> Inlet {
+        Inlet {
+            behind: behind.iter().copied().map(NodeId).collect(),
+            bytes_per_second,
+            carried: 0,
+            busy_until: Duration::ZERO,
+        }
+    }
+
     /// Has some nodes join over a link that breaks so often, and returns the bytes that it has carried.
     fn grow(
         play: &mut Play,
@@ -175,14 +183,8 @@ mod copying {
         new: &[u16],
         (speed, breaks): (f64, u32),
     ) -> usize {
-        let behind: BTreeSet<NodeId> = new.iter().copied().map(NodeId).collect();
         let old: Vec<NodeId> = play.cluster.machines.keys().copied().collect();
-        play.cluster.post.inlet = Some(Inlet {
-            behind: behind.clone(),
-            bytes_per_second: speed,
-            carried: 0,
-            busy_until: Duration::ZERO,
-        });
+        play.cluster.post.inlet = Some(inlet(new, speed));
         play.run(&format!("move a1 {nodes} replicas={replicas}"));
         play.run("tick 1s");
         for number in new {
@@ -197,7 +199,7 @@ mod copying {
             play.cluster.post.break_inlet(play.cluster.now);
             for (old, new) in old
                 .iter()
-                .flat_map(|old| behind.iter().map(move |new| (*old, *new)))
+                .flat_map(|old| new.iter().map(move |new| (*old, NodeId(*new))))
             {
                 play.cluster.disconnect(old, new);
             }
@@ -244,6 +246,25 @@ mod copying {
             (LINK_BYTES_PER_SECOND, 0),
         );
         is_at_most(1.1, carried, ROWS);
+    }
+
+    #[test]
+    fn a_copy_goes_at_the_rate_that_was_named_last() {
+        let mut play = filled("a1,b1,c1", 1);
+        play.cluster.post.inlet = Some(inlet(&[15], LAN_BYTES_PER_SECOND));
+        play.run("move a1 a1,b1,c1,d1 rate=1");
+        play.run("tick 1s");
+        play.run("join d1");
+        play.run("tick 5s");
+        for rate in [200_000, 2_000_000] {
+            let carried = |play: &Play| play.cluster.post.inlet.as_ref().unwrap().carried;
+            play.run(&format!("move a1 a1,b1,c1,d1 rate={rate}"));
+            play.run("tick 1s");
+            let before = carried(&play);
+            play.run("tick 10s");
+            let times = (carried(&play) - before) as f64 / 10.0 / f64::from(rate);
+            assert!((0.75..1.25).contains(&times), "{rate}: {times}");
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@
 pub mod client;
 pub mod disk;
 pub mod faults;
+pub mod forgotten;
 pub mod invariants;
 pub mod liveness;
 pub mod loss;
@@ -148,6 +149,7 @@ fn simulate(seed: u64, profile: Profile, rules: Rules, planned: &[Planned]) -> R
     if world.profile.replicas == 1 {
         world.losses.forgive(&world.nodes, &mut world.history);
     }
+    world.forgotten.renumber(&mut world.history);
     for record in &mut world.history.records {
         record.run = "sim".into();
         record.seed = seed;

@@ -4,11 +4,13 @@
 //! ever more than one stage behind. One change moves data at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use super::{deciders, may_follow};
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 use crate::key::{KeyspaceId, NodeId, RegionId};
+use crate::limits::COPY_BYTES_PER_SECOND;
 use crate::quorum::is_majority;
 use crate::topology::{Keyspace, Topology};
 
@@ -49,6 +51,8 @@ pub struct Move {
     pub given_up: BTreeSet<NodeId>,
     /// The regions whose replica sets are sealed in stage moved, and followed by those of the generation `begun`.
     pub sealing: BTreeSet<RegionId>,
+    /// How many bytes a second each node copies at most in stage learning.
+    pub max_rate: NonZeroU64,
 }
 
 impl Move {
@@ -144,6 +148,7 @@ impl Moves {
                     stage: Stage::Learning,
                     given_up: BTreeSet::new(),
                     sealing: to_be_sealed(before, next),
+                    max_rate: COPY_BYTES_PER_SECOND,
                 });
             }
             (Some(it), false) if !same_places(&it.from, next) => return Err(MoveRefused::UnderWay),
@@ -194,6 +199,15 @@ impl Moves {
             true => Ok(()),
             false => Err(MoveRefused::NoQuorumLeft),
         }
+    }
+
+    /// The same where the move under way goes at this rate, if one is named.
+    #[must_use]
+    pub fn at_rate(mut self, max_rate: Option<NonZeroU64>) -> Moves {
+        if let Some((under_way, max_rate)) = self.under_way.as_mut().zip(max_rate) {
+            under_way.max_rate = max_rate;
+        }
+        self
     }
 
     /// What `version` says when every node has done the present stage.
@@ -263,6 +277,7 @@ impl Encode for Move {
         out.u8(self.stage as u8);
         out.list(self.given_up.iter().map(|node| u64::from(node.0)));
         out.list(self.sealing.iter().map(|region| u64::from(region.0)));
+        out.number(self.max_rate.get());
     }
     fn decode(input: &mut Decoder) -> Decoded<Move> {
         let (from, begun) = (Arc::new(input.get()?), input.number("version")?);
@@ -270,7 +285,9 @@ impl Encode for Move {
         let stage = Stage::ALL.get(usize::from(input.u8(what)?));
         let given_up = super::numbers(input.list("nodes")?, "node")?;
         let sealing = super::numbers(input.list("regions")?, "region")?;
+        let max_rate = NonZeroU64::new(input.number("rate")?);
         Ok(Move {
+            max_rate: max_rate.ok_or(DecodeError::Malformed { what: "rate" })?,
             from,
             begun,
             stage: *stage.ok_or(DecodeError::Malformed { what })?,

@@ -9,6 +9,7 @@
 //! move NODE NODE,NODE.. lose=NODE      the first one proposes that these are the nodes, and gives that one up
 //! found .. replicas=N, move .. replicas=N      so many replicas in each region instead
 //! found .. read_only=REGION,.., move ..        these regions are read-only for all keyspaces
+//! move .. rate=N                       each node copies so many bytes a second
 //! join NODE                            a new node starts with the newest configuration that anybody knows
 //! until NODE STAGE                     time passes until the node knows this stage, `none` at the end; for 30 s at most
 //! stages                               the stage that each node knows; `*` where it waits for others
@@ -35,6 +36,7 @@ pub(crate) fn run(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) ->
         "keyspaces",
         "lose",
         "purge",
+        "rate",
         "read_only",
         "replicas",
         "shards",
@@ -165,6 +167,7 @@ fn propose(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) {
         topology: Arc::new(next),
         description: words::bytes(words.at(2)),
         given_up: BTreeSet::from_iter(words.named("lose").map(|it| words::node(it, shape.1))),
+        max_rate: words.named("rate").map(|it| it.parse().expect("a number")),
         deadline: cluster.now + PROPOSED_FOR,
     };
     cluster.feed(node, Event::Format(FORMAT_CONFIGURED));

@@ -19,6 +19,7 @@ use hansa_consistency::rules::{Mutant, Rules};
 use hansa_consistency::topology::Topology;
 
 use super::disk::{self, Disk, LostEntry};
+use super::forgotten::forgotten_by;
 use crate::nemesis::{Clock, Disk as DiskFault};
 
 /// Wall time at the start of a run, milliseconds since 1970.
@@ -71,6 +72,8 @@ pub struct Node {
     pub replica: Option<Replica>,
     /// Its disk.
     pub disk: Disk,
+    /// The registers that its last step has forgotten, with their strong versions.
+    pub forgotten: Vec<(Row, u32)>,
     /// How far its wall clock is off, milliseconds.
     pub skew_ms: i64,
     /// When the replica wants to be woken, microseconds of the run.
@@ -131,6 +134,7 @@ impl Node {
             life: 0,
             replica: None,
             disk: Disk::default(),
+            forgotten: Vec::new(),
             skew_ms,
             wake_us: None,
             release_us: 0,
@@ -354,6 +358,7 @@ impl Node {
         self.disk.take_touched_pending();
         replica.step(now, event, &self.disk, &mut effects);
         let touched = self.disk.take_touched_pending();
+        self.forgotten = forgotten_by(&effects, &self.disk);
         let (mut at_once, mut said) = (Vec::new(), Vec::new());
         let mut votes = false;
         let mut accepted = Vec::new();

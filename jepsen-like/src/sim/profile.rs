@@ -288,9 +288,7 @@ impl Shape {
     /// A seal is the matter of one region: half of the runs have no other, and make more moves in their time.
     fn seal(profile: &mut Profile, seed: u64) {
         profile.seals = true;
-        // One region alone forgets a deletion while its key is still in use, and the checkers take versions for rising.
-        let forgets = profile.retention.deleted < Retention::default().deleted;
-        let is_alone = !seed.is_multiple_of(2) && !forgets;
+        let is_alone = !seed.is_multiple_of(2);
         profile.regions = profile.regions.min(if is_alone { 1 } else { 3 });
         profile.replicas = profile
             .replicas

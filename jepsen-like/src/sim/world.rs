@@ -20,6 +20,7 @@ use hansa_consistency::topology::Topology;
 use super::client::{self, Asked, Open, Process};
 use super::disk::LostEntry;
 use super::faults::{self, Faults};
+use super::forgotten::Forgotten;
 use super::invariants::Invariants;
 use super::loss::Losses;
 use super::nemesis::{Fault, Nemesis};
@@ -126,6 +127,8 @@ pub struct World {
     pub invariants: Invariants,
     /// What disks lost.
     pub losses: Losses,
+    /// Which deletions were forgotten.
+    pub forgotten: Forgotten,
     /// How far a majority of the wall clocks was ever ahead of the time, milliseconds.
     clocks_ahead_ms: i64,
     /// Rare paths that were taken.
@@ -219,6 +222,7 @@ impl World {
             history: History::default(),
             invariants: Invariants::default(),
             losses: Losses::default(),
+            forgotten: Forgotten::default(),
             clocks_ahead_ms: i64::MIN,
             notes: BTreeMap::new(),
             failures: Vec::new(),
@@ -351,6 +355,8 @@ impl World {
         self.steps += 1;
         let (at_once, said) = node.step(now, event);
         let (life, wake) = (node.life, node.wake_us);
+        self.forgotten
+            .note(now * 1000, std::mem::take(&mut node.forgotten));
         for effect in at_once {
             self.leave(id, effect);
         }

@@ -2,6 +2,7 @@
 //! first. And how a node without data comes to a configuration that does not fit its file.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -242,7 +243,7 @@ impl Edge {
         let _turn = timeout_at(deadline, self.apply_turn.lock())
             .await
             .map_err(busy)?;
-        let mut newest = self.names.subscribe();
+        let (mut newest, max_rate) = (self.names.subscribe(), NonZeroU64::new(request.max_rate));
         loop {
             let before = self.names();
             let Next {
@@ -257,6 +258,7 @@ impl Edge {
                 topology: Arc::clone(next.topology()),
                 description: next.description().map_err(wrong("file"))?.into(),
                 given_up: given_up.clone(),
+                max_rate,
                 deadline: self.after(deadline.saturating_duration_since(Instant::now())),
             });
             let decided = async {
@@ -277,6 +279,10 @@ impl Edge {
             };
             if (now.decided(), now.topology()) == (next.decided(), next.topology())
                 && given_up.iter().all(is_given_up)
+                && now
+                    .under_way()
+                    .zip(max_rate)
+                    .is_none_or(|(it, rate)| it.max_rate == rate)
             {
                 let configuration_version = now.version();
                 return Ok(v1::ApplyTopologyReply {
@@ -322,6 +328,7 @@ impl Edge {
         };
         Some(v1::TopologyMove {
             stage: under_way.stage.name().to_owned(),
+            max_rate: under_way.max_rate.get(),
             awaited: named(&mut status.moves.awaited.iter().copied()),
             shards_left: status.moves.shards_left as u64,
             leaving: named(

@@ -2435,7 +2435,7 @@ pub struct PeerEntries {
     /// About 1 MiB at most, or one entry.
     #[prost(message, repeated, tag = "2")]
     pub runs: ::prost::alloc::vec::Vec<Run>,
-    /// What the sender knows of safe time, valid once the prefixes are reached.
+    /// What the sender knows of closed timestamps, valid once the prefixes are reached.
     #[prost(message, repeated, tag = "3")]
     pub statements: ::prost::alloc::vec::Vec<Statement>,
     /// Whether there is more.
@@ -3799,6 +3799,9 @@ pub struct TopologyMove {
     /// Those of them that were given up.
     #[prost(string, repeated, tag = "5")]
     pub given_up: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Bytes a second that each node copies at most in stage `learning`.
+    #[prost(uint64, tag = "6")]
+    pub max_rate: u64,
 }
 /// A region.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6352,6 +6355,9 @@ pub struct ApplyTopologyRequest {
     /// names the keyspace again brings it back.
     #[prost(string, repeated, tag = "7")]
     pub purge: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Bytes a second that each node copies at most for the move, also for one that is under way; 0 = as it is, at first 32 000 000.
+    #[prost(uint64, tag = "8")]
+    pub max_rate: u64,
 }
 /// What came of it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -146,9 +146,26 @@ pub(crate) struct ApplyTopologyArgs {
     /// A keyspace that the topology lacks: delete its data now, not after 24 hours; may be repeated
     #[arg(long, value_name = "KEYSPACE", group = "something")]
     pub(crate) purge: Vec<String>,
+    /// What each node copies at most for the move, also for one that is under way: 64MB/s, 1GB/s [default: 32MB/s]
+    #[arg(long, value_name = "RATE", value_parser = rate, group = "something")]
+    pub(crate) max_rate: Option<u64>,
     /// Also wait for nodes that are to join, until every node goes by it, and until all data has moved, for so long at most: 30s, 10m; else exit code 6
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     pub(crate) wait: Option<Duration>,
+}
+
+/// Bytes a second.
+fn rate(text: &str) -> Result<u64, &'static str> {
+    let units = [
+        ("kB/s", 1_000),
+        ("MB/s", 1_000_000),
+        ("GB/s", 1_000_000_000),
+    ];
+    let bytes = units.into_iter().find_map(|(unit, bytes)| {
+        let number: u64 = text.strip_suffix(unit)?.trim().parse().ok()?;
+        number.checked_mul(bytes).filter(|it| *it > 0)
+    });
+    bytes.ok_or("write a whole number above 0 and kB/s, MB/s or GB/s")
 }
 
 #[derive(Subcommand, Clone, Copy, Debug)]

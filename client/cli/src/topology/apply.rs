@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use hansa_client::admin::{ApplyTopologyReply, ApplyTopologyRequest};
 use hansa_client::{Admin, Applied, ErrorKind};
+use hansa_node::limits::APPLY_WITHIN;
 use hansa_node::settings::Described;
 use serde_json::json;
 
@@ -18,6 +19,9 @@ use crate::output::Output;
 
 /// How often nodes are asked whether they go by the new topology.
 const ASKED_EVERY: Duration = Duration::from_millis(200);
+
+/// What the way to a node and back may take.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(
     reach: &Reach,
@@ -39,6 +43,7 @@ pub(super) async fn run(
         set: args.wanted.set.clone(),
         if_epoch: args.if_epoch.unwrap_or_default(),
         purge: args.purge.clone(),
+        max_rate: args.max_rate.unwrap_or_default(),
         accept_loss: args.accept_loss.clone(),
         ..ApplyTopologyRequest::default()
     };
@@ -112,6 +117,8 @@ async fn ask(
 ) -> Result<ApplyTopologyReply, Failure> {
     let mut first = None;
     for node in nodes {
+        // A node tries for so long: whoever gives up before does not learn what came of it.
+        let node = node.waiting_at_least(APPLY_WITHIN + ANSWERED_WITHIN);
         match node.apply_topology(request.clone()).await {
             Err(error)
                 if error.kind() == ErrorKind::Unavailable && error.applied() == Applied::No =>

@@ -70,8 +70,10 @@ pub(super) fn status(running: &Running) -> Result<Shown, Failure> {
 
 /// The stage of a move, and what happens in it.
 pub(super) fn stage(moving: &TopologyMove) -> String {
+    let megabytes = moving.max_rate as f64 / 1e6;
+    let copy = format!("new replicas copy rows, each node at most {megabytes} MB/s");
     let (number, what) = match &*moving.stage {
-        "learning" => (1, "new replicas copy rows"),
+        "learning" => (1, &*copy),
         "joint" => (2, "new replicas take over votes"),
         _ => (
             3,

@@ -108,6 +108,12 @@ fn a_region_is_added_taken_back_and_added_and_a_dead_one_given_up() {
     );
     bank.ends("topology apply --set nodes.us=none", 3, "CHANGE_UNDER_WAY");
     bank.ends("topology apply next.toml --wait 1s", 6, "stage 1 of 3");
+    bank.ends("topology apply --max-rate 0MB/s", 2, "above 0");
+    bank.ends(
+        "topology apply --max-rate 500kB/s --wait 1s",
+        6,
+        "at most 0.5 MB/s",
+    );
     bank.ends("topology back", 0, "- regions.ap");
     bank.until("topology drift topology.toml", 0, "");
     bank.json("topology back", "topology back");

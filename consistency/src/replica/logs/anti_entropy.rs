@@ -190,6 +190,9 @@ impl Replica {
         shard: ShardId,
         purpose: Purpose,
     ) {
+        if self.copies_too_fast(turn.now.monotonic, shard) {
+            return;
+        }
         let now = self.asked_at(turn);
         let peer = self.peers.get_mut(&from);
         if !peer.is_some_and(|peer| peer.begin_pull(shard, now, purpose)) {
@@ -319,6 +322,8 @@ impl Replica {
             Some(peer) => peer.end_pull(shard, turn.now.monotonic),
             None => return,
         };
+        let bytes = runs.iter().flat_map(|it| &it.entries).map(Bytes::len);
+        self.note_copied(turn.now.monotonic, shard, bytes.sum());
         let mut whole = !more;
         let before = self.applied_in(shard);
         for run in runs {

@@ -132,9 +132,10 @@ impl Replica {
     /// What the next version says of moves if it is as proposed; `None` where it can not be.
     fn moves_after(&self, proposal: &Proposal) -> Option<Moves> {
         let topologies = (&*self.topology, &*proposal.topology);
-        self.moves()
-            .followed_by(topologies, &proposal.given_up, self.version() + 1)
-            .ok()
+        let moves = self
+            .moves()
+            .followed_by(topologies, &proposal.given_up, self.version() + 1);
+        Some(moves.ok()?.at_rate(proposal.max_rate))
     }
 
     /// Who decides the next version.

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use crate::configuration::{Chain, Configuration, may_follow, purges, same_places};
+use crate::configuration::{Chain, Configuration, Moves, may_follow, purges, same_places};
 use crate::effect::Note;
 use crate::key::NodeId;
 use crate::layout;
@@ -151,6 +151,10 @@ impl Replica {
         let up = self.peers.iter().filter(|(_, peer)| peer.up);
         for node in up.map(|(node, _)| *node).collect::<Vec<_>>() {
             self.tell_configuration(turn, node);
+        }
+        let rate = |moves: &Moves| moves.under_way.as_ref().map(|it| it.max_rate);
+        if rate(&moves) != rate(&chosen.moves) {
+            self.membership.transfers.forget_copied();
         }
         if moves.since != chosen.moves.since || purges(&before, &chosen.topology) {
             self.follow_moves(turn, &moves);

@@ -237,6 +237,9 @@ impl Replica {
             .and_then(|peer| peer.end_pull(shard, turn.now.monotonic));
         // One that was given up, since it took so long, is as good.
         let purpose = asked.unwrap_or(Purpose::Repair);
+        let rows = page.rows.iter();
+        let bytes = rows.map(|(row, record)| row.as_bytes().len() + record.len());
+        self.note_copied(turn.now.monotonic, shard, bytes.sum());
         let Some(held) = self.shards.get(&shard) else {
             return;
         };

@@ -24,8 +24,8 @@ use crate::configuration::Stage;
 use crate::key::{NodeId, Row, ShardId};
 use crate::layout;
 use crate::limits::{
-    TRANSFER_AGAIN_MS, TRANSFER_PAGE_BYTES, TRANSFER_PROPOSE_AFTER_MS, TRANSFER_PROPOSED_MAX,
-    TRANSFER_SHARDS_MAX,
+    COPY_MADE_UP_MS, TRANSFER_AGAIN_MS, TRANSFER_PAGE_BYTES, TRANSFER_PROPOSE_AFTER_MS,
+    TRANSFER_PROPOSED_MAX, TRANSFER_SHARDS_MAX,
 };
 use crate::message::{Fetch, Message, Page, Transfer, Voted, Votes};
 use crate::port::{Damaged, Family};
@@ -47,6 +47,8 @@ pub(crate) struct Transfers {
     asking: BTreeMap<ShardId, (Left, Asked)>,
     /// Rows that are proposed anew until this node has accepted a ballot as high as this, and from when on.
     proposed: BTreeMap<Row, (Ballot, Duration)>,
+    /// When what was copied would have come at the move's rate.
+    copied_until: Duration,
 }
 
 /// The holders of a shard from which something may be missing, each with the storage key up to which its votes are here.
@@ -74,6 +76,11 @@ impl Transfers {
     /// Whether some holder of a shard is still to be heard.
     pub(crate) fn lacks(&self, shard: ShardId) -> bool {
         self.waiting.contains_key(&shard) || self.asking.contains_key(&shard)
+    }
+
+    /// The rate is another one: nothing waits for the one before.
+    pub(crate) fn forget_copied(&mut self) {
+        self.copied_until = Duration::ZERO;
     }
 
     /// Nobody is asked about a shard for now. With `is_complete`, nothing is missing of who was.
@@ -127,6 +134,25 @@ impl Replica {
         nodes
             .get(usize::from(shard.index) % nodes.len().max(1))
             .copied()
+    }
+
+    /// Whether a shard's first copy has to wait for the move's rate. The timer of the move goes on with it.
+    pub(crate) fn copies_too_fast(&self, now: Duration, shard: ShardId) -> bool {
+        self.is_copying(shard) && now < self.membership.transfers.copied_until
+    }
+
+    /// So many bytes of a shard have come.
+    pub(crate) fn note_copied(&mut self, now: Duration, shard: ShardId, bytes: usize) {
+        let under_way = self.moves().under_way.as_ref();
+        if let Some(rate) = under_way
+            .filter(|_| self.is_copying(shard))
+            .map(|it| it.max_rate)
+        {
+            let takes = Duration::from_secs_f64(bytes as f64 / rate.get() as f64);
+            let until = &mut self.membership.transfers.copied_until;
+            *until =
+                (*until).max(now.saturating_sub(Duration::from_millis(COPY_MADE_UP_MS))) + takes;
+        }
     }
 
     /// Goes on with the transfers, as many as may be under way.

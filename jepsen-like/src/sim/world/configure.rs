@@ -98,6 +98,7 @@ impl World {
             topology: self.with_keyspaces(keyspaces + usize::from(adds)),
             description: self.now_us.to_string().into(),
             given_up: BTreeSet::new(),
+            max_rate: None,
             deadline: node.now(self.now_us).monotonic + PROPOSED_FOR,
         };
         self.feed(node.id, Event::Propose(proposal));

@@ -1,6 +1,7 @@
 //! Nodes and regions come and go, keyspaces change their regions, and changes are taken back.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ const REGIONS_MAX: u64 = 5;
 const NODES_MAX: usize = 5;
 /// So many faults at most are drawn for the moment of a seal.
 const SEAL_FAULTS_MAX: u64 = 8;
+/// Bytes a second that a move may be held to; 0 for the default. The rows of a run are some ten thousand.
+const RATES: [u64; 3] = [0, 0, 20_000];
 /// Faults strike so many nodes beside the first ones.
 pub(super) const STRUCK_NEW_NODES: usize = 4;
 
@@ -95,6 +98,7 @@ impl World {
                 topology: Arc::new(next),
                 description: self.now_us.to_string().into(),
                 given_up,
+                max_rate: NonZeroU64::new(RATES[self.now_us as usize % RATES.len()]),
                 deadline,
             };
             self.moves.proposed_until_us = self.now_us + PROPOSED_FOR.as_micros() as u64;

@@ -161,13 +161,13 @@ fn has(cluster: &Cluster, topology: &TopologyReply, node: NodeIndex) -> bool {
     nodes.any(|it| it.name == name)
 }
 
-/// Whether every node holds everything, as in the beginning.
+/// Whether every node holds everything and votes on it, as in the beginning.
 fn is_first(cluster: &Cluster, topology: &TopologyReply) -> bool {
     let layout = cluster.layout();
     let mut places = topology
         .keyspaces
         .iter()
-        .map(|it| (it.regions.len(), it.replicas as usize));
+        .map(|it| (it.regions.len() - it.read_only.len(), it.replicas as usize));
     places.all(|it| it == (layout.regions, layout.nodes_per_region))
 }
 
@@ -178,7 +178,7 @@ fn first(cluster: &Cluster) -> Result<ApplyTopologyRequest, Refused> {
     })
 }
 
-/// Two changes of the first topology, of which one at most can be made. Each leaves a keyspace in two regions at least.
+/// Two changes of the first topology, of which one at most can be made. Each leaves a keyspace two regions that vote at least.
 fn two_changes(
     cluster: &Cluster,
     topology: &TopologyReply,
@@ -201,8 +201,12 @@ fn two_changes(
         changes.push(vec![leaves]);
     }
     if layout.regions > 2 {
-        let mut others = keyspace.regions.clone();
-        others.retain(|it| *it != spec.region_name(layout.region_of(node)));
+        let (mut others, own) = (
+            keyspace.regions.clone(),
+            spec.region_name(layout.region_of(node)),
+        );
+        others.retain(|it| *it != own);
+        changes.push(vec![format!("keyspaces.{}.read_only={own}", keyspace.name)]);
         changes.push(vec![format!(
             "keyspaces.{}.regions={}",
             keyspace.name,

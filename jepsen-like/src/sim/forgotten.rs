@@ -1,0 +1,85 @@
+//! The checkers take a register's versions for rising. They do until a deletion is forgotten: the next write below level strong finds no
+//! row, and begins at strong version 0 again. Such a write is given the strong version of the deletion in the history, as it would
+//! have had a moment earlier. One that was asked before any replica had forgotten the row is left as it is.
+
+use std::collections::BTreeMap;
+
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::effect::{Effect, Note};
+use hansa_consistency::key::Row;
+use hansa_consistency::port::{Family, Reader, Write};
+use hansa_consistency::record::Record as Stored;
+use hansa_consistency::value::State;
+
+use super::client::rows_of;
+use crate::history::{History, Record};
+
+/// The hexadecimal digits with which a register's version begins: its strong version.
+const STRONG_DIGITS: usize = 8;
+
+/// The registers that a step forgets, with their strong versions. `disk` has not seen the step's writes yet.
+pub fn forgotten_by(effects: &[Effect], disk: &dyn Reader) -> Vec<(Row, u32)> {
+    if !effects
+        .iter()
+        .any(|it| matches!(it, Effect::Note(Note::DeletionForgotten)))
+    {
+        return Vec::new();
+    }
+    let writes = effects.iter().flat_map(|it| match it {
+        Effect::Persist(writes) => &writes[..],
+        _ => &[],
+    });
+    let register = |write: &Write| {
+        let stored = Stored::from_record(&disk.get(Family::Data, &write.key).ok()??).ok()?;
+        let row = Row::from_bytes(write.key.clone())?;
+        matches!(stored.state, State::Register(_)).then(|| (row, stored.state.strong_version()))
+    };
+    let deletions = writes.filter(|it| it.family == Family::Data && it.value.is_none());
+    deletions.filter_map(register).collect()
+}
+
+/// When each row was forgotten by some replica, nanoseconds of the run, and with which strong version.
+#[derive(Debug, Default)]
+pub struct Forgotten(BTreeMap<Row, Vec<(u64, u32)>>);
+
+impl Forgotten {
+    /// A replica has forgotten these.
+    pub fn note(&mut self, at_ns: u64, rows: Vec<(Row, u32)>) {
+        for (row, version) in rows.into_iter().filter(|(_, version)| *version > 0) {
+            self.0.entry(row).or_default().push((at_ns, version));
+        }
+    }
+
+    /// Renumbers the writes that began anew, wherever the history shows their versions.
+    pub fn renumber(&self, history: &mut History) {
+        let records = history.records.iter();
+        let renumbered: Vec<_> = records.filter_map(|it| self.renumbered(it)).collect();
+        for (was, is) in renumbered {
+            for record in &mut history.records {
+                let text = serde_json::to_string(record).unwrap_or_default();
+                if text.contains(&was)
+                    && let Ok(changed) = serde_json::from_str(&text.replace(&was, &is))
+                {
+                    *record = changed;
+                }
+            }
+        }
+    }
+
+    /// The version of such a write, and the one that it is given.
+    fn renumbered(&self, write: &Record) -> Option<(String, String)> {
+        let etag = write
+            .etag
+            .as_ref()
+            .filter(|_| write.op.is_write() && !self.0.is_empty())?;
+        let rows = rows_of(write);
+        let forgotten = rows.iter().filter_map(|row| self.0.get(row)).flatten();
+        let before = forgotten.filter(|(at_ns, _)| *at_ns <= write.invoke_ns);
+        let version = before.map(|(_, version)| *version).max()?;
+        let (own, rest) = etag.split_at_checked(STRONG_DIGITS)?;
+        // Behind the clock value stands 1 for a write below level strong.
+        let is_eventual = rest.get(16..18) == Some("01");
+        (is_eventual && u32::from_str_radix(own, 16).ok()? < version)
+            .then(|| (etag.clone(), format!("{version:08x}{rest}")))
+    }
+}
