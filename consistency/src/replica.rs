@@ -575,7 +575,10 @@ impl Replica {
             };
             match timer {
                 Timer::Heartbeat => self.on_heartbeat_timer(turn),
-                Timer::Answered => self.serve_held_back(turn),
+                Timer::Answered => {
+                    self.vote_if_vouched_for(turn);
+                    self.serve_held_back(turn);
+                }
                 Timer::Upkeep => self.on_upkeep_timer(turn),
                 Timer::Collect => self.on_collect_timer(turn),
                 Timer::Deadline(id) => self.on_deadline(turn, id),

@@ -89,7 +89,7 @@ rules! {
     /// A commit above the newest accepted ballot counts as its proof.
     CommitAboveProves: Model, Simulator;
     /// Votes of two shard epochs are counted together.
-    EpochsCountedTogether: Model, Simulator;
+    EpochsCountedTogether: Model, Script("a_stale_epoch_is_refused_and_adopted");
     /// A strong write is answered before its entry is durable in the region.
     ReplyBeforeEntry: Simulator;
     /// A strong read is answered before an entry with its ballot is applied.
@@ -372,6 +372,10 @@ rules! {
     LeaverAnswersEarly: Script("an_old_replica_finishes_what_it_began");
     /// A replica in a read-only region takes writes, for which no session waits.
     ReadOnlyWrites: Script("a_read_only_region_serves_reads_and_forwards_writes");
+    /// A replica that is about to vote logs what it has proposed, though the move may be taken back.
+    LogsBeforeServing: Script("a_read_only_replica_logs_nothing_before_it_serves");
+    /// The only voter goes on in its log without asking the read-only replicas what they saw of it.
+    SoleVoterUnasked: Script("the_only_voter_asks_the_read_only_regions_what_it_has_lost");
     /// A read-only region counts for the majority of regions.
     ReadOnlyVotes: Script("a_read_only_region_costs_no_quorum");
     /// A deletion is forgotten only when a read-only replica has accepted it, which that never does.

@@ -46,8 +46,8 @@ mod growing {
             began
         }
 
-        /// Writes until it is over, none of which may fail; the 99th percentile of their times.
-        fn until(&mut self, is_over: impl Fn(&mut Load) -> bool) -> Duration {
+        /// Writes until it is over, none of which may fail; the median, the 99th percentile and the longest of their times.
+        fn until(&mut self, is_over: impl Fn(&mut Load) -> bool) -> [Duration; 3] {
             let mut asked = Vec::new();
             while !is_over(self) {
                 assert!(asked.len() < WRITES_MAX, "{}", self.play.run("stages"));
@@ -59,7 +59,7 @@ mod growing {
                 .map(|(id, began)| self.answer(id).0 - began)
                 .collect();
             times.sort();
-            times[times.len() * 99 / 100]
+            [50, 99, 100].map(|percent| times[(times.len() - 1) * percent / 100])
         }
 
         fn answer(&mut self, id: OpId) -> (Duration, Answer) {
@@ -113,9 +113,15 @@ mod growing {
         load.play
             .run(&format!("move a1 {THREE} replicas={replicas}"));
         let shrinking = load.until(|it| it.has_moved(begun));
-        let told = format!("p99 before {before:?}, growing {growing:?}, shrinking {shrinking:?}");
+        let told = format!(
+            "median, p99 and longest before {before:?}, growing {growing:?}, shrinking {shrinking:?}"
+        );
         println!("{told}, {} writes", load.written);
-        assert!(growing.max(shrinking) < 3 * before, "{told}");
+        for [median, p99, _] in [growing, shrinking] {
+            assert!(p99 < before[1] * 3, "{told}");
+            // With three replicas nearly every shard moves, and the median rises: docs/operations.md has the figures.
+            assert!(replicas > 1 || median < before[0] * 6 / 5, "{told}");
+        }
 
         let asked: Vec<_> = (0..KEYS).map(|key| load.increment(key).0).collect();
         let totals = asked.into_iter().map(|id| match load.answer(id).1 {
@@ -196,7 +202,6 @@ mod copying {
         }
         for _ in 0..breaks {
             play.run("tick 2s");
-            play.cluster.post.break_inlet(play.cluster.now);
             for (old, new) in old
                 .iter()
                 .flat_map(|old| new.iter().map(move |new| (*old, NodeId(*new))))
@@ -265,6 +270,31 @@ mod copying {
             let times = (carried(&play) - before) as f64 / 10.0 / f64::from(rate);
             assert!((0.75..1.25).contains(&times), "{rate}: {times}");
         }
+    }
+
+    #[test]
+    fn a_first_copy_ends_though_clients_write_faster() {
+        let mut play = Play::new(Default::default());
+        play.run("cluster nodes=2");
+        play.run("found a1,b1,c1");
+        play.run("move a1 a2,b1,c1 rate=400000");
+        play.run("tick 1s");
+        // A megabyte a second: one answer never has all that is missing.
+        let write = |play: &mut Play, number: usize| {
+            play.run(&format!(
+                "a1 put registers/k{} {}",
+                number % 40,
+                "v".repeat(100_000)
+            ));
+            play.run("tick 100ms");
+        };
+        (0..40).for_each(|it| write(&mut play, it));
+        play.run("join a2");
+        let has_copied = (0..400).any(|it| {
+            write(&mut play, it);
+            !play.run("stages").contains("learning")
+        });
+        assert!(has_copied);
     }
 
     #[test]

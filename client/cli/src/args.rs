@@ -184,6 +184,8 @@ fn with_dashes(command: clap::Command) -> clap::Command {
     });
     let command = command.mut_args(|arg| match (arg.is_positional(), arg.get_action()) {
         (true, _) => arg.allow_negative_numbers(true),
+        // What follows a flag that may stand alone is the next flag.
+        _ if arg.get_num_args().is_some_and(|it| it.min_values() == 0) => arg,
         (false, action) if action.takes_values() => arg.allow_hyphen_values(true),
         _ => arg,
     });
@@ -528,7 +530,7 @@ impl NodeArgs {
 Examples:
   hansa config init /etc/hansa && hansa serve --config /etc/hansa/node.toml
   hansa serve --node us-east-1 --data-dir data --topology topology.toml
-  hansa serve --node us-east-2 --data-dir data --region us-east --join http://us-east-1:7101
+  hansa serve --node us-east-2 --data-dir data --region us-east --join us-east-1:7101 --listen 10.0.0.2:7101 --peer-listen 10.0.0.2:7201
 
 Ends with 0 after a signal, with 2 when a setting is wrong, with 3 when the node can not serve. \
 A second signal ends it at once; nothing that was acknowledged is lost.")]

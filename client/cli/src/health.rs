@@ -65,9 +65,13 @@ impl Health {
                 }
             }
         }
-        if !replies().any(|reply| reply.strong_available && !reply.drained) {
-            let what = match (replies().next(), replies().all(|reply| reply.drained)) {
+        let is_closed = |reply: &StatusReply| reply.drained || reply.witness;
+        if !replies().any(|reply| reply.strong_available && !is_closed(reply)) {
+            let what = match (replies().next(), replies().all(is_closed)) {
                 (None, _) => "no node answers",
+                (_, true) if replies().any(|it| it.witness) => {
+                    "every node that was asked is drained, or a witness"
+                }
                 (_, true) => "every node that was asked is drained",
                 _ => "no node that was asked reaches a majority of regions",
             };

@@ -71,7 +71,12 @@ impl Joiner {
         }
         let reply = loop {
             match self.tell(&self.url).await {
-                Err(error) if error.kind() == ErrorKind::Unavailable => {
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        ErrorKind::Unavailable | ErrorKind::Unreachable
+                    ) =>
+                {
                     tracing::warn!(%error, "the topology is not fetched yet");
                     tokio::time::sleep(TOLD_EVERY).await;
                 }
@@ -91,6 +96,13 @@ impl Joiner {
             client_address,
         } = &self.node;
         let wrong = |why: String| Failure::local(format!("--join: {why}"));
+        let nodes = reply.regions.iter().flat_map(|it| &it.nodes);
+        if is_local(peer_address) && !nodes.map(|it| &it.peer_address).any(|it| is_local(it)) {
+            let why = format!(
+                "other machines can not dial {peer_address}: name this one with --listen and --peer-listen"
+            );
+            return Err(wrong(why));
+        }
         let values = match (self.listed_in(reply), reply.configuration_version) {
             (Some(_), 0) => {
                 let why = format!(
@@ -208,6 +220,14 @@ impl Joiner {
         let admin = Admin::connect_with(url, self.certs.as_ref(), TOLD_EVERY).await?;
         admin.join(&self.region, self.node.clone()).await
     }
+}
+
+/// Whether an address is one that only this machine reaches.
+fn is_local(address: &str) -> bool {
+    address.starts_with("localhost:")
+        || address
+            .parse()
+            .is_ok_and(|it: SocketAddr| it.ip().is_loopback())
 }
 
 fn with_scheme(address: &str, has_certs: bool) -> String {

@@ -1,6 +1,7 @@
 //! `hansa topology`: the topology that runs, how a file differs from it, and its changes.
 
 mod apply;
+mod effects;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,10 +56,13 @@ pub(crate) async fn run(args: &TopologyArgs) -> Result<Code, Failure> {
         TopologyCommand::Drift { file } => {
             check(Some(file))?;
             let running = running.await?;
-            drift(
-                &running.newest()?.1.fleet.read(file).map_err(wrong)?,
-                &running,
-            )
+            match running.newest()?.1.fleet.read(file) {
+                Err(error) if error.awaits_nodes() => {
+                    let json = json!({"differing": [], "unchecked": running.unchecked});
+                    (json, format!("not as the file: {error}\n"), Code::No)
+                }
+                wanted => drift(&wanted.map_err(wrong)?, &running),
+            }
         }
     };
     told(output.either(&json, &text), code)
@@ -178,6 +182,9 @@ fn plan(asked: &WantedTopology, running: &Running) -> Result<Shown, Failure> {
                 advice += &format!(
                     "\nClients are refused `{name}` at once; its data is deleted after 24 hours."
                 );
+            }
+            for line in effects::of_votes(&newest.described, &wanted) {
+                advice += &format!("\n{line}");
             }
             if newest.moving.is_some() {
                 advice += "\nData is moving: nodes, regions and the places of keyspaces change when that has ended.";

@@ -152,6 +152,8 @@ impl Seen {
     /// What a keyspace's requests cost in each region that answers.
     fn prices(&self, keyspace: &KeyspaceInfo) -> Vec<Price> {
         let name = "hansa_operation_seconds";
+        let mut voting = keyspace.regions.clone();
+        voting.retain(|it| !keyspace.read_only.contains(it));
         let price = |region: &String| {
             let took = |label| self.regions.get(region)?.quantile(0.5, name, &[label]);
             let (eventual, session) = (took(("level", "eventual")), took(("level", "session")));
@@ -160,7 +162,7 @@ impl Seen {
             // Where the keyspace is not held, the nearest region is asked that does.
             let away = self.matrix.nearest(region, &keyspace.regions);
             let away = away.map(|(_, time)| time);
-            let strong = self.matrix.strong_read(region, &keyspace.regions);
+            let strong = self.matrix.strong_read(region, &voting);
             Price {
                 region: region.clone(),
                 eventual: away.map(|away| away + local),

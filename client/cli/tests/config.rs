@@ -288,7 +288,8 @@ fn options_are_shown_and_taken_only_where_they_work() {
     ];
     let none: &[&str] = &[];
     for (command, has) in [
-        ("serve", none),
+        // The region that a node joins.
+        ("serve", &["--region"][..]),
         ("demo", none),
         ("completions", none),
         ("config check", &["--output"]),

@@ -387,6 +387,7 @@ impl Cluster {
     pub(crate) fn disconnect(&mut self, a: NodeId, b: NodeId) {
         if a != b && self.down.insert(pair(a, b)) {
             self.post.cuts.extend([(a, b), (b, a)]);
+            self.post.break_inlet(self.now);
             self.feed(a, Event::LinkDown(b));
             self.feed(b, Event::LinkDown(a));
         }

@@ -106,13 +106,11 @@ impl Post {
         self.under_way.insert((left + latency, self.sent), mail);
     }
 
-    /// The inlet breaks: what is on its way is lost, and what waited for it was never carried.
-    #[allow(
-        dead_code,
-        reason = "of the tests that share this file, one has an inlet"
-    )]
+    /// The inlet breaks, if there is one: what is on its way is lost, and what waited for it was never carried.
     pub(crate) fn break_inlet(&mut self, now: Duration) {
-        let inlet = self.inlet.as_mut().expect("an inlet");
+        let Some(inlet) = self.inlet.as_mut() else {
+            return;
+        };
         self.under_way.retain(|_, mail| !inlet.carries(mail));
         let waiting = std::mem::replace(&mut inlet.busy_until, now).saturating_sub(now);
         inlet.carried -= (waiting.as_secs_f64() * inlet.bytes_per_second) as usize;

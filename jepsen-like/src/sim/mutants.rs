@@ -234,7 +234,6 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         | Mutant::ReadmittedWithoutVotes
         | Mutant::ReadmittedByOne
         | Mutant::ReadmittedInOldEpoch
-        | Mutant::EpochsCountedTogether
         | Mutant::RegionsAssumed => Some(Shape::TailLosing),
         Mutant::PendingNotOverlaid => Some(Shape::Busy),
         Mutant::SnapshotEndsLate | Mutant::SnapshotCutsKeys => Some(Shape::Away),

@@ -170,7 +170,7 @@ impl Edge {
         let names = self.names();
         let none = Moves::default();
         let placement = Placement::of(names.topology(), names.moves().unwrap_or(&none), shard);
-        placement.servers().contains(self.node) && !self.is_joining()
+        placement.readers().contains(self.node) && !self.is_joining()
     }
 
     /// The keyspace of this name, if somebody may read and merge its pages. Who has subjects' keys can undo erasures, and make them.
@@ -319,7 +319,12 @@ impl Edge {
             return Ok(());
         }
         // In so many regions that each majority has one of them.
-        let regions = policy.regions.len();
+        let names = self.names();
+        let regions = names
+            .topology()
+            .voting_regions(row.shard().keyspace)
+            .count()
+            .max(1);
         let further = (regions - majority(regions)) as u8;
         let merge = Command::Merge(row.clone(), cluster, state);
         self.ask(plain(merge, Level::Eventual, further, deadline))

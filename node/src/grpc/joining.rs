@@ -118,7 +118,10 @@ impl Edge {
             self.names(),
             request.node.as_ref().map_or("", |it| &it.name),
         );
-        if !shown.proves_node(name, names.cluster_id()) || self.access.denies(shown) {
+        // The certificate of a node that has left counts again when an operator names that node, not by a number.
+        let has_left = names.node(name).is_some_and(|it| !names.takes_part(it));
+        let may_be_denied = self.access.version().is_none() || self.access.denies(shown);
+        if !shown.proves_node(name, names.cluster_id()) || has_left || may_be_denied {
             self.admit(shown, "join").await?;
         }
         if self.is_joining() || self.driver.status().moves.is_removed {

@@ -102,8 +102,7 @@ impl Edge {
         let (now, default) = (self.driver.now(), target.default_level);
         let names = self.names();
         let options = wire::options(&names, now, request.options, default, within)?;
-        let regions = names.holders(target.id);
-        let served = self.read(&options, regions, Command::Get(row)).await?;
+        let served = self.read(&options, row).await?;
         let header = Some(self.read_header(&served));
         let (found, etag, expires_at_ms) = read(served.reply.answer)?;
         let found = target.part(found, &request.sort)?;
@@ -281,11 +280,7 @@ impl Edge {
             let (element, field) = (key.element.as_deref(), key.field.as_ref());
             let part = part_for(&names, target.id, &key.key)?;
             let part = self.target(names.keyspace_name(part))?;
-
-            Ok((
-                part.row(&key.key, &key.sort, element, field)?,
-                names.holders(part.id),
-            ))
+            part.row(&key.key, &key.sort, element, field)
         };
         let rows: Vec<_> = request
             .keys
@@ -294,8 +289,8 @@ impl Edge {
             .collect::<Result<_, Failure>>()?;
         let _room = self.room_for(count, &options, room.of(&options)).await?;
         let mut replies = FuturesOrdered::new();
-        for (row, regions) in rows {
-            replies.push_back(self.read(&options, regions, Command::Get(row)));
+        for row in rows {
+            replies.push_back(self.read(&options, row));
         }
         let mut batch = Batch::default();
         let mut keys = request.keys.iter();

@@ -106,12 +106,16 @@ fn next_of(
         .iter()
         .filter(|it| is_kept(names, it) && !is_kept(&next, it));
     let purged = purged.map(|name| format!("- the data of keyspaces.{name}"));
+    let rate = names.under_way().map(|it| it.max_rate.get());
+    let rate = rate.filter(|it| ![0, *it].contains(&request.max_rate));
+    let rate = rate.map(|it| format!("~ max_rate: {it} -> {} bytes a second", request.max_rate));
     let reply = v1::ApplyTopologyReply {
         epoch: next.epoch(),
         changes: changes
             .iter()
             .map(ToString::to_string)
             .chain(purged)
+            .chain(rate)
             .collect(),
         configuration_version: names.version(),
     };

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use hansa_consistency::key::RegionId;
+use hansa_consistency::key::{RegionId, Row};
 use hansa_consistency::quorum::majority_time;
 use hansa_consistency::replica::Status;
 use hansa_consistency::request::{Command, Level, Reply};
@@ -87,16 +87,13 @@ impl Edge {
         header
     }
 
-    /// Reads as the options say. `regions` hold the keyspace.
-    pub(super) async fn read(
-        &self,
-        options: &Options,
-        regions: &[RegionId],
-        command: Command,
-    ) -> Result<Served, Failure> {
+    /// Reads a row as the options say.
+    pub(super) async fn read(&self, options: &Options, row: Row) -> Result<Served, Failure> {
+        let (keyspace, command) = (row.shard().keyspace, Command::Get(row));
         self.hot.note(&command);
         if !options.wishes.is_empty() {
-            return self.read_best(options, regions, command).await;
+            let voting: Vec<RegionId> = self.names().topology().voting_regions(keyspace).collect();
+            return self.read_best(options, &voting, command).await;
         }
         let reply = self.ask(options.request(command)).await?;
         Ok(Served {

@@ -13,7 +13,7 @@ use hansa_consistency::session::Context;
 use super::*;
 use crate::driver::plain;
 use crate::mutant::holds_unless;
-use crate::settings::Described;
+use crate::settings::{Described, TopologySettings};
 use crate::store::{Engine, Options, open};
 
 const HOME: NodeId = NodeId(0);
@@ -32,7 +32,7 @@ pub(crate) fn names() -> Arc<Names> {
           { name = "all", type = "register" },
           { name = "de", type = "register", regions = ["eu"], residency = "restricted", part_of = "all", prefix = "de/" },
         ]"#;
-    assert!(Described::from_text("t".as_ref(), text).is_err());
+    assert!(TopologySettings::from_text("t".as_ref(), text).is_err());
     let described = Described::from_text("t".as_ref(), text).unwrap();
     Arc::new(described.names().unwrap())
 }

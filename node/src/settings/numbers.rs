@@ -100,9 +100,18 @@ impl Numbers {
         };
         let mut placed = file.clone();
         placed.topology.regions = earlier.regions.iter().filter_map(region).collect();
+        // One that had fewer nodes than replicas was a witness, whatever the change has made it.
+        let was_small = |(region, nodes): (&RegionId, &Vec<NodeId>)| {
+            let mut held = earlier
+                .keyspaces
+                .iter()
+                .filter(|it| it.regions.contains(region));
+            name(region).filter(|_| held.any(|it| usize::from(it.replicas) > nodes.len()))
+        };
         let regions = placed.topology.regions.iter();
         placed.witnesses = regions
             .filter_map(|it| self.witnesses.get(&it.name).cloned())
+            .chain(earlier.regions.iter().filter_map(was_small))
             .collect();
         let named = earlier.keyspaces.iter().enumerate();
         let named = named.filter(|(number, _)| !self.dropped.has(*number));

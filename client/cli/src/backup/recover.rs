@@ -73,7 +73,7 @@ pub(crate) async fn run(output: Output, args: RecoverArgs) -> Result<Code, Failu
     )?;
     write_topology(&directory, &cluster, &next)?;
     let (manifest, _) = save_all(nodes, &directory, begun).await?;
-    let printed = print(output, &directory, (&loss, &manifest, &next));
+    let printed = print(output, &directory, (&loss, &manifest, &next.topology));
     told(printed.map_err(Failure::afterwards), Code::Ok)
 }
 
@@ -252,14 +252,17 @@ async fn wait_until_equal(nodes: &Nodes) -> Result<(), Failure> {
 }
 
 /// A cluster of those who are left, under the given name or the next one.
-fn next_topology(cluster: &Cluster, name: Option<String>) -> Result<TopologySettings, Failure> {
+fn next_topology(cluster: &Cluster, name: Option<String>) -> Result<Described, Failure> {
     let name = name.unwrap_or_else(|| next_name(&cluster.id));
     if name == cluster.id {
         return Err(Failure::local(format!(
             "the new cluster can not be `{name}`, too: lost nodes could come back into it"
         )));
     }
-    let left = left(cluster);
+    let mut left = left(cluster);
+    if left.iter().all(|it| it.witness) {
+        left.iter_mut().for_each(|it| it.witness = false);
+    }
     let next = TopologySettings {
         cluster_id: name,
         epoch: 1,
@@ -270,6 +273,9 @@ fn next_topology(cluster: &Cluster, name: Option<String>) -> Result<TopologySett
             .map(|it| next_keyspace(it, cluster.keyspace(&it.part_of).unwrap_or(it), &left))
             .collect(),
     };
+    let mut next = Described::from(next);
+    let witnesses = left.iter().filter(|it| it.witness);
+    next.witnesses = witnesses.map(|it| it.name.clone()).collect();
     match next.problems().first() {
         None => Ok(next),
         Some(problem) => Err(Failure::local(format!("the new cluster: {problem}"))),
@@ -288,7 +294,11 @@ fn next_keyspace(
         // Its rows are lost; it can be written again.
         regions = left.iter().collect();
     }
-    let smallest = regions.iter().map(|region| region.nodes.len()).min();
+    let smallest = regions
+        .iter()
+        .filter(|it| !it.witness)
+        .map(|region| region.nodes.len())
+        .min();
     let replicas = (keyspace.replicas as usize).min(smallest.unwrap_or(1));
     KeyspaceSettings {
         regions: regions.iter().map(|region| region.name.clone()).collect(),
@@ -308,11 +318,11 @@ fn next_name(id: &str) -> String {
     }
 }
 
-fn write_topology(directory: &Path, old: &Cluster, next: &TopologySettings) -> Result<(), Failure> {
+fn write_topology(directory: &Path, old: &Cluster, next: &Described) -> Result<(), Failure> {
     let path = directory.join(TOPOLOGY);
     let failed = |what: String| Failure::local(format!("{}: {what}", path.display()));
-    // What is left has to vote and to serve.
-    let mut file = Described::from(next.clone());
+    // What is left has to vote.
+    let (mut file, next) = (next.clone(), &next.topology);
     file.protections.clone_from(&old.described.protections);
     for keyspace in &next.keyspaces {
         file.set_read_only(&keyspace.name, &[].into());

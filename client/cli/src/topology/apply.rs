@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use hansa_client::admin::{ApplyTopologyReply, ApplyTopologyRequest};
 use hansa_client::{Admin, Applied, ErrorKind};
-use hansa_node::limits::APPLY_WITHIN;
+use hansa_node::limits::{APPLY_WITHIN, JOINING_KEPT_FOR};
 use hansa_node::settings::Described;
 use serde_json::json;
 
@@ -62,14 +62,18 @@ async fn filled(reach: &Reach, path: &Path) -> Result<Described, Failure> {
     .map_err(wrong)
 }
 
-/// Returns when every node has heard of as many that wait to join as are wanted, or after this time.
+/// Returns when the nodes have heard of as many that wait to join as are wanted, or after this time.
 async fn await_nodes(reach: &Reach, wanted: &WantedTopology, time: Duration) {
-    let began = Instant::now();
+    let mut until = Instant::now() + time;
     let lacks_nodes = |its: &Its| its.wanted(wanted).is_err_and(|it| it.awaits_nodes());
-    while began.elapsed() < time
+    while Instant::now() < until
         && let Ok(running) = Running::ask(reach).await
         && running.by_node.values().any(lacks_nodes)
     {
+        if !running.by_node.values().all(lacks_nodes) {
+            // Who has not heard of them by then is not reached by them.
+            until = until.min(Instant::now() + JOINING_KEPT_FOR);
+        }
         tokio::time::sleep(ASKED_EVERY).await;
     }
 }

@@ -195,7 +195,7 @@ impl Bank {
 
     /// Starts a further node on an empty disk, with the topology `next.toml`, at the ports of this number.
     pub(crate) fn join(&mut self, name: &str, number: usize) {
-        self.join_with(name, number, &["--join"]);
+        self.join_with(name, number, &["--join", "--node", name]);
     }
 
     /// The same with these flags.

@@ -247,11 +247,9 @@ fn a_node_joins_by_an_address_and_a_number_takes_it_and_lets_it_go() {
     // Nobody but that node may say where it is.
     bank.apply("");
     let runtime = tokio::runtime::Runtime::new().unwrap();
+    let certs = bank.path("certs");
     let joins = |shows: &str, name: &str| {
-        let (certs, url) = (
-            Certs::new(bank.path("certs")).user(shows),
-            format!("https://{url}"),
-        );
+        let (certs, url) = (Certs::new(&certs).user(shows), format!("https://{url}"));
         let node = NodeInfo {
             name: name.to_owned(),
             peer_address: "elsewhere:1".to_owned(),
@@ -274,6 +272,8 @@ fn a_node_joins_by_an_address_and_a_number_takes_it_and_lets_it_go() {
     let (counted, _) = counted.rsplit_once("nodes = [").unwrap();
     bank.write("counted.toml", &format!("{counted}nodes = 2"));
     bank.until("topology plan counted.toml", 0, "+ nodes.us-2");
+    bank.write("more.toml", &format!("{counted}nodes = 3"));
+    bank.ends("topology drift more.toml", 1, "is to have 3 nodes");
     bank.ends(&format!("{grow} --wait 1m"), 0, "+ nodes.us-2");
     bank.ends(&format!("{read} {at_new}"), 0, "first");
     bank.ends("topology apply counted.toml", 0, "nothing to change");
@@ -285,7 +285,7 @@ fn a_node_joins_by_an_address_and_a_number_takes_it_and_lets_it_go() {
 
     // It comes back on an empty disk, and then without the node that it had asked.
     bank.join_with("us-2", 5, &flags);
-    bank.until("check", 0, "");
+    bank.until(&format!("status {at_new}"), 0, "voting");
     bank.stop(DE);
     bank.restart_joined("us-2", &flags);
     bank.until(
@@ -297,6 +297,7 @@ fn a_node_joins_by_an_address_and_a_number_takes_it_and_lets_it_go() {
     bank.until("topology apply --set regions.us.nodes=1 --wait 1m", 0, "");
     bank.ok("topology drift topology.toml");
     bank.ends(&read, 0, "first");
+    assert!(!joins("us-2", "us-2"));
 }
 
 #[test]
@@ -304,6 +305,11 @@ fn a_read_only_region_does_not_vote_and_a_witness_does_not_serve() {
     let mut bank = Bank::plain("roles");
     bank.ok("kv incr stock apples 1 --level strong @us");
     let roles = "--set keyspaces.stock.read_only=us,fr --set regions.fr.serves=false";
+    bank.until(
+        &format!("topology plan {roles}"),
+        0,
+        "vote on stock: 3 -> 1",
+    );
     bank.until(&format!("topology apply {roles} --wait 1m"), 0, "");
     bank.write("shown.toml", &bank.ok("topology show"));
     assert!(
@@ -335,5 +341,22 @@ fn a_read_only_region_does_not_vote_and_a_witness_does_not_serve() {
     bank.until("check", 0, "");
     bank.stop(US);
     bank.stop(FR);
-    bank.ok("kv incr stock apples 1 --level strong @de");
+    bank.ends("kv incr stock apples 1 --level strong @de", 0, "3");
+}
+
+#[test]
+fn a_read_only_region_is_backed_up_and_takes_a_restore() {
+    let mut bank = Bank::plain("copies");
+    bank.ok("kv incr stock apples 7 --level strong");
+    bank.until(
+        "topology apply --set keyspaces.stock.read_only=us,fr --wait 1m",
+        0,
+        "",
+    );
+    bank.stop(DE);
+    bank.ok("backup create saved stock @us");
+    bank.start(DE);
+    bank.until("check", 0, "");
+    bank.ok("backup restore saved @us");
+    bank.ends("kv get stock apples --level strong", 0, "7");
 }

@@ -31,7 +31,7 @@ use bytes::Bytes;
 
 use crate::clock::{Clock, Hlc};
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
-use crate::configuration::Configuration;
+use crate::configuration::{Configuration, Placement};
 use crate::effect::Note;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
@@ -581,8 +581,18 @@ impl Replica {
         {
             return;
         }
-        if !self.membership.opened_sure {
-            // Had the start before lost the end of its log, peers could not tell.
+        // Who is a quorum alone has told nobody of its writes but read-only replicas. It waits for them as long as writes do.
+        let is_unheard = |it: &Placement| {
+            it.servers().reached(|n| n == me) && !it.readers().nodes().all(has_told)
+        };
+        let placement = |shard| Some(&*self.shards.get(&shard)?.placement);
+        let lacks_answers = self.tally.examples().filter_map(placement).any(is_unheard)
+            && !self.rules.broken(Mutant::SoleVoterUnasked);
+        if lacks_answers && turn.now.monotonic < self.membership.held_back.until {
+            return;
+        }
+        if !self.membership.opened_sure || lacks_answers {
+            // Had this store, or the start before, lost the end of its log, peers could not tell.
             self.open_origin(turn);
         }
         // It may have taken entries out of a continued log, and peers believe that only of who votes.

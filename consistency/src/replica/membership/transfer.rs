@@ -49,6 +49,8 @@ pub(crate) struct Transfers {
     proposed: BTreeMap<Row, (Ballot, Duration)>,
     /// When what was copied would have come at the move's rate.
     copied_until: Duration,
+    /// Shards of which all that one holder had is here. The rest is what clients wrote meanwhile, and comes as fast as it can.
+    copied: BTreeSet<ShardId>,
 }
 
 /// The holders of a shard from which something may be missing, each with the storage key up to which its votes are here.
@@ -62,7 +64,25 @@ struct Asked {
     votes: Votes,
     again_at: Duration,
     /// From its last page: how far it holds the logs, and up to when it has retired rows.
-    holds: Option<(Vec<(Origin, Seq)>, Hlc)>,
+    holds: Option<Holds>,
+    /// What it told when it was asked before. That is enough as long as it still holds it: a first copy that goes slower than clients
+    /// write would never reach the newest.
+    held_before: Option<Holds>,
+}
+
+type Holds = (Vec<(Origin, Seq)>, Hlc);
+
+/// What a peer has told both times.
+fn least_of((logs, retired): Holds, before: Option<&Holds>) -> Holds {
+    let Some((earlier, retired_before)) = before else {
+        return (logs, retired);
+    };
+    let earlier: BTreeMap<Origin, Seq> = earlier.iter().copied().collect();
+    let both = |(origin, seq): (Origin, Seq)| Some((origin, seq.min(*earlier.get(&origin)?)));
+    (
+        logs.into_iter().filter_map(both).collect(),
+        retired.min(*retired_before),
+    )
 }
 
 impl Transfers {
@@ -86,6 +106,7 @@ impl Transfers {
     /// Nobody is asked about a shard for now. With `is_complete`, nothing is missing of who was.
     fn pause(&mut self, shard: ShardId, is_complete: bool) {
         if let Some((mut left, asked)) = self.asking.remove(&shard) {
+            self.copied.extend(is_complete.then_some(shard));
             left.retain(|node, _| !is_complete || *node != asked.peer);
             if !left.is_empty() {
                 self.waiting.insert(shard, left);
@@ -138,14 +159,19 @@ impl Replica {
 
     /// Whether a shard's first copy has to wait for the move's rate. The timer of the move goes on with it.
     pub(crate) fn copies_too_fast(&self, now: Duration, shard: ShardId) -> bool {
-        self.is_copying(shard) && now < self.membership.transfers.copied_until
+        // A node that has lost data votes in no shard before it has them all.
+        self.goes_at_rate(shard) && now < self.membership.transfers.copied_until && !self.is_lost()
+    }
+
+    fn goes_at_rate(&self, shard: ShardId) -> bool {
+        self.is_copying(shard) && !self.membership.transfers.copied.contains(&shard)
     }
 
     /// So many bytes of a shard have come.
     pub(crate) fn note_copied(&mut self, now: Duration, shard: ShardId, bytes: usize) {
         let under_way = self.moves().under_way.as_ref();
         if let Some(rate) = under_way
-            .filter(|_| self.is_copying(shard))
+            .filter(|_| self.goes_at_rate(shard))
             .map(|it| it.max_rate)
         {
             let takes = Duration::from_secs_f64(bytes as f64 / rate.get() as f64);
@@ -167,13 +193,32 @@ impl Replica {
                 self.membership.transfers.pause(shard, true);
                 self.ask_next_holder(turn, shard);
             } else if now >= again_at {
-                self.membership.transfers.pause(shard, false);
+                self.ask_again(turn, shard);
             } else {
                 self.pull_what_was_told(turn, shard, peer);
             }
         }
         self.begin_transfers(turn);
         self.propose_untaken(turn);
+    }
+
+    /// What a holder has named may have become void since, or it may be gone.
+    fn ask_again(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+        let (is_copying, asking) = (
+            self.is_copying(shard),
+            &mut self.membership.transfers.asking,
+        );
+        let goes_on = |(_, it): &(Left, Asked)| it.holds.is_some() && is_copying;
+        if asking.get(&shard).is_some_and(goes_on)
+            && let Some((left, before)) = asking.remove(&shard)
+        {
+            self.fetch(turn, (shard, left), before.peer, Votes::None);
+            if let Some((_, asked)) = self.membership.transfers.asking.get_mut(&shard) {
+                asked.held_before = before.holds;
+            }
+        } else {
+            self.membership.transfers.pause(shard, false);
+        }
     }
 
     fn begin_transfers(&mut self, turn: &mut Turn<'_>) {
@@ -241,6 +286,7 @@ impl Replica {
             votes: fetch.votes,
             again_at: turn.now.monotonic + Duration::from_millis(TRANSFER_AGAIN_MS),
             holds: None,
+            held_before: None,
         };
         self.membership
             .transfers
@@ -286,7 +332,10 @@ impl Replica {
             watermarks.slots.raise(&page.watermark);
             self.keep_watermarks(turn, shard, watermarks);
         }
-        let holds = Some((page.logs, page.retired));
+        let holds = Some(least_of(
+            (page.logs, page.retired),
+            asked.held_before.as_ref(),
+        ));
         self.membership
             .transfers
             .asking

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::clock::Hlc;
+use crate::configuration::Stage;
 use crate::key::Row;
 use crate::quorum::Tally;
 use crate::record::{Change, Entry};
@@ -19,6 +20,7 @@ use crate::value::{State, Unwritable};
 use crate::version::Ballot;
 
 use crate::replica::jobs::JobId;
+use crate::replica::shard::Shard;
 use crate::replica::shard::Waiting;
 use crate::replica::strong::group::{Group, Proposal};
 use crate::replica::turn::Turn;
@@ -97,9 +99,19 @@ impl Replica {
             true => self.rules.broken(Mutant::ReadWithoutEntry),
             false => self.rules.broken(Mutant::ReplyBeforeEntry),
         };
-        let logs = !skipped && !self.is_learner(row.shard());
+        // In stage moved those that served before finish what they have begun.
+        let is_finishing = self.stage() == Some(Stage::Moved);
+        let writes = |it: &Shard| {
+            let placement = &it.placement;
+            placement.servers().contains(self.me.node)
+                || (is_finishing && placement.stage().is_some())
+        };
+        let logs = !skipped
+            && (self.shards.get(&row.shard()).is_none_or(writes)
+                || self.rules.broken(Mutant::LogsBeforeServing));
         let Some(state) = value.state.clone().filter(|_| logs) else {
-            // A row that was never written has nothing to log. A learner answers no client, and the voters see to its entry.
+            // A row that was never written has nothing to log. Who does not serve yet answers no client, and the voters see to its
+            // entry: should the move be taken back, no session would wait for one of its own.
             for (id, mut result) in results {
                 if skipped {
                     raise(&mut result, self.me.region, stamp_hlc(value.state.as_ref()));
