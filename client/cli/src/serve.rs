@@ -5,7 +5,7 @@ use hansa_node::settings::{Partial, Settings};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::args::{Join, ServeArgs};
-use crate::config::{load, sources, wrong};
+use crate::config::{sources, wrong};
 use crate::demo::parent_gone;
 use crate::exit::{Code, Failure};
 use crate::join::Joiner;
@@ -20,11 +20,14 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
     }
     #[cfg(feature = "mutants")]
     break_a_rule()?;
-    let [flags, environment, file] = sources(&args.node)?;
+    // Read once: the file may be a pipe.
+    let sources = sources(&args.node)?;
+    let [flags, environment, file] = sources.clone();
     let mut settings = match &args.join {
-        Join::Url(_) => Settings::load_alone(flags, environment, file).map_err(wrong)?,
-        _ => load(&args.node)?.settings,
-    };
+        Join::Url(_) => Settings::load_alone(flags, environment, file),
+        _ => Settings::load(flags, environment, file).map(|it| it.settings),
+    }
+    .map_err(wrong)?;
     hansa_node::telemetry::init(settings.log_format, &settings.log_level)
         .map_err(|error| Failure::local(error.to_string()))?;
     #[cfg(feature = "mutants")]
@@ -43,8 +46,9 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
     };
     tokio::pin!(shutdown);
     if let Join::Url(url) = &args.join {
+        let joiner = Joiner::new(url, &args, &settings)?;
         tokio::select! {
-            fetched = join(url, &args, &settings) => settings = fetched?,
+            fetched = join(joiner, sources) => settings = fetched?,
             () = &mut shutdown => return Ok(Code::Ok),
         }
     }
@@ -57,10 +61,11 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
 }
 
 /// The settings with the topology of the node at a URL. From then on the cluster is told that this node waits, as long as it does.
-async fn join(url: &str, args: &ServeArgs, own: &Settings) -> Result<Settings, Failure> {
-    let joiner = Joiner::new(url, args, own)?;
+async fn join(
+    joiner: Joiner,
+    [flags, environment, file]: [Partial; 3],
+) -> Result<Settings, Failure> {
     let path = joiner.topology_file().await?.display().to_string();
-    let [flags, environment, file] = sources(&args.node)?;
     let flags = Partial::flags([("topology", path)])
         .map_err(wrong)?
         .over(flags);

@@ -46,17 +46,13 @@ pub(crate) async fn run(args: &TopologyArgs) -> Result<Code, Failure> {
     let output = Output::new(args.printing.format);
     let (json, text, code) = match &args.command {
         TopologyCommand::Show => show(&running.await?)?,
-        TopologyCommand::Plan(wanted) => {
-            check(wanted.file.as_deref())?;
-            plan(wanted, &running.await?)?
-        }
+        TopologyCommand::Plan(wanted) => plan(&Wanted::read(wanted)?, &running.await?)?,
         TopologyCommand::Apply(wanted) => return apply::run(&args.reach, wanted, output).await,
         TopologyCommand::Status => status::status(&running.await?)?,
         TopologyCommand::Back => return apply::back(&args.reach, output).await,
         TopologyCommand::Drift { file } => {
-            check(Some(file))?;
-            let running = running.await?;
-            match running.newest()?.1.fleet.read(file) {
+            let (file, running) = (File::read(file)?, running.await?);
+            match file.among(&running.newest()?.1.fleet) {
                 Err(error) if error.awaits_nodes() => {
                     let json = json!({"differing": [], "unchecked": running.unchecked});
                     (json, format!("not as the file: {error}\n"), Code::No)
@@ -68,24 +64,51 @@ pub(crate) async fn run(args: &TopologyArgs) -> Result<Code, Failure> {
     told(output.either(&json, &text), code)
 }
 
-/// Says what is wrong with a file before any node is asked. Whether its numbers of nodes can be filled is not known yet.
-fn check(file: Option<&Path>) -> Result<(), Failure> {
-    match file.map(Described::read) {
-        Some(Err(error)) if !error.has_numbers() => Err(wrong(error)),
-        _ => Ok(()),
+/// A topology file. It is read once, since it may be a pipe; what its numbers of nodes mean depends on the cluster.
+struct File<'a> {
+    path: &'a Path,
+    text: String,
+}
+
+impl File<'_> {
+    /// Says what is wrong with it before any node is asked, by the lines of the user's file.
+    fn read(path: &Path) -> Result<File<'_>, Failure> {
+        let text = Described::text_of(path).map_err(wrong)?;
+        match Described::from_text(path, &text) {
+            Err(error) if !error.has_numbers() => Err(wrong(error)),
+            _ => Ok(File { path, text }),
+        }
+    }
+
+    fn among(&self, fleet: &Fleet) -> Result<Described, SettingsError> {
+        fleet.parse(self.path, &self.text)
     }
 }
 
-impl Its {
-    /// What a file and single values make of this topology.
-    fn wanted(&self, asked: &WantedTopology) -> Result<Described, SettingsError> {
-        let file = asked
+/// A file, or else the topology that runs, and single values on top.
+struct Wanted<'a> {
+    file: Option<File<'a>>,
+    set: &'a [String],
+}
+
+impl Wanted<'_> {
+    fn read(asked: &WantedTopology) -> Result<Wanted<'_>, Failure> {
+        let file = asked.file.as_deref().map(File::read).transpose()?;
+        Ok(Wanted {
+            file,
+            set: &asked.set,
+        })
+    }
+
+    /// What it comes to at one node.
+    fn at(&self, its: &Its) -> Result<Described, SettingsError> {
+        let file = self
             .file
-            .as_deref()
-            .map(|it| self.fleet.read(it))
+            .as_ref()
+            .map(|it| it.among(&its.fleet))
             .transpose()?;
-        self.fleet
-            .with_values(file.as_ref().unwrap_or(&self.described), &asked.set)
+        its.fleet
+            .with_values(file.as_ref().unwrap_or(&its.described), self.set)
     }
 }
 
@@ -169,10 +192,10 @@ fn show(running: &Running) -> Result<Shown, Failure> {
 /// What would change, what that takes, and the same in words.
 type Plan = (Vec<Change>, Procedure, String);
 
-fn plan(asked: &WantedTopology, running: &Running) -> Result<Shown, Failure> {
+fn plan(asked: &Wanted<'_>, running: &Running) -> Result<Shown, Failure> {
     let (_, newest) = running.newest()?;
     let epoch = newest.described.topology.epoch;
-    let wanted = newest.wanted(asked).map_err(wrong)?;
+    let wanted = asked.at(newest).map_err(wrong)?;
     let may_apply = newest.may_apply && running.stranger()?.is_none();
     let (changes, procedure, advice) = match newest.described.followed_by(&wanted) {
         Ok((_, changes)) if may_apply && !changes.is_empty() => {

@@ -101,10 +101,21 @@ impl Described {
     /// # Errors
     /// [`SettingsError`] with every problem found.
     pub fn read(path: &Path) -> Result<Described, SettingsError> {
-        Fleet::default().read(path)
+        Described::from_text(path, &Described::text_of(path)?)
     }
 
-    /// The same for a node's own file. `named` is where its path was given.
+    /// The text of a topology file, not checked yet.
+    ///
+    /// # Errors
+    /// [`SettingsError`] when it can not be read.
+    pub fn text_of(path: &Path) -> Result<String, SettingsError> {
+        let advice = "name a topology file; `hansa config init` writes one";
+        Ok(text_of(path, |what| {
+            Problem::new("topology", what, advice)
+        })?)
+    }
+
+    /// As [`Self::read`], for a node's own file. `named` is where its path was given.
     pub(super) fn read_own(path: &Path, named: Place) -> Result<Described, SettingsError> {
         let advice = "name the topology file with --topology, HANSA_TOPOLOGY or in node.toml; \
                       `hansa config init` writes one";
@@ -193,18 +204,11 @@ impl From<TopologySettings> for Described {
 }
 
 impl Fleet {
-    /// Reads and checks a topology file, in which regions may have a number for their nodes.
+    /// Takes and checks the text of a topology file, in which regions may have a number for their nodes; `path` is used in messages.
     ///
     /// # Errors
     /// [`SettingsError`] with every problem found.
-    pub fn read(&self, path: &Path) -> Result<Described, SettingsError> {
-        let advice = "name a topology file; `hansa config init` writes one";
-        let text = text_of(path, |what| Problem::new("topology", what, advice))?;
-        self.parse(path, &text)
-    }
-
-    /// The same for its text; `path` is used in messages.
-    pub(crate) fn parse(&self, path: &Path, text: &str) -> Result<Described, SettingsError> {
+    pub fn parse(&self, path: &Path, text: &str) -> Result<Described, SettingsError> {
         let (file, lines) = lines::read::<TopologyFile>(path, text)?;
         let located = |problem: Problem| {
             let place = lines.place(&problem.field);

@@ -1,18 +1,16 @@
 //! `hansa topology apply` and `back`: has a node change the topology, and waits for the others.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use hansa_client::admin::{ApplyTopologyReply, ApplyTopologyRequest};
 use hansa_client::{Admin, Applied, ErrorKind};
 use hansa_node::limits::{APPLY_WITHIN, JOINING_KEPT_FOR};
-use hansa_node::settings::Described;
 use serde_json::json;
 
 use super::status::stage;
-use super::{Its, Running, check, lines, wrong};
-use crate::args::{ApplyTopologyArgs, Reach, WantedTopology};
+use super::{Its, Running, Wanted, lines};
+use crate::args::{ApplyTopologyArgs, Reach};
 use crate::backup::nodes::Nodes;
 use crate::exit::{Code, Failure, TOPOLOGY, told};
 use crate::output::Output;
@@ -28,16 +26,12 @@ pub(super) async fn run(
     args: &ApplyTopologyArgs,
     output: Output,
 ) -> Result<Code, Failure> {
-    // Read here, so that what is wrong with it is told by the lines of the user's file.
-    check(args.wanted.file.as_deref())?;
-    let began = Instant::now();
+    let (wanted, began) = (Wanted::read(&args.wanted)?, Instant::now());
     if let Some(patience) = args.wait {
-        await_nodes(reach, &args.wanted, patience).await;
+        await_nodes(reach, &wanted, patience).await;
     }
-    let file = match args.wanted.file.as_deref() {
-        Some(path) => filled(reach, path).await?.to_text().map_err(wrong)?,
-        None => String::new(),
-    };
+    // The node that is asked puts nodes in place of numbers.
+    let file = wanted.file.map(|it| it.text).unwrap_or_default();
     let request = ApplyTopologyRequest {
         file,
         set: args.wanted.set.clone(),
@@ -51,21 +45,10 @@ pub(super) async fn run(
     change(reach, (&request, patience), output).await
 }
 
-/// A file with nodes in place of their numbers.
-async fn filled(reach: &Reach, path: &Path) -> Result<Described, Failure> {
-    match Described::read(path) {
-        Err(error) if error.has_numbers() => {
-            Running::ask(reach).await?.newest()?.1.fleet.read(path)
-        }
-        read => read,
-    }
-    .map_err(wrong)
-}
-
 /// Returns when the nodes have heard of as many that wait to join as are wanted, or after this time.
-async fn await_nodes(reach: &Reach, wanted: &WantedTopology, time: Duration) {
+async fn await_nodes(reach: &Reach, wanted: &Wanted<'_>, time: Duration) {
     let mut until = Instant::now() + time;
-    let lacks_nodes = |its: &Its| its.wanted(wanted).is_err_and(|it| it.awaits_nodes());
+    let lacks_nodes = |its: &Its| wanted.at(its).is_err_and(|it| it.awaits_nodes());
     while Instant::now() < until
         && let Ok(running) = Running::ask(reach).await
         && running.by_node.values().any(lacks_nodes)
