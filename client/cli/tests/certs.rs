@@ -268,11 +268,15 @@ fn a_running_cluster_moves_to_tls_and_back_without_a_refused_call() {
 
     let plain = Load::on(&cluster, None);
     cluster.roll(|it| (it.certs, it.plain) = (Some(dir.clone()), Plain::Accept));
-    let told = trouble(&cluster);
-    assert!(
-        told.contains("clients and 0 of nodes show no certificate"),
-        "{told}"
-    );
+    // The load is connected to whichever node it turned to last, and may be dialling just now.
+    let tells = |node: &Json| {
+        let told = node["certs_trouble"].to_string();
+        told.contains("clients and 0 of nodes show no certificate")
+    };
+    let begun = Instant::now();
+    while !statuses(&cluster).iter().any(tells) {
+        assert!(begun.elapsed() < PATIENCE, "{:?}", statuses(&cluster));
+    }
     let secured = Load::on(&cluster, Some(&dir));
     plain.end(&cluster);
     cluster.certs = Some(dir.clone());

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use hansa_client::admin::NodeInfo;
-use hansa_client::{Admin, Certs, Client};
+use hansa_client::{Admin, Certs, Client, Consistency};
 
 use crate::bank::{Bank, DE, FR, US, wait_until};
 
@@ -221,7 +221,11 @@ fn a_client_that_discovers_goes_on_when_the_only_node_that_it_was_told_has_left(
     bank.ok("topology apply --set nodes.fr=none --set nodes.fr-2=none --wait 1m");
     until_it_knows(&["fr", "fr-3"]);
     bank.kill(FR);
-    runtime.block_on(async { client.put("profiles", "ada", "found").await.unwrap() });
+    // It may go out before the client knows that the node is dead, and only a strong write can be repeated at another.
+    let put = client
+        .put("profiles", "ada", "found")
+        .level(Consistency::Strong);
+    runtime.block_on(async { put.await.unwrap() });
     bank.until("kv get profiles ada --level eventual @de", 0, "found");
 }
 
