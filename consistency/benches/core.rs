@@ -215,17 +215,7 @@ impl Cluster {
     fn ask(&mut self, level: Level, command: Command) {
         self.pass(PAUSE);
         self.asked += 1;
-        let request = Request {
-            command,
-            level,
-            context: Context::new(),
-            request_id: None,
-            retry_of: None,
-            ttl: None,
-            max_staleness: None,
-            ack_regions: 0,
-            deadline: self.now.monotonic + WITHIN,
-        };
+        let request = Request::new(command, level, self.now.monotonic + WITHIN);
         let id = OpId(self.asked);
         self.feed(NodeId(0), Event::Request { id, request });
         self.deliver();

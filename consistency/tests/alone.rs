@@ -28,7 +28,6 @@ mod alone {
         Answer, Applied, Command, Found, Level, Reason, Refusal, Reply, Request, Scan,
     };
     use hansa_consistency::rules::Rules;
-    use hansa_consistency::session::Context;
     use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
     use hansa_consistency::value::State;
     use hansa_consistency::version::{Ballot, Dot, Origin, ShardEpoch, Stamp, Tag};
@@ -232,17 +231,7 @@ mod alone {
         fn ask(&mut self, level: Level, command: Command) -> OpId {
             self.asked += 1;
             let id = OpId(self.asked);
-            let request = Request {
-                command,
-                level,
-                context: Context::new(),
-                request_id: None,
-                retry_of: None,
-                ttl: None,
-                max_staleness: None,
-                ack_regions: 0,
-                deadline: self.now.monotonic + Duration::from_secs(5),
-            };
+            let request = Request::new(command, level, self.now.monotonic + Duration::from_secs(5));
             self.feed(Event::Request { id, request });
             id
         }

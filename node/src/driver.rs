@@ -54,7 +54,6 @@ use hansa_consistency::message::Envelope;
 use hansa_consistency::port::Family;
 use hansa_consistency::replica::{Config, Opened, Replica, Status, digest};
 use hansa_consistency::request::{Applied, Command, Level, Reason, Refusal, Reply, Request};
-use hansa_consistency::session::Context;
 use tokio::sync::{oneshot, watch};
 
 use self::caller::Shares;
@@ -506,15 +505,8 @@ pub(crate) fn plain(
     deadline: Duration,
 ) -> Request {
     Request {
-        command,
-        level,
-        context: Context::new(),
-        request_id: None,
-        retry_of: None,
         ack_regions,
-        deadline,
-        ttl: None,
-        max_staleness: None,
+        ..Request::new(command, level, deadline)
     }
 }
 

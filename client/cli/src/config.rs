@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::fmt::Display;
 use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::path::Path;
@@ -12,8 +13,7 @@ use hansa_node::cipher::fresh_secret;
 use hansa_node::configuration::names_at_start;
 use hansa_node::identity::{Identity, IdentityError};
 use hansa_node::settings::{
-    FIELDS, KEYS_TYPE, Loaded, NODE_EXAMPLE, Origin, Partial, Settings, SettingsError,
-    TOPOLOGY_EXAMPLE,
+    FIELDS, KEYS_TYPE, Loaded, NODE_EXAMPLE, Origin, Partial, Settings, TOPOLOGY_EXAMPLE,
 };
 use serde_json::json;
 
@@ -30,7 +30,7 @@ pub(crate) fn load(args: &NodeArgs) -> Result<Loaded, Failure> {
 }
 
 /// What is wrong with settings, as a command says it.
-pub(crate) fn wrong(error: SettingsError) -> Failure {
+pub(crate) fn wrong(error: impl Display) -> Failure {
     Failure::local(error.to_string())
 }
 

@@ -27,19 +27,24 @@ const FILE_BYTES_MAX: u64 = 4096;
 
 /// An endpoint as given: its region if named, and its address with a scheme.
 pub(crate) fn endpoint(text: &str) -> (Option<String>, String) {
-    with_scheme("http", text)
+    with_scheme(false, text)
 }
 
-fn with_scheme(scheme: &str, text: &str) -> (Option<String>, String) {
+fn with_scheme(has_certs: bool, text: &str) -> (Option<String>, String) {
     let (region, address) = match text.split_once('=') {
         Some((region, address)) => (Some(region.trim().to_owned()), address.trim()),
         None => (None, text.trim()),
     };
-    let url = match address.contains("://") {
-        true => address.to_owned(),
-        false => format!("{scheme}://{address}"),
-    };
-    (region, url)
+    (region, url_of(address, has_certs))
+}
+
+/// An address with a scheme: where it has none, that for TLS if there are certificates.
+pub(crate) fn url_of(address: &str, has_certs: bool) -> String {
+    match (address.contains("://"), has_certs) {
+        (true, _) => address.to_owned(),
+        (false, true) => format!("https://{address}"),
+        (false, false) => format!("http://{address}"),
+    }
 }
 
 impl Reach {
@@ -66,12 +71,7 @@ impl Reach {
 
     /// As [`endpoint`]. With certificates an address speaks TLS unless it says otherwise.
     pub(crate) fn endpoint(&self, text: &str) -> (Option<String>, String) {
-        let scheme = if self.certs.is_some() {
-            "https"
-        } else {
-            "http"
-        };
-        with_scheme(scheme, text)
+        with_scheme(self.certs.is_some(), text)
     }
 
     /// Connects to what one node says of itself.

@@ -1,6 +1,5 @@
 //! `hansa serve --join URL`: a node without a topology file fetches one, and says that it waits until the cluster has taken it.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,6 +12,7 @@ use hansa_node::settings::Settings;
 use tokio::task::JoinSet;
 
 use crate::args::ServeArgs;
+use crate::connect::url_of;
 use crate::described::described;
 use crate::exit::Failure;
 
@@ -51,7 +51,7 @@ impl Joiner {
             .as_ref()
             .map(|dir| Certs::new(dir).user(&own.node));
         Ok(Joiner {
-            url: with_scheme(url, certs.is_some()),
+            url: url_of(url, certs.is_some()),
             region: args.region.clone().ok_or_else(no_region)?,
             node: NodeInfo {
                 name: own.node.clone(),
@@ -197,9 +197,7 @@ impl Joiner {
     /// The newest topology that any of them tells, or else why the node at the URL does not.
     async fn tell_all(&self, addresses: &[String]) -> Result<TopologyReply, Error> {
         let mut telling = JoinSet::new();
-        let urls = addresses
-            .iter()
-            .map(|it| with_scheme(it, self.certs.is_some()));
+        let urls = addresses.iter().map(|it| url_of(it, self.certs.is_some()));
         for url in urls.filter(|it| *it != self.url) {
             let joiner = self.clone();
             telling.spawn(async move { joiner.tell(&url).await });
@@ -209,11 +207,8 @@ impl Joiner {
             .into_iter()
             .flatten()
             .chain(first.as_ref().ok().cloned());
-        let mut by_version: BTreeMap<_, _> =
-            told.map(|it| (it.configuration_version, it)).collect();
-        by_version
-            .pop_last()
-            .map_or(first, |(_, newest)| Ok(newest))
+        told.max_by_key(|it| it.configuration_version)
+            .map_or(first, Ok)
     }
 
     async fn tell(&self, url: &str) -> Result<TopologyReply, Error> {
@@ -228,12 +223,4 @@ fn is_local(address: &str) -> bool {
         || address
             .parse()
             .is_ok_and(|it: SocketAddr| it.ip().is_loopback())
-}
-
-fn with_scheme(address: &str, has_certs: bool) -> String {
-    match (address.contains("://"), has_certs) {
-        (true, _) => address.to_owned(),
-        (false, true) => format!("https://{address}"),
-        (false, false) => format!("http://{address}"),
-    }
 }

@@ -15,6 +15,7 @@ use serde_json::{Value as Json, json};
 
 use crate::args::{Reach, TopologyArgs, TopologyCommand, WantedTopology};
 use crate::backup::nodes::Nodes;
+use crate::config::wrong;
 use crate::described::{described, fleet};
 use crate::exit::{Code, Failure, told};
 use crate::output::Output;
@@ -299,8 +300,4 @@ fn drift(wanted: &Described, running: &Running) -> Shown {
 
 fn lines(each: impl IntoIterator<Item = impl Display>) -> String {
     each.into_iter().map(|it| it.to_string() + "\n").collect()
-}
-
-fn wrong(error: impl Display) -> Failure {
-    Failure::local(error.to_string())
 }

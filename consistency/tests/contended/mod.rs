@@ -8,7 +8,6 @@ use hansa_consistency::effect::Note;
 use hansa_consistency::key::{KeyspaceId, NodeId, OpId, Row};
 use hansa_consistency::request::{Command, Level, Path, Reply, Request};
 use hansa_consistency::rules::Rules;
-use hansa_consistency::session::Context;
 
 use super::support::cluster::Cluster;
 
@@ -104,17 +103,11 @@ impl Load {
                         Keys::OfClients => number as u8,
                     };
                     let row = Row::new(REGISTERS, 1, &[key], b"", None).unwrap();
-                    let request = Request {
-                        command: Command::Put(row, vec![7; self.bytes].into()),
-                        level: Level::Strong,
-                        context: Context::new(),
-                        deadline: self.cluster.now + Duration::from_secs(5),
-                        request_id: None,
-                        retry_of: None,
-                        ttl: None,
-                        max_staleness: None,
-                        ack_regions: 0,
-                    };
+                    let request = Request::new(
+                        Command::Put(row, vec![7; self.bytes].into()),
+                        Level::Strong,
+                        self.cluster.now + Duration::from_secs(5),
+                    );
                     let id = self.cluster.ask(client.node, request);
                     client.open = Some((id, self.cluster.now));
                 }

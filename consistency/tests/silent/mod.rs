@@ -6,24 +6,13 @@ use std::time::Duration;
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
 use hansa_consistency::request::{Command, Level, Path, Receipt, Request};
 use hansa_consistency::rules::Rules;
-use hansa_consistency::session::Context;
 
 use super::support::cluster::Cluster;
 
 /// How long a strong request at a node takes, and its receipt.
 fn ask(cluster: &mut Cluster, node: NodeId, command: Command) -> (Duration, Receipt) {
     let asked = cluster.now;
-    let request = Request {
-        command,
-        level: Level::Strong,
-        context: Context::new(),
-        deadline: asked + Duration::from_secs(5),
-        request_id: None,
-        retry_of: None,
-        ttl: None,
-        max_staleness: None,
-        ack_regions: 0,
-    };
+    let request = Request::new(command, Level::Strong, asked + Duration::from_secs(5));
     let id = cluster.ask(node, request);
     cluster.run_until_answered(id, asked + Duration::from_secs(5));
     let (at, result) = cluster.outcomes.remove(&id).expect("an answer");

@@ -6,7 +6,6 @@ use std::time::Duration;
 use hansa_consistency::key::{NodeId, OpId};
 use hansa_consistency::request::{Applied, Command, Level, Refusal, Reply, Request};
 use hansa_consistency::rules::Rules;
-use hansa_consistency::session::Context;
 use proptest::prelude::*;
 
 use super::support::cluster::Cluster;
@@ -79,17 +78,7 @@ impl<A> Story<A> {
         if self.down.contains(&node) {
             return;
         }
-        let request = Request {
-            command,
-            level,
-            context: Context::new(),
-            deadline: self.cluster.now + Duration::from_secs(2),
-            request_id: None,
-            retry_of: None,
-            ttl: None,
-            max_staleness: None,
-            ack_regions: 0,
-        };
+        let request = Request::new(command, level, self.cluster.now + Duration::from_secs(2));
         let id = self.cluster.ask(node, request);
         self.open.insert(id, asked);
     }

@@ -20,7 +20,6 @@ use hansa_consistency::replica::{
 };
 use hansa_consistency::request::{Command, Level, Refusal, Reply, Request};
 use hansa_consistency::rules::Rules;
-use hansa_consistency::session::Context;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 use hansa_consistency::value::State;
 
@@ -365,17 +364,11 @@ impl Cluster {
         machine.merge_at = None;
         let aside = std::mem::take(&mut machine.aside);
         for (row, state) in aside.iter().flat_map(|it| late_rows(it, region)) {
-            let request = Request {
-                command: Command::Merge(row, self.topology.cluster, state),
-                level: Level::Eventual,
-                context: Context::new(),
-                request_id: None,
-                retry_of: None,
-                ack_regions: 0,
-                ttl: None,
-                max_staleness: None,
-                deadline: self.now + Duration::from_secs(60),
-            };
+            let request = Request::new(
+                Command::Merge(row, self.topology.cluster, state),
+                Level::Eventual,
+                self.now + Duration::from_secs(60),
+            );
             self.next_op += 1;
             let id = OpId(self.next_op);
             self.feed(node, Event::Request { id, request });

@@ -539,15 +539,5 @@ pub fn request(op: Op, key: &str, value: Option<&Datum>) -> Option<Request> {
 
 /// A request outside every session.
 fn plain(command: Command, level: Level) -> Request {
-    Request {
-        command,
-        level,
-        context: Context::new(),
-        request_id: None,
-        retry_of: None,
-        ttl: None,
-        max_staleness: None,
-        ack_regions: 0,
-        deadline: std::time::Duration::ZERO,
-    }
+    Request::new(command, level, std::time::Duration::ZERO)
 }

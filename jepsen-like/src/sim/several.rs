@@ -254,15 +254,8 @@ impl Walk {
 /// A read under a session's context, or under none.
 fn request(command: Command, level: Level, context: Context) -> Request {
     Request {
-        command,
-        level,
         context,
-        request_id: None,
-        retry_of: None,
-        ttl: None,
-        max_staleness: None,
-        ack_regions: 0,
-        deadline: Duration::ZERO,
+        ..Request::new(command, level, Duration::ZERO)
     }
 }
 

@@ -307,7 +307,6 @@ mod tests {
     use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, Row};
     use hansa_consistency::message::Message;
     use hansa_consistency::request::Level;
-    use hansa_consistency::session::Context;
 
     use super::*;
 
@@ -409,17 +408,11 @@ mod tests {
 
     fn put(bytes: usize) -> Request {
         let row = Row::new(KeyspaceId(0), 1, b"key", b"", None).unwrap();
-        Request {
-            command: Command::Put(row, vec![0; bytes].into()),
-            level: Level::Eventual,
-            context: Context::new(),
-            request_id: None,
-            retry_of: None,
-            ttl: None,
-            max_staleness: None,
-            ack_regions: 0,
-            deadline: Duration::ZERO,
-        }
+        Request::new(
+            Command::Put(row, vec![0; bytes].into()),
+            Level::Eventual,
+            Duration::ZERO,
+        )
     }
 
     #[test]

@@ -13,7 +13,6 @@ use hansa_consistency::port::{Family, Write};
 use hansa_consistency::replica::Retention;
 use hansa_consistency::request::{Answer, Command, Found, Level};
 use hansa_consistency::rules::Rules;
-use hansa_consistency::session::Context;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 use tempfile::TempDir;
 
@@ -308,17 +307,7 @@ fn row(key: &str) -> Row {
 }
 
 fn request(command: Command, level: Level) -> Request {
-    Request {
-        command,
-        level,
-        context: Context::new(),
-        request_id: None,
-        retry_of: None,
-        ttl: None,
-        max_staleness: None,
-        ack_regions: 0,
-        deadline: now().monotonic + Duration::from_secs(20),
-    }
+    Request::new(command, level, now().monotonic + Duration::from_secs(20))
 }
 
 async fn put(driver: &DriverHandle, key: &str, level: Level) -> Result<Reply, Refusal> {

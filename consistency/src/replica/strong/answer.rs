@@ -20,8 +20,7 @@ use crate::value::{State, Unwritable};
 use crate::version::Ballot;
 
 use crate::replica::jobs::JobId;
-use crate::replica::shard::Shard;
-use crate::replica::shard::Waiting;
+use crate::replica::shard::{Shard, Waiting};
 use crate::replica::strong::group::{Group, Proposal};
 use crate::replica::turn::Turn;
 use crate::replica::{Replica, eventual::local, eventual::siblings, strong::bundles};
@@ -100,11 +99,9 @@ impl Replica {
             false => self.rules.broken(Mutant::ReplyBeforeEntry),
         };
         // In stage moved those that served before finish what they have begun.
-        let is_finishing = self.stage() == Some(Stage::Moved);
         let writes = |it: &Shard| {
-            let placement = &it.placement;
-            placement.servers().contains(self.me.node)
-                || (is_finishing && placement.stage().is_some())
+            it.placement.servers().contains(self.me.node)
+                || it.placement.stage() == Some(Stage::Moved)
         };
         let logs = !skipped
             && (self.shards.get(&row.shard()).is_none_or(writes)

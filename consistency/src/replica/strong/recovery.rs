@@ -125,8 +125,10 @@ impl Replica {
         // What a replica accepted before it became read-only, the voters have taken over.
         let (me, shards) = (self.me.node, &self.shards);
         let only_reads = |it: &Shard| it.placement.stage().is_none() && !it.voters().contains(me);
-        let unsettled = &mut self.strong.unsettled.rows;
-        unsettled.retain(|row, _| !shards.get(&row.shard()).is_some_and(only_reads));
+        if !self.topology.read_only.is_empty() {
+            let unsettled = &mut self.strong.unsettled.rows;
+            unsettled.retain(|row, _| !shards.get(&row.shard()).is_some_and(only_reads));
+        }
         let now = turn.now.monotonic;
         // Replicas take turns, so that as a rule one of them does the work.
         let turn_of = u64::from(self.me.node.0 % 8) * (RECOVERY_AFTER_MS / 2);

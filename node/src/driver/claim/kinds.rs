@@ -16,7 +16,6 @@ use hansa_consistency::register::{
 };
 use hansa_consistency::request::{Command, Level, Reason, Refusal, Request};
 use hansa_consistency::roster::Decree;
-use hansa_consistency::session::Context;
 use hansa_consistency::tombstone::{Collect, Collected, Step};
 use hansa_consistency::version::{Ballot, Origin, ShardEpoch};
 
@@ -86,17 +85,11 @@ fn append() -> Message {
 }
 
 fn forward() -> Message {
-    let request = Request {
-        command: Command::Put(row(), Bytes::new()),
-        level: Level::Eventual,
-        context: Context::new(),
-        request_id: None,
-        retry_of: None,
-        ttl: None,
-        max_staleness: None,
-        ack_regions: 0,
-        deadline: Duration::from_secs(1),
-    };
+    let request = Request::new(
+        Command::Put(row(), Bytes::new()),
+        Level::Eventual,
+        Duration::from_secs(1),
+    );
     Message::Forward {
         id: 1,
         start: 1,
