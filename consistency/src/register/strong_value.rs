@@ -362,12 +362,11 @@ impl StrongValue {
 
     /// The state that performing the operation merges in; `None` when the row can not take it.
     fn change(&self, operation: &Operation, index: u16, place: Place) -> Option<State> {
-        let index = if place.rules.broken(Mutant::GroupSharesDot) {
-            0
-        } else {
-            index
-        };
         let version = self.next_version(index, place.rules);
+        let index = match place.rules.broken(Mutant::GroupSharesDot) {
+            true => 0,
+            false => index,
+        };
         if place.value_type == ValueType::Multi {
             return self.siblings(&operation.action, version, place.rules);
         }
