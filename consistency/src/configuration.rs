@@ -15,14 +15,19 @@ use crate::quorum::Voters;
 use crate::topology::{Keyspace, Mixing, Topology, ValueType};
 use crate::version::Ballot;
 
+mod absence;
 mod moves;
 mod placement;
 
+pub use absence::Absences;
 pub use moves::{Move, MoveRefused, Moves, Stage, purges, same_places};
 pub use placement::{Placement, RegionSets};
 
 /// Set in the encoded version of a configuration once a shard has moved: former nodes and the moves follow its description.
 const HAS_MOVES: u64 = 1 << 63;
+
+/// Set there, too, where [`Absences`] follow the moves.
+const HAS_ABSENCES: u64 = 1 << 62;
 
 /// Set in the encoded number of a region that is read-only for a keyspace.
 const READ_ONLY: u64 = 1 << 8;
@@ -237,7 +242,9 @@ impl Encode for Topology {
 impl Encode for Configuration {
     fn encode(&self, out: &mut Encoder) {
         let has_moves = self.moves != Moves::default();
-        out.number(self.version | if has_moves { HAS_MOVES } else { 0 });
+        let has_absences = self.moves.absences != Absences::default();
+        let marks = (HAS_MOVES * u64::from(has_moves)) | (HAS_ABSENCES * u64::from(has_absences));
+        out.number(self.version | marks);
         out.put(self.topology.as_ref());
         let stores = self.stores.iter();
         out.list(stores.map(|(node, store)| (u64::from(node.0), *store)));
@@ -246,6 +253,9 @@ impl Encode for Configuration {
             let former = self.topology.former.iter();
             out.list(former.map(|(node, region)| (u64::from(node.0), u64::from(region.0))));
             out.put(&self.moves);
+        }
+        if has_absences {
+            out.put(&self.moves.absences);
         }
     }
     fn decode(input: &mut Decoder) -> Decoded<Configuration> {
@@ -263,8 +273,11 @@ impl Encode for Configuration {
             topology.former = nodes.into_iter().zip(regions).collect();
             moves = input.get()?;
         }
+        if version & HAS_ABSENCES != 0 {
+            moves.absences = input.get()?;
+        }
         Ok(Configuration {
-            version: version & !HAS_MOVES,
+            version: version & !(HAS_MOVES | HAS_ABSENCES),
             topology: Arc::new(topology),
             stores,
             description,

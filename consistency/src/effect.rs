@@ -151,11 +151,13 @@ pub enum Note {
     RegionEvicted,
     /// A newer configuration was learned.
     Configured,
+    /// This node had been absent from a move, and has fetched what it missed.
+    CaughtUp,
 }
 
 impl Note {
     /// All of them.
-    pub const ALL: [Note; 39] = [
+    pub const ALL: [Note; 40] = [
         Note::ReadHelped,
         Note::Absorbed,
         Note::Delegated,
@@ -195,6 +197,7 @@ impl Note {
         Note::SharesAsked,
         Note::RegionEvicted,
         Note::Configured,
+        Note::CaughtUp,
     ];
 
     /// The name used in metrics and probes.
@@ -239,6 +242,7 @@ impl Note {
             Note::SharesAsked => "shares_asked",
             Note::RegionEvicted => "region_evicted",
             Note::Configured => "configured",
+            Note::CaughtUp => "caught_up",
         }
     }
 }

@@ -222,6 +222,10 @@ pub const EARLY_MESSAGES_MAX: usize = 128;
 /// How often a node looks at its part in a move, milliseconds.
 pub const MOVE_STEP_MS: u64 = 50;
 
+/// A move does without nodes, where it can, that have not been reachable for so long, milliseconds. That begins its stage anew, which a
+/// quick restart is not worth.
+pub const ABSENT_AFTER_MS: u64 = 3000;
+
 /// When all nodes have done a stage, each decider leaves the one before it so long to propose the next, milliseconds.
 pub const STAGE_TURN_MS: u64 = 1500;
 

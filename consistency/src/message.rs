@@ -24,7 +24,7 @@ mod repair;
 mod transfer;
 
 pub use repair::{Repair, secret};
-pub use transfer::{Fetch, Page, Transfer, Voted, Votes};
+pub use transfer::{Fetch, Page, Seen, Transfer, Voted, Votes};
 
 /// A message with what every one carries.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -352,7 +352,7 @@ rules! {
     ReadmittedUninformed: Script("a_lost_node_waits_for_the_deciders");
     /// Who gets its first shard of some replicas is not told their roster.
     RostersNotToldAgain: Script("a_new_keyspace_goes_by_the_rosters_that_there_are");
-    /// A stage of a move ends before every node has done it.
+    /// A stage of a move ends before every node has done it that it waits for.
     LeavesEarly: Script("a_move_waits_for_every_node");
     /// In stage joint a quorum of the old replicas is enough.
     OnlyOld: Script("a_joint_shard_needs_a_quorum_of_both");
@@ -386,6 +386,20 @@ rules! {
     GivenUpUntold: Script("a_node_that_was_given_up_shows_no_session_the_past");
     /// A store that has not done a stage which all have done goes on voting.
     StageSkipped: Script("a_store_that_missed_a_stage_has_lost_data");
+    /// A move that does without a node takes over a vote that is not known to be chosen, and leaves it at that.
+    AbsentVotesIgnored: Script("a_vote_that_an_absent_node_may_have_outbid_is_proposed");
+    /// The closed timestamp of an absent node counts also for shards that are new at who has heard it.
+    AbsentBelievedEverywhere: Script("an_absent_node_has_said_nothing_of_new_shards");
+    /// A heartbeat counts whose sender does not know which shards its receiver has taken on.
+    OldHeartbeatBelieved: Script("an_absent_node_has_said_nothing_of_new_shards");
+    /// New replicas are not told the closed timestamp of an absent node.
+    AbsentNeverClosed: Script("a_move_does_without_a_region_that_is_cut_off");
+    /// New replicas are not told how far the store of an absent node came.
+    AbsentUnwitnessed: Script("new_replicas_stand_witness_for_an_absent_node");
+    /// A node that has missed stages serves sessions before it has what former replicas wrote.
+    MissedNothing: Script("who_has_missed_a_move_catches_up_before_it_serves_sessions");
+    /// A node that lost data shows a shard when it has what one holds that has missed stages.
+    RefilledByWhoMissed: Script("who_has_missed_a_move_refills_nobody_alone");
     /// Each replica of a new region copies its shards over the border.
     EachLearnerCopies: Script("a_new_region_copies_a_shard_over_the_border_once");
     /// The seal of a set that was given up ends the logs of the set that has followed it.

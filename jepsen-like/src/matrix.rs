@@ -269,9 +269,9 @@ impl Cell {
     }
 }
 
-/// Rare paths that nothing in the simulator leads to: nobody evicts a region there. The core's own tests take them
-/// (`consistency/tests/scripts`).
-const ELSEWHERE: [Note; 1] = [Note::RegionEvicted];
+/// Rare paths that drawn runs do not lead to: nobody evicts a region there, and only the shape `absent` leaves one out of a move. The
+/// core's own tests take them (`consistency/tests/scripts`).
+const ELSEWHERE: [Note; 2] = [Note::RegionEvicted, Note::CaughtUp];
 
 /// Whether some of many simulated runs have to take the rare path of this name.
 #[must_use]

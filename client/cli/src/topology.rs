@@ -38,6 +38,8 @@ struct Its {
     version: u64,
     may_apply: bool,
     moving: Option<TopologyMove>,
+    /// The nodes that moves have done without.
+    absent: Vec<String>,
     dropped: Vec<DroppedKeyspace>,
 }
 
@@ -128,6 +130,7 @@ impl Running {
                 version: reply.configuration_version,
                 may_apply: reply.may_apply,
                 moving: reply.moving.clone(),
+                absent: reply.absent.clone(),
                 dropped: reply.dropped.clone(),
             };
             // Nodes of 0.1.0 sort the regions of a keyspace, and would refuse a file that has them so.

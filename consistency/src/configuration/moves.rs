@@ -1,13 +1,13 @@
 //! How shards get from the replicas of one topology to those of the next: what the configuration says of that.
 //!
-//! All shards of a change pass three [`Stage`]s together. A stage ends when every node has done what it asks, so no node that counts is
-//! ever more than one stage behind. One change moves data at a time.
+//! All shards of a change pass three [`Stage`]s together. A stage ends when every node has done what it asks, but for those that
+//! it does without (`absence`). One change moves data at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use super::{deciders, may_follow};
+use super::{Absences, deciders, may_follow};
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 use crate::key::{KeyspaceId, NodeId, RegionId};
 use crate::limits::COPY_BYTES_PER_SECOND;
@@ -69,12 +69,14 @@ pub struct Moves {
     pub under_way: Option<Move>,
     /// The version since which the roles of all replicas are as they are. It names the stage.
     pub since: u64,
-    /// The newest stage that every node has done.
+    /// The newest stage that has ended. Every node has done it, but for those that have missed it.
     pub done: u64,
     /// The version in which a node of each region was given up last.
     pub losses: BTreeMap<RegionId, u64>,
     /// The generation of each region's replica sets, before the move under way; 0 where none is named.
     pub generations: BTreeMap<RegionId, u64>,
+    /// Whom they do without, or have.
+    pub absences: Absences,
 }
 
 /// Why one topology can not follow another. Nothing was changed.
@@ -158,6 +160,10 @@ impl Moves {
             (Some(_), false) => (moves.under_way, moves.since) = (None, version),
         }
         moves.give_up(next, given_up, version)?;
+        if moves.since != self.since {
+            // Those that are left may not be enough without the absent.
+            moves.absences.absent.clear();
+        }
         Ok(moves)
     }
 
@@ -224,9 +230,11 @@ impl Moves {
             under_way: self.under_way.as_ref().and_then(next),
             since: version,
             done: self.since,
+            absences: self.missed_by(self.absences.absent.iter().copied()),
             ..self.clone()
         };
         if let (Some(ended), None) = (&self.under_way, &moves.under_way) {
+            moves.absences.absent.clear();
             let sealed = ended.sealing.iter();
             moves
                 .generations
@@ -245,7 +253,7 @@ impl Moves {
         [old, sealing.map_or(old, |it| it.begun)]
     }
 
-    /// Whether the move under way does without a node.
+    /// Whether the move under way has given a node up.
     pub fn gives_up(&self, node: NodeId) -> bool {
         let under_way = self.under_way.as_ref();
         under_way.is_some_and(|it| it.given_up.contains(&node))
@@ -297,6 +305,7 @@ impl Encode for Move {
     }
 }
 
+/// Without the absences, which [`Configuration`](super::Configuration) adds where there are any.
 impl Encode for Moves {
     fn encode(&self, out: &mut Encoder) {
         out.option(self.under_way.as_ref());
@@ -318,6 +327,7 @@ impl Encode for Moves {
             done: input.number("version")?,
             losses: BTreeMap::from_iter(input.map("losses", region)?),
             generations: BTreeMap::from_iter(input.map("generations", region)?),
+            absences: Absences::default(),
         })
     }
 }

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::Statement;
 use crate::clock::Hlc;
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
-use crate::key::{Row, ShardId};
+use crate::key::{NodeId, Row, ShardId};
 use crate::register::{StrongValue, Watermark};
 use crate::version::{Ballot, Origin, Seq};
 
@@ -49,6 +50,36 @@ pub struct Voted {
     pub bare: Option<u128>,
 }
 
+/// What was seen of a peer's starts and stores.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Seen {
+    /// Messages of starts before this one are dropped.
+    pub fence: u64,
+    /// The newest start heard of: the sequences of that one are not those of an earlier one.
+    pub start: u64,
+    /// The highest store sequence seen in starts before that one.
+    pub before: u64,
+    /// The highest store sequence seen at all.
+    pub sequence: u64,
+}
+
+impl Encode for Seen {
+    fn encode(&self, out: &mut Encoder) {
+        out.number(self.fence);
+        out.number(self.start);
+        out.number(self.before);
+        out.number(self.sequence);
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Seen> {
+        Ok(Seen {
+            fence: input.number("fence")?,
+            start: input.number("start")?,
+            before: input.number("sequence before")?,
+            sequence: input.number("sequence")?,
+        })
+    }
+}
+
 /// An answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Page {
@@ -66,6 +97,10 @@ pub struct Page {
     pub watermark: Watermark,
     /// Up to when it has retired deleted rows.
     pub retired: Hlc,
+    /// The closed timestamps of absent nodes.
+    pub statements: Vec<Statement>,
+    /// What it has seen of them.
+    pub seen: Vec<(NodeId, Seen)>,
 }
 
 /// A word of a transfer.
@@ -106,6 +141,23 @@ impl Encode for Voted {
     }
 }
 
+impl Encode for Statement {
+    fn encode(&self, out: &mut Encoder) {
+        out.number(self.node.0.into());
+        out.put(&self.hlc);
+        out.list(self.ends.iter().copied());
+        out.number(self.roster);
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Statement> {
+        Ok(Statement {
+            node: NodeId(input.small("node")?),
+            hlc: input.get()?,
+            ends: input.list("logs")?,
+            roster: input.number("roster")?,
+        })
+    }
+}
+
 impl Encode for Transfer {
     fn encode(&self, out: &mut Encoder) {
         out.put(&self.shard());
@@ -123,6 +175,8 @@ impl Encode for Transfer {
                 out.list(it.logs.iter().copied());
                 out.put(&it.watermark);
                 out.put(&it.retired);
+                out.list(it.statements.iter().cloned());
+                out.list(it.seen.iter().map(|(node, it)| (u64::from(node.0), *it)));
             }
         }
     }
@@ -139,6 +193,8 @@ impl Encode for Transfer {
                 logs: input.list("logs")?,
                 watermark: input.get()?,
                 retired: input.get()?,
+                statements: input.list("closed timestamps")?,
+                seen: input.map("absent nodes", |it| u16::try_from(it).ok().map(NodeId))?,
             }));
         }
         let votes = [

@@ -2,6 +2,7 @@
 //!
 //! | file | what |
 //! | --- | --- |
+//! | `absence` | how a move does without nodes that do not answer, and how those catch up |
 //! | `chain` | how the next configuration is decided |
 //! | `configured` | what a replica does with a new configuration, and how that spreads |
 //! | `continued` | logs that go on when their writer is let in again |
@@ -16,6 +17,7 @@
 //! | `start` | may this start vote? |
 //! | `transfer` | how the new replicas of a shard get what the others hold |
 
+pub(super) mod absence;
 pub(super) mod chain;
 pub(super) mod configured;
 pub(super) mod continued;
@@ -51,6 +53,7 @@ pub(super) struct Membership {
     early: Vec<Envelope>,
     moving: moving::Moving,
     transfers: transfer::Transfers,
+    silence: absence::Silence,
     standing: Standing,
     /// The store sequence at open, or at the open of the first start before that peers did not answer either:
     /// peers that saw more know that the store lost something.
@@ -85,6 +88,7 @@ impl Membership {
             early: Vec::new(),
             moving: std::mem::take(&mut stored.moving),
             transfers: transfer::Transfers::default(),
+            silence: absence::Silence::default(),
             standing: Standing::opened(stored.lost_since(opened), rules),
             opened_sequence: stored.sequence.min(stored.sure.sequence),
             opened_sure: stored.sure == start::Sure::ALL,
@@ -121,10 +125,6 @@ impl Membership {
 
     pub(super) fn rosters(&self) -> &fence::Rosters {
         &self.rosters
-    }
-
-    pub(super) fn transfers(&self) -> &transfer::Transfers {
-        &self.transfers
     }
 
     pub(super) fn moving(&self) -> &moving::Moving {

@@ -12,7 +12,7 @@ use crate::limits::{
     LAGS_PER_PEER_MAX, PEER_SILENT_MS, PULLS_PER_PEER_MAX, REPLICA_GONE_MS, REPLICA_SILENT_MS,
     ROUND_TRIP_UNKNOWN_MS, SESSION_PULLS_PER_PEER_MAX,
 };
-use crate::message::{Echo, Place};
+use crate::message::{Echo, Place, Seen};
 use crate::roster::Version;
 use crate::version::{Origin, Seq};
 
@@ -306,6 +306,31 @@ impl Peer {
         self.forget_conversation();
     }
 
+    /// What was seen of its starts and stores.
+    pub(crate) fn seen(&self) -> Seen {
+        Seen {
+            fence: self.fence,
+            start: self.start,
+            before: self.seen_before,
+            sequence: self.seen_sequence,
+        }
+    }
+
+    /// Another node has seen this of it; whether that is news.
+    pub(crate) fn see(&mut self, told: Seen) -> bool {
+        let before = self.seen();
+        if told.start > self.start {
+            self.begin_start(told.start);
+        }
+        self.seen_before = self.seen_before.max(match told.start == self.start {
+            true => told.before,
+            false => told.sequence,
+        });
+        self.seen_sequence = self.seen_sequence.max(told.sequence);
+        self.fence = self.fence.max(told.fence);
+        self.seen() != before
+    }
+
     /// Whether messages are believed to get through both ways.
     pub(crate) fn reachable(&self, now: Duration) -> bool {
         let silent = Duration::from_millis(PEER_SILENT_MS);
@@ -366,6 +391,22 @@ impl Peer {
     pub(crate) fn known_everywhere(&self) -> Hlc {
         let behind = self.behind.values().map(|behind| behind.known.hlc);
         behind.fold(self.known.hlc, Ord::min)
+    }
+
+    /// Its writes to every shard are known up to this and no further, until its next heartbeat.
+    pub(crate) fn know_only(&mut self, hlc: Hlc) {
+        let fresh_at = None;
+        (self.known, self.whole) = (Known { hlc, fresh_at }, false);
+        for behind in self.behind.values_mut() {
+            behind.known = self.known;
+        }
+    }
+
+    /// What it has stated of its logs counts no more: it is to state them all again.
+    pub(crate) fn forget_stated(&mut self) {
+        self.know_only(self.known_everywhere());
+        self.behind.clear();
+        self.last_ping = None;
     }
 
     /// From where on our logs are to be stated to it.

@@ -8,18 +8,20 @@
 //! found NODE,NODE.. shards=N           after `cluster nodes=N`: start over with these nodes alone, and one replica in each region
 //! move NODE NODE,NODE.. lose=NODE      the first one proposes that these are the nodes, and gives that one up
 //! found .. replicas=N, move .. replicas=N      so many replicas in each region instead
+//! found .. keyspaces=N                 with the first ones only
 //! found .. read_only=REGION,.., move ..        these regions are read-only for all keyspaces
 //! move .. rate=N                       each node copies so many bytes a second
 //! join NODE                            a new node starts with the newest configuration that anybody knows
 //! until NODE STAGE                     time passes until the node knows this stage, `none` at the end; for 30 s at most
 //! stages                               the stage that each node knows; `*` where it waits for others
+//! absences NODE                        whom the stage does without, and who has missed some, as that node knows
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hansa_consistency::configuration::{Configuration, FORMAT_CONFIGURED, Proposal};
+use hansa_consistency::configuration::{Absences, Configuration, FORMAT_CONFIGURED, Proposal};
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId};
 use hansa_consistency::topology::Topology;
@@ -45,6 +47,7 @@ pub(crate) fn run(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) ->
     match words.at(0) {
         "configurations" => return shown(cluster, shape, version),
         "stages" => return shown(cluster, shape, stage),
+        "absences" => return absences(cluster, node(), shape.1),
         "found" => {
             let topology = placed(&topology(shape.0, shape.1), shape, words.at(1), words);
             let mut topology = Topology {
@@ -55,6 +58,11 @@ pub(crate) fn run(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) ->
                 let count = count.parse().expect("a number");
                 let keyspaces = topology.keyspaces.iter_mut();
                 keyspaces.for_each(|it| it.shards = count);
+            }
+            if let Some(count) = words.named("keyspaces") {
+                topology
+                    .keyspaces
+                    .truncate(count.parse().expect("a number"));
             }
             *cluster = Cluster::keeping(cluster.retention, cluster.rules, topology);
         }
@@ -89,6 +97,19 @@ fn shown(cluster: &Cluster, shape: (u8, u16), of: fn(&Cluster, NodeId) -> String
     };
     let all: Vec<String> = cluster.machines.keys().map(shown).collect();
     vec![all.join(" ")]
+}
+
+fn absences(cluster: &Cluster, node: NodeId, per_region: u16) -> Vec<String> {
+    let known = known(cluster, node).expect("a configuration");
+    let Absences { absent, missed, .. } = &known.moves.absences;
+    let name = |node: &NodeId| words::node_name(*node, per_region);
+    let absent: Vec<String> = absent.iter().map(name).collect();
+    let missed: Vec<String> = missed.keys().map(name).collect();
+    vec![format!(
+        "absent={} missed={}",
+        absent.join(","),
+        missed.join(",")
+    )]
 }
 
 fn version(cluster: &Cluster, node: NodeId) -> String {

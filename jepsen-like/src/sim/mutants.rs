@@ -304,6 +304,7 @@ mod tests {
             Mutant::TimeoutSaysNotApplied,
             Mutant::RetryTakenElsewhere,
             Mutant::SessionServedUncovered,
+            Mutant::GroupSharesDot,
         ] {
             assert!(Candidate::of(mutant).catch(60).is_some(), "{mutant:?}");
         }

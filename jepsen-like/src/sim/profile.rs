@@ -66,6 +66,8 @@ pub struct Profile {
     pub seals: bool,
     /// Whether regions also become read-only for a keyspace, and cease to be.
     pub read_only: bool,
+    /// Whether some region or node is away most of the time, for so long that moves do without it.
+    pub absences: bool,
     /// Syncs do nothing. Only a mutant's disks are like that.
     pub lying_sync: bool,
     /// The sequence file is not synced with votes. Only a mutant's.
@@ -122,7 +124,7 @@ impl Profile {
         }
         let moves = matches!(
             shape,
-            Some(Shape::Moving | Shape::Sealing | Shape::ReadOnly)
+            Some(Shape::Moving | Shape::Sealing | Shape::ReadOnly | Shape::Absent)
         );
         profile.read_only = shape == Some(Shape::ReadOnly);
         if moves {
@@ -136,6 +138,9 @@ impl Profile {
         }
         if moves {
             Shape::shift(&mut profile, seed);
+        }
+        if shape == Some(Shape::Absent) {
+            Shape::stay_away(&mut profile, seed);
         }
         if seed.is_multiple_of(4)
             && !profile.stays_connected
@@ -193,6 +198,7 @@ impl Profile {
             move_us: 0,
             seals: false,
             read_only: false,
+            absences: false,
             lying_sync: false,
             sequence_late: false,
             hides_pending: false,
@@ -269,6 +275,8 @@ pub enum Shape {
     Sealing,
     /// As `moving`, while regions also become read-only for a keyspace, and vote again.
     ReadOnly,
+    /// As `moving`, `sealing` or `read-only`, while a region or a node is away for so long that moves do without it.
+    Absent,
 }
 
 /// Seeds draw among so many shapes, the first ones. One that comes later is only asked for, so that a seed goes on to stand for
@@ -313,6 +321,21 @@ impl Shape {
             let further = Workload::FURTHER;
             profile.recipe = further[(seed / 3) as usize % further.len()].recipe();
         }
+    }
+
+    /// Links heal only when who was away comes back. Sessions hop, since they show what that one lacks.
+    fn stay_away(profile: &mut Profile, seed: u64) {
+        profile.absences = true;
+        profile.seals = profile.replicas > 1;
+        profile.read_only = seed % 4 == 1;
+        profile.regions = profile.regions.max(3);
+        profile.load_us = 50_000_000;
+        profile.think_us = profile.think_us.max(100_000);
+        profile.hop = profile.hop.max(200);
+        profile.fault_every_us *= 3;
+        let faults = &mut profile.faults;
+        (faults.heal, faults.isolate, faults.one_way) = (0, 0, faults.one_way.min(1));
+        faults.drop += 1;
     }
 
     fn tear(profile: &mut Profile) {
@@ -523,8 +546,8 @@ impl Shape {
             Shape::Pairs => Shape::pair(profile),
             Shape::Astray => Shape::stray(profile),
             // The seed says the rest: see `Profile::of`.
-            Shape::Types | Shape::Configured | Shape::Moving | Shape::Sealing | Shape::ReadOnly => {
-            }
+            Shape::Types | Shape::Configured => {}
+            Shape::Moving | Shape::Sealing | Shape::ReadOnly | Shape::Absent => {}
             Shape::Old => Shape::age(profile),
             Shape::OldNeighbours => Shape::age_neighbours(profile),
             Shape::Five => Shape::crowd(profile),

@@ -191,6 +191,7 @@ impl NodeAdmin {
             default_levels_version: self.edge.defaults.version(),
             configuration_version: names.version(),
             moving: self.edge.moving(names),
+            absent: super::topology::absent(names),
             dropped: names.dropped().map(dropped).collect(),
             may_apply: self.edge.driver.status().may_configure,
             regions: described.topology.regions.iter().map(region_info).collect(),

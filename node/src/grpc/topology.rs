@@ -168,6 +168,14 @@ fn purge_due(names: &Names, now_ms: u64) -> Option<v1::ApplyTopologyRequest> {
     })
 }
 
+/// The nodes that a move does or did without, and that have not caught up.
+pub(super) fn absent(names: &Names) -> Vec<String> {
+    let absences = names.moves().map(|it| &it.absences).into_iter();
+    let nodes = absences.flat_map(|it| it.absent.iter().chain(it.missed.keys()));
+    let names: BTreeSet<&str> = nodes.map(|it| names.node_name(*it)).collect();
+    names.into_iter().map(str::to_owned).collect()
+}
+
 impl Edge {
     /// Changes the topology, or only says what would change.
     pub(crate) async fn apply_topology(

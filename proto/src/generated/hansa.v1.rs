@@ -3771,6 +3771,9 @@ pub struct TopologyReply {
     /// Nodes that wait to join, by their regions: see Cluster.Join.
     #[prost(message, repeated, tag = "11")]
     pub joining: ::prost::alloc::vec::Vec<RegionInfo>,
+    /// Nodes that did not answer, so that a move goes or went on without them. They catch up by themselves, and are listed until they have.
+    #[prost(string, repeated, tag = "12")]
+    pub absent: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A keyspace that can be brought back.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3784,7 +3787,7 @@ pub struct DroppedKeyspace {
 /// A change that moves data, as one node sees it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TopologyMove {
-    /// `learning`, `joint` or `moved`, in this order. A stage ends when every node has done it.
+    /// `learning`, `joint` or `moved`, in this order. A stage ends when every node has done it that is not absent or given up.
     #[prost(string, tag = "1")]
     pub stage: ::prost::alloc::string::String,
     /// The nodes that were not heard to have done it.

@@ -149,7 +149,7 @@ pub(crate) struct ApplyTopologyArgs {
     /// What each node copies at most for the move, also for one that is under way: 64MB/s, 1GB/s [default: 32MB/s]
     #[arg(long, value_name = "RATE", value_parser = rate, group = "something")]
     pub(crate) max_rate: Option<u64>,
-    /// Also wait for nodes that are to join, until every node goes by it, and until all data has moved, for so long at most: 30s, 10m; else exit code 6
+    /// Also wait for nodes that are to join, until every node goes by it that a move does not do without, and until all data has moved, for so long at most: 30s, 10m; else exit code 6
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     pub(crate) wait: Option<Duration>,
 }

@@ -8,7 +8,7 @@ use hansa_client::{Admin, Applied, ErrorKind};
 use hansa_node::limits::{APPLY_WITHIN, JOINING_KEPT_FOR};
 use serde_json::json;
 
-use super::status::stage;
+use super::status::{self, stage};
 use super::{Its, Running, Wanted, lines};
 use crate::args::{ApplyTopologyArgs, Reach};
 use crate::backup::nodes::Nodes;
@@ -77,11 +77,12 @@ async fn change(
 ) -> Result<Code, Failure> {
     let (nodes, _) = Nodes::find(reach).await?;
     let reply = ask(&nodes.all(), request).await?;
-    let behind = match patience {
+    let Waited { behind, absent } = match patience {
         Some(time) => wait(reach, reply.configuration_version, time).await,
-        None => BTreeMap::new(),
+        None => Waited::default(),
     };
-    let json = json!({"epoch": reply.epoch, "changes": reply.changes, "behind": behind});
+    let json =
+        json!({"epoch": reply.epoch, "changes": reply.changes, "behind": behind, "absent": absent});
     let text = match reply.changes.is_empty() {
         true => format!("epoch {}: nothing to change\n", reply.epoch),
         false => format!("{}epoch {}\n", lines(&reply.changes), reply.epoch),
@@ -94,7 +95,8 @@ async fn change(
     } else {
         Code::Applied
     };
-    told(output.either(&json, &(text + &lines(waited))), code)
+    let text = text + &status::absent(&absent) + &lines(waited);
+    told(output.either(&json, &text), code)
 }
 
 /// Asks one node after the other, as long as they surely have done nothing and reach no majority.
@@ -119,29 +121,45 @@ async fn ask(
     Err(first.map_or_else(none, |error| Failure::Call(error, TOPOLOGY.to_owned())))
 }
 
-/// Returns when all nodes go by this version and no data moves, or else after this time with those that do not, and why.
-async fn wait(reach: &Reach, version: u64, time: Duration) -> BTreeMap<String, String> {
+/// Who does not go by a version yet.
+#[derive(Default)]
+struct Waited {
+    /// Those that are waited for, and why.
+    behind: BTreeMap<String, String>,
+    /// Those that a move does or did without.
+    absent: Vec<String>,
+}
+
+impl Waited {
+    fn for_version(running: Running, version: u64) -> Waited {
+        let newest = running.newest().map(|(_, it)| it.absent.clone());
+        let (absent, mut behind) = (newest.unwrap_or_default(), running.unchecked);
+        for (node, its) in running.by_node {
+            let why = match its.moving {
+                _ if its.version < version => "it has not heard of it".to_owned(),
+                Some(moving) => stage(&moving),
+                None => continue,
+            };
+            behind.insert(node, why);
+        }
+        behind.retain(|node, _| !absent.contains(node));
+        Waited { behind, absent }
+    }
+}
+
+/// Returns when all nodes that are not absent go by this version and no data moves, or else after this time.
+async fn wait(reach: &Reach, version: u64, time: Duration) -> Waited {
     let began = Instant::now();
     loop {
-        let behind = match Running::ask(reach).await {
-            Ok(Running {
-                by_node,
-                mut unchecked,
-            }) => {
-                for (node, its) in by_node {
-                    let why = match its.moving {
-                        _ if its.version < version => "it has not heard of it".to_owned(),
-                        Some(moving) => stage(&moving),
-                        None => continue,
-                    };
-                    unchecked.insert(node, why);
-                }
-                unchecked
-            }
-            Err(failure) => BTreeMap::from([("any node".to_owned(), failure.to_string())]),
+        let waited = match Running::ask(reach).await {
+            Ok(running) => Waited::for_version(running, version),
+            Err(failure) => Waited {
+                behind: BTreeMap::from([("any node".to_owned(), failure.to_string())]),
+                absent: Vec::new(),
+            },
         };
-        if behind.is_empty() || began.elapsed() >= time {
-            return behind;
+        if waited.behind.is_empty() || began.elapsed() >= time {
+            return waited;
         }
         tokio::time::sleep(ASKED_EVERY).await;
     }

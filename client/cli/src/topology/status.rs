@@ -30,9 +30,9 @@ pub(super) fn status(running: &Running) -> Result<Shown, Failure> {
     let waiting = joining
         .iter()
         .map(|(node, region)| format!("waits to join {region}: {node}"));
-    let kept = kept + &lines(waiting);
+    let kept = kept + &lines(waiting) + &absent(&newest.absent);
     let Some(moving) = &newest.moving else {
-        let json = json!({"epoch": epoch, "stage": null, "waits_for": {}, "leaving": [], "given_up": [], "dropped": dropped, "joining": joining});
+        let json = json!({"epoch": epoch, "stage": null, "waits_for": {}, "leaving": [], "given_up": [], "dropped": dropped, "joining": joining, "absent": newest.absent});
         return Ok((
             json,
             format!(
@@ -64,8 +64,14 @@ pub(super) fn status(running: &Running) -> Result<Shown, Failure> {
         ),
         lines(leaving)
     );
-    let json = json!({"epoch": epoch, "stage": moving.stage, "waits_for": waits_for, "leaving": moving.leaving, "given_up": moving.given_up, "dropped": dropped, "joining": joining});
+    let json = json!({"epoch": epoch, "stage": moving.stage, "waits_for": waits_for, "leaving": moving.leaving, "given_up": moving.given_up, "dropped": dropped, "joining": joining, "absent": newest.absent});
     Ok((json, text, Code::Ok))
+}
+
+/// A line for each node that a move does or did without.
+pub(super) fn absent(nodes: &[String]) -> String {
+    let line = |node| format!("absent: {node}, which catches up by itself when it is back");
+    lines(nodes.iter().map(line))
 }
 
 /// The stage of a move, and what happens in it.

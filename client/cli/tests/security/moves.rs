@@ -150,6 +150,48 @@ fn a_region_is_added_taken_back_and_added_and_a_dead_one_given_up() {
 }
 
 #[test]
+fn a_region_grows_while_another_is_away_which_then_catches_up() {
+    let mut bank = Bank::plain("absent");
+    bank.until("topology apply topology.toml", 0, "nothing to change");
+    bank.ok("kv put profiles ada away --level session --session s @us");
+    let read = "kv get profiles ada --level session --session s";
+    for region in ["@de", "@fr"] {
+        bank.until(&format!("{read} {region}"), 0, "away");
+    }
+    bank.kill(US);
+    bank.ok("kv put profiles bob last --level session --session t @fr");
+
+    with_node(&bank, &bank.read("topology.toml"), ("fr", "fr-2"), 5);
+    bank.join("fr-2", 5);
+    let replace = "topology apply next.toml --set nodes.fr=none --wait 1m @de";
+    let count = under_load(&bank, "@de stock apples", replace);
+    bank.ends("topology status @de", 0, "absent: us");
+    let applied = bank.json("topology apply", replace);
+    assert_eq!(applied["absent"][0], "us");
+    bank.kill(FR);
+    let at_new = format!("HANSA_ENDPOINTS={}", bank.endpoint(5));
+    bank.ends(&format!("{read} {at_new}"), 0, "away");
+
+    bank.start(US);
+    bank.until(
+        "kv get profiles bob --level session --session t @us",
+        0,
+        "last",
+    );
+    wait_until(|| {
+        let status = bank.json("topology status", "topology status @de");
+        let absent = &status["absent"];
+        absent[0].is_null().then_some(()).ok_or(absent.to_string())
+    });
+    bank.stop(DE);
+    bank.until(
+        "kv get stock apples --level strong @us",
+        0,
+        &count.to_string(),
+    );
+}
+
+#[test]
 fn one_replica_becomes_three_and_one_of_those_another_under_load() {
     const SOLD: &str = "@fr sales sold";
     let mut bank = Bank::plain("replicas");

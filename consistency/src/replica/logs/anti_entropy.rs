@@ -15,7 +15,6 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::clock::Hlc;
-use crate::configuration::Stage;
 use crate::effect::Note;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
@@ -131,12 +130,11 @@ impl Replica {
         from: NodeId,
         lags: impl IntoIterator<Item = (ShardId, Seq)>,
     ) {
-        let (now, copies) = (self.asked_at(turn), self.stage() == Some(Stage::Learning));
-        if let Some(peer) = self.peers.get_mut(&from) {
+        let now = self.asked_at(turn);
+        for (shard, lag) in lags {
             // The first copy of a shard comes from the nearest replica alone.
-            for (shard, lag) in lags
-                .into_iter()
-                .filter(|(it, _)| !(copies && self.membership.transfers().lacks(*it)))
+            if !self.is_copying(shard)
+                && let Some(peer) = self.peers.get_mut(&from)
             {
                 peer.lags_in(shard, lag);
             }
@@ -286,7 +284,7 @@ impl Replica {
     }
 
     /// Up to when each node's writes to a shard are known here, and the prefixes that hold them.
-    fn statements(&mut self, turn: &Turn<'_>, shard: ShardId) -> Vec<Statement> {
+    pub(crate) fn statements(&mut self, turn: &Turn<'_>, shard: ShardId) -> Vec<Statement> {
         let own = self.clock.read(turn.now);
         let Some(held) = self.shards.get(&shard) else {
             return Vec::new();
@@ -324,27 +322,13 @@ impl Replica {
         };
         let bytes = runs.iter().flat_map(|it| &it.entries).map(Bytes::len);
         self.note_copied(turn.now.monotonic, shard, bytes.sum());
-        let mut whole = !more;
         let before = self.applied_in(shard);
         for run in runs {
             let origin = run.origin;
             self.take_committed(turn, shard, run);
             self.acknowledge(turn, shard, origin);
         }
-        let blind = self.rules.broken(Mutant::StatementWithoutRoster);
-        if let Some(held) = self.shards.get_mut(&shard) {
-            for statement in statements {
-                let reached = |(origin, seq): &(Origin, Seq)| held.has(*origin, *seq);
-                let reached = statement.ends.iter().all(reached);
-                whole &= reached;
-                let known = held.roster_version(statement.node);
-                let believed = reached && (blind || statement.roster <= known);
-                if believed && statement.node != self.me.node {
-                    let known = held.relayed.entry(statement.node).or_default();
-                    *known = (*known).max(statement.hlc);
-                }
-            }
-        }
+        let whole = self.believe_statements(shard, &statements) && !more;
         self.progressed(turn, shard);
         // Entries that can not be taken would be sent again and again: the next exchange tries again.
         if more && self.applied_in(shard) > before {
@@ -358,6 +342,27 @@ impl Replica {
         if !more {
             self.ask_others(turn, shard);
         }
+    }
+
+    /// Takes the closed timestamps that a peer hands on, where the entries are here on which they rest; whether all of those are.
+    pub(crate) fn believe_statements(&mut self, shard: ShardId, statements: &[Statement]) -> bool {
+        let blind = self.rules.broken(Mutant::StatementWithoutRoster);
+        let Some(held) = self.shards.get_mut(&shard) else {
+            return true;
+        };
+        let mut whole = true;
+        for statement in statements {
+            let reached = |(origin, seq): &(Origin, Seq)| held.has(*origin, *seq);
+            let reached = statement.ends.iter().all(reached);
+            whole &= reached;
+            let known = held.roster_version(statement.node);
+            let believed = reached && (blind || statement.roster <= known);
+            if believed && statement.node != self.me.node {
+                let known = held.relayed.entry(statement.node).or_default();
+                *known = (*known).max(statement.hlc);
+            }
+        }
+        whole
     }
 
     /// How many entries of a shard are applied.

@@ -36,8 +36,8 @@ pub(crate) struct Deciding {
     attempt: Option<Attempt>,
     /// No attempt begins before.
     next_at: Duration,
-    /// Since when all nodes are known to have done the present stage of a move.
-    stage_done_at: Option<Duration>,
+    /// Since when a move has to go on.
+    moves_due_at: Option<Duration>,
 }
 
 /// What is stored of it.
@@ -77,7 +77,7 @@ impl Deciding {
     /// A version is chosen: all that was about it is over.
     pub(crate) fn begin_next(&mut self, turn: &mut Turn<'_>) {
         (self.proposal, self.attempt, self.next_at) = (None, None, Duration::ZERO);
-        self.stage_done_at = None;
+        self.moves_due_at = None;
         self.keep(turn, self.votes.store, Acceptor::default());
     }
 
@@ -143,27 +143,30 @@ impl Replica {
         deciders(self.established())
     }
 
-    /// Whether every node has done the present stage of a move.
-    fn is_stage_done(&self) -> bool {
+    /// What the next version is to say of moves, where they go on without anybody asking.
+    fn moves_due(&self) -> Option<Moves> {
         let is_done = match self.rules.broken(Mutant::LeavesEarly) {
             true => self.membership.moving.done() == self.moves().since,
             false => self.awaited().is_empty(),
         };
-        self.stage().is_some() && is_done
+        match self.stage().is_some() && is_done {
+            true => Some(self.moves().next_stage(self.version() + 1)),
+            false => self.absences_due(),
+        }
     }
 
-    /// Whether this node is to propose the next stage now. As a rule the first decider does, and the others have nothing left to do.
-    fn is_next_stage_due(&mut self, now: Duration) -> bool {
-        if !self.is_stage_done() || !self.is_decider() {
+    /// Whether this node is to propose that now. As a rule the first decider does, and the others have nothing left to do.
+    fn is_turn_to_move(&mut self, now: Duration) -> bool {
+        if self.moves_due().is_none() || !self.is_decider() {
             return false;
         }
         let (me, all) = (self.me.node, self.deciders());
         let before = all
             .nodes()
             .take_while(|it| *it != me)
-            .filter(|it| !self.moves().gives_up(*it));
+            .filter(|it| self.peers.get(it).is_some_and(|it| it.reachable(now)));
         let patience = Duration::from_millis(STAGE_TURN_MS) * before.count() as u32;
-        now >= *self.membership.deciding.stage_done_at.get_or_insert(now) + patience
+        now >= *self.membership.deciding.moves_due_at.get_or_insert(now) + patience
     }
 
     /// Whether every node reads a format with configurations.
@@ -201,7 +204,7 @@ impl Replica {
         if !(names_store
             || is_left
             || self.membership.deciding.proposal.is_some()
-            || self.is_next_stage_due(now))
+            || self.is_turn_to_move(now))
         {
             return;
         }
@@ -286,8 +289,10 @@ impl Replica {
                 description: proposal.description.clone(),
                 moves: self.moves_after(proposal)?,
             },
-            (None, Some(known)) if self.is_stage_done() => self.with_next_stage(known),
-            (None, _) => return self.membership.deciding.votes.acceptor.value.clone(),
+            (None, known) => match known.zip(self.moves_due()) {
+                Some((known, moves)) => self.with_moves(known, moves),
+                None => return self.membership.deciding.votes.acceptor.value.clone(),
+            },
         };
         next.version = self.version() + 1;
         if attempt.names_store {
@@ -297,11 +302,11 @@ impl Replica {
         Some(Arc::new(next))
     }
 
-    /// A version with the next stage. Where that ends the move, it names the stores of those who decide from then on.
-    fn with_next_stage(&self, known: &Configuration) -> Configuration {
+    /// A version that says this of moves. Where that ends one, it names the stores of those who decide from then on.
+    fn with_moves(&self, known: &Configuration, moves: Moves) -> Configuration {
         let mut next = known.clone();
-        next.moves = known.moves.next_stage(known.version + 1);
-        if next.moves.under_way.is_none() {
+        next.moves = moves;
+        if known.moves.under_way.is_some() && next.moves.under_way.is_none() {
             let (old, new) = (self.deciders(), deciders(&self.topology));
             next.stores
                 .retain(|node, _| old.contains(*node) && new.contains(*node));

@@ -20,6 +20,7 @@ use crate::rules::Mutant;
 use crate::topology::Topology;
 
 use crate::replica::Replica;
+use crate::replica::membership::absence::Silence;
 use crate::replica::membership::start::read_meta;
 use crate::replica::turn::Turn;
 
@@ -60,6 +61,10 @@ impl Replica {
         let is_heartbeat = matches!(message, Message::Heartbeat(_));
         if theirs < self.version() && is_heartbeat {
             self.tell_configuration(turn, from);
+        }
+        // Its closed timestamp is not of the shards that this node has taken on since.
+        if theirs < self.moves().done && is_heartbeat {
+            return self.rules.broken(Mutant::OldHeartbeatBelieved);
         }
         if theirs < self.moves().since && message.is_bound_to_roles() {
             return self.rules.broken(Mutant::OldStageVotes);
@@ -146,6 +151,7 @@ impl Replica {
         let moves = self.moves().clone();
         self.membership.configuration = Some(chosen.clone());
         self.membership.deciding.begin_next(turn);
+        self.membership.silence = Silence::default();
         let before = std::mem::replace(&mut self.topology, chosen.topology.clone());
         // Also those that it removes.
         let up = self.peers.iter().filter(|(_, peer)| peer.up);
@@ -156,7 +162,8 @@ impl Replica {
         if rate(&moves) != rate(&chosen.moves) {
             self.membership.transfers.forget_copied();
         }
-        if moves.since != chosen.moves.since || purges(&before, &chosen.topology) {
+        let stages = |moves: &Moves| (moves.since, moves.done_by(self.me.node));
+        if stages(&moves) != stages(&chosen.moves) || purges(&before, &chosen.topology) {
             self.follow_moves(turn, &moves);
             self.serve_held_back(turn);
         } else if before.keyspaces.len() < chosen.topology.keyspaces.len() {

@@ -1,7 +1,8 @@
 //! A node's part in a move: which shards it holds in which role, what it reports, and how it gets rid of shards that it holds no more.
 //!
 //! A node writes down that it has done a stage, and says so in its heartbeats. Who hears that of all proposes the next one (`chain`).
-//! So a store that learns of a stage done by all, and has not done it, is not the one that did: it has lost data.
+//! So a store that learns of a stage done by all, and has not done it, is not the one that did: it has lost data. Unless
+//! the stage did without it (`absence`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -10,7 +11,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::configuration::{Configuration, Moves, Placement, Stage};
+use crate::clock::Hlc;
+use crate::configuration::{Absences, Configuration, Moves, Placement, Stage};
+use crate::effect::Note;
 use crate::key::{NodeId, RegionId, ShardId};
 use crate::layout;
 use crate::limits::{DELETED_AT_ONCE, MOVE_STEP_MS};
@@ -95,6 +98,11 @@ pub(crate) fn moves_of(configuration: Option<&Arc<Configuration>>) -> &Moves {
         done: 0,
         losses: BTreeMap::new(),
         generations: BTreeMap::new(),
+        absences: Absences {
+            absent: BTreeSet::new(),
+            missed: BTreeMap::new(),
+            known: BTreeSet::new(),
+        },
     };
     configuration.map_or(&NONE, |it| &it.moves)
 }
@@ -199,25 +207,34 @@ impl Replica {
         held.is_some_and(|held| held.placement.is_learner(self.me.node))
     }
 
+    /// Whether a shard is held here, does not move, and nothing of it is on its way but entries.
+    pub(crate) fn is_at_rest(&self, shard: ShardId) -> bool {
+        let held = self.shards.get(&shard);
+        held.is_some_and(|it| it.snapshot.is_none() && it.placement.stage().is_none())
+            && !self.lacks_missed(shard)
+    }
+
     /// Whether this node is none of the cluster any more, or was given up.
     pub(crate) fn is_removed(&self) -> bool {
         let me = self.me.node;
         !(self.topology.has(me) || self.established().has(me)) || self.moves().gives_up(me)
     }
 
-    /// The nodes that were not heard to have done the present stage.
+    /// The newest stage that a peer was heard to have done, or this node has.
+    pub(crate) fn stage_done_by(&self, node: NodeId) -> u64 {
+        let peer = self.peers.get(&node);
+        peer.map_or(self.membership.moving.done, |it| it.stage_done)
+    }
+
+    /// The nodes that the present stage waits for.
     pub(crate) fn awaited(&self) -> Vec<NodeId> {
         let moves = self.moves();
-        let done = |node: &NodeId| match self.peers.get(node) {
-            Some(peer) => peer.stage_done,
-            None => self.membership.moving.done,
-        };
         let members = moves
             .under_way
             .iter()
             .flat_map(|_| members(&self.topology, moves));
         members
-            .filter(|it| done(it) < moves.since && !moves.gives_up(*it))
+            .filter(|it| self.stage_done_by(*it) < moves.since && !moves.does_without(*it))
             .collect()
     }
 
@@ -252,18 +269,33 @@ impl Replica {
         self.time.go_by_regions(clocks);
         let generations = self.generations();
         self.place_shards(turn);
-        let is_new = !self.established().has(self.me.node) && self.stage() == Some(Stage::Learning);
-        let skipped = self.moves().done > before.done.max(self.membership.moving.done);
-        if skipped && !is_new && !self.is_removed() && !self.rules.broken(Mutant::StageSkipped) {
-            self.lose_data(turn);
-        }
+        self.notice_skipped_stage(turn, before);
         self.follow_generations(turn, &generations);
         self.vote_if_vouched_for(turn);
         self.membership.readmission = None;
         self.upkeep.abandon_collection();
+        self.begin_stage(turn);
         self.restart_strong(turn);
         self.wake_all_sessions(turn);
-        self.begin_stage(turn);
+    }
+
+    /// Stages may have ended that this store has not done: since the node was absent, or since another store of it did them.
+    fn notice_skipped_stage(&mut self, turn: &mut Turn<'_>, before: &Moves) {
+        let me = self.me.node;
+        if self.has_missed() {
+            self.forget_what_was_stated();
+        }
+        let is_new = !self.established().has(me) && self.stage() == Some(Stage::Learning);
+        let skipped = self.moves().done_by(me) > before.done_by(me).max(self.stage_done_by(me));
+        if skipped && !is_new && !self.is_removed() && !self.rules.broken(Mutant::StageSkipped) {
+            // What it was told or sent so far was of other shards, or by nodes that had missed as much.
+            for node in self.peers.keys().copied().collect::<Vec<_>>() {
+                self.set_closed_timestamp(turn, node, Hlc::ZERO);
+            }
+            self.membership.refill = None;
+            self.lose_vote(turn);
+            self.begin_refill();
+        }
     }
 
     fn meet_peers(&mut self) {
@@ -376,10 +408,15 @@ impl Replica {
         self.begin_stage(turn);
     }
 
+    /// Whether a stage is under way, or this node has to make up for some.
+    fn has_stage(&self) -> bool {
+        self.stage().is_some() || self.has_missed()
+    }
+
     fn schedule_move(&mut self, at: Duration) {
         self.timers
             .remove(&(self.membership.moving.due, Timer::Move));
-        if self.stage().is_some() || !self.membership.moving.leaving.is_empty() {
+        if self.has_stage() || !self.membership.moving.leaving.is_empty() {
             self.membership.moving.due = at;
             self.set_timer(at, Timer::Move);
         }
@@ -389,7 +426,7 @@ impl Replica {
     pub(crate) fn on_move_timer(&mut self, turn: &mut Turn<'_>) {
         self.delete_some(turn);
         let since = self.moves().since;
-        if self.stage().is_some() && self.votes() && !self.is_removed() {
+        if self.has_stage() && self.votes() && !self.is_removed() {
             self.seal_some(turn);
             self.transfer_some(turn);
             if self.membership.moving.done < since
@@ -397,10 +434,17 @@ impl Replica {
                 && !self.awaits_deletion()
                 && !self.tally.examples().any(|it| self.stage_needs_seal(it))
             {
+                if self.stage() == Some(Stage::Joint) {
+                    self.narrow_closed_timestamps(turn);
+                }
+                if self.has_missed() {
+                    turn.note(Note::CaughtUp);
+                }
                 self.membership.moving.keep_done(turn, since);
                 self.name_store(turn);
                 self.tell_votes(turn);
             }
+            self.watch_silence(turn.now.monotonic);
             self.look_after_chain(turn);
         }
         self.schedule_move(turn.now.monotonic + Duration::from_millis(MOVE_STEP_MS));

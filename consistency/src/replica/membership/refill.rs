@@ -9,7 +9,7 @@ use crate::key::{NodeId, ShardId};
 use crate::rules::Mutant;
 
 use crate::replica::Replica;
-use crate::replica::peer::Purpose;
+use crate::replica::peer::{Peer, Purpose};
 use crate::replica::turn::Turn;
 
 /// The shards that are not shown yet, each with the nodes that have sent all they hold of it.
@@ -53,7 +53,13 @@ impl Replica {
             let look = |node| Some((fetched.contains(&node), self.peers.get(&node)?, node));
             let peers: Vec<_> = held.placement.readers().nodes().filter_map(look).collect();
             // A peer that did not vote yet when it sent its entries had lost none if it votes now.
-            let votes = peers.iter().any(|(sent, peer, _)| *sent && peer.votes);
+            let has_all = |node, peer: &Peer| {
+                let has_missed = self.moves().absences.missed.contains_key(&node);
+                peer.votes && (!has_missed || self.rules.broken(Mutant::RefilledByWhoMissed))
+            };
+            let votes = peers
+                .iter()
+                .any(|(sent, peer, node)| *sent && has_all(*node, peer));
             if votes || peers.iter().all(|(sent, ..)| *sent) {
                 done.push(*shard);
                 continue;
@@ -61,7 +67,7 @@ impl Replica {
             let open = peers
                 .into_iter()
                 .filter(|(sent, peer, _)| !sent && peer.reachable(now));
-            let best = open.map(|(_, peer, node)| (!peer.votes, peer.round_trip(), node));
+            let best = open.map(|(_, peer, node)| (!has_all(node, peer), peer.round_trip(), node));
             asks.extend(best.min().map(|(_, _, node)| (node, *shard)));
         }
         if let Some(refill) = self

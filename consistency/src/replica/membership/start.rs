@@ -36,7 +36,7 @@ use crate::effect::Note;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
 use crate::limits::START_ANSWERED_MS;
-use crate::message::Message;
+use crate::message::{Message, Seen};
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Voters;
 use crate::request::{Level, Request};
@@ -84,36 +84,6 @@ impl Standing {
             Standing::Voting => "voting",
             Standing::Lost => "lost",
         }
-    }
-}
-
-/// What was seen of a peer, as stored.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Seen {
-    /// Messages of starts before this one are dropped.
-    pub(crate) fence: u64,
-    /// The newest start heard of: the sequences of that one are not those of an earlier one.
-    pub(crate) start: u64,
-    /// The highest store sequence seen in starts before that one.
-    pub(crate) before: u64,
-    /// The highest store sequence seen at all.
-    pub(crate) sequence: u64,
-}
-
-impl Encode for Seen {
-    fn encode(&self, out: &mut Encoder) {
-        out.number(self.fence);
-        out.number(self.start);
-        out.number(self.before);
-        out.number(self.sequence);
-    }
-    fn decode(input: &mut Decoder) -> Decoded<Seen> {
-        Ok(Seen {
-            fence: input.number("fence")?,
-            start: input.number("start")?,
-            before: input.number("sequence before")?,
-            sequence: input.number("sequence")?,
-        })
     }
 }
 
@@ -470,13 +440,7 @@ impl Replica {
     pub(crate) fn store_seen(&mut self, turn: &mut Turn<'_>, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.seen_stored = true;
-            let seen = Seen {
-                fence: peer.fence,
-                start: peer.start,
-                before: peer.seen_before,
-                sequence: peer.seen_sequence,
-            };
-            turn.store(Family::Meta, layout::seen(node), &seen);
+            turn.store(Family::Meta, layout::seen(node), &peer.seen());
         }
     }
 

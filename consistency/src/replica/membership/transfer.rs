@@ -5,7 +5,8 @@
 //!
 //! In stage joint every new voter, also one that stays, takes over all that anybody has accepted. It takes a value as a vote of its
 //! own. Where it has promised more it may not, or a read would take the value for chosen: then it proposes the row anew. Promises are
-//! not taken over: what was not accepted under an older stage never will be.
+//! not taken over: what was not accepted under an older stage never will be. An absent node may have accepted more than anybody tells,
+//! so a move that does without one also proposes anew what is not known to be chosen.
 //!
 //! As a rule a value's state is that of its row, which was copied before. So it is left out where the sender's row has it, and the asker
 //! takes it from its own row, if that has the same digest.
@@ -27,8 +28,9 @@ use crate::limits::{
     COPY_MADE_UP_MS, TRANSFER_AGAIN_MS, TRANSFER_PAGE_BYTES, TRANSFER_PROPOSE_AFTER_MS,
     TRANSFER_PROPOSED_MAX, TRANSFER_SHARDS_MAX,
 };
-use crate::message::{Fetch, Message, Page, Transfer, Voted, Votes};
+use crate::message::{Fetch, Message, Page, Statement, Transfer, Voted, Votes};
 use crate::port::{Damaged, Family};
+use crate::quorum::Voters;
 use crate::register::StrongValue;
 use crate::register::acceptor::Accepted;
 use crate::replica::Replica;
@@ -51,6 +53,8 @@ pub(crate) struct Transfers {
     copied_until: Duration,
     /// Shards of which all that one holder had is here. The rest is what clients wrote meanwhile, and comes as fast as it can.
     copied: BTreeSet<ShardId>,
+    /// Shards of which this node may have missed entries while it was absent, with the holders of which any one has them.
+    missed: BTreeMap<ShardId, BTreeSet<NodeId>>,
 }
 
 /// The holders of a shard from which something may be missing, each with the storage key up to which its votes are here.
@@ -68,6 +72,8 @@ struct Asked {
     /// What it told when it was asked before. That is enough as long as it still holds it: a first copy that goes slower than clients
     /// write would never reach the newest.
     held_before: Option<Holds>,
+    /// From its last page: the closed timestamps of absent nodes, which count when their entries are here.
+    statements: Vec<Statement>,
 }
 
 type Holds = (Vec<(Origin, Seq)>, Hlc);
@@ -94,8 +100,13 @@ impl Transfers {
     }
 
     /// Whether some holder of a shard is still to be heard.
-    pub(crate) fn lacks(&self, shard: ShardId) -> bool {
+    fn lacks(&self, shard: ShardId) -> bool {
         self.waiting.contains_key(&shard) || self.asking.contains_key(&shard)
+    }
+
+    /// Whether no holder was heard yet that has what this node has missed of a shard.
+    pub(crate) fn lacks_missed(&self, shard: ShardId) -> bool {
+        self.missed.contains_key(&shard)
     }
 
     /// The rate is another one: nothing waits for the one before.
@@ -107,6 +118,10 @@ impl Transfers {
     fn pause(&mut self, shard: ShardId, is_complete: bool) {
         if let Some((mut left, asked)) = self.asking.remove(&shard) {
             self.copied.extend(is_complete.then_some(shard));
+            let has_missed = self.missed.get(&shard);
+            if is_complete && has_missed.is_some_and(|it| it.contains(&asked.peer)) {
+                self.missed.remove(&shard);
+            }
             left.retain(|node, _| !is_complete || *node != asked.peer);
             if !left.is_empty() {
                 self.waiting.insert(shard, left);
@@ -117,30 +132,37 @@ impl Transfers {
 
 /// Who asks.
 impl Replica {
-    /// All that the present stage asks of this node.
+    /// All that the present stage asks of this node, and what it has missed of earlier ones.
     pub(crate) fn transfers_due(&self) -> Transfers {
-        let me = self.me.node;
-        let mut waiting = BTreeMap::new();
-        for (shard, held) in &self.shards {
-            let placement = &held.placement;
-            let from = match placement.stage() {
-                _ if !placement.target().contains(me) => continue,
-                Some(Stage::Learning) if placement.is_learner(me) => placement.readers(),
-                Some(Stage::Moved) if self.rules.broken(Mutant::ForgetsLeavers) => continue,
-                Some(Stage::Joint) if !placement.has_other_replicas() => continue,
-                Some(Stage::Joint | Stage::Moved) => placement.holders(),
-                Some(Stage::Learning) | None => continue,
-            };
-            let others = from
-                .nodes()
-                .chain(self.first_to_copy(*shard))
-                .filter(|it| *it != me && !self.moves().gives_up(*it));
-            let left: Left = others.map(|node| (node, Bytes::new())).collect();
-            waiting.extend((!left.is_empty()).then_some((*shard, left)));
+        let mut due = Transfers::default();
+        for shard in self.shards.keys().copied() {
+            let missed = self.hold_what_was_missed(shard);
+            let holders = self
+                .asked_in_stage(shard)
+                .into_iter()
+                .flat_map(Voters::nodes);
+            let holders = holders
+                .chain(self.first_to_copy(shard).filter(|_| self.is_learner(shard)))
+                .filter(|it| *it != self.me.node && !self.moves().does_without(*it))
+                .chain(missed.iter().copied());
+            let left: Left = holders.map(|node| (node, Bytes::new())).collect();
+            due.waiting
+                .extend((!left.is_empty()).then_some((shard, left)));
+            due.missed
+                .extend((!missed.is_empty()).then_some((shard, missed)));
         }
-        Transfers {
-            waiting,
-            ..Transfers::default()
+        due
+    }
+
+    /// The holders of a shard from which the present stage wants this node to get something.
+    fn asked_in_stage(&self, shard: ShardId) -> Option<&Voters> {
+        let (me, placement) = (self.me.node, &self.shards.get(&shard)?.placement);
+        match placement.stage()? {
+            _ if !placement.target().contains(me) => None,
+            Stage::Learning => placement.is_learner(me).then(|| placement.readers()),
+            Stage::Moved if self.rules.broken(Mutant::ForgetsLeavers) => None,
+            Stage::Joint if !placement.has_other_replicas() => None,
+            Stage::Joint | Stage::Moved => Some(placement.holders()),
         }
     }
 
@@ -190,8 +212,7 @@ impl Replica {
             .collect();
         for (shard, peer, again_at) in asking {
             if self.has_what_was_told(shard) {
-                self.membership.transfers.pause(shard, true);
-                self.ask_next_holder(turn, shard);
+                self.end_with_holder(turn, shard);
             } else if now >= again_at {
                 self.ask_again(turn, shard);
             } else {
@@ -200,6 +221,18 @@ impl Replica {
         }
         self.begin_transfers(turn);
         self.propose_untaken(turn);
+    }
+
+    /// All is here that the holder has that was asked about a shard.
+    fn end_with_holder(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+        let asked = self.membership.transfers.asking.get_mut(&shard);
+        let statements = asked.map(|(_, it)| std::mem::take(&mut it.statements));
+        if !self.rules.broken(Mutant::AbsentNeverClosed) {
+            self.believe_statements(shard, &statements.unwrap_or_default());
+        }
+        self.membership.transfers.pause(shard, true);
+        self.ask_next_holder(turn, shard);
+        self.wake_sessions(turn, shard);
     }
 
     /// What a holder has named may have become void since, or it may be gone.
@@ -287,6 +320,7 @@ impl Replica {
             again_at: turn.now.monotonic + Duration::from_millis(TRANSFER_AGAIN_MS),
             holds: None,
             held_before: None,
+            statements: Vec::new(),
         };
         self.membership
             .transfers
@@ -300,7 +334,7 @@ impl Replica {
         let (shard, asking) = (page.shard, &mut self.membership.transfers.asking);
         let is_next = |it: &Asked| (it.peer, it.round) == (from, page.round) && it.holds.is_none();
         let is_next = asking.get(&shard).is_some_and(|(_, asked)| is_next(asked));
-        let Some((mut left, asked)) = is_next.then(|| asking.remove(&shard)).flatten() else {
+        let Some((mut left, mut asked)) = is_next.then(|| asking.remove(&shard)).flatten() else {
             return;
         };
         let taken = match self.take_votes(turn, &page.votes) {
@@ -332,17 +366,15 @@ impl Replica {
             watermarks.slots.raise(&page.watermark);
             self.keep_watermarks(turn, shard, watermarks);
         }
-        let holds = Some(least_of(
-            (page.logs, page.retired),
-            asked.held_before.as_ref(),
-        ));
+        self.hear_of_absent(turn, &page.seen);
+        let holds = least_of((page.logs, page.retired), asked.held_before.as_ref());
+        (asked.holds, asked.statements) = (Some(holds), page.statements);
         self.membership
             .transfers
             .asking
-            .insert(shard, (left, Asked { holds, ..asked }));
+            .insert(shard, (left, asked));
         if self.has_what_was_told(shard) {
-            self.membership.transfers.pause(shard, true);
-            self.ask_next_holder(turn, shard);
+            self.end_with_holder(turn, shard);
             self.begin_transfers(turn);
         } else {
             self.pull_what_was_told(turn, shard, from);
@@ -358,16 +390,17 @@ impl Replica {
         let mut taken = 0;
         for vote @ Voted { row, ballot, .. } in votes {
             let slot = self.load_slot(turn, row)?;
-            if *ballot <= slot.accepted {
-                continue;
-            }
-            if *ballot < slot.promised && !self.rules.broken(Mutant::PromisedRowsLeftOut) {
+            let is_outbid = slot.accepted < *ballot
+                && *ballot < slot.promised
+                && !self.rules.broken(Mutant::PromisedRowsLeftOut);
+            if is_outbid || (slot.accepted <= *ballot && self.may_be_outbid(turn, row, *ballot)) {
                 let patience = Duration::from_millis(TRANSFER_PROPOSE_AFTER_MS);
                 let due = turn.now.monotonic + patience + self.random.jitter(patience);
                 let proposed = self.membership.transfers.proposed.entry(row.clone());
                 let (wanted, _) = proposed.or_insert((*ballot, due));
                 *wanted = (*wanted).max(*ballot);
-            } else if *ballot >= slot.promised {
+            }
+            if slot.accepted < *ballot && *ballot >= slot.promised {
                 let Some(value) = self.value_of(turn, vote) else {
                     return Ok(None);
                 };
@@ -379,6 +412,14 @@ impl Replica {
             }
         }
         Ok(Some(taken))
+    }
+
+    /// Whether an absent node may have accepted a higher ballot that does not build on this one.
+    fn may_be_outbid(&self, turn: &Turn<'_>, row: &Row, ballot: Ballot) -> bool {
+        let chosen = || self.record(turn, row).ok().flatten().map(|it| it.chosen);
+        !self.moves().absences.absent.is_empty()
+            && chosen().is_none_or(|it| it < ballot)
+            && !self.rules.broken(Mutant::AbsentVotesIgnored)
     }
 
     /// The whole value of a vote, if it was told, or this node's row has what was left out.
@@ -404,9 +445,12 @@ impl Replica {
             .take(TRANSFER_PROPOSED_MAX);
         let rows: Vec<_> = rows.map(|(row, it)| (row.clone(), *it)).collect();
         for (row, (ballot, due)) in rows {
+            let is_enough = |accepted| {
+                accepted > ballot || (accepted == ballot && !self.may_be_outbid(turn, &row, ballot))
+            };
             if self
                 .load_slot(turn, &row)
-                .is_ok_and(|it| it.accepted >= ballot)
+                .is_ok_and(|it| is_enough(it.accepted))
             {
                 self.membership.transfers.proposed.remove(&row);
             } else if turn.now.monotonic >= due
@@ -466,8 +510,10 @@ impl Replica {
     }
 
     /// Whether this node is still at its first copy of a shard.
-    fn is_copying(&self, shard: ShardId) -> bool {
-        self.stage() == Some(Stage::Learning) && self.membership.transfers.lacks(shard)
+    pub(crate) fn is_copying(&self, shard: ShardId) -> bool {
+        self.stage() == Some(Stage::Learning)
+            && self.is_learner(shard)
+            && self.membership.transfers.lacks(shard)
     }
 
     /// Whether this node serves a shard no longer, and has begun something there that may still end in an entry.
@@ -482,7 +528,7 @@ impl Replica {
             && !self.rules.broken(Mutant::LeaverAnswersEarly)
     }
 
-    fn page_for(&self, turn: &Turn<'_>, fetch: &Fetch) -> Result<Page, Damaged> {
+    fn page_for(&mut self, turn: &Turn<'_>, fetch: &Fetch) -> Result<Page, Damaged> {
         let (shard, room) = (
             fetch.shard,
             self.retention.page_bytes.min(TRANSFER_PAGE_BYTES),
@@ -499,7 +545,13 @@ impl Replica {
                 votes.push(self.voted(turn, (row, ballot, value), fetch.votes));
             }
         }
+        let (statements, seen) = match more {
+            true => Default::default(),
+            false => self.tell_of_absent(turn, shard),
+        };
         Ok(Page {
+            statements,
+            seen,
             shard,
             round: fetch.round,
             votes,

@@ -97,6 +97,17 @@ impl Replica {
         }
     }
 
+    /// A peer's closed timestamp is this for all shards, also after a restart, and also where it was a later one.
+    pub(crate) fn set_closed_timestamp(&mut self, turn: &mut Turn<'_>, node: NodeId, hlc: Hlc) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.know_only(hlc);
+            let stored = &mut self.sessions.closed_timestamps;
+            if stored.known.insert(node, hlc).unwrap_or_default() != hlc {
+                turn.store(Family::Meta, layout::SAFE.into(), stored);
+            }
+        }
+    }
+
     /// Whether an envelope is to be read at all: right cluster, known sender, not a fenced start.
     pub(crate) fn welcome(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) -> bool {
         let cluster = self.topology.cluster;

@@ -73,6 +73,9 @@ impl Replica {
             return Vec::new();
         };
         let covered = |region: RegionId, hlc: Hlc| {
+            if region != self.me.region && self.lacks_missed(shard) {
+                return false;
+            }
             let nodes = held.placement.writers().regions().get(&region);
             // A region that does not hold the keyspace wrote nothing to it.
             nodes.is_none_or(|nodes| {

@@ -156,8 +156,7 @@ impl Replica {
             node == self.me.node || outdated(node) || peer.is_some_and(|it| it.is_voting(now))
         };
         let enough = held.voters().reached(|node| !outdated(node));
-        let is_whole = held.snapshot.is_none() && held.placement.stage().is_none();
-        is_whole && enough && held.holders().nodes().all(votes)
+        self.is_at_rest(shard) && enough && held.holders().nodes().all(votes)
     }
 
     /// A shard holds a row that may hold nothing since this moment.

@@ -329,11 +329,7 @@ impl Replica {
 
     /// Whether all of these shards is here that is known to be.
     fn may_compare(&self, shards: &[ShardId]) -> bool {
-        let whole = |shard: &ShardId| {
-            let held = self.shards.get(shard);
-            held.is_some_and(|held| held.snapshot.is_none() && held.placement.stage().is_none())
-                && !self.refilling().contains_key(shard)
-        };
+        let whole = |it: &ShardId| self.is_at_rest(*it) && !self.refilling().contains_key(it);
         !self.is_lost() && shards.iter().all(whole)
     }
 

@@ -415,11 +415,7 @@ impl Replica {
     /// Another replica leads a collection.
     pub(crate) fn on_collect(&mut self, turn: &mut Turn<'_>, from: NodeId, ask: Collect) {
         let held = self.shards.get(&ask.shard);
-        let takes_part = |held: &Shard| {
-            held.holders().contains(from)
-                && held.snapshot.is_none()
-                && held.placement.stage().is_none()
-        };
+        let takes_part = |held: &Shard| held.holders().contains(from) && self.is_at_rest(ask.shard);
         if !self.votes() || !held.is_some_and(takes_part) {
             return;
         }

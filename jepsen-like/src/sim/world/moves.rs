@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hansa_consistency::configuration::{Configuration, Proposal, Stage};
+use hansa_consistency::configuration::{self, Configuration, Proposal, Stage};
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, ShardId};
 use hansa_consistency::replica::Status;
@@ -25,6 +25,13 @@ const NODES_MAX: usize = 5;
 const SEAL_FAULTS_MAX: u64 = 8;
 /// Bytes a second that a move may be held to; 0 for the default. The rows of a run are some ten thousand.
 const RATES: [u64; 3] = [0, 0, 20_000];
+/// Nobody is away before the first version may be decided, which takes all; microseconds of the run.
+const FIRST_AWAY_US: u64 = 3_000_000;
+/// How long nodes are away at least and at most, and how long all are there, microseconds.
+const AWAY_US: (u64, u64) = (7_000_000, 22_000_000);
+const BACK_US: (u64, u64) = (100_000, 6_000_000);
+/// So often a change is drawn again that needs a node which is away.
+const DRAWS_FOR_ABSENT: usize = 20;
 /// Faults strike so many nodes beside the first ones.
 pub(super) const STRUCK_NEW_NODES: usize = 4;
 
@@ -40,6 +47,8 @@ pub(super) struct Moves {
     given_up: BTreeSet<NodeId>,
     /// Until when the last proposal may be tried again.
     proposed_until_us: u64,
+    /// The nodes that are away on purpose, and until when they are, or nobody is.
+    away: (BTreeSet<NodeId>, u64),
 }
 
 impl World {
@@ -50,6 +59,9 @@ impl World {
         self.after(next_us, Todo::Move);
         if self.now_us >= self.profile.load_us {
             return self.stop_former_nodes();
+        }
+        if self.profile.absences {
+            self.keep_some_away();
         }
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
         let node = self.random.pick(&ids).and_then(|id| self.nodes.get(id));
@@ -63,33 +75,25 @@ impl World {
             .map_or(&self.files, |it| &it.topology)
             .clone();
         let under_way = known.as_ref().and_then(|it| it.moves.under_way.as_ref());
+        // It takes seconds until a move does without somebody: it is left alone meanwhile, as a rule.
+        let away = &self.moves.away.0;
+        let goes_on = |it: &Arc<Configuration>| it.moves.without(&before, away, 0).is_some();
+        let rarely = match !away.is_empty() && known.as_ref().is_some_and(goes_on) {
+            true => 8,
+            false => 1,
+        };
         let next = match under_way {
-            None => {
-                let mut next = match self.profile.seals {
-                    true => with_other_sets(&before, &mut self.random),
-                    false => changed(&before, self.profile.replicas, &mut self.random),
-                };
-                if self.profile.read_only {
-                    next = with_other_roles(next, &mut self.random);
-                }
-                let may_lose = self.profile.faults.lost_tail + self.profile.faults.wiped > 0;
-                match may_lose
-                    && !has_witnesses(&next)
-                    && !(self.profile.seals && has_triples(&next))
-                {
-                    true => Topology::clone(&before),
-                    false => next,
-                }
-            }
-            Some(it) if self.random.chance(80) => Topology::clone(&it.from),
+            None => self.draw_topology(&before),
+            Some(it) if self.random.chance(80 / rarely) => Topology::clone(&it.from),
             Some(_) => Topology::clone(&before),
         };
         let next = with_former(next, &before);
         let from = under_way.map_or(&before, |it| &it.from);
         let leaving = from.nodes().find(|it| !next.has(*it));
         // A run loses one store at most.
-        let may_lose = self.profile.replicas == 1 || self.profile.seals;
-        let loses = may_lose && !self.nemesis.lost_data && self.random.chance(60);
+        let may_lose = (self.profile.replicas == 1 || self.profile.seals)
+            && (under_way.is_some() || !self.profile.absences);
+        let loses = may_lose && !self.nemesis.lost_data && self.random.chance(60 / rarely);
         let given_up: BTreeSet<NodeId> = leaving.filter(|_| loses).into_iter().collect();
         self.nemesis.lost_data |= !given_up.is_empty();
         if next != *before || !given_up.is_empty() {
@@ -103,6 +107,61 @@ impl World {
             };
             self.moves.proposed_until_us = self.now_us + PROPOSED_FOR.as_micros() as u64;
             self.feed(id, Event::Propose(proposal));
+        }
+    }
+
+    /// The next topology. While nodes are away, as a rule one that can be reached without them.
+    fn draw_topology(&mut self, before: &Topology) -> Topology {
+        let mut next = self.draw_change(before);
+        for _ in 0..DRAWS_FOR_ABSENT {
+            let (away, to) = (&self.moves.away.0, with_former(next.clone(), before));
+            let begun = configuration::Moves::default().followed_by((before, &to), &[].into(), 1);
+            if away.is_empty() || begun.is_ok_and(|it| it.without(&to, away, 2).is_some()) {
+                break;
+            }
+            next = self.draw_change(before);
+        }
+        next
+    }
+
+    fn draw_change(&mut self, before: &Topology) -> Topology {
+        let mut next = match self.profile.seals {
+            true => with_other_sets(before, &mut self.random),
+            false => changed(before, self.profile.replicas, &mut self.random),
+        };
+        if self.profile.read_only {
+            next = with_other_roles(next, &mut self.random);
+        }
+        let may_lose = self.profile.faults.lost_tail + self.profile.faults.wiped > 0;
+        match may_lose && !has_witnesses(&next) && !(self.profile.seals && has_triples(&next)) {
+            true => before.clone(),
+            false => next,
+        }
+    }
+
+    /// In turn everything heals, and a region or one node is cut off. Some others may still hear it.
+    fn keep_some_away(&mut self) {
+        if self.now_us >= self.moves.away.1.max(FIRST_AWAY_US) {
+            self.network.heal();
+            let ids: Vec<NodeId> = self.topology.nodes().collect();
+            let first = self.random.pick(&ids).copied();
+            let first = first.filter(|_| self.moves.away.0.is_empty());
+            let region = first.and_then(|it| self.topology.region_of(it));
+            let region = region.filter(|_| self.random.chance(750));
+            let is_away =
+                |it: &NodeId| Some(*it) == first || self.topology.region_of(*it) == region;
+            let (least, most) = if first.is_some() { AWAY_US } else { BACK_US };
+            let until_us = self.now_us + self.random.between(least, most);
+            self.moves.away = (ids.into_iter().filter(is_away).collect(), until_us);
+        }
+        let (away, until_us) = &self.moves.away;
+        for other in self.nodes.keys().filter(|it| !away.contains(it)) {
+            for node in away {
+                self.network.cut(*other, *node);
+                if !(until_us + u64::from(other.0)).is_multiple_of(4) {
+                    self.network.cut(*node, *other);
+                }
+            }
         }
     }
 
@@ -142,6 +201,9 @@ impl World {
                 node.retention = self.profile.retention;
                 self.nodes.insert(*id, node);
             }
+        }
+        if self.profile.absences && self.now_us < self.profile.load_us {
+            self.keep_some_away();
         }
         let new = known
             .topology
@@ -226,7 +288,7 @@ impl World {
         };
         let stands = newest
             .as_ref()
-            .is_none_or(|it| it.moves.under_way.is_none());
+            .is_none_or(|it| it.moves.under_way.is_none() && it.moves.absences.missed.is_empty());
         let mut replicas = self.nodes.values().filter_map(|it| it.replica.as_ref());
         let is_last = self.now_us >= self.moves.proposed_until_us
             && replicas.all(|it| it.accepted_configuration().is_none());

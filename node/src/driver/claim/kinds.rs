@@ -313,6 +313,8 @@ fn next_of_pages(message: &Message) -> Option<Message> {
         },
         Message::AskShare { .. } => Message::Chain(Chain::Accepted { ballot }),
         Message::Chain(_) => Message::Transfer(Transfer::Page(Page {
+            statements: Vec::new(),
+            seen: Vec::new(),
             shard: vote().row.shard(),
             round: 1,
             votes: Vec::new(),

@@ -1,0 +1,129 @@
+//! A move does without nodes that do not answer, if it asks nothing of them: what the configuration says of that.
+//!
+//! The reasons stand in `docs/decisions/0031-a-move-does-without-who-is-absent.md`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Moves;
+use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::key::{NodeId, ShardId};
+use crate::quorum::Voters;
+use crate::topology::{Topology, ValueType};
+
+/// Whom moves do without, or have.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Absences {
+    /// The present stage does not wait for these.
+    pub absent: BTreeSet<NodeId>,
+    /// Stages have ended without these, and they are not known to have caught up. Each with the last stage that it has done.
+    pub missed: BTreeMap<NodeId, u64>,
+    /// The nodes of which all of those have heard. They listen to no others, so one of these has to stay and tell them the rest.
+    pub known: BTreeSet<NodeId>,
+}
+
+impl Moves {
+    /// What `version` says if it begins the present stage anew without these nodes; `None` where the move to `to` needs one of them.
+    pub fn without(&self, to: &Topology, absent: &BTreeSet<NodeId>, version: u64) -> Option<Moves> {
+        let under_way = self.under_way.as_ref()?;
+        let is_there = |node| !absent.contains(&node) && !self.gives_up(node);
+        let is_unchanged = |node: &NodeId| {
+            let region = to.region_of(*node);
+            let [old, new] = [&*under_way.from, to].map(|it| it.regions.get(&region?));
+            old.is_some() && old == new
+        };
+        let mut known = self.known_to_absent().into_iter();
+        let can_be_told = known.any(|it| to.has(it) && is_there(it));
+        let may_move = |shard| moves_without(shard, [&under_way.from, to], absent, &is_there);
+        (can_be_told && absent.iter().all(is_unchanged) && to.shards().all(may_move)).then(|| {
+            let mut moves = self.clone();
+            (moves.absences.absent, moves.since) = (absent.clone(), version);
+            moves
+        })
+    }
+
+    fn known_to_absent(&self) -> BTreeSet<NodeId> {
+        match self
+            .under_way
+            .as_ref()
+            .filter(|_| self.absences.missed.is_empty())
+        {
+            Some(under_way) => under_way.from.nodes().collect(),
+            None => self.absences.known.clone(),
+        }
+    }
+
+    /// The absences if just these nodes have missed stages.
+    pub(crate) fn missed_by(&self, nodes: impl Iterator<Item = NodeId>) -> Absences {
+        let missed: BTreeMap<NodeId, u64> = nodes.map(|it| (it, self.done_by(it))).collect();
+        Absences {
+            absent: self.absences.absent.clone(),
+            known: match missed.is_empty() {
+                true => BTreeSet::new(),
+                false => self.known_to_absent(),
+            },
+            missed,
+        }
+    }
+
+    /// The newest stage that a node is known to have done.
+    pub fn done_by(&self, node: NodeId) -> u64 {
+        let missed = self.absences.missed.get(&node);
+        missed.copied().unwrap_or(self.done)
+    }
+
+    /// Whether the present stage does not wait for a node: it is absent, or given up.
+    pub fn does_without(&self, node: NodeId) -> bool {
+        self.absences.absent.contains(&node) || self.gives_up(node)
+    }
+}
+
+/// Whether a shard can get from its replicas in one topology to those in the other while some nodes are absent.
+fn moves_without(
+    shard: ShardId,
+    topologies: [&Topology; 2],
+    absent: &BTreeSet<NodeId>,
+    is_there: &impl Fn(NodeId) -> bool,
+) -> bool {
+    let [old, new] = topologies.map(|it| (Voters::new(it.replicas(shard)), it.voters(shard)));
+    let keeps_role = |node: &NodeId| {
+        let region = topologies[1].region_of(*node);
+        let role = |(all, voting): &(Voters, Voters)| {
+            [all, voting].map(|it| it.regions().get(&region?).cloned())
+        };
+        role(&old) == role(&new)
+    };
+    // By the placement that it knows, an absent voter may take shares of former replicas that the next one gives to another.
+    let keyspace = topologies[1].keyspace(shard.keyspace);
+    let may_take_shares = keyspace.is_some_and(|it| it.value_type == ValueType::Quota)
+        && absent.iter().any(|it| old.1.contains(*it));
+    old == new
+        || (absent.iter().all(keeps_role)
+            && !may_take_shares
+            && old.1.reached(is_there)
+            && new.1.reached(is_there))
+}
+
+impl Encode for Absences {
+    fn encode(&self, out: &mut Encoder) {
+        for nodes in [&self.absent, &self.known] {
+            out.list(nodes.iter().map(|node| u64::from(node.0)));
+        }
+        out.list(
+            self.missed
+                .iter()
+                .map(|(node, it)| (u64::from(node.0), *it)),
+        );
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Absences> {
+        let node = |number| u16::try_from(number).ok().map(NodeId);
+        let mut nodes = || {
+            let numbers = super::numbers(input.list("nodes")?, "node")?;
+            Decoded::Ok(numbers.into_iter().map(NodeId).collect())
+        };
+        Ok(Absences {
+            absent: nodes()?,
+            known: nodes()?,
+            missed: BTreeMap::from_iter(input.map("nodes", node)?),
+        })
+    }
+}
