@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+pub use hansa_consistency::limits::COPY_BYTES_PER_SECOND;
+
 // --- clients
 
 /// Longest encoded request taken from a client, bytes. No valid one has more than about 2 MiB: the rest is room

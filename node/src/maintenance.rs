@@ -27,7 +27,7 @@ pub(crate) struct Maintenance {
 }
 
 impl Maintenance {
-    /// Looks after the store of the data directory `dir` until it is stopped.
+    /// Looks after the store of the data directory `dir` until it is stopped, and tells its size on the disk at each look.
     ///
     /// # Errors
     /// When the system has no thread left.
@@ -35,15 +35,19 @@ impl Maintenance {
         store: Arc<dyn Store>,
         keys: Option<Arc<Keyring>>,
         dir: &Path,
+        tell_size: impl Fn(u64) + Send + 'static,
     ) -> io::Result<Maintenance> {
         let note = Note(dir.join("unmerged"));
         let (stop, stopped) = mpsc::channel();
         let (ends, ended) = watch::channel(());
         let look = move || {
-            let mut due = Due::new(note.read().unwrap_or_else(|| store.stats().disk_bytes));
+            let at_first = store.stats().disk_bytes;
+            tell_size(at_first);
+            let mut due = Due::new(note.read().unwrap_or(at_first));
             let keys = keys.filter(|_| store.engine().rewrites());
             while pause(&stopped, &*store, keys.as_deref()) {
                 let stats = store.stats();
+                tell_size(stats.disk_bytes);
                 // Merging writes everything once more before it gives anything back.
                 if due.look(stats, store.table_bytes()) && store.room_for(stats.disk_bytes).is_ok()
                 {
@@ -240,7 +244,7 @@ mod tests {
                 value: Some("value".into()),
             };
             store.apply(&[write]).unwrap();
-            let mut maintenance = Maintenance::start(store, None, dir.path()).unwrap();
+            let mut maintenance = Maintenance::start(store, None, dir.path(), drop).unwrap();
             maintenance.ended().await;
             let note = fs::read_to_string(dir.path().join("unmerged")).unwrap();
             assert_eq!(note, noted, "start {number}");
@@ -254,7 +258,7 @@ mod tests {
     #[tokio::test]
     async fn it_ends_when_it_is_told() {
         let dir = tempfile::tempdir().unwrap();
-        let mut maintenance = Maintenance::start(memory(), None, dir.path()).unwrap();
+        let mut maintenance = Maintenance::start(memory(), None, dir.path(), drop).unwrap();
         let ended = tokio::time::timeout(MAINTENANCE_INTERVAL / 2, maintenance.ended());
         assert!(ended.await.is_ok());
         maintenance.ended().await;

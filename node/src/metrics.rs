@@ -65,7 +65,7 @@ const fn row(
 
 /// Every metric of a node.
 #[rustfmt::skip]
-pub const TABLE: [Described; 49] = [
+pub const TABLE: [Described; 50] = [
     row("hansa_operations_total", "counter", "requests", "keyspace, command, level, outcome", "requests answered; outcome is ok or the refusal's reason"),
     row("hansa_operation_seconds", "histogram", "seconds", "keyspace, command, level", "time from a request's arrival to its answer, refusals left out"),
     row("hansa_pipes", "gauge", "streams", "", "Pipe streams open"),
@@ -89,6 +89,7 @@ pub const TABLE: [Described; 49] = [
     row("hansa_sequence_sync_seconds", "histogram", "seconds", "", "time to sync the sequence file"),
     row("hansa_notes_total", "counter", "events", "note", "rare paths of the core"),
     row("hansa_conflicts_total", "counter", "values", "keyspace", "register values found here that lost to writes that had not seen them"),
+    row("hansa_store_bytes", "gauge", "bytes", "", "what the store takes on the disk"),
     row("hansa_disk_condition", "gauge", "0 or 1", "condition", "1 for the disk's condition: serving, disk_full, disk_failed"),
     row("hansa_standing", "gauge", "0 or 1", "standing", "1 for what the node is: asking, voting, lost"),
     row("hansa_writable", "gauge", "0 or 1", "", "whether the core takes writes"),
@@ -267,6 +268,7 @@ pub struct Metrics {
     topology_drift: Gauge,
     move_stage: Gauge,
     move_shards_left: Gauge,
+    store_bytes: Gauge,
     operations: Family<Words<4>, Counter>,
     operation_seconds: Family<Words<3>, Histogram, fn() -> Histogram>,
     pipes: Gauge,
@@ -326,6 +328,7 @@ impl Metrics {
             topology_drift: Gauge::default(),
             move_stage: Gauge::default(),
             move_shards_left: Gauge::default(),
+            store_bytes: Gauge::default(),
             names: watch::Sender::new(Arc::clone(&names)),
             owed: Mutex::new(Owed {
                 links: BTreeSet::new(),
@@ -415,6 +418,7 @@ impl Metrics {
         );
         put(registry, "hansa_notes_total", &self.notes);
         put(registry, "hansa_conflicts_total", &self.conflicts);
+        put(registry, "hansa_store_bytes", &self.store_bytes);
         put(registry, "hansa_disk_condition", &self.condition);
         put(registry, "hansa_standing", &self.standing);
         put(registry, "hansa_writable", &self.writable);
@@ -597,6 +601,16 @@ impl Metrics {
     #[cfg(test)]
     pub(crate) fn groups(&self) -> u64 {
         self.groups.get()
+    }
+
+    /// What the store took on the disk when that was looked at last.
+    pub(crate) fn store_bytes(&self) -> u64 {
+        self.store_bytes.get().unsigned_abs()
+    }
+
+    /// It takes so much now.
+    pub(crate) fn set_store_bytes(&self, bytes: u64) {
+        self.store_bytes.set(bytes as i64);
     }
 
     /// How long nothing has become durable though something should have; zero while no link stands, because such a

@@ -47,7 +47,7 @@ use crate::metrics::Metrics;
 use crate::open::renewal::Renewal;
 use crate::open::{self, Node, OpenError, Plan};
 use crate::peers::{Outboxes, Peers};
-use crate::settings::{Names, Settings, SettingsError};
+use crate::settings::{Join, Names, Settings, SettingsError};
 use crate::store::keyring::Keyring;
 use crate::store::{Options, Store};
 use crate::traces::Traces;
@@ -274,7 +274,9 @@ async fn serve_store(
         observer: Arc::clone(&metrics) as Arc<dyn Observer>,
     })
     .map_err(start_error("starting the driver"))?;
-    let maintenance = Maintenance::start(Arc::clone(&store), node.keys.clone(), &settings.data_dir);
+    let (keys, dir, told) = (node.keys.clone(), &settings.data_dir, Arc::clone(&metrics));
+    let tell_size = move |bytes| told.set_store_bytes(bytes);
+    let maintenance = Maintenance::start(Arc::clone(&store), keys, dir, tell_size);
     let mut maintenance = maintenance.map_err(start_error("starting maintenance"))?;
     let sockets = listeners.try_clone();
     let sockets = sockets.map_err(start_error("keeping the listeners"))?;
@@ -412,7 +414,7 @@ impl Served<'_> {
                 || self.settings.exposed().is_none(),
             keys: self.keys.cloned(),
             engine: self.settings.engine,
-            is_joining: self.settings.join
+            is_joining: self.settings.join != Join::No
                 && self.names.version() == 0
                 && configuration::holds_nothing(&**self.store).unwrap_or(false),
         };

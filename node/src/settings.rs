@@ -66,7 +66,7 @@ pub struct Field {
 }
 
 /// Every setting of a node.
-pub const FIELDS: [Field; 19] = [
+pub const FIELDS: [Field; 22] = [
     Field {
         name: "node",
         environment: "HANSA_NODE",
@@ -181,7 +181,50 @@ pub const FIELDS: [Field; 19] = [
         default: Some(""),
         help: "other addresses to dial peers at: NAME=host:port, separated by commas",
     },
+    Field {
+        name: "join",
+        environment: "HANSA_JOIN",
+        default: Some("false"),
+        help: "for a new node of a running cluster: the URL of one of its nodes, or true where the topology file names this one",
+    },
+    Field {
+        name: "region",
+        environment: "HANSA_REGION",
+        default: Some(""),
+        help: "the region that a node joins by a URL",
+    },
+    Field {
+        name: "advertise",
+        environment: "HANSA_ADVERTISE",
+        default: Some(""),
+        help: "the host at which others dial a node that joins by a URL, where that is not what it listens on",
+    },
 ];
+
+/// Whether a node without data serves nothing until its peers have told it a configuration that names it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum Join {
+    /// No: it begins with its topology file.
+    #[default]
+    No,
+    /// Yes, and its topology file says where they are.
+    File,
+    /// Yes, and it has its first topology from the node at this URL.
+    Url(String),
+}
+
+impl FromStr for Join {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Join, Self::Err> {
+        match text.trim() {
+            "" | "false" => Ok(Join::No),
+            "true" => Ok(Join::File),
+            url if url.contains(':') => Ok(Join::Url(url.to_owned())),
+            _ => Err("not a URL"),
+        }
+    }
+}
 
 /// How log lines look.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -276,8 +319,12 @@ pub struct Settings {
     /// Whether a damaged or shortened store is put aside and refilled from the peers. A flag only, never
     /// kept in a file: it is a decision about one start.
     pub rebuild: bool,
-    /// Whether a node without data serves nothing until its peers have told it a configuration that names it. A flag only.
-    pub join: bool,
+    /// Whether it is a new node of a running cluster.
+    pub join: Join,
+    /// The region that it joins by a URL.
+    pub region: Option<String>,
+    /// The host at which others dial it then; `None` for the addresses that it listens on.
+    pub advertise: Option<String>,
 }
 
 /// Settings, and where each came from.
@@ -336,23 +383,33 @@ impl Settings {
         })
     }
 
-    /// The same values with a topology of nothing: for a node that has yet to fetch one.
+    /// The values with a topology of nothing, if the node joins by a URL: it fetches its file, or has.
     ///
     /// # Errors
-    /// [`SettingsError`] with the first value that can not be understood.
-    pub fn load_alone(
+    /// [`SettingsError`] with the first value of such a node that can not be understood, or when it has no region.
+    pub fn load_joining(
         flags: Partial,
         environment: Partial,
         file: Partial,
-    ) -> Result<Settings, SettingsError> {
+    ) -> Result<Option<Loaded>, SettingsError> {
+        let partial = flags.over(environment).over(file).over(Partial::defaults());
+        if !matches!(partial.parse("join", ""), Ok(Join::Url(_))) {
+            return Ok(None);
+        }
         let nothing = TopologySettings {
             cluster_id: String::new(),
             epoch: 0,
             regions: Vec::new(),
             keyspaces: Vec::new(),
         };
-        let partial = flags.over(environment).over(file).over(Partial::defaults());
-        build(&partial, nothing.into())
+        let settings = build(&partial, nothing.into())?;
+        if settings.region.is_none() {
+            let advice = "give --region, set HANSA_REGION, or write it into node.toml";
+            let problem = Problem::new("region", "is missing, and the node joins by a URL", advice);
+            return Err(problem.at(partial.place_in_file("region")).into());
+        }
+        let origins = partial.origins();
+        Ok(Some(Loaded { settings, origins }))
     }
 
     /// All that its topology file says.
@@ -488,6 +545,11 @@ impl Settings {
 fn build(partial: &Partial, described: Described) -> Result<Settings, SettingsError> {
     let address = "write ip:port, for example 127.0.0.1:7101";
     let metrics = partial.text("metrics_listen")?;
+    let given = |name| {
+        partial
+            .text(name)
+            .map(|it| (!it.is_empty()).then(|| it.to_owned()))
+    };
     Ok(Settings {
         node: partial.text("node")?.to_owned(),
         data_dir: partial.path("data_dir")?,
@@ -533,7 +595,12 @@ fn build(partial: &Partial, described: Described) -> Result<Settings, SettingsEr
             .parse::<Dial>("dial", "write NAME=host:port, separated by commas")?
             .0,
         rebuild: false,
-        join: false,
+        join: partial.parse(
+            "join",
+            "write that of a node, as http://us-east-1:7101, or true or false",
+        )?,
+        region: given("region")?,
+        advertise: given("advertise")?,
     })
 }
 

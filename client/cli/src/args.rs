@@ -494,6 +494,16 @@ pub(crate) struct NodeArgs {
     /// Other addresses to dial peers at: NAME=host:port,... [env: HANSA_DIAL]
     #[arg(long, value_name = "LIST")]
     dial: Option<String>,
+    /// A new node of a running cluster: without data it serves nothing until `topology apply` has added it. With the URL of a node it needs
+    /// no topology file [env: HANSA_JOIN]
+    #[arg(long, value_name = "URL", num_args = 0..=1, default_missing_value = "true")]
+    join: Option<String>,
+    /// With --join URL: the region that it wants to join [env: HANSA_REGION]
+    #[arg(long, value_name = "NAME")]
+    region: Option<String>,
+    /// With --join URL: the host at which others dial it [env: HANSA_ADVERTISE] [default: the addresses that it listens on]
+    #[arg(long, value_name = "HOST")]
+    advertise: Option<String>,
 }
 
 impl NodeArgs {
@@ -519,6 +529,9 @@ impl NodeArgs {
             ("keys", &self.keys),
             ("reflection", &self.reflection),
             ("dial", &self.dial),
+            ("join", &self.join),
+            ("region", &self.region),
+            ("advertise", &self.advertise),
         ];
         let given = |(name, value): (&'static str, &Option<String>)| Some((name, value.clone()?));
         all.into_iter().filter_map(given).collect()
@@ -540,35 +553,9 @@ pub(crate) struct ServeArgs {
     /// Put a damaged or shortened store aside and refill this node from its peers
     #[arg(long)]
     pub(crate) rebuild: bool,
-    /// A new node of a running cluster: without data it serves nothing until `topology apply` has added it. With the URL of a node it needs no topology file
-    #[arg(long, env = "HANSA_JOIN", value_name = "URL", value_parser = join, num_args = 0..=1, default_missing_value = "true", default_value = "false", hide_default_value = true)]
-    pub(crate) join: Join,
-    /// With --join URL: the region that it wants to join
-    #[arg(long, env = "HANSA_REGION", value_name = "NAME")]
-    pub(crate) region: Option<String>,
-    /// With --join URL: the host at which others dial it [default: the addresses that it listens on]
-    #[arg(long, env = "HANSA_ADVERTISE", value_name = "HOST")]
-    pub(crate) advertise: Option<String>,
     /// Stop when standard input ends: how `demo` makes sure that no node outlives it
     #[arg(long, hide = true)]
     pub(crate) parent_pipe: bool,
-}
-
-/// Whether a node joins a running cluster, and where it has its first topology from.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Join {
-    No,
-    File,
-    Url(String),
-}
-
-fn join(text: &str) -> Result<Join, &'static str> {
-    match text.trim() {
-        "" | "false" => Ok(Join::No),
-        "true" => Ok(Join::File),
-        url if url.contains(':') => Ok(Join::Url(url.to_owned())),
-        _ => Err("write the URL of a node, as http://us-east-1:7101, or true or false"),
-    }
 }
 
 #[derive(Args, Debug)]

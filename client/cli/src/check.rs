@@ -142,6 +142,7 @@ mod tests {
             findings: vec![(Severity::Warning, "a does not reach b | c".to_owned())],
             regions: 3,
             regions_up: 2,
+            narrowest: None,
             nodes: 3,
             nodes_up: 2,
         }

@@ -13,20 +13,26 @@ use hansa_node::cipher::fresh_secret;
 use hansa_node::configuration::names_at_start;
 use hansa_node::identity::{Identity, IdentityError};
 use hansa_node::settings::{
-    FIELDS, KEYS_TYPE, Loaded, NODE_EXAMPLE, Origin, Partial, Settings, TOPOLOGY_EXAMPLE,
+    FIELDS, Join, KEYS_TYPE, Loaded, NODE_EXAMPLE, Origin, Partial, Settings, TOPOLOGY_EXAMPLE,
 };
 use serde_json::json;
 
 use crate::args::{Cli, ConfigCommand, NodeArgs, Printing};
 use crate::exit::{Code, Failure};
 use crate::hint::invocation;
+use crate::join::Joiner;
 use crate::monitoring;
 use crate::output::{Output, bytes};
 
-/// Flag over environment over file over default.
-pub(crate) fn load(args: &NodeArgs) -> Result<Loaded, Failure> {
-    let [flags, environment, file] = sources(args)?;
-    Settings::load(flags, environment, file).map_err(wrong)
+/// Flag over environment over file over default. A node that joins by a URL has a topology of nothing.
+pub(crate) fn load(sources: [Partial; 3]) -> Result<Loaded, Failure> {
+    let [flags, environment, file] = sources.clone();
+    let joining = Settings::load_joining(flags, environment, file).map_err(wrong)?;
+    let [flags, environment, file] = sources;
+    joining.map_or_else(
+        || Settings::load(flags, environment, file).map_err(wrong),
+        Ok,
+    )
 }
 
 /// What is wrong with settings, as a command says it.
@@ -82,8 +88,11 @@ pub(crate) fn run(printing: Printing, command: ConfigCommand) -> Result<Code, Fa
     let output = Output::new(printing.format);
     match command {
         ConfigCommand::Check(args) => {
-            let settings = load(&args)?.settings;
+            let settings = load(sources(&args)?)?.settings;
             check_variables()?;
+            if let Join::Url(url) = &settings.join {
+                return check_joining(output, url, &settings);
+            }
             check_addresses(&settings)?;
             check_data(&settings)?;
             check_certs(&settings)?;
@@ -101,7 +110,7 @@ pub(crate) fn run(printing: Printing, command: ConfigCommand) -> Result<Code, Fa
                 false => output.value(line.as_bytes())?,
             }
         }
-        ConfigCommand::Show(args) => show(output, &load(&args)?)?,
+        ConfigCommand::Show(args) => show(output, &load(sources(&args)?)?)?,
         ConfigCommand::Alerts => bytes(monitoring::alerts().as_bytes())?,
         ConfigCommand::Dashboard => bytes(monitoring::dashboard().as_bytes())?,
         ConfigCommand::Schema => bytes(include_bytes!("schema.json"))?,
@@ -113,6 +122,18 @@ pub(crate) fn run(printing: Printing, command: ConfigCommand) -> Result<Code, Fa
         }
         ConfigCommand::Init { directory, .. } => init(output, &directory)?,
     }
+    Ok(Code::Ok)
+}
+
+/// Checks what can be without the topology, which the node has from the cluster.
+fn check_joining(output: Output, url: &str, settings: &Settings) -> Result<Code, Failure> {
+    Joiner::new(url, settings)?;
+    check_certs(settings)?;
+    check_keys(settings)?;
+    let (node, json) = (&settings.node, json!({"ok": true, "node": settings.node}));
+    let line =
+        format!("ok: node {node} joins by {url}; the topology and the data were not looked at\n");
+    output.either(&json, &line)?;
     Ok(Code::Ok)
 }
 

@@ -42,6 +42,7 @@ pub(crate) fn fleet(reply: &TopologyReply) -> Fleet {
     Fleet {
         running: reply.regions.iter().map(region_settings).collect(),
         joining: reply.joining.iter().map(region_settings).collect(),
+        leaving: Vec::new(),
     }
 }
 

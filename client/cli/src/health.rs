@@ -36,6 +36,9 @@ pub(crate) struct Health {
     /// All regions, and those in which a majority of the nodes votes and reaches a majority of regions.
     pub(crate) regions: usize,
     pub(crate) regions_up: usize,
+    /// The keyspace that can do without the fewest regions since some are read-only for it: its name, its voting regions, and
+    /// those of them that are up.
+    pub(crate) narrowest: Option<(String, usize, usize)>,
     pub(crate) nodes: usize,
     pub(crate) nodes_up: usize,
 }
@@ -79,7 +82,19 @@ impl Health {
         }
         findings.sort_by_key(|(severity, _)| std::cmp::Reverse(*severity));
         findings.dedup();
+        let keyspaces = replies().flat_map(|reply| &reply.keyspaces);
+        let counted = keyspaces
+            .filter(|it| !it.voting_regions.is_empty())
+            .map(|it| {
+                let voting = it.voting_regions.iter().filter_map(|it| regions.get(&**it));
+                (
+                    it.keyspace.clone(),
+                    it.voting_regions.len(),
+                    voting.filter(whole).count(),
+                )
+            });
         Health {
+            narrowest: counted.min_by_key(|(_, all, up)| spare(*all, *up)),
             findings,
             regions: regions.len(),
             regions_up: regions.values().filter(whole).count(),
@@ -96,14 +111,20 @@ impl Health {
 
     /// How many regions may be lost before strong requests are refused; `None` when they are.
     pub(crate) fn spare_regions(&self) -> Option<usize> {
-        let majority = self.regions / 2 + 1;
-        self.regions_up.checked_sub(majority)
+        let of_all = spare(self.regions, self.regions_up);
+        let narrowest = self.narrowest.iter().map(|(_, all, up)| spare(*all, *up));
+        narrowest.fold(of_all, Ord::min)
     }
 
     /// The same in words.
     pub(crate) fn can_lose(&self) -> String {
         let (up, all) = (self.regions_up, self.regions);
-        let there = format!("{up} of {all} regions are there");
+        let mut there = format!("{up} of {all} regions are there");
+        if let Some((keyspace, all_voting, up_voting)) = &self.narrowest
+            && self.spare_regions() < spare(all, up)
+        {
+            there += &format!(", and {up_voting} of the {all_voting} that vote on {keyspace}");
+        }
         match self.spare_regions() {
             None => format!("{there}: strong requests are refused"),
             Some(0) => format!("{there}: strong requests stop if one more is lost"),
@@ -111,6 +132,11 @@ impl Health {
             Some(spare) => format!("{there}: strong requests go on if {spare} more are lost"),
         }
     }
+}
+
+/// How many of the regions that are up a majority of all can do without; `None` where they are none.
+fn spare(all: usize, up: usize) -> Option<usize> {
+    up.checked_sub(all / 2 + 1)
 }
 
 /// Every node that anybody knows of, with its region and whether it does its part. What a node says of itself counts most: who is cut

@@ -11,7 +11,6 @@ use hansa_node::limits::JOINING_KEPT_FOR;
 use hansa_node::settings::Settings;
 use tokio::task::JoinSet;
 
-use crate::args::ServeArgs;
 use crate::connect::url_of;
 use crate::described::described;
 use crate::exit::Failure;
@@ -32,11 +31,9 @@ pub(crate) struct Joiner {
 }
 
 impl Joiner {
-    /// The one that these arguments and settings describe.
-    pub(crate) fn new(url: &str, args: &ServeArgs, own: &Settings) -> Result<Joiner, Failure> {
-        let no_region =
-            || Failure::local("--join URL needs the node's region: --region, or HANSA_REGION");
-        let address = |listen: SocketAddr| match &args.advertise {
+    /// The one that these settings describe.
+    pub(crate) fn new(url: &str, own: &Settings) -> Result<Joiner, Failure> {
+        let address = |listen: SocketAddr| match &own.advertise {
             _ if listen.port() == 0 => Err(Failure::local(
                 "--join URL needs ports that others can dial: not 0",
             )),
@@ -52,7 +49,7 @@ impl Joiner {
             .map(|dir| Certs::new(dir).user(&own.node));
         Ok(Joiner {
             url: url_of(url, certs.is_some()),
-            region: args.region.clone().ok_or_else(no_region)?,
+            region: own.region.clone().unwrap_or_default(),
             node: NodeInfo {
                 name: own.node.clone(),
                 peer_address: address(own.peer_listen)?,

@@ -1,11 +1,11 @@
 //! `hansa serve`: one node until a signal.
 
 use hansa_node::format::NEXT_VERSION;
-use hansa_node::settings::{Partial, Settings};
+use hansa_node::settings::{Join, Partial, Settings};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::args::{Join, ServeArgs};
-use crate::config::{sources, wrong};
+use crate::args::ServeArgs;
+use crate::config::{load, sources, wrong};
 use crate::demo::parent_gone;
 use crate::exit::{Code, Failure};
 use crate::join::Joiner;
@@ -22,12 +22,7 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
     break_a_rule()?;
     // Read once: the file may be a pipe.
     let sources = sources(&args.node)?;
-    let [flags, environment, file] = sources.clone();
-    let mut settings = match &args.join {
-        Join::Url(_) => Settings::load_alone(flags, environment, file),
-        _ => Settings::load(flags, environment, file).map(|it| it.settings),
-    }
-    .map_err(wrong)?;
+    let mut settings = load(sources.clone())?.settings;
     hansa_node::telemetry::init(settings.log_format, &settings.log_level)
         .map_err(|error| Failure::local(error.to_string()))?;
     #[cfg(feature = "mutants")]
@@ -45,15 +40,14 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
         });
     };
     tokio::pin!(shutdown);
-    if let Join::Url(url) = &args.join {
-        let joiner = Joiner::new(url, &args, &settings)?;
+    if let Join::Url(url) = &settings.join {
+        let joiner = Joiner::new(url, &settings)?;
         tokio::select! {
             fetched = join(joiner, sources) => settings = fetched?,
             () = &mut shutdown => return Ok(Code::Ok),
         }
     }
     settings.rebuild = args.rebuild;
-    settings.join = args.join != Join::No;
     match hansa_node::server::serve(settings, shutdown).await {
         Ok(()) => Ok(Code::Ok),
         Err(error) => Err(Failure::Node(error.to_string())),

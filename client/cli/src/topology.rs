@@ -40,6 +40,7 @@ struct Its {
     moving: Option<TopologyMove>,
     /// The nodes that moves have done without.
     absent: Vec<String>,
+    store_bytes: u64,
     dropped: Vec<DroppedKeyspace>,
 }
 
@@ -92,6 +93,7 @@ impl File<'_> {
 struct Wanted<'a> {
     file: Option<File<'a>>,
     set: &'a [String],
+    leave: &'a [String],
 }
 
 impl Wanted<'_> {
@@ -100,18 +102,18 @@ impl Wanted<'_> {
         Ok(Wanted {
             file,
             set: &asked.set,
+            leave: &asked.leave,
         })
     }
 
     /// What it comes to at one node.
     fn at(&self, its: &Its) -> Result<Described, SettingsError> {
-        let file = self
-            .file
-            .as_ref()
-            .map(|it| it.among(&its.fleet))
-            .transpose()?;
-        its.fleet
-            .with_values(file.as_ref().unwrap_or(&its.described), self.set)
+        let fleet = Fleet {
+            leaving: self.leave.to_vec(),
+            ..its.fleet.clone()
+        };
+        let file = self.file.as_ref().map(|it| it.among(&fleet)).transpose()?;
+        fleet.with_values(file.as_ref().unwrap_or(&its.described), self.set)
     }
 }
 
@@ -130,6 +132,7 @@ impl Running {
                 version: reply.configuration_version,
                 may_apply: reply.may_apply,
                 moving: reply.moving.clone(),
+                store_bytes: reply.store_bytes,
                 absent: reply.absent.clone(),
                 dropped: reply.dropped.clone(),
             };
@@ -210,7 +213,14 @@ fn plan(asked: &Wanted<'_>, running: &Running) -> Result<Shown, Failure> {
                     "\nClients are refused `{name}` at once; its data is deleted after 24 hours."
                 );
             }
-            for line in effects::of_votes(&newest.described, &wanted) {
+            let stored = |node: &str| running.by_node.get(node).map(|it| it.store_bytes);
+            let copies = effects::of_copies(&newest.described, &wanted, stored);
+            let votes = effects::of_votes(&newest.described, &wanted);
+            for line in copies
+                .into_iter()
+                .chain(votes)
+                .chain(effects::of_shards(&wanted))
+            {
                 advice += &format!("\n{line}");
             }
             if newest.moving.is_some() {

@@ -41,7 +41,7 @@ impl Stage {
 /// A move that is under way. It leads to the topology of its configuration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Move {
-    /// The topology before, without its former nodes.
+    /// The topology before, without its former nodes, and with the keyspaces that were added since.
     pub from: Arc<Topology>,
     /// The version that began it.
     pub begun: u64,
@@ -56,6 +56,33 @@ pub struct Move {
 }
 
 impl Move {
+    fn begin(before: &Topology, next: &Topology, version: u64) -> Result<Move, MoveRefused> {
+        if next.nodes().any(|node| before.former.contains_key(&node)) {
+            return Err(MoveRefused::Unrelated);
+        }
+        let mut from = with_keyspaces_of(before, next)?;
+        from.former.clear();
+        Ok(Move {
+            sealing: to_be_sealed(&from, next),
+            from: Arc::new(from),
+            begun: version,
+            stage: Stage::Learning,
+            given_up: BTreeSet::new(),
+            max_rate: COPY_BYTES_PER_SECOND,
+        })
+    }
+
+    /// The same move with more keyspaces. Which regions seal is settled, and no shard may begin on a node that was given up.
+    fn with_keyspaces_of(&self, next: &Topology) -> Result<Move, MoveRefused> {
+        let from = Arc::new(with_keyspaces_of(&self.from, next)?);
+        let fits = self.given_up.is_empty() && to_be_sealed(&from, next) == self.sealing;
+        let wider = Move {
+            from,
+            ..self.clone()
+        };
+        fits.then_some(wider).ok_or(MoveRefused::UnderWay)
+    }
+
     /// Nodes that were given up would miss a stage that all have done, and take themselves for lost.
     fn may_go_back(&self) -> bool {
         self.stage == Stage::Learning || (self.stage == Stage::Joint && self.given_up.is_empty())
@@ -88,8 +115,10 @@ pub enum MoveRefused {
     UnderWay,
     /// The new replicas serve already, or a stage was done without nodes that were given up.
     TooLateToGoBack,
-    /// It adds or purges keyspaces, and moves data.
-    AddsKeyspaces,
+    /// It purges keyspaces, and moves data.
+    Purges,
+    /// It adds a keyspace on which only regions vote that are on their way.
+    OnlyInNewRegions,
     /// This node is given up and does not leave.
     Stays(NodeId),
     /// Those that are given up may be the only ones to know something that was decided, or are needed to decide the next version.
@@ -131,27 +160,20 @@ impl Moves {
             return Err(MoveRefused::Unrelated);
         }
         let mut moves = self.clone();
-        let adds = next.keyspaces.len() > before.keyspaces.len() || purges(before, next);
+        let (adds, purges) = (
+            next.keyspaces.len() > before.keyspaces.len(),
+            purges(before, next),
+        );
         match (&self.under_way, same_places(before, next)) {
-            (Some(_), _) if adds => return Err(MoveRefused::UnderWay),
+            (Some(it), true) if adds && !purges => {
+                (moves.under_way, moves.since) = (Some(it.with_keyspaces_of(next)?), version);
+            }
+            (Some(_), _) if adds || purges => return Err(MoveRefused::UnderWay),
             (_, true) => {}
-            (None, false) if adds => return Err(MoveRefused::AddsKeyspaces),
+            (None, false) if purges => return Err(MoveRefused::Purges),
             (None, false) => {
-                if next.nodes().any(|node| before.former.contains_key(&node)) {
-                    return Err(MoveRefused::Unrelated);
-                }
-                moves.since = version;
-                moves.under_way = Some(Move {
-                    from: Arc::new(Topology {
-                        former: BTreeMap::new(),
-                        ..before.clone()
-                    }),
-                    begun: version,
-                    stage: Stage::Learning,
-                    given_up: BTreeSet::new(),
-                    sealing: to_be_sealed(before, next),
-                    max_rate: COPY_BYTES_PER_SECOND,
-                });
+                (moves.under_way, moves.since) =
+                    (Some(Move::begin(before, next, version)?), version);
             }
             (Some(it), false) if !same_places(&it.from, next) => return Err(MoveRefused::UnderWay),
             (Some(it), false) if !it.may_go_back() => {
@@ -258,6 +280,32 @@ impl Moves {
         let under_way = self.under_way.as_ref();
         under_way.is_some_and(|it| it.given_up.contains(&node))
     }
+}
+
+/// A topology with the further keyspaces of the next one. They begin on its nodes, which are there, and move with the others.
+fn with_keyspaces_of(before: &Topology, next: &Topology) -> Result<Topology, MoveRefused> {
+    let mut from = before.clone();
+    let numbered = (0..).map(KeyspaceId).zip(&next.keyspaces);
+    for (id, keyspace) in numbered.skip(before.keyspaces.len()) {
+        let mut keyspace = keyspace.clone();
+        keyspace
+            .regions
+            .retain(|it| before.regions.contains_key(it));
+        let nodes = keyspace
+            .regions
+            .iter()
+            .filter_map(|it| before.regions.get(it));
+        let fewest = nodes.map(|it| it.len() as u16).min().unwrap_or(1);
+        keyspace.replicas = keyspace.replicas.min(fewest);
+        let roles = keyspace.regions.iter().map(|it| (id, *it));
+        from.read_only
+            .extend(roles.filter(|it| next.read_only.contains(it)));
+        from.keyspaces.push(keyspace);
+        if from.voting_regions(id).next().is_none() {
+            return Err(MoveRefused::OnlyInNewRegions);
+        }
+    }
+    Ok(from)
 }
 
 /// The regions in which several replicas of some shard would be other ones, or more or fewer: a roster knows one set of nodes. Where

@@ -84,10 +84,18 @@ fn a_move_is_refused_where_it_could_lose_something_or_another_is_under_way() {
     let sealed = (6..9).fold(sealing, |moves, version| moves.next_stage(version));
     assert_eq!(sealed.generations_of(RegionId(0)), [5, 5]);
     more.keyspaces.push(more.keyspaces[0].clone());
+    let with_more = step(&none, (&before, &more), &[]).unwrap();
+    let from = &with_more.under_way.as_ref().unwrap().from;
     assert_eq!(
-        step(&none, (&before, &more), &[]),
-        Err(MoveRefused::AddsKeyspaces)
+        (&from.regions, &from.keyspaces),
+        (&before.regions, &more.keyspaces)
     );
+    let meanwhile = step(
+        &step(&none, (&before, &after), &[]).unwrap(),
+        (&after, &more),
+        &[],
+    );
+    assert_eq!(meanwhile, Ok(with_more));
 
     let learning = step(&none, (&before, &after), &[]).unwrap();
     assert_eq!(step(&learning, (&after, &after), &[]), Ok(learning.clone()));

@@ -68,6 +68,8 @@ pub struct Profile {
     pub read_only: bool,
     /// Whether some region or node is away most of the time, for so long that moves do without it.
     pub absences: bool,
+    /// Whether the nodes' files have one keyspace, and the others come with moves and between their stages.
+    pub adds_keyspaces: bool,
     /// Syncs do nothing. Only a mutant's disks are like that.
     pub lying_sync: bool,
     /// The sequence file is not synced with votes. Only a mutant's.
@@ -199,6 +201,7 @@ impl Profile {
             seals: false,
             read_only: false,
             absences: false,
+            adds_keyspaces: false,
             lying_sync: false,
             sequence_late: false,
             hides_pending: false,
@@ -307,6 +310,7 @@ impl Shape {
     /// A stage waits for every node, so the run is longer and has fewer faults in a second.
     fn shift(profile: &mut Profile, seed: u64) {
         profile.move_us = 400_000;
+        profile.adds_keyspaces = seed % 7 >= 5;
         profile.load_us = 25_000_000;
         profile.think_us = profile.think_us.max(60_000);
         profile.faults.heal *= 3;

@@ -24,7 +24,9 @@ use crate::access::{Asker, Who};
 use crate::driver::Condition;
 use crate::limits::DIGEST_WITHIN;
 use crate::metrics::Health as _;
-use crate::settings::{KEYS_TYPE, NodeSettings, RegionSettings, mixing_name, value_type_name};
+use crate::settings::{
+    KEYS_TYPE, Names, NodeSettings, RegionSettings, mixing_name, value_type_name,
+};
 
 /// The service `hansa.v1.Admin` of a node.
 pub(crate) struct NodeAdmin {
@@ -104,6 +106,7 @@ impl NodeAdmin {
                 .map(|(id, keyspace)| v1::KeyspaceStatus {
                     keyspace: keyspace.name.clone(),
                     shards: self.held(id).count() as u32,
+                    voting_regions: voting_regions(names, id),
                 })
                 .collect(),
         }
@@ -191,6 +194,7 @@ impl NodeAdmin {
             default_levels_version: self.edge.defaults.version(),
             configuration_version: names.version(),
             moving: self.edge.moving(names),
+            store_bytes: self.edge.metrics.store_bytes(),
             absent: super::topology::absent(names),
             dropped: names.dropped().map(dropped).collect(),
             may_apply: self.edge.driver.status().may_configure,
@@ -657,4 +661,12 @@ impl Admin for LinkAdmin {
         let links = set.map_err(|why| without_clock(Failure::invalid("region", why)))?;
         Ok(Response::new(v1::SetLinkReply { links }))
     }
+}
+
+/// The regions that vote on a keyspace, where another one is read-only for it.
+fn voting_regions(names: &Names, id: KeyspaceId) -> Vec<String> {
+    let topology = names.topology();
+    let has_read_only = topology.read_only.iter().any(|(it, _)| *it == id);
+    let voting = topology.voting_regions(id).filter(|_| has_read_only);
+    voting.map(|it| names.region_name(it).to_owned()).collect()
 }

@@ -123,6 +123,8 @@ impl Edge {
         let may_be_denied = self.access.version().is_none() || self.access.denies(shown);
         if !shown.proves_node(name, names.cluster_id()) || has_left || may_be_denied {
             self.admit(shown, "join").await?;
+        } else {
+            self.count(&self.identify(shown).await, "join", None, "admitted");
         }
         if self.is_joining() || self.driver.status().moves.is_removed {
             return Err(Failure::closed("none of the cluster"));
@@ -131,8 +133,9 @@ impl Edge {
     }
 
     /// The nodes that a number chooses among.
-    pub(super) fn fleet(&self, names: &Names) -> Fleet {
+    pub(super) fn fleet(&self, names: &Names, leaving: &[String]) -> Fleet {
         Fleet {
+            leaving: leaving.to_vec(),
             running: names.decided().topology.regions.clone(),
             joining: self.joining.by_region(names, Instant::now()),
         }

@@ -132,7 +132,8 @@ fn wanted_by(
     request: &v1::ApplyTopologyRequest,
 ) -> Result<Described, Failure> {
     if request.file.len() + request.set.iter().map(String::len).sum::<usize>() > TOPOLOGY_BYTES_MAX
-        || request.set.len() + request.accept_loss.len() + request.purge.len() > TOPOLOGY_VALUES_MAX
+        || request.set.len() + request.accept_loss.len() + request.purge.len() + request.leave.len()
+            > TOPOLOGY_VALUES_MAX
     {
         let message = format!(
             "file and values have at most {TOPOLOGY_BYTES_MAX} bytes together, in at most {TOPOLOGY_VALUES_MAX} values"
@@ -201,6 +202,10 @@ impl Edge {
         {
             about = format!("{about}, accepts the loss of {node}");
         }
+        let leaving = request.leave.iter().filter(|it| names.node(it).is_some());
+        for node in leaving.collect::<BTreeSet<_>>() {
+            about = format!("{about}, lets {node} leave");
+        }
         let is_known = |name: &&String| names.keyspaces().iter().any(|it| it.name == **name);
         for name in request
             .purge
@@ -216,7 +221,7 @@ impl Edge {
 
     fn next_of(&self, names: &Names, request: &v1::ApplyTopologyRequest) -> Result<Next, Failure> {
         next_of(
-            (names, &self.fleet(names)),
+            (names, &self.fleet(names, &request.leave)),
             request,
             self.driver.now().wall_ms,
         )
@@ -342,6 +347,7 @@ impl Edge {
             stage: under_way.stage.name().to_owned(),
             max_rate: under_way.max_rate.get(),
             awaited: named(&mut status.moves.awaited.iter().copied()),
+            bytes_copied: status.moves.bytes_copied,
             shards_left: status.moves.shards_left as u64,
             leaving: named(
                 &mut under_way

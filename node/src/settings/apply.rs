@@ -171,7 +171,8 @@ impl ChangeRefused {
             MoveRefused::Unrelated => "a node stays in its region: remove it, and add one of another name".to_owned(),
             MoveRefused::UnderWay => "data is moving for another change: wait for its end (`hansa topology status`), or take it back (`hansa topology back`)".to_owned(),
             MoveRefused::TooLateToGoBack => "the new replicas serve already, or have gone on without a node that was given up: wait for the end of the move, then apply the topology from before".to_owned(),
-            MoveRefused::AddsKeyspaces => "one change does not add or purge keyspaces and move data: apply one after the other".to_owned(),
+            MoveRefused::Purges => "one change does not purge keyspaces and move data: apply one after the other".to_owned(),
+            MoveRefused::OnlyInNewRegions => "a new keyspace needs a region that votes on it and is there already: add it when the move has ended".to_owned(),
             MoveRefused::Stays(node) => format!("`{}` can not be given up and stay: leave it out of the topology, or start it on an empty disk", next.node_name(node)),
             MoveRefused::MinorityLeft => "too few replicas of some shard would be left in a region to finish their writes: stop all nodes of it, and accept the loss of all".to_owned(),
             MoveRefused::NoQuorumLeft => "without the nodes that are given up the cluster or some shard has no majority of regions: start them, also on empty disks, or see \
@@ -182,6 +183,17 @@ impl ChangeRefused {
 
 /// Refuses other regions for a restricted keyspace: nothing of it crosses its border, so its move would never end.
 fn keeps_borders(old: &Names, new: &Names) -> Result<(), ChangeRefused> {
+    let established = old.under_way().map_or(old.topology(), |it| &it.from);
+    let numbered = (0..).map(KeyspaceId).zip(new.keyspaces());
+    for (id, it) in numbered.skip(old.keyspaces().len()) {
+        let is_there = |region| established.regions.contains_key(region);
+        if it.restricted && !new.holders(id).iter().all(is_there) {
+            return Err(ChangeRefused(format!(
+                "keyspace `{}` would be restricted to a region that is on its way, which then could not be taken back: add it when the move has ended",
+                it.name
+            )));
+        }
+    }
     let both = old.keyspaces().iter().zip(new.keyspaces());
     for (id, (was, is)) in (0..).map(KeyspaceId).zip(both) {
         let moves = !new.holders(id).is_empty() && old.holders(id) != new.holders(id);
@@ -337,7 +349,9 @@ mod tests {
             ("nodes.z.region=us nodes.z.peer_address=z:1 nodes.z.client_address=z:2 \
               nodes.y.region=eu nodes.y.peer_address=y:1 nodes.y.client_address=y:2 keyspaces.carts.v2.replicas=2", "5 + nodes.y", "replicas: 1 -> 2"),
             ("nodes.b=none", "5 - regions.us", "regions: eu,us -> eu"),
-            ("nodes.b=none keyspaces.n.type=set", "refused", "one after the other"),
+            ("nodes.b=none keyspaces.n.type=set", "5", "+ keyspaces.n"),
+            ("nodes.c.region=ap nodes.c.peer_address=c:1 nodes.c.client_address=c:2 keyspaces.n.type=set keyspaces.n.regions=ap", "refused", "there already"),
+            ("nodes.c.region=ap nodes.c.peer_address=c:1 nodes.c.client_address=c:2 keyspaces.n.type=set keyspaces.n.residency=restricted", "refused", "could not be taken back"),
             ("nodes.gone=none", "4 ", ""),
             ("keyspaces.people=none", "5 - keyspaces.people", ""),
             ("keyspaces.people=none keyspaces.carts.v2.shards=2", "refused", "changes: ~ keyspaces.carts.v2.shards: 64 -> 2. Leave"),

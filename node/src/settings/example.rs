@@ -52,6 +52,11 @@ traces = "off"
 # Server reflection, for clients that have no .proto files.
 reflection = true
 
+# A new node of a running cluster needs no topology file: the URL of any node, its region, and its host if it listens on all addresses.
+# join = "http://us-east-1:7101"
+# region = "us-east"
+# advertise = "us-east-2"
+
 # Dial a peer elsewhere than the topology says, for example through a proxy.
 # [dial]
 # eu-central-1 = "127.0.0.1:9002"

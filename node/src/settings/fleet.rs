@@ -1,6 +1,6 @@
 //! Which nodes a region has when a topology says only how many: those that it has now, and those that wait to join it.
 
-use super::{NodeSettings, Problem, RegionSettings, SettingsError};
+use super::{NodeSettings, Place, Problem, RegionSettings, SettingsError, TopologySettings};
 use crate::limits::NODES_MAX;
 
 const LIST_THEM: &str = "list them, or start the node with `--join URL`";
@@ -13,6 +13,8 @@ pub struct Fleet {
     pub running: Vec<RegionSettings>,
     /// Those that wait to join.
     pub joining: Vec<RegionSettings>,
+    /// The names of those that leave first.
+    pub leaving: Vec<String>,
 }
 
 impl Fleet {
@@ -20,7 +22,7 @@ impl Fleet {
         nodes_in(&self.running, region)
     }
 
-    /// So many nodes for a region that has these. Of too many the last by name leave; for too few the first by name join.
+    /// So many nodes for a region that has these. Of too many the last by name leave, unless some are named; for too few the first by name join.
     pub(super) fn counted(
         &self,
         region: &str,
@@ -45,9 +47,37 @@ impl Fleet {
             return Err(Problem::new("", what, START_MORE));
         }
         for some in [&mut nodes, &mut joining] {
-            some.sort_by_cached_key(|it| by_number(&it.name));
+            some.sort_by_cached_key(|it| (self.leaving.contains(&it.name), by_number(&it.name)));
         }
         Ok(nodes.into_iter().chain(joining).take(count).collect())
+    }
+}
+
+impl Fleet {
+    /// Refuses a topology that keeps a node which was named to leave: a misspelt name would let another one go.
+    ///
+    /// # Errors
+    /// [`SettingsError`] that names the node.
+    pub(super) fn check_leaving(&self, next: &TopologySettings) -> Result<(), SettingsError> {
+        let stays = |name: &String| next.nodes().any(|(_, it)| it.name == *name);
+        let running = self.running.iter().flat_map(|it| &it.nodes);
+        let running: Vec<&String> = running.map(|it| &it.name).collect();
+        let another_leaves = running
+            .iter()
+            .any(|it| !stays(it) && !self.leaving.contains(it));
+        let problem = |name: &String| {
+            let what = match stays(name) {
+                true => format!("`{name}` would stay"),
+                // Where nobody else leaves, the command is repeated.
+                false if another_leaves && !running.contains(&name) => {
+                    format!("there is no node `{name}`")
+                }
+                false => return None,
+            };
+            let advice = "name nodes of a region whose number of nodes gets smaller by as many";
+            Some(Problem::new("", what, advice).at(Place::Flag("--leave".into())))
+        };
+        SettingsError::none_of(self.leaving.iter().filter_map(problem).collect())
     }
 }
 
@@ -89,10 +119,32 @@ mod tests {
     }
 
     #[test]
+    fn a_node_that_is_named_leaves_first_and_a_wrong_name_lets_none_go() {
+        let left = |leaving: &str, count: usize| {
+            let fleet = Fleet {
+                running: region(&["us-1", "us-2", "us-3"]),
+                leaving: vec![leaving.to_owned()],
+                ..Fleet::default()
+            };
+            let file = "cluster_id = \"c\"\nepoch = 1\nregions = [{ name = \"us\", nodes = 3 }]";
+            let file = fleet.parse("t".as_ref(), file).unwrap();
+            match fleet.with_values(&file, &[format!("regions.us.nodes={count}")]) {
+                Ok(it) => it.topology.nodes().map(|(_, it)| &*it.name).collect(),
+                Err(error) => error.to_string(),
+            }
+        };
+        assert_eq!(left("us-1", 2), "us-2us-3");
+        assert!(left("us-1", 3).contains("`us-1` would stay"));
+        assert!(left("us1", 2).contains("no node `us1`"));
+        assert_eq!(left("us-4", 3), "us-1us-2us-3");
+    }
+
+    #[test]
     fn a_number_keeps_the_nodes_that_there_are_and_takes_the_first_that_wait() {
         let fleet = Fleet {
             running: region(&["us-10", "us-9"]),
             joining: region(&["us-11", "us-2", "us-9"]),
+            leaving: Vec::new(),
         };
         let file = |count: &str| {
             let text = format!(

@@ -71,6 +71,9 @@ struct NodeFile {
     traces: Option<String>,
     reflection: Option<bool>,
     dial: Option<BTreeMap<String, String>>,
+    join: Option<toml::Value>,
+    region: Option<String>,
+    advertise: Option<String>,
 }
 
 impl Partial {
@@ -166,6 +169,9 @@ impl Partial {
         take("reflection", file.reflection.map(switch));
         let dial = file.dial.map(|dial| one_text(&dial, &lines)).transpose()?;
         take("dial", dial);
+        take("join", file.join.map(plain));
+        take("region", file.region);
+        take("advertise", file.advertise);
         partial.lines = Some(lines);
         Ok(partial)
     }

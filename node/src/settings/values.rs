@@ -21,7 +21,7 @@ impl Fleet {
     /// As [`Described::with_values`], where a value may be the number of a region's nodes.
     ///
     /// # Errors
-    /// The same, and when too few nodes wait to join.
+    /// The same, and when too few nodes wait to join, or one stays that was named to leave.
     pub fn with_values(
         &self,
         topology: &Described,
@@ -29,8 +29,9 @@ impl Fleet {
     ) -> Result<Described, SettingsError> {
         // Lines of a text that nobody has seen tell nothing.
         let flag = Place::Flag("--set".into());
-        self.assigned(topology, set)
-            .map_err(|error| error.at(&flag))
+        let next = self.assigned(topology, set).map_err(|it| it.at(&flag))?;
+        self.check_leaving(&next.topology)?;
+        Ok(next)
     }
 
     fn assigned(&self, topology: &Described, set: &[String]) -> Result<Described, SettingsError> {

@@ -3687,6 +3687,9 @@ pub struct KeyspaceStatus {
     /// Shards held here.
     #[prost(uint32, tag = "2")]
     pub shards: u32,
+    /// The regions that vote on it, where some other is read-only for it; else empty.
+    #[prost(string, repeated, tag = "3")]
+    pub voting_regions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// How a peer looks from here.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3774,6 +3777,9 @@ pub struct TopologyReply {
     /// Nodes that did not answer, so that a move goes or went on without them. They catch up by themselves, and are listed until they have.
     #[prost(string, repeated, tag = "12")]
     pub absent: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What this node's store takes on its disk, as of its last look at it.
+    #[prost(uint64, tag = "13")]
+    pub store_bytes: u64,
 }
 /// A keyspace that can be brought back.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3805,6 +3811,9 @@ pub struct TopologyMove {
     /// Bytes a second that each node copies at most in stage `learning`.
     #[prost(uint64, tag = "6")]
     pub max_rate: u64,
+    /// Bytes that this node has copied for it since its start.
+    #[prost(uint64, tag = "7")]
+    pub bytes_copied: u64,
 }
 /// A region.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6361,6 +6370,9 @@ pub struct ApplyTopologyRequest {
     /// Bytes a second that each node copies at most for the move, also for one that is under way; 0 = as it is, at first 32 000 000.
     #[prost(uint64, tag = "8")]
     pub max_rate: u64,
+    /// Where a number gives a region fewer nodes: those that leave first. Else the last by name do.
+    #[prost(string, repeated, tag = "9")]
+    pub leave: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What came of it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

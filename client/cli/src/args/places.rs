@@ -131,6 +131,9 @@ pub(crate) struct WantedTopology {
     /// A value on top of it: keyspaces.NAME.FIELD=VALUE, or the same for regions or nodes; `none` leaves it out, as in nodes.NAME=none; may be repeated
     #[arg(long, value_name = "PATH=VALUE", group = "something")]
     pub(crate) set: Vec<String>,
+    /// Where a number gives a region fewer nodes: one that leaves, instead of the last by name; may be repeated
+    #[arg(long, value_name = "NODE")]
+    pub(crate) leave: Vec<String>,
 }
 
 #[derive(Args, Clone, Debug)]

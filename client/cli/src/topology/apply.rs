@@ -35,6 +35,7 @@ pub(super) async fn run(
     let request = ApplyTopologyRequest {
         file,
         set: args.wanted.set.clone(),
+        leave: args.wanted.leave.clone(),
         if_epoch: args.if_epoch.unwrap_or_default(),
         purge: args.purge.clone(),
         max_rate: args.max_rate.unwrap_or_default(),

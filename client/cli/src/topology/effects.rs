@@ -1,8 +1,108 @@
-//! What a change of the topology does beside what it says: which outages the cluster is no longer proof against.
+//! What a change of the topology does beside what it says: what is copied, and which outages the cluster is no longer proof against.
 
 use std::collections::BTreeMap;
 
-use hansa_node::settings::{Described, KeyspaceSettings};
+use hansa_node::limits::COPY_BYTES_PER_SECOND;
+use hansa_node::settings::{Described, KeyspaceSettings, NodeSettings};
+
+/// With fewer shards of a keyspace for each node, chance gives some nodes twice as many as others.
+const SHARDS_PER_NODE_MIN: usize = 8;
+
+fn nodes_in<'a>(topology: &'a Described, region: &str) -> &'a [NodeSettings] {
+    let mut regions = topology.topology.regions.iter();
+    regions
+        .find(|it| it.name == region)
+        .map_or(&[], |it| &it.nodes)
+}
+
+/// The part of a keyspace that each node of a region holds.
+fn part_held(topology: &Described, keyspace: &KeyspaceSettings, region: &String) -> f64 {
+    match keyspace.regions.contains(region) {
+        true => (f64::from(keyspace.replicas) / nodes_in(topology, region).len() as f64).min(1.0),
+        false => 0.0,
+    }
+}
+
+/// The largest part of any keyspace that some node copies.
+fn part_copied(running: &Described, next: &Described) -> f64 {
+    let mut most = 0.0;
+    for keyspace in &next.topology.keyspaces {
+        let mut known = running.topology.keyspaces.iter();
+        let Some(before) = known.find(|it| it.name == keyspace.name) else {
+            continue;
+        };
+        for region in &keyspace.regions {
+            let was_there = |it: &NodeSettings| {
+                nodes_in(running, region)
+                    .iter()
+                    .any(|old| old.name == it.name)
+            };
+            let held = match nodes_in(next, region).iter().all(was_there) {
+                true => part_held(running, before, region),
+                false => 0.0,
+            };
+            most = f64::max(most, part_held(next, keyspace, region) - held);
+        }
+    }
+    most
+}
+
+/// A line about what a node copies at most, if any does. It takes all that nodes have `stored` for one keyspace, the one that moves most.
+pub(super) fn of_copies(
+    running: &Described,
+    next: &Described,
+    stored: impl Fn(&str) -> Option<u64>,
+) -> Option<String> {
+    let part = Some(part_copied(running, next)).filter(|it| *it > 0.0)?;
+    let mut whole: f64 = 0.0;
+    for (_, node) in running.topology.nodes() {
+        let mut regions = running.topology.regions.iter();
+        let region = &regions.find(|it| it.nodes.contains(node))?.name;
+        let parts = running
+            .topology
+            .keyspaces
+            .iter()
+            .map(|it| part_held(running, it, region));
+        let least = parts.filter(|it| *it > 0.0).fold(1.0, f64::min);
+        whole = whole.max(stored(&node.name).unwrap_or(0) as f64 / least);
+    }
+    let (bytes, rate) = (whole * part, COPY_BYTES_PER_SECOND.get() as f64);
+    Some(format!(
+        "A node copies up to {:.0} % of a keyspace. By the size of the stores that is up to {}, or {} min at {}/s.",
+        part * 100.0,
+        size(bytes),
+        (bytes / rate / 60.0).ceil().max(1.0),
+        size(rate)
+    ))
+}
+
+/// So many bytes, roughly.
+pub(super) fn size(bytes: f64) -> String {
+    match bytes < 1e10 {
+        true => format!("{:.0} MB", (bytes / 1e6).ceil()),
+        false => format!("{:.0} GB", bytes / 1e9),
+    }
+}
+
+/// A line for the keyspaces that have too few shards to spread evenly over the nodes of some region.
+pub(super) fn of_shards(next: &Described) -> Option<String> {
+    let is_uneven = |keyspace: &&KeyspaceSettings| {
+        let mut parts = keyspace
+            .regions
+            .iter()
+            .map(|it| part_held(next, keyspace, it));
+        parts.any(|it| it < 1.0 && f64::from(keyspace.shards) * it < SHARDS_PER_NODE_MIN as f64)
+    };
+    let uneven = next.topology.keyspaces.iter().filter(is_uneven);
+    let names: Vec<&str> = uneven.map(|it| it.name.as_str()).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "Fewer than {SHARDS_PER_NODE_MIN} shards for each node, so some will hold much more than others: {}. Give a new keyspace more \
+             `shards`; one with data gets them by a backup that is restored into another.",
+            names.join(", ")
+        )
+    })
+}
 
 /// A line for the keyspaces whose strong operations can do without fewer of their regions in `next`.
 pub(super) fn of_votes(running: &Described, next: &Described) -> Vec<String> {
@@ -36,6 +136,43 @@ mod tests {
     use hansa_node::settings::TOPOLOGY_EXAMPLE;
 
     use super::*;
+
+    /// The example with so many more nodes in one region.
+    fn grown(more: usize) -> Described {
+        let node = |it| {
+            [
+                "region=us-east".to_owned(),
+                format!("peer_address=n{it}:1"),
+                format!("client_address=n{it}:2"),
+            ]
+            .map(|value| format!("nodes.n{it}.{value}"))
+        };
+        let set: Vec<String> = (0..more).flat_map(node).collect();
+        let example = Described::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
+        example.with_values(&set).unwrap()
+    }
+
+    #[test]
+    fn a_change_that_moves_data_says_how_much() {
+        let told = |from: usize, to: usize| {
+            let stored = |node: &str| (node == "us-east-1").then_some(40_000_000_000 / from as u64);
+            of_copies(&grown(from - 1), &grown(to - 1), stored)
+        };
+        let expected = "A node copies up to 20 % of a keyspace. By the size of the stores that is up to 8000 MB, or 5 min at 32 MB/s.";
+        assert_eq!(told(2, 5).unwrap(), expected);
+        assert!(
+            told(2, 1)
+                .unwrap()
+                .contains("50 % of a keyspace. By the size of the stores that is up to 20 GB")
+        );
+        assert_eq!(told(2, 2), None);
+    }
+
+    #[test]
+    fn too_few_shards_for_the_nodes_are_named() {
+        assert_eq!(of_shards(&grown(1)), None);
+        assert!(of_shards(&grown(8)).unwrap().contains("profiles"));
+    }
 
     #[test]
     fn a_change_after_which_fewer_regions_may_be_away_says_so() {

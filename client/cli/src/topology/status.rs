@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use hansa_client::admin::TopologyMove;
 use serde_json::json;
 
+use super::effects::size;
 use super::{Running, Shown, lines};
 use crate::exit::{Code, Failure};
 
@@ -93,7 +94,8 @@ pub(super) fn stage(moving: &TopologyMove) -> String {
 fn why(running: &Running, node: &str) -> String {
     match running.by_node.get(node).map(|its| its.moving.as_ref()) {
         Some(Some(its)) if its.shards_left > 0 => {
-            format!("{} shards are not complete there", its.shards_left)
+            let (shards, copied) = (its.shards_left, size(its.bytes_copied as f64));
+            format!("{shards} shards are not complete there, {copied} copied so far")
         }
         Some(Some(_)) => {
             "the others have not heard that it is done, or it does not vote yet".to_owned()

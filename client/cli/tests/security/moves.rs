@@ -114,7 +114,11 @@ fn a_region_is_added_taken_back_and_added_and_a_dead_one_given_up() {
         6,
         "at most 0.5 MB/s",
     );
+    bank.ok("topology apply --set keyspaces.late.type=register");
+    bank.until("kv put late ada meanwhile --level strong", 0, "");
     bank.ends("topology back", 0, "- regions.ap");
+    bank.ends("kv get late ada --level strong", 0, "meanwhile");
+    bank.ok("topology apply --set keyspaces.late=none");
     bank.until("topology drift topology.toml", 0, "");
     bank.json("topology back", "topology back");
 
@@ -333,13 +337,24 @@ fn a_node_joins_by_an_address_and_a_number_takes_it_and_lets_it_go() {
     bank.join_with("us-2", 5, &flags);
     bank.until(&format!("status {at_new}"), 0, "voting");
     bank.stop(DE);
-    bank.restart_joined("us-2", &flags);
+    let joins_by = format!("join = \"{url}\"\nregion = \"us\"\n");
+    bank.write("us-2.toml", &(bank.read("us-2.toml") + &joins_by));
+    bank.ends("config check --config us-2.toml", 0, "joins by");
+    bank.restart_joined("us-2", &[]);
     bank.until(
         &format!("kv get profiles ada --level strong {at_new}"),
         0,
         "first",
     );
     bank.start(DE);
+    let shrink = "topology plan --set regions.us.nodes=1";
+    bank.until(&format!("{shrink} --leave us"), 0, "- nodes.us:");
+    bank.ends(shrink, 0, "A node copies up to 50 %");
+    bank.ends(
+        "topology apply --set regions.us.nodes=1 --leave us2",
+        3,
+        "no node `us2`",
+    );
     bank.until("topology apply --set regions.us.nodes=1 --wait 1m", 0, "");
     bank.ok("topology drift topology.toml");
     bank.ends(&read, 0, "first");
@@ -365,7 +380,11 @@ fn a_read_only_region_does_not_vote_and_a_witness_does_not_serve() {
     bank.ok("topology drift shown.toml");
     bank.ends("status @fr", 0, "witness");
     bank.ends("kv get profiles ada @fr HANSA_TIMEOUT=1s", 3, "witness");
-    bank.ok("check");
+    bank.ends(
+        "check",
+        0,
+        "1 of the 1 that vote on stock: strong requests stop if one more",
+    );
 
     bank.ok("kv incr stock apples 1 --level session --session s @us");
     bank.ends(

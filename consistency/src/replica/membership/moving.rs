@@ -43,6 +43,8 @@ pub(crate) struct Moving {
     leaving: BTreeMap<ShardId, (usize, Bytes)>,
     /// When the timer is set for.
     due: Duration,
+    /// Bytes of first copies for the move under way, since the start.
+    bytes_copied: u64,
 }
 
 /// How a move is doing, as one node sees it.
@@ -52,6 +54,8 @@ pub struct MoveStatus {
     pub awaited: Vec<NodeId>,
     /// Shards of which this node still has to get something in it.
     pub shards_left: usize,
+    /// Bytes that it has copied for the move since its start.
+    pub bytes_copied: u64,
     /// Shards that it holds no more, and whose records it is deleting.
     pub shards_deleting: usize,
     /// Whether it is no node of the cluster any more, or was given up.
@@ -81,6 +85,11 @@ impl Moving {
     /// Whether the records of a shard are being deleted.
     pub(crate) fn is_deleting(&self, shard: ShardId) -> bool {
         self.leaving.contains_key(&shard)
+    }
+
+    /// So many bytes more of a first copy have come.
+    pub(super) fn count_copied(&mut self, bytes: usize) {
+        self.bytes_copied += bytes as u64;
     }
 
     fn keep_done(&mut self, turn: &mut Turn<'_>, stage: u64) {
@@ -242,6 +251,7 @@ impl Replica {
         MoveStatus {
             awaited: self.awaited(),
             shards_left: self.membership.transfers.shards_left(),
+            bytes_copied: self.membership.moving.bytes_copied,
             shards_deleting: self.membership.moving.leaving.len(),
             is_removed: self.is_removed(),
         }
@@ -254,6 +264,7 @@ impl Replica {
     pub(crate) fn follow_moves(&mut self, turn: &mut Turn<'_>, before: &Moves) {
         let begun = |moves: &Moves| moves.under_way.as_ref().map(|it| it.begun);
         if begun(before) != begun(self.moves()) {
+            self.membership.moving.bytes_copied = 0;
             // That move was taken back. Deletions may have been forgotten since without this node, should it hold them again.
             let learned = self
                 .shards

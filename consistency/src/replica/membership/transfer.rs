@@ -196,6 +196,7 @@ impl Replica {
             .filter(|_| self.goes_at_rate(shard))
             .map(|it| it.max_rate)
         {
+            self.membership.moving.count_copied(bytes);
             let takes = Duration::from_secs_f64(bytes as f64 / rate.get() as f64);
             let until = &mut self.membership.transfers.copied_until;
             *until =

@@ -64,6 +64,11 @@ impl World {
     /// What the nodes start with.
     pub(super) fn topology_of_files(&self) -> Arc<Topology> {
         match self.profile.configure_us {
+            0 if self.profile.adds_keyspaces => {
+                let mut topology = Topology::clone(&self.files);
+                topology.keyspaces.truncate(1);
+                Arc::new(topology)
+            }
             0 => self.files.clone(),
             _ => self.with_keyspaces(1),
         }

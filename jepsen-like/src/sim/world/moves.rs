@@ -9,7 +9,7 @@ use hansa_consistency::configuration::{self, Configuration, Proposal, Stage};
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, ShardId};
 use hansa_consistency::replica::Status;
-use hansa_consistency::topology::Topology;
+use hansa_consistency::topology::{Keyspace, Topology};
 
 use super::configure::PROPOSED_FOR;
 use super::{LINK_BROKEN_US, Todo, World};
@@ -57,10 +57,11 @@ impl World {
         let every = self.profile.move_us;
         let next_us = self.random.between(every / 10, 2 * every);
         self.after(next_us, Todo::Move);
-        if self.now_us >= self.profile.load_us {
+        let is_over = self.now_us >= self.profile.load_us;
+        if is_over && self.has_all_keyspaces() {
             return self.stop_former_nodes();
         }
-        if self.profile.absences {
+        if self.profile.absences && !is_over {
             self.keep_some_away();
         }
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
@@ -70,10 +71,8 @@ impl World {
         };
         let (id, known) = (node.id, replica.configuration().cloned());
         let deadline = node.now(self.now_us).monotonic + PROPOSED_FOR;
-        let before = known
-            .as_ref()
-            .map_or(&self.files, |it| &it.topology)
-            .clone();
+        let before = known.as_ref().map(|it| it.topology.clone());
+        let before = before.unwrap_or_else(|| self.topology_of_files());
         let under_way = known.as_ref().and_then(|it| it.moves.under_way.as_ref());
         // It takes seconds until a move does without somebody: it is left alone meanwhile, as a rule.
         let away = &self.moves.away.0;
@@ -82,18 +81,29 @@ impl World {
             true => 8,
             false => 1,
         };
-        let next = match under_way {
+        let mut next = match under_way {
+            _ if is_over => Topology::clone(&before),
             None => self.draw_topology(&before),
             Some(it) if self.random.chance(80 / rarely) => Topology::clone(&it.from),
             Some(_) => Topology::clone(&before),
         };
+        if let Some(keyspace) = self.files.keyspaces.get(next.keyspaces.len())
+            && (is_over || self.random.chance(200))
+        {
+            let regions = next.regions.keys().copied().collect();
+            next.keyspaces.push(Keyspace {
+                regions,
+                ..keyspace.clone()
+            });
+        }
         let next = with_former(next, &before);
         let from = under_way.map_or(&before, |it| &it.from);
         let leaving = from.nodes().find(|it| !next.has(*it));
         // A run loses one store at most.
         let may_lose = (self.profile.replicas == 1 || self.profile.seals)
             && (under_way.is_some() || !self.profile.absences);
-        let loses = may_lose && !self.nemesis.lost_data && self.random.chance(60 / rarely);
+        let loses =
+            may_lose && !is_over && !self.nemesis.lost_data && self.random.chance(60 / rarely);
         let given_up: BTreeSet<NodeId> = leaving.filter(|_| loses).into_iter().collect();
         self.nemesis.lost_data |= !given_up.is_empty();
         if next != *before || !given_up.is_empty() {
@@ -108,6 +118,12 @@ impl World {
             self.moves.proposed_until_us = self.now_us + PROPOSED_FOR.as_micros() as u64;
             self.feed(id, Event::Propose(proposal));
         }
+    }
+
+    fn has_all_keyspaces(&self) -> bool {
+        let newest = self.moves.newest.as_ref();
+        let count = newest.map(|it| it.topology.keyspaces.len());
+        !self.profile.adds_keyspaces || count == Some(self.files.keyspaces.len())
     }
 
     /// The next topology. While nodes are away, as a rule one that can be reached without them.
@@ -216,6 +232,9 @@ impl World {
         let given_up = known.moves.under_way.iter().flat_map(|it| &it.given_up);
         self.moves.given_up.extend(given_up);
         self.invariants.placed(&self.topology);
+        if let Some(under_way) = &known.moves.under_way {
+            self.invariants.placed(&under_way.from);
+        }
         self.topology = known.topology.clone();
         self.strike_seals(&known);
         self.moves.newest = Some(known);
@@ -291,6 +310,7 @@ impl World {
             .is_none_or(|it| it.moves.under_way.is_none() && it.moves.absences.missed.is_empty());
         let mut replicas = self.nodes.values().filter_map(|it| it.replica.as_ref());
         let is_last = self.now_us >= self.moves.proposed_until_us
+            && self.has_all_keyspaces()
             && replicas.all(|it| it.accepted_configuration().is_none());
         self.profile.move_us == 0 || (stands && is_last && statuses.iter().all(is_done))
     }
