@@ -32,7 +32,7 @@ pub(crate) const REPEATED: usize = 600;
 pub(crate) const TOPOLOGY: &str = include_str!("topology.toml");
 
 /// How to stop a node, and how it ended.
-type Running = (oneshot::Sender<()>, JoinHandle<Result<(), ServeError>>);
+pub(crate) type Running = (oneshot::Sender<()>, JoinHandle<Result<(), ServeError>>);
 
 /// Running nodes.
 pub(crate) struct Nodes {

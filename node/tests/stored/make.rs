@@ -20,13 +20,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use tonic::transport::Channel;
 
 use super::cluster::{PATIENCE, REPEATED, is_ready, options, rows};
-use super::{ADDED, KEPT, STORED, file, pack};
+use super::{ADDED, KEPT, STORED, evicted, file, pack};
 
 /// How often all nodes are started again.
 const RESTARTS: u32 = 5;
 
 /// After so long without a node its neighbours end its logs.
-const LOGS_ENDED: Duration = Duration::from_secs(10);
+pub(crate) const LOGS_ENDED: Duration = Duration::from_secs(10);
 
 /// After so long the values end that are to have ended.
 const SHORT_TTL_MS: u64 = 1000;
@@ -34,10 +34,19 @@ const SHORT_TTL_MS: u64 = 1000;
 const NODES: [(&str, u16); 3] = [("a", 1), ("b", 2), ("c", 3)];
 
 /// A node's process. Killed when dropped.
-struct Node(Child);
+pub(crate) struct Node(Child);
 
 impl Node {
-    fn start(program: &str, dir: &Path, engine: Engine, (name, port): (&str, u16)) -> Node {
+    fn start(program: &str, dir: &Path, engine: Engine, node: (&str, u16)) -> Node {
+        Node::start_with(program, (dir, "topology.toml"), engine, node)
+    }
+
+    pub(crate) fn start_with(
+        program: &str,
+        (dir, topology): (&Path, &str),
+        engine: Engine,
+        (name, port): (&str, u16),
+    ) -> Node {
         let node = Command::new(program)
             .env_clear()
             .args(["serve", "--metrics-listen", "off", "--log-level", "warn"])
@@ -47,7 +56,7 @@ impl Node {
             .arg("--data-dir")
             .arg(dir.join(name))
             .arg("--topology")
-            .arg(file("topology.toml"))
+            .arg(file(topology))
             .stdin(Stdio::null())
             .spawn();
         Node(node.unwrap())
@@ -57,7 +66,7 @@ impl Node {
         kill_process(Pid::from_child(&self.0), signal).unwrap();
     }
 
-    fn stop(mut self) {
+    pub(crate) fn stop(mut self) {
         self.signal(Signal::TERM);
         assert!(self.0.wait().unwrap().success());
     }
@@ -77,6 +86,9 @@ async fn it_is_made_again_when_that_is_asked_for() {
         return;
     };
     let format: u8 = std::env::var("HANSA_STORED_AS").unwrap().parse().unwrap();
+    if format == 1 {
+        evicted::make(&program).await;
+    }
     let mut first = None;
     for (_, engine) in STORED.into_iter().filter(|(its, _)| *its == format) {
         let dir = tempfile::tempdir().unwrap();
