@@ -18,6 +18,14 @@ pub struct Now {
     pub wall_ms: u64,
 }
 
+impl Now {
+    /// The clock value from which on something is kept that is kept for so long.
+    pub(crate) fn oldest_kept(self, age: Duration) -> Hlc {
+        let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        Hlc::from_ms(self.wall_ms.saturating_sub(age_ms))
+    }
+}
+
 /// A hybrid clock value: 48 bits of milliseconds, 16 bits of counter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Hash)]
 pub struct Hlc(pub u64);

@@ -80,6 +80,14 @@ pub struct Record {
 }
 
 impl Record {
+    /// Since when a row holds nothing, if it is deleted or ends by itself, and may be forgotten then. What siblings remember of replaced
+    /// values is needed as long as somebody may write with an old context.
+    pub(crate) fn ends(&self) -> Option<Hlc> {
+        let forgettable = matches!(self.state, State::Register(_) | State::Element(_));
+        let ends = forgettable && !self.state.is_found(Hlc(u64::MAX));
+        ends.then(|| self.touched.newest().max(self.state.expires_at()))
+    }
+
     /// What a session that reads this row has seen.
     pub fn context(&self) -> Context {
         let mut context = self.touched.clone();

@@ -14,20 +14,26 @@
 //! | `membership/` | who counts, and how a node comes back |
 //! | `upkeep/` | housekeeping: tombstones, repair, conflicts |
 //! | `turn`, `jobs` | one step at work; open requests |
+//! | `admission`, `replies` | which requests are taken; what clients are told |
+//! | `stored` | reading records, pages and runs |
 //! | `peer`, `shard`, `tally` | what is known of one peer, of one shard, of all shards together |
 //! | `status` | what operators see |
 //!
-//! Each folder keeps its state in one value, which only its own files can reach into. Shards, peers and jobs are common to all.
+//! Each folder keeps its state in one value, which only its own files can reach into. The files beside the folders are common to all,
+//! and nothing but this file names an item of another folder: they reach each other through methods of [`Replica`] alone.
 
+mod admission;
 mod eventual;
 mod jobs;
 mod logs;
 mod membership;
 mod peer;
 mod random;
+mod replies;
 mod sessions;
 mod shard;
 mod status;
+mod stored;
 #[cfg(test)]
 mod stream_tests;
 mod strong;
@@ -56,7 +62,7 @@ use crate::rules::{Mutant, Rules};
 use crate::topology::Topology;
 use crate::version::{Ballot, Origin};
 
-use eventual::{atomic, local};
+use eventual::atomic;
 use jobs::{Asker, Job, JobId};
 pub use logs::truncation::Retention;
 pub use membership::eviction::outliving;
@@ -64,8 +70,9 @@ pub use membership::moving::MoveStatus;
 pub use membership::readmission::Obstacle;
 pub use membership::start::{Standing, next_start};
 use membership::{configured, moving, start};
-use peer::Peer;
+use peer::{Peer, first_number};
 use random::Random;
+use replies::from_the_future;
 use sessions::time;
 use shard::Shard;
 pub use status::{PeerStatus, Status, digest};
@@ -207,7 +214,7 @@ impl Replica {
         let (me, rules) = (Me::opened(config.node, &topology, opened)?, config.rules);
         let mut stored = start::Stored::load(&me, &topology, configuration.as_ref(), reader)?;
         let clocks = moving::established(&topology, configuration.as_ref());
-        let first_number = start::first_number(opened.start);
+        let first_number = first_number(opened.start);
         let replica = Replica {
             time: time::Time::new(me.node, clocks, rules, (stored.clock, stored.agreed), now),
             clock: stored.resumed_clock(rules),
@@ -372,11 +379,11 @@ impl Replica {
             Some(issued) if admitted.is_ok() => self.clock.adopt(issued),
             _ => Ok(()),
         };
-        if let Err(refusal) = admitted.and(known.map_err(|ahead| local::from_the_future(&ahead))) {
+        if let Err(refusal) = admitted.and(known.map_err(|ahead| from_the_future(&ahead))) {
             self.finish(turn, id, Err(refusal));
             return;
         }
-        let shard = local::shard_of(&job.request.command);
+        let shard = job.request.command.shard();
         if let Some(node) = self.first_taken_by(&job.request) {
             self.ask_who_took(turn, id, node);
             return;
@@ -599,9 +606,9 @@ impl Replica {
     fn admit(&self, request: &Request) -> Result<(), Refusal> {
         match &request.command {
             Command::Atomic(key, changes) => atomic::check(&self.topology, request, key, changes),
-            _ => local::check(&self.topology, request),
+            _ => admission::check(&self.topology, request),
         }?;
-        let shard = local::shard_of(&request.command);
+        let shard = request.command.shard();
         let local_read = request.command.is_read() && request.level != Level::Strong;
         if local_read {
             return match self.refilling().contains_key(&shard) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::clock::Hlc;
-use crate::key::{ClusterId, FieldType, KeyspaceId, NodeId, RegionId, Row};
+use crate::key::{ClusterId, FieldType, KeyspaceId, NodeId, RegionId, Row, ShardId};
 use crate::record::RequestId;
 use crate::register::{Alteration, Expect};
 use crate::session::Context;
@@ -68,6 +68,34 @@ pub enum Command {
 }
 
 impl Command {
+    /// The shard that it is about.
+    pub(crate) fn shard(&self) -> ShardId {
+        match self {
+            Command::Scan(scan) => {
+                let at = |i: usize| {
+                    let byte = |i: usize| scan.from.get(i).copied().unwrap_or(0);
+                    u16::from_be_bytes([byte(i), byte(i + 1)])
+                };
+                ShardId {
+                    keyspace: scan.keyspace,
+                    index: at(2),
+                }
+            }
+            Command::Get(row)
+            | Command::Put(row, _)
+            | Command::Delete(row)
+            | Command::Replace(row, ..)
+            | Command::CompareAndSet(row, ..)
+            | Command::Alter(row, _)
+            | Command::Increment(row, _)
+            | Command::AddElement(row)
+            | Command::RemoveElement(row)
+            | Command::AddItem(row, _)
+            | Command::Atomic(row, _)
+            | Command::Merge(row, ..) => row.shard(),
+        }
+    }
+
     /// The row the command is about; `None` for a scan.
     pub fn row(&self) -> Option<&Row> {
         match self {

@@ -5,6 +5,7 @@
 //! | --- | --- |
 //! | [`crates`] | arrows between crates, and the outside crates some of ours must not use |
 //! | [`modules`] | arrows between the modules of a crate: no cycles, layers where given |
+//! | [`wings`] | the folders of the replica do not name each other |
 //! | [`purity`] | the pure core stays pure; rules broken on purpose stay out of the product |
 //! | [`length`] | functions fit on a screen, files can be read |
 //! | [`tokens`] | unfinished code, tests switched off, warnings silenced |
@@ -31,6 +32,7 @@ mod text;
 mod tokens;
 mod tree;
 mod violation;
+mod wings;
 
 use std::path::Path;
 
@@ -72,6 +74,7 @@ fn check_files(tree: &Tree) -> Vec<Violation> {
     violations.extend(mutants::check(tree));
     violations.extend(tokens::check(&sources));
     violations.extend(length::check(&sources));
+    violations.extend(wings::check(&sources));
     violations.extend(modules::check(&sources, arrows::LAYERS));
     violations.extend(purity::check_files(tree, &sources));
     violations

@@ -6,7 +6,6 @@ use crate::clock::Hlc;
 use crate::key::{NodeId, OpId};
 use crate::request::{Applied, Reason, Refusal, Reply, Request};
 
-use super::eventual::local::shard_of;
 use super::turn::Turn;
 use super::{Replica, Timer};
 use crate::effect::{Effect, Note};
@@ -123,7 +122,7 @@ impl Replica {
     /// Forgets a job and everything that waits for it: an answer that comes later finds nobody.
     fn close_job(&mut self, id: JobId) -> Option<Job> {
         let job = self.jobs.remove(&id)?;
-        let shard = shard_of(&job.request.command);
+        let shard = job.request.command.shard();
         self.sessions.forget(shard, id);
         self.eventual.forget(id);
         self.membership.forget(id);

@@ -16,7 +16,6 @@ use crate::message::{Echo, Place, Seen};
 use crate::roster::Version;
 use crate::version::{Origin, Seq};
 
-use super::membership::start::same_start;
 use super::tally::{Mark, since};
 use super::trips::Trips;
 
@@ -610,6 +609,23 @@ impl Peer {
     pub(crate) fn just_sent(&self, now: Duration) -> bool {
         now < self.heartbeat_sent_at + Duration::from_millis(HEARTBEAT_BUSY_MS / 4)
     }
+}
+
+/// Bits of a conversation's number that count within one start: enough for a million a second over
+/// twelve days. The 24 bits above name the start.
+const NUMBER_BITS: u32 = 40;
+
+/// Where a start begins to number its conversations and requests, so that an answer to an earlier start
+/// fits none of this one. The lowest 24 bits of start numbers are as good as random: that two starts between
+/// which an answer was under way have the same is one chance in 16 million.
+pub(crate) fn first_number(start: u64) -> u64 {
+    // Shifting drops the start's higher bits.
+    start << NUMBER_BITS
+}
+
+/// Whether two numbers of conversations are of one start.
+fn same_start(one: u64, other: u64) -> bool {
+    one >> NUMBER_BITS == other >> NUMBER_BITS
 }
 
 #[cfg(test)]

@@ -5,6 +5,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::configuration::{Placement, RegionSets};
@@ -13,15 +15,14 @@ use crate::limits::{UNCOMMITTED_BYTES_MAX, UNCOMMITTED_ENTRIES_MAX};
 use crate::message::{End, Prefix};
 use crate::quorum::Voters;
 use crate::record::Entry;
+use crate::register::Watermark;
 use crate::request::{Refusal, Reply};
 use crate::roster::{Member, ReplicaSet, Roster, Version};
 use crate::version::{Dot, Origin, Seq, ShardEpoch};
 
 use super::jobs::JobId;
-use super::membership::snapshot::Progress;
 use super::peer::Behind;
 use super::tally::Count;
-use super::upkeep::tombstones::Watermarks;
 
 /// How far one origin's log of a shard is held here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -128,6 +129,31 @@ impl Uncommitted {
     pub(crate) fn is_full(&self) -> bool {
         self.entries.len() >= UNCOMMITTED_ENTRIES_MAX || self.bytes >= UNCOMMITTED_BYTES_MAX
     }
+}
+
+/// What stands in for the rows of a shard that are forgotten.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Watermarks {
+    /// Of the slots that were dropped.
+    pub(crate) slots: Watermark,
+    /// Everything that was written up to this clock value is applied here: a row that was not changed since, and is absent, was
+    /// deleted.
+    pub(crate) retired: Hlc,
+    /// Rows up to this one are not here any more. Who has not retired them might send them.
+    pub(crate) gone: Hlc,
+}
+
+/// How far a snapshot of a shard came.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Progress {
+    /// Who sent the last page, and when it came; not known after a restart.
+    pub(crate) from: Option<(NodeId, Duration)>,
+    /// The key of the last row that is here.
+    pub(crate) after: Bytes,
+    /// What all senders so far had applied.
+    pub(crate) ends: BTreeMap<Origin, (Seq, Hlc)>,
+    /// Up to when all senders so far had retired deleted rows.
+    pub(crate) retired: Hlc,
 }
 
 /// One shard.
@@ -434,5 +460,45 @@ impl Encode for LogStates {
             states.push((index, state));
         }
         Ok(LogStates(states))
+    }
+}
+
+impl Encode for Watermarks {
+    fn encode(&self, out: &mut Encoder) {
+        out.put(&self.slots);
+        out.put(&self.retired);
+        out.put(&self.gone);
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Watermarks> {
+        Ok(Watermarks {
+            slots: input.get()?,
+            retired: input.get()?,
+            gone: input.get()?,
+        })
+    }
+}
+
+impl Encode for Progress {
+    fn encode(&self, out: &mut Encoder) {
+        out.bytes(&self.after);
+        out.put(&self.retired);
+        for (origin, (seq, hlc)) in &self.ends {
+            out.put(origin);
+            out.number(*seq);
+            out.put(hlc);
+        }
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Progress> {
+        let (after, retired) = (input.bytes("row")?, input.get()?);
+        let mut ends = BTreeMap::new();
+        while !input.is_empty() {
+            ends.insert(input.get()?, (input.number("seq")?, input.get()?));
+        }
+        Ok(Progress {
+            from: None,
+            after,
+            ends,
+            retired,
+        })
     }
 }

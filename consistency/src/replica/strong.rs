@@ -4,7 +4,6 @@
 //! | --- | --- |
 //! | `acceptor` | promises and accepted values; shard epochs |
 //! | `answer` | the entry, receipt and answer of what was chosen |
-//! | `bundles` | whether a write of several registers at once is within its bounds |
 //! | `combining` | contended rows: one coordinator proposes what several are asked for |
 //! | `coordinator` | writes: groups, ballots, backoff |
 //! | `delegation` | writes in one round trip, through one far replica |
@@ -16,7 +15,6 @@
 
 pub(super) mod acceptor;
 pub(super) mod answer;
-pub(super) mod bundles;
 pub(super) mod combining;
 pub(super) mod coordinator;
 pub(super) mod delegation;

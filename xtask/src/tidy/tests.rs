@@ -9,7 +9,7 @@ use super::cargo::Metadata;
 use super::source::Sources;
 use super::tree::Tree;
 use super::violation::Violation;
-use super::{arrows, check_files, crates, modules, mutants, purity};
+use super::{arrows, check_files, crates, modules, mutants, purity, wings};
 
 /// A small workspace that breaks no rule.
 const CLEAN: &[(&str, &str)] = &[
@@ -371,6 +371,19 @@ fn arrows_one_way_and_inside_of_a_module_are_fine() {
         )]),
         [""; 0]
     );
+}
+
+#[test]
+fn a_wing_of_the_replica_is_named_only_within_it() {
+    let told = |file: &str, text: &str| {
+        let (_folder, tree) = plant(&[(&format!("consistency/src/replica/{file}"), text)]);
+        wings::check(&Sources::parse(&tree).0).len()
+    };
+    let import = "use crate::replica::{Replica, strong::group};";
+    assert_eq!(told("strong/read.rs", import), 0);
+    assert_eq!(told("logs/append.rs", import), 1);
+    assert_eq!(told("shard.rs", "fn a() { super::logs::b(); }"), 1);
+    assert_eq!(told("shard.rs", "struct Shard { logs: u8 }"), 0);
 }
 
 #[test]

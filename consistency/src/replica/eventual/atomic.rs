@@ -19,7 +19,7 @@ use crate::topology::Topology;
 use crate::version::Dot;
 
 use crate::replica::Replica;
-use crate::replica::eventual::local;
+use crate::replica::admission;
 use crate::replica::turn::Turn;
 
 /// Whether each change could be made by itself, and all of them together.
@@ -56,7 +56,7 @@ pub(crate) fn check(
             return refuse(Reason::Invalid, message);
         }
         bytes += row.as_bytes().len() + payload(change);
-        local::check(topology, &alone(request, change)).map_err(|it| numbered(number, it))?;
+        admission::check(topology, &alone(request, change)).map_err(|it| numbered(number, it))?;
     }
     if bytes > ATOMIC_BYTES_MAX {
         let message = format!(

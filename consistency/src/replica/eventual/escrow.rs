@@ -24,8 +24,8 @@ use crate::topology::ValueType;
 use crate::value::{Overflow, Quota, State};
 use crate::version::{Ballot, Origin};
 
-use crate::replica::eventual::local::overflow;
 use crate::replica::jobs::JobId;
+use crate::replica::replies::overflow;
 use crate::replica::turn::Turn;
 use crate::replica::{Replica, Standing};
 

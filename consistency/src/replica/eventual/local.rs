@@ -5,233 +5,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::clock::{ClockAhead, Hlc};
+use crate::clock::Hlc;
 use crate::codec::Encode;
 use crate::key::{Row, ShardId};
-use crate::limits::{
-    CLOCK_AHEAD_MAX_MS, ELEMENT_BYTES_MAX, SCAN_BYTES_MAX, SCAN_ROWS_MAX, SCAN_VISITED_MAX,
-    TTL_MS_MAX, TTL_MS_MIN, VALUE_BYTES_MAX,
-};
+use crate::limits::{CLOCK_AHEAD_MAX_MS, SCAN_BYTES_MAX, SCAN_VISITED_MAX};
 use crate::port::{Damaged, Family};
 use crate::record::{Change, Entry, Record};
 use crate::request::{
-    Answer, Command, Found, Level, Reason, Receipt, Refusal, Reply, Request, Scan, ScannedRow,
-    usage, usage_of_field,
+    Answer, Command, Found, Reason, Receipt, Refusal, Reply, Request, Scan, ScannedRow,
 };
 use crate::rules::Mutant;
 use crate::session::Context;
-use crate::topology::{Keyspace, Mixing, Topology, ValueType};
+use crate::topology::ValueType;
 use crate::value::{Actor, Counter, Distinct, Element, Overflow, State};
 use crate::version::{Ballot, Dot, Origin, Seq, Stamp, Tag};
 
+use crate::replica::Replica;
+use crate::replica::admission::ttl_of;
 use crate::replica::jobs::JobId;
+use crate::replica::replies::{answer_at, found, overflow};
 use crate::replica::shard::Waiting;
 use crate::replica::turn::{Turn, damaged};
-use crate::replica::{Replica, eventual::siblings, strong::bundles};
-
-/// The shard a command is about.
-pub(crate) fn shard_of(command: &Command) -> ShardId {
-    match command {
-        Command::Scan(scan) => {
-            let at = |i: usize| {
-                let byte = |i: usize| scan.from.get(i).copied().unwrap_or(0);
-                u16::from_be_bytes([byte(i), byte(i + 1)])
-            };
-            ShardId {
-                keyspace: scan.keyspace,
-                index: at(2),
-            }
-        }
-        Command::Get(row)
-        | Command::Put(row, _)
-        | Command::Delete(row)
-        | Command::Replace(row, ..)
-        | Command::CompareAndSet(row, ..)
-        | Command::Alter(row, _)
-        | Command::Increment(row, _)
-        | Command::AddElement(row)
-        | Command::RemoveElement(row)
-        | Command::AddItem(row, _)
-        | Command::Atomic(row, _)
-        | Command::Merge(row, ..) => row.shard(),
-    }
-}
-
-/// Whether the keyspace knows the command at this level, and every field is in its bounds. Of atomic writes `atomic` knows.
-pub(crate) fn check(topology: &Topology, request: &Request) -> Result<(), Refusal> {
-    let command = &request.command;
-    let refuse = |reason, message: &str| Err(Refusal::not_applied(reason, message));
-    let Some(keyspace) = topology.keyspace(shard_of(command).keyspace) else {
-        return refuse(
-            Reason::UnknownKeyspace,
-            "the topology names no such keyspace",
-        );
-    };
-    let holds = command.row().and_then(|row| keyspace.holds(row));
-    if request.ttl.is_some() && holds != Some(ValueType::Register) {
-        return refuse(
-            Reason::WrongType,
-            "only registers take a time to live: everything else grows together from writes of all regions, and none of those may end",
-        );
-    }
-    if !command.fits(holds) {
-        let field = command.row().and_then(Row::field);
-        let field = field.filter(|_| keyspace.value_type == ValueType::Map);
-        let usage = field.map_or(usage(keyspace.value_type), |it| {
-            usage_of_field(it.field_type)
-        });
-        return refuse(Reason::WrongType, usage);
-    }
-    let mut others = topology.voting_regions(shard_of(command).keyspace).skip(1);
-    let is_too_many = (0..request.ack_regions).any(|_| others.next().is_none());
-    if !command.is_read() && is_too_many {
-        return refuse(
-            Reason::Invalid,
-            "ack_regions asks for more further regions than hold the keyspace, read-only ones not counted",
-        );
-    }
-    if request.max_staleness.is_some() && (!command.is_read() || request.level != Level::Eventual) {
-        return refuse(
-            Reason::LevelNotSupported,
-            "only reads at level eventual take a bound of staleness",
-        );
-    }
-    check_level(keyspace, command, request.level)?;
-    match command {
-        Command::Alter(_, alteration) => bundles::check(alteration)?,
-        _ if keyspace.value_type == ValueType::Multi => siblings::check_value(command)?,
-        _ => {}
-    }
-    check_bounds(request)
-}
-
-fn check_level(keyspace: &Keyspace, command: &Command, level: Level) -> Result<(), Refusal> {
-    let refuse = |reason, message: &str| Err(Refusal::not_applied(reason, message));
-    match (command, level) {
-        // Also where only strong writes are taken: whoever restores has them absorbed.
-        (Command::Merge(..), Level::Eventual) => Ok(()),
-        (Command::Merge(..), Level::Session | Level::Strong) => refuse(
-            Reason::LevelNotSupported,
-            "rows of a backup are merged at level eventual",
-        ),
-        (Command::CompareAndSet(..), Level::Eventual | Level::Session) => refuse(
-            Reason::LevelNotSupported,
-            "compare-and-set is offered at level strong only",
-        ),
-        (Command::Alter(..), Level::Eventual | Level::Session) => refuse(
-            Reason::LevelNotSupported,
-            "the registers of a bundle are one strong object: write them at level strong",
-        ),
-        (Command::Increment(..), Level::Strong) if keyspace.value_type == ValueType::Quota => {
-            refuse(
-                Reason::LevelNotSupported,
-                "no more is taken from a quota than there is, at whatever level: write at level eventual or session",
-            )
-        }
-        (Command::Scan(_), Level::Strong) => refuse(
-            Reason::LevelNotSupported,
-            "scans and whole sets are read at level eventual or session: each key is its own strong object",
-        ),
-        (_, Level::Eventual | Level::Session)
-            if keyspace.mixing == Mixing::StrongOnly && !command.is_read() =>
-        {
-            refuse(
-                Reason::StrongOnly,
-                "the keyspace takes writes at level strong only",
-            )
-        }
-        _ => Ok(()),
-    }
-}
-
-fn check_bounds(request: &Request) -> Result<(), Refusal> {
-    let invalid = |message: String| Err(Refusal::not_applied(Reason::Invalid, message));
-    let command = &request.command;
-    let writes = matches!(
-        command,
-        Command::Put(..) | Command::CompareAndSet(_, _, Some(_))
-    );
-    let lives = request.ttl.map(|ttl| ttl.as_millis());
-    let bounds = u128::from(TTL_MS_MIN)..=u128::from(TTL_MS_MAX);
-    match command {
-        _ if lives.is_some() && !writes => {
-            invalid("only a value that is written has a time to live".into())
-        }
-        _ if lives.is_some_and(|ms| !bounds.contains(&ms)) => invalid(format!(
-            "a value lives for {TTL_MS_MIN} to {TTL_MS_MAX} ms, {} ms were asked for; leave the time out for the keyspace's default",
-            lives.unwrap_or_default()
-        )),
-        Command::Put(_, value) | Command::CompareAndSet(_, _, Some(value))
-            if value.len() > VALUE_BYTES_MAX =>
-        {
-            let bytes = value.len();
-            invalid(format!(
-                "the value is {bytes} bytes long, at most {VALUE_BYTES_MAX} are allowed"
-            ))
-        }
-        Command::AddItem(_, item) if item.len() > ELEMENT_BYTES_MAX => {
-            let bytes = item.len();
-            invalid(format!(
-                "the item is {bytes} bytes long, at most {ELEMENT_BYTES_MAX} are allowed"
-            ))
-        }
-        Command::Scan(scan) if scan.limit == 0 || scan.limit > SCAN_ROWS_MAX => invalid(format!(
-            "a page holds 1 to {SCAN_ROWS_MAX} rows, {} were asked for",
-            scan.limit
-        )),
-        Command::Scan(scan) if scan.from.get(..4) != Some(&shard_of(command).prefix()) => {
-            invalid("the scan's range names no shard of its keyspace".into())
-        }
-        _ => Ok(()),
-    }
-}
-
-/// How long the value that a request writes to a register lives; `None` for ever.
-pub(crate) fn ttl_of(topology: &Topology, request: &Request) -> Option<Duration> {
-    let keyspace = topology.keyspace(shard_of(&request.command).keyspace);
-    request.ttl.or(keyspace.and_then(|keyspace| keyspace.ttl))
-}
-
-/// What a reader is told of a row in this state, at this moment.
-pub(crate) fn answer_at(state: Option<&State>, at: Hlc) -> Result<Answer, Refusal> {
-    let shown = state.filter(|state| !state.is_expired(at));
-    Ok(Answer::Read {
-        found: found(shown).map_err(overflow)?,
-        etag: state.map_or_else(Bytes::new, |state| state.etag_of_read(at)),
-        expires_at: shown.map_or(Hlc::ZERO, State::expires_at),
-    })
-}
-
-/// What a state holds that has not expired.
-fn found(state: Option<&State>) -> Result<Found, Overflow> {
-    Ok(match state {
-        None => Found::Nothing,
-        Some(State::Register(_)) => match state.and_then(State::bytes) {
-            Some(bytes) => Found::Value(bytes.clone()),
-            None => Found::Nothing,
-        },
-        Some(state @ (State::Counter(_) | State::Quota(_) | State::Distinct(_))) => {
-            Found::Total(state.total()?)
-        }
-        Some(state @ State::Element(_)) if state.present() => Found::Member,
-        Some(State::Element(_)) => Found::Nothing,
-        Some(State::Siblings(siblings)) if siblings.is_empty() => Found::Nothing,
-        Some(State::Siblings(siblings)) => Found::Siblings(siblings.values()),
-    })
-}
-
-/// The refusal of a request id that was issued at a moment that has not come yet.
-pub(crate) fn from_the_future(ahead: &ClockAhead) -> Refusal {
-    Refusal::not_applied(
-        Reason::Invalid,
-        format!("the request id's `issued` is {ahead}; take it from a reply's server clock"),
-    )
-}
-
-/// The refusal of a counter that leaves its range.
-pub(crate) fn overflow(error: Overflow) -> Refusal {
-    Refusal::not_applied(Reason::Overflow, error.to_string())
-}
 
 impl Replica {
     /// Serves a request whose session (if any) is covered here.

@@ -15,7 +15,6 @@ use crate::version::{Dot, Tag};
 
 use crate::replica::Replica;
 use crate::replica::turn::Turn;
-use crate::replica::upkeep::deleted::ends;
 
 /// No row comes near it, and there is room for as many again.
 const STRONG_VERSION_MAX: u32 = u32::MAX / 2;
@@ -61,7 +60,7 @@ impl Replica {
         };
         let gone = held.watermarks.retired;
         let state = &self.merged_here(*cluster, state);
-        let deleted = |it: Record| ends(&it).is_some() && !state.beyond(Some(&it.state));
+        let deleted = |it: Record| it.ends().is_some() && !state.beyond(Some(&it.state));
         let record = self.record(turn, row).ok().flatten();
         let is_there = record.is_some();
         if record.is_some_and(deleted) {

@@ -14,6 +14,7 @@ use crate::version::Dot;
 
 use crate::replica::Replica;
 use crate::replica::jobs::JobId;
+use crate::replica::replies::{OTHER_LEVEL, unknown};
 use crate::replica::shard::Waiting;
 use crate::replica::turn::Turn;
 
@@ -368,13 +369,6 @@ impl Replica {
 }
 
 const OVERTAKEN: &str = "a later request of this session was taken already";
-
-/// What a retry is told that names another level than it has.
-pub(crate) const OTHER_LEVEL: &str = "a retry must name the level of its first attempt";
-
-pub(crate) fn unknown(why: &str) -> Refusal {
-    Refusal::maybe_applied(Reason::UnknownOutcome, why)
-}
 
 /// Strong writes are remembered with the value that they wrote.
 fn is_remembered_here(request: &Request) -> bool {

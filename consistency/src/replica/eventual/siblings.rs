@@ -6,43 +6,15 @@
 use bytes::Bytes;
 
 use crate::key::ShardId;
-use crate::limits::SIBLINGS_BYTES_MAX;
 use crate::record::Entry;
-use crate::request::{Command, Reason, Refusal};
+use crate::request::{Command, Refusal};
 use crate::rules::Mutant;
-use crate::value::{Actor, Seen, Siblings, State, Unwritable};
+use crate::value::{Actor, Seen, Siblings, State};
 use crate::version::Dot;
 
 use crate::replica::Replica;
+use crate::replica::replies::unwritable;
 use crate::replica::turn::Turn;
-
-/// The refusal of a write that the row does not take.
-pub(crate) fn unwritable(error: Unwritable) -> Refusal {
-    let reason = match error {
-        Unwritable::TooMany => Reason::TooManySiblings,
-        Unwritable::FalseContext => Reason::Invalid,
-    };
-    Refusal::not_applied(reason, error.to_string())
-}
-
-/// Whether a value is short enough to have siblings.
-pub(crate) fn check_value(command: &Command) -> Result<(), Refusal> {
-    let value = match command {
-        Command::Put(_, value)
-        | Command::CompareAndSet(_, _, Some(value))
-        | Command::Replace(_, _, Some(value)) => value,
-        _ => return Ok(()),
-    };
-    match value.len() {
-        0..=SIBLINGS_BYTES_MAX => Ok(()),
-        bytes => Err(Refusal::not_applied(
-            Reason::Invalid,
-            format!(
-                "the value is {bytes} bytes long, at most {SIBLINGS_BYTES_MAX} are allowed where concurrent values are kept"
-            ),
-        )),
-    }
-}
 
 impl Replica {
     /// What a command merges into a row of siblings; `None` when it is no write of theirs.

@@ -9,7 +9,7 @@
 //! third one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{ControlFlow, RangeInclusive};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,18 +17,18 @@ use bytes::Bytes;
 use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, ShardId};
-use crate::layout;
 use crate::limits::{
     EXCHANGE_GROUPS, EXCHANGE_PREFIXES_MAX, EXCHANGE_SHARDS_MAX, HEARTBEAT_IDLE_MS, PULL_BYTES_MAX,
 };
 use crate::message::{Message, Prefix, Run, Statement};
-use crate::port::{Damaged, Family};
+use crate::port::Damaged;
 use crate::rules::Mutant;
 use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
 use crate::replica::peer::{Behind, Purpose};
 use crate::replica::shard::LogState;
+use crate::replica::stored::read_run;
 use crate::replica::tally::group_of;
 use crate::replica::turn::Turn;
 
@@ -420,36 +420,4 @@ fn read_runs(
         runs.push(run);
     }
     Ok((runs, more))
-}
-
-/// Reads stored entries until the budget is used up; at least one.
-pub(crate) fn read_run(
-    turn: &Turn<'_>,
-    shard: ShardId,
-    origin: Origin,
-    seqs: RangeInclusive<Seq>,
-    budget: &mut usize,
-) -> Result<Run, Damaged> {
-    let first = *seqs.start();
-    let from = layout::entry(shard, origin, first);
-    let to = layout::entry(shard, origin, seqs.end() + 1);
-    let mut entries = Vec::new();
-    turn.reader
-        .scan(Family::Log, &from, Some(&to), &mut |key, value: Bytes| {
-            let expected = layout::entry(shard, origin, first + entries.len() as Seq);
-            if key != &expected[..] {
-                return ControlFlow::Break(());
-            }
-            *budget = budget.saturating_sub(value.len());
-            entries.push(value);
-            match *budget {
-                0 => ControlFlow::Break(()),
-                _ => ControlFlow::Continue(()),
-            }
-        })?;
-    Ok(Run {
-        origin,
-        first,
-        entries,
-    })
 }

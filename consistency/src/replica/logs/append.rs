@@ -29,7 +29,6 @@ use crate::version::{Ballot, Dot, Origin, Seq};
 use crate::replica::jobs::{Job, JobId};
 use crate::replica::shard::{LogStates, Pushed, Shard, Waiting};
 use crate::replica::turn::{Turn, damaged};
-use crate::replica::upkeep::deleted::ends;
 use crate::replica::{Replica, Standing};
 
 impl Replica {
@@ -663,7 +662,7 @@ impl Replica {
         if change.chosen > Ballot::ZERO {
             self.strong.note_chosen(&change.row, change.chosen);
         }
-        if let Some(since) = ends(&record) {
+        if let Some(since) = record.ends() {
             self.note_deleted(change.row.shard(), since);
         }
         if changed || record.chosen > chosen {

@@ -8,7 +8,6 @@
 use std::ops::Bound;
 use std::time::Duration;
 
-use crate::clock::{Hlc, Now};
 use crate::effect::Effect;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
@@ -147,7 +146,7 @@ impl Replica {
 
     /// Up to where a log's entries are so old that they are kept for nobody.
     fn too_old(&self, turn: &Turn<'_>, shard: ShardId, (origin, log): (Origin, &LogState)) -> Seq {
-        let young = oldest_kept(turn.now, self.retention.age);
+        let young = turn.now.oldest_kept(self.retention.age);
         let is_old = |seq: Seq| {
             let entry = turn.load::<Entry>(Family::Log, &layout::entry(shard, origin, seq));
             // One that is not there any more, or can not be read, is of no use to others either.
@@ -255,10 +254,4 @@ impl Replica {
             false => *known = seq,
         }
     }
-}
-
-/// The clock value from which on something is kept that is kept for so long.
-pub(crate) fn oldest_kept(now: Now, age: Duration) -> Hlc {
-    let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-    Hlc::from_ms(now.wall_ms.saturating_sub(age_ms))
 }

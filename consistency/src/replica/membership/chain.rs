@@ -23,7 +23,7 @@ use crate::register::acceptor::Acceptor;
 use crate::rules::Mutant;
 use crate::version::Ballot;
 
-use crate::replica::membership::start::read_meta;
+use crate::replica::stored::read_meta;
 use crate::replica::turn::Turn;
 use crate::replica::{Replica, Timer};
 

@@ -21,7 +21,7 @@ use crate::topology::Topology;
 
 use crate::replica::Replica;
 use crate::replica::membership::absence::Silence;
-use crate::replica::membership::start::read_meta;
+use crate::replica::stored::read_meta;
 use crate::replica::turn::Turn;
 
 /// The configuration that a store holds, and the topology to go by: its own, else that of the file.

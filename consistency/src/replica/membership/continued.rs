@@ -17,7 +17,7 @@ use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
 use crate::replica::membership::fence::held_to;
-use crate::replica::membership::start::read_meta;
+use crate::replica::stored::read_meta;
 use crate::replica::turn::Turn;
 
 impl Replica {

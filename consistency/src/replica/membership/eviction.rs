@@ -33,8 +33,8 @@ use crate::value::State;
 use crate::version::{Dot, Tag};
 
 use crate::replica::Replica;
-use crate::replica::membership::start::read_named;
 use crate::replica::peer::Peer;
+use crate::replica::stored::read_named;
 use crate::replica::turn::Turn;
 
 /// What a new store says of late writes in the one before it: they are to be merged in.

@@ -25,10 +25,10 @@ use crate::session::Context;
 use crate::version::{Dot, Origin, Seq};
 
 use crate::replica::membership::roster::{Proposal, Waits};
-use crate::replica::membership::start::read_named;
 use crate::replica::peer::Peer;
+use crate::replica::replies::raise;
 use crate::replica::shard::{LogState, Shard, Waiting};
-use crate::replica::strong::answer::raise;
+use crate::replica::stored::read_named;
 use crate::replica::turn::Turn;
 use crate::replica::{Replica, Standing};
 

@@ -19,12 +19,10 @@ use crate::layout;
 use crate::limits::{DELETED_AT_ONCE, MOVE_STEP_MS};
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Voters;
-use crate::replica::eventual::local::shard_of;
-use crate::replica::membership::snapshot::range_behind;
-use crate::replica::membership::start::{read_meta, read_named};
 use crate::replica::membership::transfer::Transfers;
 use crate::replica::peer::Peer;
 use crate::replica::shard::Shard;
+use crate::replica::stored::{range_behind, read_meta, read_named};
 use crate::replica::turn::Turn;
 use crate::replica::{Replica, Timer};
 use crate::request::{Level, Request};
@@ -192,7 +190,7 @@ impl Replica {
 
     /// Whether this node serves a request itself.
     pub(crate) fn serves_request(&self, request: &Request) -> bool {
-        self.is_among(shard_of(&request.command), self.role_for(request))
+        self.is_among(request.command.shard(), self.role_for(request))
     }
 
     /// Which replicas of its shard may serve a request.

@@ -39,11 +39,11 @@ use crate::rules::Mutant;
 use crate::version::{Ballot, Origin, Seq, ShardEpoch};
 
 use crate::replica::membership::fence::held_to;
-use crate::replica::membership::snapshot::{range_behind, read_page};
 use crate::replica::membership::start::Sure;
 use crate::replica::peer::{Peer, Purpose};
+use crate::replica::stored::{range_behind, read_page, read_run};
 use crate::replica::turn::Turn;
-use crate::replica::{Replica, Standing, logs::anti_entropy};
+use crate::replica::{Replica, Standing};
 
 /// How far it came.
 #[derive(Clone, Debug)]
@@ -672,9 +672,7 @@ impl Replica {
                 .map_or(0, |it| it.seq);
             if near && has >= log.applied && has < log.logged && room > 0 {
                 let seqs = has + 1..=log.logged;
-                tails.push(anti_entropy::read_run(
-                    turn, ask.shard, *origin, seqs, &mut room,
-                )?);
+                tails.push(read_run(turn, ask.shard, *origin, seqs, &mut room)?);
             }
         }
         let prefix = |(origin, seq)| Prefix { origin, seq };

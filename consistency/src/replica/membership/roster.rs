@@ -18,8 +18,8 @@ use crate::roster::{Acceptor, Decree, Ends, ReplicaSet, Roster, Tail, Version, l
 use crate::rules::Mutant;
 use crate::version::{Ballot, Origin, Seq};
 
-use crate::replica::logs::anti_entropy::read_run;
 use crate::replica::membership::fence::{Neighbours, held_to};
+use crate::replica::stored::read_run;
 use crate::replica::turn::Turn;
 use crate::replica::{Replica, Standing, Timer};
 

@@ -21,9 +21,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::clock::Hlc;
-use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::codec::Encode;
 use crate::effect::Note;
-use crate::key::{NodeId, Row, ShardId, partition_prefix};
+use crate::key::{NodeId, Row, ShardId};
 use crate::layout;
 use crate::limits::{SNAPSHOT_PAGE_MS, SNAPSHOT_ROW_BYTES};
 use crate::message::{End, Message, Snapshot};
@@ -33,24 +33,11 @@ use crate::rules::Mutant;
 use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
-use crate::replica::membership::start::read_named;
 use crate::replica::peer::Purpose;
+use crate::replica::shard::Progress;
 use crate::replica::shard::{LogState, Shard};
+use crate::replica::stored::{range_behind, read_named, read_page};
 use crate::replica::turn::Turn;
-use crate::replica::upkeep::deleted::ends;
-
-/// How far a snapshot of a shard came.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Progress {
-    /// Who sent the last page, and when it came; not known after a restart.
-    from: Option<(NodeId, Duration)>,
-    /// The key of the last row that is here.
-    pub(crate) after: Bytes,
-    /// What all senders so far had applied.
-    pub(crate) ends: BTreeMap<Origin, (Seq, Hlc)>,
-    /// Up to when all senders so far had retired deleted rows.
-    retired: Hlc,
-}
 
 impl Progress {
     /// Keeps of each log what this sender has applied, too.
@@ -70,31 +57,6 @@ const SEQ_MAX: Seq = Seq::MAX / 2;
 fn ends_of(ends: &[End]) -> BTreeMap<Origin, (Seq, Hlc)> {
     let ends = ends.iter().filter(|end| end.seq < SEQ_MAX);
     ends.map(|end| (end.origin, (end.seq, end.hlc))).collect()
-}
-
-impl Encode for Progress {
-    fn encode(&self, out: &mut Encoder) {
-        out.bytes(&self.after);
-        out.put(&self.retired);
-        for (origin, (seq, hlc)) in &self.ends {
-            out.put(origin);
-            out.number(*seq);
-            out.put(hlc);
-        }
-    }
-    fn decode(input: &mut Decoder) -> Decoded<Progress> {
-        let (after, retired) = (input.bytes("row")?, input.get()?);
-        let mut ends = BTreeMap::new();
-        while !input.is_empty() {
-            ends.insert(input.get()?, (input.number("seq")?, input.get()?));
-        }
-        Ok(Progress {
-            from: None,
-            after,
-            ends,
-            retired,
-        })
-    }
 }
 
 /// Snapshots are sent.
@@ -140,57 +102,6 @@ impl Replica {
         };
         self.send(turn, to, Message::Snapshot(page));
     }
-}
-
-/// The records of a shard behind `after`: about `room` bytes, at least one; and whether there are more. Of a family whose keys
-/// begin with rows. Those of one partition key stay together if it is `whole` and they are no more than that.
-pub(crate) fn read_page(
-    turn: &Turn<'_>,
-    family: Family,
-    shard: ShardId,
-    after: &Bytes,
-    mut room: usize,
-    whole: bool,
-) -> Result<(Vec<(Bytes, Bytes)>, bool), Damaged> {
-    let Some((from, to)) = range_behind(shard, after) else {
-        return Ok((Vec::new(), false));
-    };
-    let (mut records, mut more): (Vec<(Bytes, Bytes)>, _) = (Vec::new(), false);
-    // Where the rows of the newest partition key begin, and what may still come to end with all of them.
-    let (mut key_from, mut spare) = (0, room);
-    turn.scan(family, (&from, &to), &mut |key, value| {
-        let bytes = key.len() + value.len();
-        let goes_on = |(last, _): &(Bytes, Bytes)| partition_prefix(last) == partition_prefix(key);
-        if !records.last().is_some_and(goes_on) {
-            key_from = records.len();
-        }
-        if room == 0 {
-            let within = whole && key_from < records.len();
-            if !within || bytes > spare {
-                more = true;
-                // The next page has them all, unless they are too many for any.
-                if within && key_from > 0 {
-                    records.truncate(key_from);
-                }
-                return ControlFlow::Break(());
-            }
-            spare -= bytes;
-        }
-        room = room.saturating_sub(bytes);
-        records.push((Bytes::copy_from_slice(key), value));
-        ControlFlow::Continue(())
-    })?;
-    Ok((records, more))
-}
-
-/// The storage keys of a shard behind `after`; of all when that is empty.
-pub(crate) fn range_behind(shard: ShardId, after: &Bytes) -> Option<(Bytes, Bytes)> {
-    let from = match after.is_empty() {
-        true => shard.prefix().to_vec(),
-        // The least key behind that one.
-        false => [&after[..], &[0]].concat(),
-    };
-    Some((from.into(), Bytes::copy_from_slice(&shard.end()?)))
 }
 
 /// Snapshots are received.
@@ -357,7 +268,7 @@ impl Replica {
             _ => theirs,
         };
         self.strong.note_chosen(row, chosen);
-        if let Some(since) = ends(&joined) {
+        if let Some(since) = joined.ends() {
             self.note_deleted(row.shard(), since);
         }
         if before.as_ref() != Some(&joined) {

@@ -23,7 +23,6 @@
 //! of a whole data directory, which remembers neither of them: see [`next_start`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,12 +43,12 @@ use crate::rules::{Mutant, Rules};
 use crate::topology::Topology;
 use crate::version::{Origin, ShardEpoch};
 
-use crate::replica::eventual::local::shard_of;
 use crate::replica::jobs::JobId;
 use crate::replica::membership::moving::{Moving, moves_of, peers_of, placed_at};
 use crate::replica::peer::Peer;
 use crate::replica::shard::{LogStates, Shard};
-use crate::replica::turn::{Turn, damaged};
+use crate::replica::stored::{read_meta, read_named};
+use crate::replica::turn::Turn;
 use crate::replica::{Me, Opened, Replica, Timer};
 
 /// Whether this node may vote.
@@ -241,23 +240,6 @@ impl Stored {
     }
 }
 
-/// Bits of a conversation's number that count within one start: enough for a million a second over
-/// twelve days. The 24 bits above name the start.
-const NUMBER_BITS: u32 = 40;
-
-/// Where a start begins to number its conversations and requests, so that an answer to an earlier start
-/// fits none of this one. The lowest 24 bits of start numbers are as good as random: that two starts between
-/// which an answer was under way have the same is one chance in 16 million.
-pub(crate) fn first_number(start: u64) -> u64 {
-    // Shifting drops the start's higher bits.
-    start << NUMBER_BITS
-}
-
-/// Whether two numbers of conversations are of one start.
-pub(crate) fn same_start(one: u64, other: u64) -> bool {
-    one >> NUMBER_BITS == other >> NUMBER_BITS
-}
-
 /// How far beyond the clock a start number may lie, nanoseconds: 16 ms, less than any start takes.
 const START_STEP_MAX: u64 = 1 << 24;
 
@@ -272,36 +254,6 @@ pub fn next_start(previous: u64, wall: Duration, random: u64) -> u64 {
     let clock = u64::try_from(wall.as_nanos()).unwrap_or(u64::MAX);
     let step = 1 + random % START_STEP_MAX;
     previous.max(clock).saturating_add(step)
-}
-
-pub(crate) fn read_meta<T: Encode>(reader: &dyn Reader, key: &[u8]) -> Result<Option<T>, Damaged> {
-    let decode = |bytes: Bytes| T::from_record(&bytes).map_err(|e| damaged(Family::Meta, &e));
-    reader.get(Family::Meta, key)?.map(decode).transpose()
-}
-
-pub(crate) fn read_named<T: Encode>(
-    reader: &dyn Reader,
-    start: &[u8],
-    mut take: impl FnMut(&[u8], T),
-) -> Result<(), Damaged> {
-    let end = crate::key::prefix_end(start);
-    let mut failed = None;
-    reader.scan(
-        Family::Meta,
-        start,
-        end.as_deref(),
-        &mut |key, value| match T::from_record(&value) {
-            Ok(record) => {
-                take(key, record);
-                ControlFlow::Continue(())
-            }
-            Err(error) => {
-                failed = Some(damaged(Family::Meta, &error));
-                ControlFlow::Break(())
-            }
-        },
-    )?;
-    failed.map_or(Ok(()), Err)
 }
 
 impl Replica {
@@ -506,7 +458,7 @@ impl Replica {
             && !self.membership.fresh_origin
             && !self.rules.broken(Mutant::LogResumedInDoubt);
         let logs = match request.level {
-            Level::Strong => self.quorum_reachable(now, shard_of(&request.command)),
+            Level::Strong => self.quorum_reachable(now, request.command.shard()),
             Level::Eventual | Level::Session => !request.command.is_read(),
         };
         let answered = in_doubt && now < self.membership.held_back.until && logs;
@@ -608,6 +560,7 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replica::peer::first_number;
 
     const SECOND: u64 = 1_000_000_000;
 

@@ -34,7 +34,7 @@ use crate::quorum::Voters;
 use crate::register::StrongValue;
 use crate::register::acceptor::Accepted;
 use crate::replica::Replica;
-use crate::replica::membership::snapshot::read_page;
+use crate::replica::stored::read_page;
 use crate::replica::turn::{Turn, damaged};
 use crate::rules::Mutant;
 use crate::value::State;

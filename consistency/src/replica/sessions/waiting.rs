@@ -18,9 +18,8 @@ use crate::rules::Mutant;
 use crate::session::Context;
 use crate::version::Origin;
 
-use crate::replica::eventual::local::shard_of;
-use crate::replica::eventual::retries::{OTHER_LEVEL, unknown};
 use crate::replica::jobs::{Asker, Job, JobId, Stage};
+use crate::replica::replies::{OTHER_LEVEL, unknown};
 use crate::replica::turn::Turn;
 use crate::replica::{Replica, Standing, Timer};
 
@@ -392,7 +391,7 @@ impl Replica {
         let Some(job) = self.jobs.get(&id).filter(waits) else {
             return;
         };
-        let shard = shard_of(&job.request.command);
+        let shard = job.request.command.shard();
         let reads = job.request.command.is_read() && job.request.level == Level::Session;
         if reads && self.rules.broken(Mutant::SessionServedUncovered) {
             self.serve_local(turn, id, shard);
@@ -537,7 +536,7 @@ impl Replica {
     /// Whether the node to which a job was forwarded serves its shard no more, and another one may be asked.
     fn has_moved_on(&self, id: JobId, from: NodeId) -> bool {
         self.jobs.get(&id).is_some_and(|job| {
-            let placement = self.placement_of(shard_of(&job.request.command));
+            let placement = self.placement_of(job.request.command.shard());
             let serves = self.role_for(&job.request)(&placement).contains(from);
             !serves && self.first_taken_by(&job.request).is_none()
         })

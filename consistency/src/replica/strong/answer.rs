@@ -19,11 +19,12 @@ use crate::session::Context;
 use crate::value::{State, Unwritable};
 use crate::version::Ballot;
 
+use crate::replica::Replica;
 use crate::replica::jobs::JobId;
+use crate::replica::replies::{answer_at, bundle_full, overflow, raise, unwritable};
 use crate::replica::shard::{Shard, Waiting};
 use crate::replica::strong::group::{Group, Proposal};
 use crate::replica::turn::Turn;
-use crate::replica::{Replica, eventual::local, eventual::siblings, strong::bundles};
 
 impl Replica {
     /// What each operation of a chosen group is told.
@@ -163,7 +164,7 @@ pub(crate) fn condition_failed(etag: Bytes, context: Context) -> Refusal {
 
 fn answer(outcome: &Outcome, proposal: &Proposal, context: &Context) -> Result<Answer, Refusal> {
     match outcome {
-        Outcome::Read => local::answer_at(proposal.value.state.as_ref(), proposal.moment),
+        Outcome::Read => answer_at(proposal.value.state.as_ref(), proposal.moment),
         Outcome::Done { etag, total } => Ok(Answer::Written {
             etag: etag.clone(),
             total: *total,
@@ -173,17 +174,9 @@ fn answer(outcome: &Outcome, proposal: &Proposal, context: &Context) -> Result<A
             Reason::UnknownOutcome,
             "the request id is older than what the key remembers: read, then decide",
         )),
-        Outcome::Overflow => Err(local::overflow(crate::value::Overflow)),
-        Outcome::TooManySiblings => Err(siblings::unwritable(Unwritable::TooMany)),
-        Outcome::BundleFull => Err(bundles::full()),
-    }
-}
-
-/// Lets a session know of an entry.
-pub(crate) fn raise(result: &mut Result<Reply, Refusal>, region: crate::key::RegionId, hlc: Hlc) {
-    match result {
-        Ok(reply) => reply.context.raise(region, hlc),
-        Err(refusal) => refusal.context.raise(region, hlc),
+        Outcome::Overflow => Err(overflow(crate::value::Overflow)),
+        Outcome::TooManySiblings => Err(unwritable(Unwritable::TooMany)),
+        Outcome::BundleFull => Err(bundle_full()),
     }
 }
 

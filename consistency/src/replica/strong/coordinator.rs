@@ -33,7 +33,7 @@ use crate::session::Context;
 use crate::topology::{Topology, ValueType};
 use crate::version::Ballot;
 
-use crate::replica::eventual::local::ttl_of;
+use crate::replica::admission::ttl_of;
 use crate::replica::jobs::{JobId, Stage};
 use crate::replica::strong::answer::condition_failed;
 use crate::replica::strong::group::{Coordinator, Group, Phase, Proposal};

@@ -9,9 +9,9 @@ use crate::limits::{ATTEMPT_MS_MIN, ATTEMPT_ROUND_TRIPS, DELEGATE_HEDGE_MS};
 use crate::quorum::{is_majority, majority_time};
 use crate::request::{Reason, Refusal};
 
+use crate::replica::Replica;
 use crate::replica::jobs::{Asker, JobId};
 use crate::replica::turn::Turn;
-use crate::replica::{Replica, eventual::local};
 
 /// Why a strong operation is refused whose quorum does not answer.
 pub(crate) const UNREACHABLE: &str = "no majority of regions is reachable from this node; \
@@ -133,7 +133,7 @@ impl Replica {
             if job.asker != Asker::Recovery {
                 turn.note(Note::QuorumLost);
             }
-            let shard = local::shard_of(&job.request.command);
+            let shard = job.request.command.shard();
             let refusal = match (self.may_be_applied(id), self.voters_reachable(now, shard)) {
                 (true, _) => Refusal::maybe_applied(Reason::QuorumUnreachable, UNREACHABLE_BEGUN),
                 (false, true) => Refusal::not_applied(Reason::QuorumUnreachable, REGION_GONE),

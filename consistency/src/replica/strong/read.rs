@@ -16,9 +16,10 @@ use crate::rules::Mutant;
 use crate::version::Ballot;
 
 use crate::replica::jobs::JobId;
+use crate::replica::replies::answer_at;
 use crate::replica::strong::reach::REGION_GONE;
 use crate::replica::turn::Turn;
-use crate::replica::{Replica, Timer, eventual::local};
+use crate::replica::{Replica, Timer};
 
 /// One strong read under way.
 #[derive(Clone, Debug)]
@@ -286,7 +287,7 @@ impl Replica {
         context.join(&value.deps);
         let trips = read.round_trips.saturating_add(job.round_trips);
         self.pass_on_expiry(&mut context, value.state.as_ref(), read.moment);
-        let answer = match local::answer_at(value.state.as_ref(), read.moment) {
+        let answer = match answer_at(value.state.as_ref(), read.moment) {
             Ok(answer) => answer,
             Err(refusal) => {
                 self.finish(turn, read.job, Err(refusal));

@@ -15,10 +15,9 @@ use crate::limits::{
 };
 use crate::port::{Damaged, Family};
 use crate::record::Record;
-use crate::value::State;
 
 use crate::replica::Replica;
-use crate::replica::logs::truncation::oldest_kept;
+use crate::replica::stored::range_behind;
 use crate::replica::turn::{Turn, damaged};
 
 /// Where a replica looks for deleted rows.
@@ -84,7 +83,7 @@ impl Replica {
 
     /// The next shard in which something was deleted long enough ago, if it is this replica's turn to lead there.
     fn next_deleted(&mut self, turn: &Turn<'_>) -> Option<(ShardId, Bytes)> {
-        let before = oldest_kept(turn.now, self.retention.deleted);
+        let before = turn.now.oldest_kept(self.retention.deleted);
         for _ in 0..COLLECT_SHARDS_LOOKED {
             let behind = self
                 .upkeep
@@ -125,10 +124,10 @@ impl Replica {
             // Those that are found, or are too young, note it again.
             self.forget_deleted(shard);
         }
-        let before = oldest_kept(turn.now, self.retention.deleted);
+        let before = turn.now.oldest_kept(self.retention.deleted);
         let mut first: Option<Hlc> = None;
         let looked = look_at_rows(turn, (shard, &after), room, &mut |row, record| {
-            if let Some(since) = ends(&record) {
+            if let Some(since) = record.ends() {
                 first = Some(first.map_or(since, |first| first.min(since)));
                 if since < before {
                     rows.push((row, record));
@@ -199,14 +198,6 @@ impl Replica {
     }
 }
 
-/// Since when a row holds nothing, if it is deleted or ends by itself, and may be forgotten then. What siblings remember of replaced
-/// values is needed as long as somebody may write with an old context.
-pub(crate) fn ends(record: &Record) -> Option<Hlc> {
-    let forgettable = matches!(record.state, State::Register(_) | State::Element(_));
-    let ends = forgettable && !record.state.is_found(Hlc(u64::MAX));
-    ends.then(|| record.touched.newest().max(record.state.expires_at()))
-}
-
 /// Shows a shard's rows behind `after` while there is room and `go_on` says so; the last one shown, or `None` at the end.
 fn look_at_rows(
     turn: &Turn<'_>,
@@ -214,7 +205,7 @@ fn look_at_rows(
     room: &mut usize,
     go_on: &mut dyn FnMut(Row, Record) -> bool,
 ) -> Result<Option<Bytes>, Damaged> {
-    let Some((from, to)) = crate::replica::membership::snapshot::range_behind(shard, after) else {
+    let Some((from, to)) = range_behind(shard, after) else {
         return Ok(None);
     };
     let (mut last, mut failed) = (None, None);

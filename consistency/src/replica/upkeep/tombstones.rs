@@ -27,7 +27,6 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::clock::Hlc;
-use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::layout;
@@ -44,24 +43,12 @@ use crate::tombstone::{Collect, Collected, Finding, Step, Tombstone};
 use crate::value::State;
 use crate::version::{Ballot, Origin, Seq};
 
-use crate::replica::logs::truncation::oldest_kept;
-use crate::replica::membership::start::read_named;
 use crate::replica::shard::Shard;
+use crate::replica::shard::Watermarks;
+use crate::replica::stored::read_named;
 use crate::replica::turn::Turn;
 use crate::replica::upkeep::deleted::{Rows, Search};
 use crate::replica::{Replica, Timer};
-
-/// What stands in for the rows of a shard that are forgotten.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Watermarks {
-    /// Of the slots that were dropped.
-    pub(crate) slots: Watermark,
-    /// Everything that was written up to this clock value is applied here: a row that was not changed since, and is absent, was
-    /// deleted.
-    pub(crate) retired: Hlc,
-    /// Rows up to this one are not here any more. Who has not retired them might send them.
-    pub(crate) gone: Hlc,
-}
 
 /// The collection that this replica leads, and where it looks for the next one.
 #[derive(Clone, Debug, Default)]
@@ -106,21 +93,6 @@ impl Round {
         let mut same = std::mem::take(&mut self.same).into_iter();
         self.ask.rows.retain(|_| same.next() == Some(true));
         self.same = vec![true; self.ask.rows.len()];
-    }
-}
-
-impl Encode for Watermarks {
-    fn encode(&self, out: &mut Encoder) {
-        out.put(&self.slots);
-        out.put(&self.retired);
-        out.put(&self.gone);
-    }
-    fn decode(input: &mut Decoder) -> Decoded<Watermarks> {
-        Ok(Watermarks {
-            slots: input.get()?,
-            retired: input.get()?,
-            gone: input.get()?,
-        })
     }
 }
 
@@ -502,7 +474,7 @@ impl Replica {
         let unlogged =
             slot.value.as_ref().is_some_and(|it| it.state.is_some()) && chosen < slot.accepted;
         // The outcomes of requests that were issued since are not forgotten.
-        let remembered = oldest_kept(turn.now, self.retention.deleted);
+        let remembered = turn.now.oldest_kept(self.retention.deleted);
         let young = slot
             .value
             .as_ref()

@@ -1,0 +1,82 @@
+//! What clients are told at every level: of a row's state, and of writes that it does not take.
+
+use bytes::Bytes;
+
+use crate::clock::{ClockAhead, Hlc};
+use crate::key::RegionId;
+use crate::limits::BUNDLE_BYTES_MAX;
+use crate::request::{Answer, Found, Reason, Refusal, Reply};
+use crate::value::{Overflow, State, Unwritable};
+
+/// What a retry is told that names another level than it has.
+pub(crate) const OTHER_LEVEL: &str = "a retry must name the level of its first attempt";
+
+/// What a reader is told of a row in this state, at this moment.
+pub(crate) fn answer_at(state: Option<&State>, at: Hlc) -> Result<Answer, Refusal> {
+    let shown = state.filter(|state| !state.is_expired(at));
+    Ok(Answer::Read {
+        found: found(shown).map_err(overflow)?,
+        etag: state.map_or_else(Bytes::new, |state| state.etag_of_read(at)),
+        expires_at: shown.map_or(Hlc::ZERO, State::expires_at),
+    })
+}
+
+/// What a state holds that has not expired.
+pub(crate) fn found(state: Option<&State>) -> Result<Found, Overflow> {
+    Ok(match state {
+        None => Found::Nothing,
+        Some(State::Register(_)) => match state.and_then(State::bytes) {
+            Some(bytes) => Found::Value(bytes.clone()),
+            None => Found::Nothing,
+        },
+        Some(state @ (State::Counter(_) | State::Quota(_) | State::Distinct(_))) => {
+            Found::Total(state.total()?)
+        }
+        Some(state @ State::Element(_)) if state.present() => Found::Member,
+        Some(State::Element(_)) => Found::Nothing,
+        Some(State::Siblings(siblings)) if siblings.is_empty() => Found::Nothing,
+        Some(State::Siblings(siblings)) => Found::Siblings(siblings.values()),
+    })
+}
+
+/// Lets a session know of an entry.
+pub(crate) fn raise(result: &mut Result<Reply, Refusal>, region: RegionId, hlc: Hlc) {
+    match result {
+        Ok(reply) => reply.context.raise(region, hlc),
+        Err(refusal) => refusal.context.raise(region, hlc),
+    }
+}
+
+/// The refusal of a request id that was issued at a moment that has not come yet.
+pub(crate) fn from_the_future(ahead: &ClockAhead) -> Refusal {
+    Refusal::not_applied(
+        Reason::Invalid,
+        format!("the request id's `issued` is {ahead}; take it from a reply's server clock"),
+    )
+}
+
+/// The refusal of a counter that leaves its range.
+pub(crate) fn overflow(error: Overflow) -> Refusal {
+    Refusal::not_applied(Reason::Overflow, error.to_string())
+}
+
+/// The refusal of a write that the row does not take.
+pub(crate) fn unwritable(error: Unwritable) -> Refusal {
+    let reason = match error {
+        Unwritable::TooMany => Reason::TooManySiblings,
+        Unwritable::FalseContext => Reason::Invalid,
+    };
+    Refusal::not_applied(reason, error.to_string())
+}
+
+/// The refusal of a write that would make a bundle too large.
+pub(crate) fn bundle_full() -> Refusal {
+    let message = format!(
+        "the registers of this key would have more than {BUNDLE_BYTES_MAX} bytes together, names and values: delete some first, or use several keys"
+    );
+    Refusal::not_applied(Reason::BundleFull, message)
+}
+
+pub(crate) fn unknown(why: &str) -> Refusal {
+    Refusal::maybe_applied(Reason::UnknownOutcome, why)
+}
