@@ -292,7 +292,7 @@ fn options_are_shown_and_taken_only_where_they_work() {
         ("serve", &["--region"][..]),
         ("demo", none),
         ("completions", none),
-        ("config check", &["--output"]),
+        ("config check", &["--output", "--region"]),
         ("admin cut", &["--output", "--timeout", "--admin"]),
         ("status", &["--output", "--timeout", "--endpoint"]),
         (

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Moves;
+use super::{Moves, deciders};
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{NodeId, ShardId};
 use crate::quorum::Voters;
@@ -33,12 +33,43 @@ impl Moves {
         };
         let mut known = self.known_to_absent().into_iter();
         let can_be_told = known.any(|it| to.has(it) && is_there(it));
-        let may_move = |shard| moves_without(shard, [&under_way.from, to], absent, &is_there);
-        (can_be_told && absent.iter().all(is_unchanged) && to.shards().all(may_move)).then(|| {
+        let may_move = |shard| self.moves_without(shard, [&under_way.from, to], absent);
+        let is_enough = can_be_told && deciders(to).reached(is_there);
+        (is_enough && absent.iter().all(is_unchanged) && to.shards().all(may_move)).then(|| {
             let mut moves = self.clone();
             (moves.absences.absent, moves.since) = (absent.clone(), version);
             moves
         })
+    }
+
+    /// Whether a shard can get from its replicas in one topology to those in the other while some nodes are absent.
+    fn moves_without(
+        &self,
+        shard: ShardId,
+        topologies: [&Topology; 2],
+        absent: &BTreeSet<NodeId>,
+    ) -> bool {
+        let [old, new] = topologies.map(|it| (Voters::new(it.replicas(shard)), it.voters(shard)));
+        let keeps_role = |node: &NodeId| {
+            let region = topologies[1].region_of(*node);
+            let role = |(all, voting): &(Voters, Voters)| {
+                [all, voting].map(|it| it.regions().get(&region?).cloned())
+            };
+            role(&old) == role(&new)
+        };
+        let has_absent = |replicas: &Voters| replicas.nodes().any(|it| absent.contains(&it));
+        // By the placement that it knows, an absent voter may take shares of former replicas that the next one gives to another.
+        let keyspace = topologies[1].keyspace(shard.keyspace);
+        let may_take_shares =
+            keyspace.is_some_and(|it| it.value_type == ValueType::Quota) && has_absent(&old.1);
+        // Entries of a node that is given up would come to light when no session waits for that writer any more.
+        let may_hide_entries = has_absent(&old.0) && old.0.nodes().any(|it| self.gives_up(it));
+        let is_there = |node| !absent.contains(&node) && !self.gives_up(node);
+        old == new
+            || (absent.iter().all(keeps_role)
+                && !(may_take_shares || may_hide_entries)
+                && old.1.reached(is_there)
+                && new.1.reached(is_there))
     }
 
     fn known_to_absent(&self) -> BTreeSet<NodeId> {
@@ -75,32 +106,6 @@ impl Moves {
     pub fn does_without(&self, node: NodeId) -> bool {
         self.absences.absent.contains(&node) || self.gives_up(node)
     }
-}
-
-/// Whether a shard can get from its replicas in one topology to those in the other while some nodes are absent.
-fn moves_without(
-    shard: ShardId,
-    topologies: [&Topology; 2],
-    absent: &BTreeSet<NodeId>,
-    is_there: &impl Fn(NodeId) -> bool,
-) -> bool {
-    let [old, new] = topologies.map(|it| (Voters::new(it.replicas(shard)), it.voters(shard)));
-    let keeps_role = |node: &NodeId| {
-        let region = topologies[1].region_of(*node);
-        let role = |(all, voting): &(Voters, Voters)| {
-            [all, voting].map(|it| it.regions().get(&region?).cloned())
-        };
-        role(&old) == role(&new)
-    };
-    // By the placement that it knows, an absent voter may take shares of former replicas that the next one gives to another.
-    let keyspace = topologies[1].keyspace(shard.keyspace);
-    let may_take_shares = keyspace.is_some_and(|it| it.value_type == ValueType::Quota)
-        && absent.iter().any(|it| old.1.contains(*it));
-    old == new
-        || (absent.iter().all(keeps_role)
-            && !may_take_shares
-            && old.1.reached(is_there)
-            && new.1.reached(is_there))
 }
 
 impl Encode for Absences {

@@ -167,6 +167,11 @@ impl Moves {
         match (&self.under_way, same_places(before, next)) {
             (Some(it), true) if adds && !purges => {
                 (moves.under_way, moves.since) = (Some(it.with_keyspaces_of(next)?), version);
+                // Else a move that can not be taken back any more might have to wait for a region that is gone for long.
+                let absent = &self.absences.absent;
+                if !absent.is_empty() && moves.without(next, absent, version).is_none() {
+                    return Err(MoveRefused::UnderWay);
+                }
             }
             (Some(_), _) if adds || purges => return Err(MoveRefused::UnderWay),
             (_, true) => {}
@@ -291,11 +296,16 @@ fn with_keyspaces_of(before: &Topology, next: &Topology) -> Result<Topology, Mov
         keyspace
             .regions
             .retain(|it| before.regions.contains_key(it));
-        let nodes = keyspace
-            .regions
-            .iter()
-            .filter_map(|it| before.regions.get(it));
-        let fewest = nodes.map(|it| it.len() as u16).min().unwrap_or(1);
+        // Witnesses have fewer nodes than replicas, and keep to that.
+        let count = |topology: &Topology, region: &RegionId| {
+            topology.regions.get(region).map_or(0, Vec::len)
+        };
+        let regions = keyspace.regions.iter();
+        let full = regions.filter(|it| count(next, it) >= keyspace.replicas.into());
+        let fewest = full
+            .map(|it| count(before, it) as u16)
+            .min()
+            .unwrap_or(keyspace.replicas);
         keyspace.replicas = keyspace.replicas.min(fewest);
         let roles = keyspace.regions.iter().map(|it| (id, *it));
         from.read_only

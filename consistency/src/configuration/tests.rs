@@ -97,6 +97,20 @@ fn a_move_is_refused_where_it_could_lose_something_or_another_is_under_way() {
     );
     assert_eq!(meanwhile, Ok(with_more));
 
+    // A region with fewer nodes than replicas, as a witness has, costs a new keyspace none of them elsewhere.
+    let mut wide = before.clone();
+    wide.regions.values_mut().next().unwrap().push(NodeId(9));
+    wide.keyspaces.push(Keyspace {
+        replicas: 2,
+        regions: wide.regions.keys().copied().collect(),
+        ..before.keyspaces[0].clone()
+    });
+    let begun = step(&none, (&before, &wide), &[])
+        .unwrap()
+        .under_way
+        .unwrap();
+    assert_eq!(begun.from.keyspaces, wide.keyspaces);
+
     let learning = step(&none, (&before, &after), &[]).unwrap();
     assert_eq!(step(&learning, (&after, &after), &[]), Ok(learning.clone()));
     assert_eq!(

@@ -60,9 +60,9 @@ pub(crate) fn run(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) ->
                 keyspaces.for_each(|it| it.shards = count);
             }
             if let Some(count) = words.named("keyspaces") {
-                topology
-                    .keyspaces
-                    .truncate(count.parse().expect("a number"));
+                let count: u16 = count.parse().expect("a number");
+                topology.keyspaces.truncate(count.into());
+                topology.read_only.retain(|(id, _)| id.0 < count);
             }
             *cluster = Cluster::keeping(cluster.retention, cluster.rules, topology);
         }

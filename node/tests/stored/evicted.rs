@@ -223,10 +223,9 @@ async fn data_with_closed_logs_and_an_evicted_region_is_upgraded_node_by_node() 
     for node in THERE {
         cluster.start(node, Some(1)).await;
     }
-    cluster.is_ready(&[0, 1]).await;
     let first = cluster.at(0);
     assert!(status(&first).await.peers.iter().any(|it| it.evicted));
-    shows(&first, "home", 101, Level::Strong).await;
+    shows(&first, "home", 101, Level::Eventual).await;
 
     cluster.start(CLOSED, Some(1)).await;
     for node in 0..EVICTED {

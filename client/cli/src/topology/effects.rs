@@ -47,7 +47,7 @@ fn part_copied(running: &Described, next: &Described) -> f64 {
     most
 }
 
-/// A line about what a node copies at most, if any does. It takes all that nodes have `stored` for one keyspace, the one that moves most.
+/// A line about what a node copies, if any does. It takes all that nodes have `stored` for one keyspace, the one that moves most.
 pub(super) fn of_copies(
     running: &Described,
     next: &Described,
@@ -68,7 +68,7 @@ pub(super) fn of_copies(
     }
     let (bytes, rate) = (whole * part, COPY_BYTES_PER_SECOND.get() as f64);
     Some(format!(
-        "A node copies up to {:.0} % of a keyspace. By the size of the stores that is up to {}, or {} min at {}/s.",
+        "A node copies about {:.0} % of a keyspace. By the size of the stores that may be {}, or {} min at {}/s.",
         part * 100.0,
         size(bytes),
         (bytes / rate / 60.0).ceil().max(1.0),
@@ -158,12 +158,12 @@ mod tests {
             let stored = |node: &str| (node == "us-east-1").then_some(40_000_000_000 / from as u64);
             of_copies(&grown(from - 1), &grown(to - 1), stored)
         };
-        let expected = "A node copies up to 20 % of a keyspace. By the size of the stores that is up to 8000 MB, or 5 min at 32 MB/s.";
+        let expected = "A node copies about 20 % of a keyspace. By the size of the stores that may be 8000 MB, or 5 min at 32 MB/s.";
         assert_eq!(told(2, 5).unwrap(), expected);
         assert!(
             told(2, 1)
                 .unwrap()
-                .contains("50 % of a keyspace. By the size of the stores that is up to 20 GB")
+                .contains("50 % of a keyspace. By the size of the stores that may be 20 GB")
         );
         assert_eq!(told(2, 2), None);
     }

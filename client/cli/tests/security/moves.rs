@@ -349,7 +349,7 @@ fn a_node_joins_by_an_address_and_a_number_takes_it_and_lets_it_go() {
     bank.start(DE);
     let shrink = "topology plan --set regions.us.nodes=1";
     bank.until(&format!("{shrink} --leave us"), 0, "- nodes.us:");
-    bank.ends(shrink, 0, "A node copies up to 50 %");
+    bank.ends(shrink, 0, "A node copies about 50 %");
     bank.ends(
         "topology apply --set regions.us.nodes=1 --leave us2",
         3,

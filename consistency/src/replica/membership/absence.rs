@@ -10,6 +10,7 @@ use crate::configuration::Moves;
 use crate::key::{NodeId, ShardId};
 use crate::limits::ABSENT_AFTER_MS;
 use crate::message::{Seen, Statement};
+use crate::quorum::is_majority;
 use crate::replica::Replica;
 use crate::replica::turn::Turn;
 use crate::rules::Mutant;
@@ -26,7 +27,7 @@ pub(crate) struct Silence {
 
 /// The others.
 impl Replica {
-    /// Looks who does not answer. An absent node proposes nothing: two that do not hear each other would take turns for ever.
+    /// Looks who does not answer. An absent node proposes nothing: it may be the one that does not hear.
     pub(crate) fn watch_silence(&mut self, now: Duration) {
         let moves = self.moves();
         let silent = self.peers.iter();
@@ -39,12 +40,32 @@ impl Replica {
         }
         let is_due =
             lasts && !nodes.is_subset(&moves.absences.absent) && !moves.does_without(self.me.node);
-        let proposed = is_due.then(|| moves.without(&self.topology, &nodes, self.version() + 1));
+        let proposed = is_due.then(|| self.moves_without(&nodes));
         self.membership.silence = Silence {
             nodes,
             until: now + Duration::from_millis(ABSENT_AFTER_MS),
             proposed: proposed.flatten(),
         };
+    }
+
+    /// What the next version says if the move does without these. Who is absent stays so if that can be: deciders that miss different
+    /// nodes would take turns for ever.
+    fn moves_without(&self, silent: &BTreeSet<NodeId>) -> Option<Moves> {
+        let mut absent = silent.clone();
+        // Who is left of a replica set without its majority may have entries that it can not commit, and the others would wait for them.
+        let sets = self
+            .topology
+            .shards()
+            .flat_map(|it| self.topology.replicas(it).into_values());
+        absent.extend(
+            sets.filter(|it| !is_majority(it, |node| !silent.contains(&node)))
+                .flatten(),
+        );
+        let (moves, version) = (self.moves(), self.version() + 1);
+        let choices = [&absent | &moves.absences.absent, absent];
+        choices
+            .iter()
+            .find_map(|it| moves.without(&self.topology, it, version))
     }
 
     /// What the next version is to say of moves since nodes have become absent, or have caught up.

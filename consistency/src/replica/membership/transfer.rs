@@ -13,6 +13,7 @@
 //!
 //! A restart asks again, and what came already is the same.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,7 +55,14 @@ pub(crate) struct Transfers {
     /// Shards of which all that one holder had is here. The rest is what clients wrote meanwhile, and comes as fast as it can.
     copied: BTreeSet<ShardId>,
     /// Shards of which this node may have missed entries while it was absent, with the holders of which any one has them.
-    missed: BTreeMap<ShardId, BTreeSet<NodeId>>,
+    missed: BTreeMap<ShardId, Missed>,
+}
+
+#[derive(Debug)]
+struct Missed {
+    holders: BTreeSet<NodeId>,
+    /// Those of them of which the stage itself wants nothing.
+    spare: BTreeSet<NodeId>,
 }
 
 /// The holders of a shard from which something may be missing, each with the storage key up to which its votes are here.
@@ -118,9 +126,12 @@ impl Transfers {
     fn pause(&mut self, shard: ShardId, is_complete: bool) {
         if let Some((mut left, asked)) = self.asking.remove(&shard) {
             self.copied.extend(is_complete.then_some(shard));
-            let has_missed = self.missed.get(&shard);
-            if is_complete && has_missed.is_some_and(|it| it.contains(&asked.peer)) {
-                self.missed.remove(&shard);
+            if let Entry::Occupied(missed) = self.missed.entry(shard)
+                && is_complete
+                && missed.get().holders.contains(&asked.peer)
+            {
+                let spare = missed.remove().spare;
+                left.retain(|node, _| !spare.contains(node));
             }
             left.retain(|node, _| !is_complete || *node != asked.peer);
             if !left.is_empty() {
@@ -136,20 +147,26 @@ impl Replica {
     pub(crate) fn transfers_due(&self) -> Transfers {
         let mut due = Transfers::default();
         for shard in self.shards.keys().copied() {
-            let missed = self.hold_what_was_missed(shard);
-            let holders = self
+            let asked = self
                 .asked_in_stage(shard)
                 .into_iter()
                 .flat_map(Voters::nodes);
-            let holders = holders
+            let asked: BTreeSet<NodeId> = asked
                 .chain(self.first_to_copy(shard).filter(|_| self.is_learner(shard)))
                 .filter(|it| *it != self.me.node && !self.moves().does_without(*it))
-                .chain(missed.iter().copied());
-            let left: Left = holders.map(|node| (node, Bytes::new())).collect();
-            due.waiting
-                .extend((!left.is_empty()).then_some((shard, left)));
-            due.missed
-                .extend((!missed.is_empty()).then_some((shard, missed)));
+                .collect();
+            let holders = self.hold_what_was_missed(shard);
+            let left: Left = asked
+                .union(&holders)
+                .map(|it| (*it, Bytes::new()))
+                .collect();
+            if !left.is_empty() {
+                due.waiting.insert(shard, left);
+            }
+            if !holders.is_empty() {
+                let spare = &holders - &asked;
+                due.missed.insert(shard, Missed { holders, spare });
+            }
         }
         due
     }
