@@ -154,7 +154,11 @@ mod broken {
     const BUDGET: u64 = 25;
 
     fn broken(scenario: &Scenario) -> Run {
-        run_scenario(scenario, Rules::without(Mutant::PromiseIgnored), |_| {})
+        run_scenario(
+            scenario,
+            Rules::without(Mutant::TimeoutSaysNotApplied),
+            |_| {},
+        )
     }
 
     #[test]

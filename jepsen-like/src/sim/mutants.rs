@@ -192,14 +192,11 @@ fn setting_for(mutant: Mutant) -> fn(&mut Profile) {
         },
         // With one replica per region every own entry is committed at once.
         Mutant::PushesHideUncommitted => |profile| profile.replicas = 3,
+        Mutant::RetryTakenElsewhere => retry_elsewhere,
         // The process has to come back to the node that may have taken it.
         Mutant::RetryTakenInDoubt | Mutant::RepetitionTaken => |profile| {
-            profile.hop = 0;
-            profile.replicas = 1;
-            // Another region has the write, and the answer is still under way.
-            (profile.recipe.acked, profile.recipe.acking) = (1000, 1);
-            profile.mix = MOSTLY_EVENTUAL;
-            profile.faults.isolate = 10;
+            (profile.hop, profile.replicas) = (0, 1);
+            leave_outcomes_unknown(profile);
         },
         // A strong write has to come by before the peers have answered.
         Mutant::DelegatesWithoutVote => |profile| {
@@ -222,6 +219,19 @@ fn setting_for(mutant: Mutant) -> fn(&mut Profile) {
         },
         _ => |_| {},
     }
+}
+
+/// Another region has a write, and the answer is still under way.
+fn leave_outcomes_unknown(profile: &mut Profile) {
+    (profile.recipe.acked, profile.recipe.acking) = (1000, 1);
+    profile.mix = MOSTLY_EVENTUAL;
+    profile.faults.isolate = 10;
+}
+
+/// A process goes to another node after an increment whose outcome it does not know.
+fn retry_elsewhere(profile: &mut Profile) {
+    (profile.hop, profile.recipe) = (600, Workload::CounterIds.recipe());
+    leave_outcomes_unknown(profile);
 }
 
 /// The shape in which a rule matters; `None` where the drawn shapes will do.
