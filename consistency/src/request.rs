@@ -67,37 +67,29 @@ pub enum Command {
     Scan(Scan),
 }
 
+impl Scan {
+    /// The shard that its range begins in.
+    fn shard(&self) -> ShardId {
+        let byte = |at: usize| self.from.get(at).copied().unwrap_or(0);
+        ShardId {
+            keyspace: self.keyspace,
+            index: u16::from_be_bytes([byte(2), byte(3)]),
+        }
+    }
+}
+
 impl Command {
     /// The shard that it is about.
     pub(crate) fn shard(&self) -> ShardId {
-        match self {
-            Command::Scan(scan) => {
-                let at = |i: usize| {
-                    let byte = |i: usize| scan.from.get(i).copied().unwrap_or(0);
-                    u16::from_be_bytes([byte(i), byte(i + 1)])
-                };
-                ShardId {
-                    keyspace: scan.keyspace,
-                    index: at(2),
-                }
-            }
-            Command::Get(row)
-            | Command::Put(row, _)
-            | Command::Delete(row)
-            | Command::Replace(row, ..)
-            | Command::CompareAndSet(row, ..)
-            | Command::Alter(row, _)
-            | Command::Increment(row, _)
-            | Command::AddElement(row)
-            | Command::RemoveElement(row)
-            | Command::AddItem(row, _)
-            | Command::Atomic(row, _)
-            | Command::Merge(row, ..) => row.shard(),
-        }
+        self.row_or_scan().map_or_else(Scan::shard, Row::shard)
     }
 
     /// The row the command is about; `None` for a scan.
     pub fn row(&self) -> Option<&Row> {
+        self.row_or_scan().ok()
+    }
+
+    fn row_or_scan(&self) -> Result<&Row, &Scan> {
         match self {
             Command::Get(row)
             | Command::Put(row, _)
@@ -110,8 +102,8 @@ impl Command {
             | Command::RemoveElement(row)
             | Command::AddItem(row, _)
             | Command::Atomic(row, _)
-            | Command::Merge(row, ..) => Some(row),
-            Command::Scan(_) => None,
+            | Command::Merge(row, ..) => Ok(row),
+            Command::Scan(scan) => Err(scan),
         }
     }
 

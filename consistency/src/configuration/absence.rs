@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::placement::Replicas;
 use super::{Moves, deciders};
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{NodeId, ShardId};
@@ -49,10 +50,10 @@ impl Moves {
         topologies: [&Topology; 2],
         absent: &BTreeSet<NodeId>,
     ) -> bool {
-        let [old, new] = topologies.map(|it| (Voters::new(it.replicas(shard)), it.voters(shard)));
+        let [old, new] = topologies.map(|it| Replicas::of(it, shard));
         let keeps_role = |node: &NodeId| {
             let region = topologies[1].region_of(*node);
-            let role = |(all, voting): &(Voters, Voters)| {
+            let role = |Replicas { all, voting }: &Replicas| {
                 [all, voting].map(|it| it.regions().get(&region?).cloned())
             };
             role(&old) == role(&new)
@@ -61,15 +62,15 @@ impl Moves {
         // By the placement that it knows, an absent voter may take shares of former replicas that the next one gives to another.
         let keyspace = topologies[1].keyspace(shard.keyspace);
         let may_take_shares =
-            keyspace.is_some_and(|it| it.value_type == ValueType::Quota) && has_absent(&old.1);
+            keyspace.is_some_and(|it| it.value_type == ValueType::Quota) && has_absent(&old.voting);
         // Entries of a node that is given up would come to light when no session waits for that writer any more.
-        let may_hide_entries = has_absent(&old.0) && old.0.nodes().any(|it| self.gives_up(it));
+        let may_hide_entries = has_absent(&old.all) && old.all.nodes().any(|it| self.gives_up(it));
         let is_there = |node| !absent.contains(&node) && !self.gives_up(node);
         old == new
             || (absent.iter().all(keeps_role)
                 && !(may_take_shares || may_hide_entries)
-                && old.1.reached(is_there)
-                && new.1.reached(is_there))
+                && old.voting.reached(is_there)
+                && new.voting.reached(is_there))
     }
 
     fn known_to_absent(&self) -> BTreeSet<NodeId> {

@@ -31,14 +31,14 @@ pub struct Placement {
 
 /// The replicas of a shard in one topology.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct Replicas {
-    all: Voters,
+pub(super) struct Replicas {
+    pub(super) all: Voters,
     /// Those outside of read-only regions.
-    voting: Voters,
+    pub(super) voting: Voters,
 }
 
 impl Replicas {
-    fn of(topology: &Topology, shard: ShardId) -> Replicas {
+    pub(super) fn of(topology: &Topology, shard: ShardId) -> Replicas {
         let all = Voters::new(topology.replicas(shard));
         let voting = match topology.read_only.is_empty() {
             true => all.clone(),

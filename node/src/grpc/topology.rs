@@ -169,6 +169,11 @@ fn purge_due(names: &Names, now_ms: u64) -> Option<v1::ApplyTopologyRequest> {
     })
 }
 
+/// Those of some names that are of nodes, each once: a client's own text does not go into the audit log.
+fn known_nodes<'a>(names: &Names, named: &'a [String]) -> BTreeSet<&'a String> {
+    named.iter().filter(|it| names.node(it).is_some()).collect()
+}
+
 /// The nodes that a move does or did without, and that have not caught up.
 pub(super) fn absent(names: &Names) -> Vec<String> {
     let absences = names.moves().map(|it| &it.absences).into_iter();
@@ -194,16 +199,10 @@ impl Edge {
             about += ", back";
         }
         let names = self.names();
-        for node in request
-            .accept_loss
-            .iter()
-            .filter(|it| names.node(it).is_some())
-            .collect::<BTreeSet<_>>()
-        {
+        for node in known_nodes(&names, &request.accept_loss) {
             about = format!("{about}, accepts the loss of {node}");
         }
-        let leaving = request.leave.iter().filter(|it| names.node(it).is_some());
-        for node in leaving.collect::<BTreeSet<_>>() {
+        for node in known_nodes(&names, &request.leave) {
             about = format!("{about}, lets {node} leave");
         }
         let is_known = |name: &&String| names.keyspaces().iter().any(|it| it.name == **name);

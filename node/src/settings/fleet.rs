@@ -51,9 +51,7 @@ impl Fleet {
         }
         Ok(nodes.into_iter().chain(joining).take(count).collect())
     }
-}
 
-impl Fleet {
     /// Refuses a topology that keeps a node which was named to leave: a misspelt name would let another one go.
     ///
     /// # Errors

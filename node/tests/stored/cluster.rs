@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 
 /// How long anything may take on a machine that is busy with other tests.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The nodes that are kept: a majority of the three.
 pub(crate) const KEPT: [&str; 2] = ["a", "b"];
@@ -85,26 +85,36 @@ impl Nodes {
     }
 }
 
-/// Returns when the node there serves `strong`.
-pub(crate) async fn is_ready(address: &str) {
+/// Returns when something holds; fails with why it does not when that takes too long.
+pub(crate) async fn until(mut holds: impl AsyncFnMut() -> Result<(), String>) {
     let begun = Instant::now();
-    loop {
-        let levels = match AdminClient::connect(format!("http://{address}")).await {
-            Ok(mut admin) => admin
-                .status(StatusRequest {})
-                .await
-                .map(|it| it.into_inner().levels),
-            Err(_) => Ok(Vec::new()),
-        };
-        if levels
-            .as_ref()
-            .is_ok_and(|levels| levels.iter().any(|level| level == "strong"))
-        {
-            return;
-        }
-        assert!(begun.elapsed() < PATIENCE, "{address}: {levels:?}");
+    while let Err(why) = holds().await {
+        assert!(begun.elapsed() < PATIENCE, "{why}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+}
+
+/// The levels that the node there serves, if it answers.
+pub(crate) async fn levels(address: &str) -> Result<Vec<String>, String> {
+    let admin = AdminClient::connect(format!("http://{address}")).await;
+    let mut admin = admin.map_err(|it| format!("{address}: {it}"))?;
+    let status = admin.status(StatusRequest {}).await;
+    Ok(status
+        .map_err(|it| format!("{address}: {it}"))?
+        .into_inner()
+        .levels)
+}
+
+/// Returns when the node there serves `strong`.
+pub(crate) async fn is_ready(address: &str) {
+    until(async || {
+        let levels = levels(address).await?;
+        let is_strong = levels.iter().any(|it| it == "strong");
+        is_strong
+            .then_some(())
+            .ok_or(format!("{address}: {levels:?}"))
+    })
+    .await;
 }
 
 pub(crate) fn options(level: Level) -> Option<RequestOptions> {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use hansa_node::server::{self, Listeners};
 use hansa_node::settings::{Join, Settings, TopologySettings};
@@ -19,7 +18,7 @@ use hansa_proto::v1::{
 };
 use tokio::sync::oneshot;
 
-use super::cluster::{PATIENCE, Running, is_ready, options};
+use super::cluster::{Running, is_ready, levels, options, until};
 use super::make::{LOGS_ENDED, Node};
 use super::{file, pack};
 
@@ -86,14 +85,6 @@ async fn shows(address: &str, keyspace: &str, total: i64, level: Level) {
     }
 }
 
-async fn until(mut holds: impl AsyncFnMut() -> Result<(), String>) {
-    let begun = Instant::now();
-    while let Err(why) = holds().await {
-        assert!(begun.elapsed() < PATIENCE, "{why}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
 async fn admin(address: &str) -> AdminClient<tonic::transport::Channel> {
     AdminClient::connect(format!("http://{address}"))
         .await
@@ -155,7 +146,7 @@ pub(crate) async fn make(program: &str) {
     // The engine cuts files that it made ahead when it opens them again.
     for node in 0..NEW {
         let alone = start(node);
-        tokio::time::sleep(Duration::from_secs(2)).await;
+        until(async || levels(&at(node)).await.map(drop)).await;
         alone.stop();
     }
     fs::write(file(PACKED), pack::pack(dir.path())).unwrap();

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hansa_node::store::Engine;
 use hansa_proto::v1::atomic_change::Change as Put;
@@ -19,7 +19,7 @@ use hansa_proto::v1::{
 use rustix::process::{Pid, Signal, kill_process};
 use tonic::transport::Channel;
 
-use super::cluster::{PATIENCE, REPEATED, is_ready, options, rows};
+use super::cluster::{REPEATED, is_ready, options, rows, until};
 use super::{ADDED, KEPT, STORED, evicted, file, pack};
 
 /// How often all nodes are started again.
@@ -117,11 +117,12 @@ async fn continue_and_configure(program: &str, dir: &Path, engine: Engine) {
         set: vec![format!("keyspaces.{ADDED}.type=set")],
         ..ApplyTopologyRequest::default()
     };
-    let (mut cluster, begun) = (cluster.unwrap(), Instant::now());
-    while let Err(refused) = cluster.apply_topology(added.clone()).await {
-        assert!(begun.elapsed() < PATIENCE, "{refused}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    let cluster = cluster.unwrap();
+    until(async || {
+        let applied = cluster.clone().apply_topology(added.clone()).await;
+        applied.map(drop).map_err(|it| it.to_string())
+    })
+    .await;
     for round in [RESTARTS + 1, RESTARTS + 2] {
         client.write(round).await;
         nodes[0].signal(Signal::STOP);

@@ -55,16 +55,12 @@ pub(super) fn of_copies(
 ) -> Option<String> {
     let part = Some(part_copied(running, next)).filter(|it| *it > 0.0)?;
     let mut whole: f64 = 0.0;
-    for (_, node) in running.topology.nodes() {
-        let mut regions = running.topology.regions.iter();
-        let region = &regions.find(|it| it.nodes.contains(node))?.name;
-        let parts = running
-            .topology
-            .keyspaces
-            .iter()
-            .map(|it| part_held(running, it, region));
+    for region in &running.topology.regions {
+        let keyspaces = running.topology.keyspaces.iter();
+        let parts = keyspaces.map(|it| part_held(running, it, &region.name));
         let least = parts.filter(|it| *it > 0.0).fold(1.0, f64::min);
-        whole = whole.max(stored(&node.name).unwrap_or(0) as f64 / least);
+        let most = region.nodes.iter().filter_map(|it| stored(&it.name)).max();
+        whole = whole.max(most.unwrap_or(0) as f64 / least);
     }
     let (bytes, rate) = (whole * part, COPY_BYTES_PER_SECOND.get() as f64);
     Some(format!(

@@ -43,8 +43,7 @@ use crate::tombstone::{Collect, Collected, Finding, Step, Tombstone};
 use crate::value::State;
 use crate::version::{Ballot, Origin, Seq};
 
-use crate::replica::shard::Shard;
-use crate::replica::shard::Watermarks;
+use crate::replica::shard::{Shard, Watermarks};
 use crate::replica::stored::read_named;
 use crate::replica::turn::Turn;
 use crate::replica::upkeep::deleted::{Rows, Search};

@@ -63,19 +63,14 @@ pub(super) fn topology(profile: &Profile) -> Topology {
 impl World {
     /// What the nodes start with.
     pub(super) fn topology_of_files(&self) -> Arc<Topology> {
-        match self.profile.configure_us {
-            0 if self.profile.adds_keyspaces => {
-                let mut topology = Topology::clone(&self.files);
-                topology.keyspaces.truncate(1);
-                Arc::new(topology)
-            }
-            0 => self.files.clone(),
-            _ => self.with_keyspaces(1),
+        match self.profile.configure_us > 0 || self.profile.adds_keyspaces {
+            true => self.with_keyspaces(1),
+            false => self.files.clone(),
         }
     }
 
     fn with_keyspaces(&self, count: usize) -> Arc<Topology> {
-        let mut topology = Topology::clone(&self.topology);
+        let mut topology = Topology::clone(&self.files);
         topology.keyspaces.truncate(count);
         Arc::new(topology)
     }
