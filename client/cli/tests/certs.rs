@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use hansa_client::{Certs, Client, Consistency};
+use hansa_node::limits::{CONNECT_WITHIN, RECONNECT_PAUSE_MAX};
 use hansa_node::server::Listeners;
 use hansa_node::settings::{Plain, Settings};
 use hansa_node::store::Engine;
@@ -179,21 +180,27 @@ impl Cluster {
     /// Starts every node again with other settings, one after the other, each when all serve.
     fn roll(&mut self, change: impl Fn(&mut Settings)) {
         for number in 0..self.nodes.len() {
-            self.stop(number..=number);
             change(&mut self.settings[number]);
-            let settings = self.settings[number].clone();
-            let begun = Instant::now();
-            // Its sockets go a moment after it.
-            let listeners = loop {
-                match Listeners::bind(&settings) {
-                    Ok(listeners) => break listeners,
-                    Err(error) => assert!(begun.elapsed() < PATIENCE, "{error}"),
-                }
-            };
-            self.nodes[number] = Some(self.run(&settings, listeners));
-            while !self.is_whole() {
-                assert!(begun.elapsed() < PATIENCE, "{}", self.ok(&["status"]));
+            self.restart(number, Duration::ZERO);
+        }
+    }
+
+    /// Starts a node again, which listens for so long before it answers, and returns when all serve.
+    fn restart(&mut self, number: usize, takes: Duration) {
+        self.stop(number..=number);
+        let settings = self.settings[number].clone();
+        let begun = Instant::now();
+        // Its sockets go a moment after it.
+        let listeners = loop {
+            match Listeners::bind(&settings) {
+                Ok(listeners) => break listeners,
+                Err(error) => assert!(begun.elapsed() < PATIENCE, "{error}"),
             }
+        };
+        std::thread::sleep(takes);
+        self.nodes[number] = Some(self.run(&settings, listeners));
+        while !self.is_whole() {
+            assert!(begun.elapsed() < PATIENCE, "{}", self.ok(&["status"]));
         }
     }
 
@@ -244,7 +251,9 @@ impl Load {
                         .await
                         .unwrap();
                     let got = client.get("locks", "key").level(level).await.unwrap();
-                    assert_eq!(got.bytes().unwrap(), "value");
+                    // The first eventual read may go to another node than the first write.
+                    let may_lack = level == Consistency::Eventual;
+                    assert!(got.bytes().map_or(may_lack, |it| it == "value"));
                 }
                 count.fetch_add(1, Ordering::Relaxed);
             }
@@ -289,4 +298,18 @@ fn a_running_cluster_moves_to_tls_and_back_without_a_refused_call() {
     cluster.certs = None;
     cluster.roll(|it| it.certs = None);
     plain.end(&cluster);
+}
+
+#[test]
+fn a_node_that_is_slow_to_start_is_not_taken_for_one_without_certificates() {
+    let (_place, dir) = made();
+    let mut cluster = Cluster::start_with(SHAPE, |it| {
+        (it.engine, it.certs, it.plain) = (Engine::Fjall, Some(dir.clone()), Plain::Accept);
+    });
+    cluster.restart(0, CONNECT_WITHIN + RECONNECT_PAUSE_MAX);
+    let begun = Instant::now();
+    // A connection that was given up is counted until its end is noticed.
+    while statuses(&cluster)[0]["certs_trouble"] != "" {
+        assert!(begun.elapsed() < PATIENCE, "{:?}", statuses(&cluster)[0]);
+    }
 }

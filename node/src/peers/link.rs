@@ -53,6 +53,17 @@ fn causes(error: &dyn Error) -> String {
     }
 }
 
+fn endpoint(address: &str) -> Result<Endpoint, Broken> {
+    Ok(Endpoint::from_shared(format!("http://{address}"))?
+        .connect_timeout(CONNECT_WITHIN)
+        .tcp_nodelay(true)
+        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+        .keep_alive_while_idle(true)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES))
+}
+
 /// Why a link does not stand.
 #[derive(Debug, thiserror::Error)]
 enum Broken {
@@ -72,6 +83,8 @@ enum Broken {
     Speechless,
     #[error("ended the stream")]
     Ended,
+    #[error("has its certificates by now: it is dialled again, with TLS")]
+    Secured,
 }
 
 /// Says on our side that the link is down, whatever ended it.
@@ -158,7 +171,26 @@ impl Link {
 
     /// Dials and greets.
     async fn connect(&self, address: &str) -> Result<Streaming<PeerFrame>, Broken> {
-        let channel = self.channel(address).await?;
+        let endpoint = endpoint(address)?;
+        let Some(certs) = &self.certs else {
+            return self.greet(endpoint.connect().await?).await;
+        };
+        let name = self.names.node_name(self.peer);
+        let dialler = certs.dialler(name)?;
+        let secured = endpoint.connect_with_connector(dialler.clone()).await;
+        if secured.is_ok() || !certs.plain_links() {
+            return self.greet(secured?).await;
+        }
+        // While a cluster moves to TLS a peer may not have its certificates yet. But it may also have been starting, and a link in plain
+        // text would stay one. Now that it answers, that can be told.
+        let incoming = self.greet(endpoint.connect().await?).await?;
+        match endpoint.connect_with_connector(dialler).await {
+            Ok(_) => Err(Broken::Secured),
+            Err(_) => Ok(incoming),
+        }
+    }
+
+    async fn greet(&self, channel: Channel) -> Result<Streaming<PeerFrame>, Broken> {
         let number = self.outbox.open();
         self.outbox.push(Parcel::of(
             "known",
@@ -177,26 +209,6 @@ impl Link {
         };
         let greeted = tokio::time::timeout(HELLO_WITHIN, greet).await;
         greeted.unwrap_or(Err(Broken::Silent))
-    }
-
-    async fn channel(&self, address: &str) -> Result<Channel, Broken> {
-        let channel = Endpoint::from_shared(format!("http://{address}"))?
-            .connect_timeout(CONNECT_WITHIN)
-            .tcp_nodelay(true)
-            .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-            .keep_alive_while_idle(true)
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        let Some(certs) = &self.certs else {
-            return Ok(channel.connect().await?);
-        };
-        let dialler = certs.dialler(self.names.node_name(self.peer))?;
-        match channel.connect_with_connector(dialler).await {
-            // While a cluster moves to TLS a peer may not have its certificates yet.
-            Err(_) if certs.plain_links() => Ok(channel.connect().await?),
-            secured => Ok(secured?),
-        }
     }
 
     fn check(&self, theirs: &PeerHello) -> Result<(), Broken> {
