@@ -307,7 +307,9 @@ rules! {
     /// A peer that lost its data vouches that this node lost none.
     LostPeerVouches: Script("a_home_on_an_old_disk_is_found_out_by_a_third_region");
     /// What only heartbeats told of a peer's store is forgotten at a restart.
-    WitnessForgets: Script("a_home_on_an_old_disk_is_found_out_by_a_third_region");
+    WitnessForgets: Script("a_home_on_an_old_disk_is_found_out_by_a_third_region"), Script("who_heard_a_node_vote_knows_an_older_copy_of_it");
+    /// A node that votes does not ask a peer that was away at its start what it saw of earlier ones.
+    LateWitnessUnasked: Script("replicas_agree_though_an_old_copy_was_found_out_late");
     /// A node goes by a clock that leaps ahead before a majority has shown that time.
     LeapBelieved: Script("of_two_clocks_one_leaps_ahead");
     /// What one node has seen a majority of clocks show counts for no other.

@@ -260,7 +260,9 @@ impl Cluster {
             Action::Program(node, program) => self.set_program(node, program),
             Action::Clone(node) => self.clone_node(node).await,
             Action::RenewCerts => self.renew_certs(),
-            Action::Topology(..) => Err(Refused::NotHere("a client of the cluster".to_owned())),
+            Action::Topology(..) | Action::AwaitVote(_) => {
+                Err(Refused::NotHere("a client of the cluster".to_owned()))
+            }
         }
     }
 
@@ -660,6 +662,7 @@ fn subject(action: Action) -> Option<NodeIndex> {
         Action::Kill(node)
         | Action::Stop(node)
         | Action::Start(node)
+        | Action::AwaitVote(node)
         | Action::Pause(node)
         | Action::Resume(node)
         | Action::Processor(node, _)

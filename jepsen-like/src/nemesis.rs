@@ -312,6 +312,8 @@ pub enum Action {
     Stop(NodeIndex),
     /// A process that ended is started; nothing where it runs.
     Start(NodeIndex),
+    /// Nothing more is done until every other node has heard that this one votes.
+    AwaitVote(NodeIndex),
     /// A process stands still.
     Pause(NodeIndex),
     /// It goes on.
@@ -375,6 +377,7 @@ impl Action {
             Action::Wire(_, _, Wire::Open)
                 | Action::HealWires
                 | Action::Start(_)
+                | Action::AwaitVote(_)
                 | Action::Resume(_)
                 | Action::Processor(_, 100)
                 | Action::Clock(_, Clock::True)

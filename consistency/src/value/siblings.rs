@@ -202,7 +202,9 @@ impl Siblings {
         }
         let mut added = false;
         for (name, value) in &other.values {
-            if self.replaced.get(&name.0) < name.1 && !self.values.contains_key(name) {
+            // Only a node on an old copy of its disk gives a name to two values. Replicas agree on one of them all the same.
+            let is_news = self.values.get(name).is_none_or(|mine| mine < value);
+            if self.replaced.get(&name.0) < name.1 && is_news {
                 self.values.insert(*name, value.clone());
                 added = true;
             }

@@ -16,6 +16,9 @@ const PAUSE_MS: (u64, u64) = (800, 3_000);
 /// Shortest and longest tail of a disk that is lost, milliseconds: less than the sequence file lags, and much more.
 const TAIL_MS: (u64, u64) = (20, 1_000);
 
+/// So long after a start all other nodes have heard the node vote, where no fault is in the way.
+const VOTE_HEARD: Duration = Duration::from_millis(800);
+
 /// An action and when it is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Planned {
@@ -42,7 +45,8 @@ pub struct Plan {
 impl Plan {
     /// A plan for so long a load, in which each kind of fault strikes again and again, independently of the others.
     ///
-    /// Destroying kinds all strike one and the same node, each once.
+    /// Destroying kinds all strike one and the same node, each once. An old copy is made before any other fault: a cluster is promised to
+    /// survive it only where the nodes that answer know of a later start.
     #[must_use]
     pub fn new(layout: Layout, kinds: &[Nemesis], until: Duration, random: &mut Random) -> Plan {
         let mut plan = Plan {
@@ -52,8 +56,10 @@ impl Plan {
             victim: random.below(layout.nodes() as u64) as usize,
             planned: Vec::new(),
         };
-        for kind in kinds {
-            plan.add(*kind, random);
+        let (first, others): (Vec<_>, Vec<_>) =
+            kinds.iter().partition(|it| **it == Nemesis::OldCopy);
+        for kind in first.into_iter().chain(others) {
+            plan.add(kind, random);
         }
         plan.planned.sort_by_key(|planned| planned.at);
         plan
@@ -88,7 +94,10 @@ impl Plan {
     }
 
     fn add(&mut self, kind: Nemesis, random: &mut Random) {
-        let mut at = between(random, PAUSE_MS.0, PAUSE_MS.1).min(self.until / 4);
+        let awaits = |it: &&Planned| matches!(it.action, Action::AwaitVote(_));
+        let earliest = self.planned.iter().find(awaits).map(|it| it.at);
+        let at = between(random, PAUSE_MS.0, PAUSE_MS.1).min(self.until / 4);
+        let mut at = at.max(earliest.unwrap_or_default());
         loop {
             let left = self.until.saturating_sub(at);
             let lasts = between(random, LASTS_MS.0, LASTS_MS.1).min(left / 2);
@@ -366,6 +375,8 @@ impl Strike<'_> {
             Nemesis::OldCopy => {
                 let short = Duration::from_millis(200);
                 self.power_cut(short, node, Data::Keep);
+                self.later(VOTE_HEARD);
+                self.act(Action::AwaitVote(node));
                 self.later(lasts);
                 self.power_cut(short, node, Data::Restore);
             }

@@ -93,7 +93,7 @@ impl Situation {
             Action::Data(node, data) if data.destroys() => {
                 self.spoilt.insert(node);
             }
-            Action::Data(..) | Action::Program(..) | Action::RenewCerts => {}
+            Action::AwaitVote(_) | Action::Data(..) | Action::Program(..) | Action::RenewCerts => {}
             // Who is a majority, and who serves at all, is not known here any more.
             Action::Topology(..) => self.spoilt.extend(0..self.layout.nodes()),
             Action::Clone(node) => {

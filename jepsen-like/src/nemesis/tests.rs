@@ -74,3 +74,14 @@ fn only_one_node_loses_what_it_had_synced() {
         assert!(victims.iter().all(|node| *node == victims[0]));
     }
 }
+
+#[test]
+fn nothing_strikes_before_all_have_heard_of_the_start_behind_an_old_copy() {
+    for seed in 0..50 {
+        let planned = plan(&[Nemesis::RollingRestart, Nemesis::OldCopy], seed);
+        let awaits = |it: &Planned| matches!(it.action, Action::AwaitVote(_));
+        let (before, after) = planned.split_at(planned.iter().position(awaits).unwrap());
+        assert!(before.iter().all(|it| it.of == Nemesis::OldCopy));
+        assert!(after.iter().any(|it| it.of == Nemesis::RollingRestart));
+    }
+}

@@ -75,6 +75,10 @@ pub fn closing(outcome: &Outcome) -> String {
     for (kind, why) in outcome.not_here() {
         text += &format!("not done here: {}: {why}\n", kind.name());
     }
+    // The end of a long output is often all that is kept of it.
+    if let Some(first) = outcome.rounds.iter().find(|it| !it.is_clean()) {
+        text += &format!("the first that is not clean, once more:\n{}\n", line(first));
+    }
     text += &match bad {
         0 => format!("clean (seed {})", outcome.seed),
         bad => format!("{bad} rounds are not clean (seed {})", outcome.seed),

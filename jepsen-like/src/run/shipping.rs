@@ -86,7 +86,8 @@ impl Shipping {
             }
             // The others follow the newer start, which is the copy's, and hear this node no more.
             Action::Clone(node) => self.begins(node, Cause::Copied),
-            Action::Clock(..)
+            Action::AwaitVote(_)
+            | Action::Clock(..)
             | Action::Data(..)
             | Action::Program(..)
             | Action::RenewCerts

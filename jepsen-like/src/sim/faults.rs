@@ -159,6 +159,8 @@ impl World {
                 let node = self.at(node)?;
                 self.change_data(node, data);
             }
+            // In virtual time the plan's pause before it is enough.
+            Action::AwaitVote(_) => {}
             Action::Program(..) => {
                 return Err(Refused::NotHere(
                     "the simulator's nodes write no formats; real processes try it".into(),

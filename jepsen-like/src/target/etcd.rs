@@ -404,6 +404,7 @@ impl Target for EtcdTarget {
                 let resumed = self.member(node)?.resume().await;
                 resumed.map_err(|it| failed(&it))?;
             }
+            Action::AwaitVote(_) => return Ok(Effect::Nothing),
             Action::Processor(..)
             | Action::Clock(..)
             | Action::Disk(..)

@@ -121,6 +121,15 @@ impl HansaTarget {
         Ok(patience.began.elapsed())
     }
 
+    async fn await_vote(&mut self, node: NodeIndex) -> Result<Effect, String> {
+        let (patience, urls) = (Patience::new(READY_WITHIN), urls(&self.cluster));
+        let name = &self.seats[node].name;
+        while !self.admins.all_hear_vote(&urls, name).await {
+            patience.wait(&format!("not all hear {name} vote")).await?;
+        }
+        Ok(Effect::Nothing)
+    }
+
     /// What keeps the cluster from having settled, in words; `None` when nothing does. Whether the nodes hold the same is
     /// looked at when that is asked for.
     async fn unsettled(&mut self, in_all: bool) -> Option<String> {
@@ -253,6 +262,7 @@ impl Target for HansaTarget {
             Action::Topology(node, choice) => {
                 self.operator.step(&mut self.cluster, node, choice).await
             }
+            Action::AwaitVote(node) => self.await_vote(node).await.map_err(Refused::Failed),
             _ => self.cluster.act(action).await,
         }
     }

@@ -5,7 +5,7 @@
 //! an answer fences the node's earlier starts (their messages still under way no longer
 //! count) and tells the highest sequence seen. If nobody saw more than the store holds,
 //! and a quorum answered, it votes as before. Otherwise it has lost data: it refills from
-//! its peers, serves eventual reads, and does not vote.
+//! its peers, serves eventual reads, and does not vote. Peers that were away are asked when they are back.
 //!
 //! A peer that lost data itself is no witness. Where no quorum of a shard is left without it, as in a keyspace of two regions, it
 //! would wait for this node's votes and this node for its word. Then the quorum of a shard in more regions vouches instead: the
@@ -408,6 +408,19 @@ impl Replica {
         let peers: Vec<NodeId> = self.peers.keys().copied().collect();
         for node in peers {
             self.store_seen_of(turn, node);
+        }
+    }
+
+    /// Whether a peer is asked what it saw of earlier starts. A quorum lets this node vote, but one that was away may know better.
+    pub(crate) fn awaits_start_answer(&self, node: NodeId) -> bool {
+        match self.membership.standing {
+            Standing::Asking { .. } => true,
+            Standing::Voting => {
+                self.peers.get(&node).is_some_and(|it| !it.has_answered)
+                    && !self.is_outdated(node)
+                    && !self.rules.broken(Mutant::LateWitnessUnasked)
+            }
+            Standing::Lost => false,
         }
     }
 

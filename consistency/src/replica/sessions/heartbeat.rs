@@ -24,7 +24,7 @@ use crate::effect::Note;
 use crate::replica::peer::{Known, Peer};
 use crate::replica::tally::{Stated, since};
 use crate::replica::turn::{Turn, damaged};
-use crate::replica::{Replica, Standing, Timer};
+use crate::replica::{Replica, Timer};
 
 /// Up to when the peers' writes were known here when that was written down last.
 ///
@@ -209,7 +209,7 @@ impl Replica {
             .map(|(node, _)| *node)
             .collect();
         for node in due {
-            if matches!(self.membership.standing(), Standing::Asking { .. }) {
+            if self.awaits_start_answer(node) {
                 self.send(turn, node, Message::StartAsk);
             }
             self.send_heartbeat(turn, node);
@@ -353,6 +353,7 @@ impl Replica {
                 None
             }
         };
+        let newly_votes = heartbeat.votes && !peer.votes;
         peer.votes = heartbeat.votes;
         peer.quorum = heartbeat.quorum_us.map(Duration::from_micros);
         let newly_lost = heartbeat.lost && !peer.lost;
@@ -367,6 +368,10 @@ impl Replica {
         }
         if newly_lost {
             self.forget_replica(from);
+        }
+        // From now on a copy of its disk from before this start is an old one here, also after a crash.
+        if newly_votes && !self.rules.broken(Mutant::WitnessForgets) {
+            self.store_seen_of(turn, from);
         }
         self.after_heartbeat(turn, from, heartbeat);
         self.begin_anew(turn);

@@ -44,6 +44,25 @@ impl Admins {
         }
     }
 
+    async fn statuses(&mut self, urls: &[Option<String>]) -> Vec<Result<StatusReply, String>> {
+        let (nodes, certs) = (self.nodes.iter_mut().zip(urls), self.certs.as_ref());
+        let asked = nodes.map(|(slot, url)| async move {
+            let admin = connect(url.as_deref(), certs, slot).await?;
+            answered(slot, admin.status().await)
+        });
+        join_all(asked).await
+    }
+
+    /// Whether every node answers, and has heard that the one of this name votes.
+    pub(super) async fn all_hear_vote(&mut self, urls: &[Option<String>], name: &str) -> bool {
+        let hears = |status: StatusReply| {
+            let mut peers = status.peers.iter().filter(|it| it.node == name);
+            peers.all(|it| it.reachable && it.votes)
+        };
+        let statuses = self.statuses(urls).await;
+        statuses.into_iter().all(|it| it.is_ok_and(hears))
+    }
+
     /// What a node lacks by its own word or another one's; `None` when nothing. `urls` say where each node listens; `None`
     /// where it does not run.
     pub(super) async fn behind(
@@ -51,12 +70,7 @@ impl Admins {
         urls: &[Option<String>],
         expected: &Expected<'_>,
     ) -> Option<String> {
-        let (nodes, certs) = (self.nodes.iter_mut().zip(urls), self.certs.as_ref());
-        let asked = nodes.map(|(slot, url)| async move {
-            let admin = connect(url.as_deref(), certs, slot).await?;
-            answered(slot, admin.status().await)
-        });
-        let statuses = join_all(asked).await;
+        let statuses = self.statuses(urls).await;
         let lost = |status: &Result<StatusReply, String>| status.as_ref().is_ok_and(is_lost);
         let lost: Vec<bool> = statuses.iter().map(lost).collect();
         let for_good = too_many(expected.layout, &lost);
