@@ -125,6 +125,12 @@ impl Voters {
         self.regions.contains_key(&region) && sets.all(|nodes| is_majority(nodes, &has))
     }
 
+    /// Whether a voter is among replicas of a region of which a set holds no majority yet.
+    pub(crate) fn is_wanted(&self, node: NodeId, has: impl Fn(NodeId) -> bool) -> bool {
+        let mut all = self.sets().iter().flat_map(|it| it.regions.values());
+        all.any(|nodes| nodes.contains(&node) && !is_majority(nodes, &has))
+    }
+
     /// The regions of whose replicas a set holds a majority.
     pub fn regions_reached(&self, has: impl Fn(NodeId) -> bool) -> Vec<RegionId> {
         self.regions

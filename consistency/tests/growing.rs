@@ -31,6 +31,24 @@ mod growing {
         written: usize,
     }
 
+    /// How long writes took, shortest first, each with the place of its node in `ASKED`.
+    struct Times(Vec<(Duration, usize)>);
+
+    impl Times {
+        /// The median, the 99th percentile and the longest.
+        fn figures(&self) -> [Duration; 3] {
+            [50, 99, 100].map(|percent| self.0[(self.0.len() - 1) * percent / 100].0)
+        }
+
+        /// The most that a write took longer than the shortest of its node `before`, as a multiple of that round trip.
+        fn most_added_to(&self, before: &Times) -> f64 {
+            let usual = |node| before.0.iter().find(|it| it.1 == node).unwrap().0;
+            let added =
+                |(took, node): &(Duration, usize)| took.div_duration_f64(usual(*node)) - 1.0;
+            self.0.iter().map(added).fold(0.0, f64::max)
+        }
+    }
+
     impl Load {
         fn increment(&mut self, key: usize) -> (OpId, Duration) {
             let cluster = &mut self.play.cluster;
@@ -46,20 +64,19 @@ mod growing {
             began
         }
 
-        /// Writes until it is over, none of which may fail; the median, the 99th percentile and the longest of their times.
-        fn until(&mut self, is_over: impl Fn(&mut Load) -> bool) -> [Duration; 3] {
+        /// Writes until it is over, none of which may fail.
+        fn until(&mut self, is_over: impl Fn(&mut Load) -> bool) -> Times {
             let mut asked = Vec::new();
             while !is_over(self) {
                 assert!(asked.len() < WRITES_MAX, "{}", self.play.run("stages"));
-                asked.push(self.increment(self.written % KEYS));
+                let node = self.written % ASKED.len();
+                asked.push((node, self.increment(self.written % KEYS)));
                 self.written += 1;
             }
-            let mut times: Vec<Duration> = asked
-                .into_iter()
-                .map(|(id, began)| self.answer(id).0 - began)
-                .collect();
+            let took = |(node, (id, began))| (self.answer(id).0 - began, node);
+            let mut times: Vec<_> = asked.into_iter().map(took).collect();
             times.sort();
-            [50, 99, 100].map(|percent| times[(times.len() - 1) * percent / 100])
+            Times(times)
         }
 
         fn answer(&mut self, id: OpId) -> (Duration, Answer) {
@@ -113,14 +130,15 @@ mod growing {
         load.play
             .run(&format!("move a1 {THREE} replicas={replicas}"));
         let shrinking = load.until(|it| it.has_moved(begun));
-        let told = format!(
-            "median, p99 and longest before {before:?}, growing {growing:?}, shrinking {shrinking:?}"
-        );
-        println!("{told}, {} writes", load.written);
-        for [median, p99, _] in [growing, shrinking] {
-            assert!(p99 < before[1] * 3, "{told}");
-            // With three replicas nearly every shard moves, and the median rises: docs/operations.md has the figures.
-            assert!(replicas > 1 || median < before[0] * 6 / 5, "{told}");
+        let usual = before.figures();
+        for times in [growing, shrinking] {
+            let (figures, added) = (times.figures(), times.most_added_to(&before));
+            let told = format!(
+                "median, p99 and longest: {usual:?}, then {figures:?}; {added:.2} round trips more at most"
+            );
+            println!("{told}");
+            assert!(figures[0] < usual[0] * 6 / 5, "{told}");
+            assert!(figures[1] < usual[1] * 3 && added < 2.2, "{told}");
         }
 
         let asked: Vec<_> = (0..KEYS).map(|key| load.increment(key).0).collect();

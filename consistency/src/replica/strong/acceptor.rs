@@ -179,6 +179,11 @@ impl Replica {
     /// Replicas have other roles: all that runs starts over, and no ballot or owner is counted on.
     pub(crate) fn restart_strong(&mut self, turn: &mut Turn<'_>) {
         (self.strong.kept, self.strong.owners) = Default::default();
+        // A region that has dropped a group of the stage before is not silent: it may be the nearest again.
+        let coordinators = self.strong.coordinators.values_mut();
+        for group in coordinators.filter_map(|it| it.group.as_mut()) {
+            group.delegates.clear();
+        }
         for shard in self.strong.rows().map(Row::shard).collect::<BTreeSet<_>>() {
             self.restart_proposals(turn, shard);
             self.restart_reads(turn, shard);

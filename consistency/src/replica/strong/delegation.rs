@@ -20,7 +20,7 @@ use crate::layout;
 use crate::limits::{DELEGATE_BYTES_MAX, DELEGATE_STEP_MS, GROUP_OPERATIONS_MAX, HANDED_MAX};
 use crate::message::{Delegate, Delegated, Message, Vote};
 use crate::port::Family;
-use crate::quorum::majority;
+use crate::quorum::Voters;
 use crate::register::acceptor::Nack;
 use crate::register::delegation::{Taken, take};
 use crate::register::{Along, Batch, Promise, Promises, Slot, StrongValue};
@@ -45,48 +45,51 @@ pub(crate) struct Way {
 
 impl Replica {
     /// The ways to a quorum that answers, nearest region first. None while this node may not vote, and none where more
-    /// than two regions or two quorums are needed.
+    /// than two regions are needed.
     pub(crate) fn ways(&self, now: Duration, shard: ShardId) -> Vec<Way> {
         let Some(held) = self.shards.get(&shard).filter(|_| self.may_delegate()) else {
             return Vec::new();
         };
-        if held.voters().is_joint() || !held.voters().contains(self.me.node) {
+        let (me, voters) = (self.me.node, held.voters());
+        if !voters.contains(me) {
             return Vec::new();
         }
-        let regions = held.voters().regions();
-        let own = regions.get(&self.me.region);
-        let beside = own.and_then(|nodes| self.nearest(now, nodes, majority(nodes.len()) - 1));
-        let Some(beside) = beside.filter(|_| majority(regions.len()) == 2) else {
-            return Vec::new();
-        };
-        let others = regions.iter().filter(|it| *it.0 != self.me.region);
-        let way = |(region, nodes): (&RegionId, &Vec<NodeId>)| {
-            let far = self.nearest(now, nodes, majority(nodes.len()))?;
+        let beside = self.nearest(now, voters, self.me.region);
+        let others = voters.regions().keys().filter(|it| **it != self.me.region);
+        let way = |region: &RegionId| {
+            let far = self.nearest(now, voters, *region);
             let trips = far.iter().filter_map(|node| self.peers.get(node));
-            Some(Way {
+            let way = Way {
                 region: *region,
                 round_trip: trips.map(|peer| peer.round_trip()).max()?,
                 nodes: [&beside[..], &far].concat(),
-            })
+            };
+            let is_on_it = |node| node == me || way.nodes.contains(&node);
+            voters.reached(is_on_it).then_some(way)
         };
         let mut ways: Vec<Way> = others.filter_map(way).collect();
         ways.sort_by_key(|way| (way.round_trip, way.region));
         ways
     }
 
-    /// So many of these replicas beside this node that answer and vote, nearest first; `None` where there are fewer. Who
-    /// was on a way that was not answered is taken last.
-    fn nearest(&self, now: Duration, nodes: &[NodeId], count: usize) -> Option<Vec<NodeId>> {
+    /// The voters of a region that make its majority together with this node, as far as they answer and vote: nearest first. Who was
+    /// on a way that was not answered is taken last.
+    fn nearest(&self, now: Duration, voters: &Voters, region: RegionId) -> Vec<NodeId> {
         let answers = |node: &NodeId| {
             let peer = self.peers.get(node)?;
             let answers = peer.is_voting(now) && peer.shunned_until <= now;
             answers.then(|| (peer.missed, peer.round_trip(), *node))
         };
-        let mut near: Vec<(u8, Duration, NodeId)> = nodes.iter().filter_map(answers).collect();
+        let nodes = voters.regions().get(&region).into_iter().flatten();
+        let mut near: Vec<(u8, Duration, NodeId)> = nodes.filter_map(answers).collect();
         near.sort_unstable();
-        near.truncate(count);
-        let nodes = near.iter().map(|(.., node)| *node);
-        (near.len() == count).then(|| nodes.collect())
+        let mut taken = Vec::new();
+        for (.., node) in near {
+            if voters.is_wanted(node, |it| it == self.me.node || taken.contains(&it)) {
+                taken.push(node);
+            }
+        }
+        taken
     }
 
     /// Whether this node remembers all its votes: its promise is one, and so is what it accepts.
