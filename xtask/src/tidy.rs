@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | [`crates`] | arrows between crates, and the outside crates some of ours must not use |
 //! | [`modules`] | arrows between the modules of a crate: no cycles, layers where given |
-//! | [`wings`] | the folders of the replica do not name each other |
+//! | [`wings`] | there is no circle between the folders of the replica |
 //! | [`purity`] | the pure core stays pure; rules broken on purpose stay out of the product |
 //! | [`length`] | functions fit on a screen, files can be read |
 //! | [`tokens`] | unfinished code, tests switched off, warnings silenced |

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::clock::Hlc;
-use crate::key::{NodeId, OpId};
+use crate::key::{NodeId, OpId, ShardId};
 use crate::request::{Applied, Reason, Refusal, Reply, Request};
 
 use super::turn::Turn;
@@ -135,6 +135,20 @@ impl Replica {
             self.forget_waiting(shard, dot, id);
         }
         Some(job)
+    }
+
+    /// A job waits for an own entry no longer.
+    fn forget_waiting(&mut self, shard: ShardId, dot: Dot, job: JobId) {
+        let Some(held) = self.shards.get_mut(&shard) else {
+            return;
+        };
+        let name = (dot.origin, dot.seq);
+        if let Some(waiting) = held.waiting.get_mut(&name) {
+            waiting.retain(|w| w.job != job);
+            if waiting.is_empty() {
+                held.waiting.remove(&name);
+            }
+        }
     }
 
     /// Refuses a job with nothing applied.

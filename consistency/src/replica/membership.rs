@@ -13,7 +13,6 @@
 //! | `refill` | which shards a node that lost data may show again |
 //! | `roster` | how the replicas of a region decide the next roster, and when |
 //! | `seal` | how a shard passes from several replicas of a region to others |
-//! | `snapshot` | rows, for who lacks what logs do not hold any more |
 //! | `start` | may this start vote? |
 //! | `transfer` | how the new replicas of a shard get what the others hold |
 
@@ -28,7 +27,6 @@ pub(super) mod readmission;
 pub(super) mod refill;
 pub(super) mod roster;
 pub(super) mod seal;
-pub(super) mod snapshot;
 pub(super) mod start;
 pub(super) mod transfer;
 
@@ -39,7 +37,6 @@ use crate::configuration::Configuration;
 use crate::message::Envelope;
 use crate::port::{Damaged, Reader};
 use crate::rules::Rules;
-use crate::version::Origin;
 
 use super::jobs::JobId;
 use super::{Opened, Replica, Standing};
@@ -61,10 +58,7 @@ pub(super) struct Membership {
     /// Whether the start before, if any, was answered.
     opened_sure: bool,
     opened_newest: Hlc,
-    origins: Vec<Origin>,
-    /// Whether the last of them was taken in this start.
-    fresh_origin: bool,
-    /// Requests that wait until it is known whether the last one may be gone on with.
+    /// Requests that wait until it is known whether the own log may be gone on with.
     held_back: start::HeldBack,
     /// Since a loss: shards that are not shown yet, and who has sent what it holds of them.
     refill: Option<refill::Refill>,
@@ -93,8 +87,6 @@ impl Membership {
             opened_sequence: stored.sequence.min(stored.sure.sequence),
             opened_sure: stored.sure == start::Sure::ALL,
             opened_newest: stored.newest.min(stored.sure.newest),
-            origins: std::mem::take(&mut stored.origins),
-            fresh_origin: false,
             held_back: start::HeldBack::default(),
             refill: None,
             readmission: None,
@@ -105,16 +97,6 @@ impl Membership {
 
     pub(super) fn standing(&self) -> &Standing {
         &self.standing
-    }
-
-    /// Own origins, oldest first.
-    pub(super) fn origins(&self) -> &[Origin] {
-        &self.origins
-    }
-
-    /// The one that was taken in this start, if any.
-    pub(super) fn fresh_origin(&self) -> Option<&Origin> {
-        self.origins.last().filter(|_| self.fresh_origin)
     }
 
     /// The clock of the newest own entry that the store held at open. A store that lost its end is an earlier state of all shards
@@ -137,6 +119,11 @@ impl Membership {
 
     pub(super) fn evictions(&self) -> &eviction::Evictions {
         &self.evictions
+    }
+
+    /// The messages that had to wait for a later configuration.
+    pub(super) fn take_early(&mut self) -> Vec<Envelope> {
+        std::mem::take(&mut self.early)
     }
 
     /// A job is served again when peers have answered, or a later stage is known.

@@ -10,14 +10,19 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::*;
+use crate::codec::Encode;
+use crate::event::Event;
 use crate::key::ClusterId;
 use crate::key::KeyspaceId;
+use crate::layout;
 use crate::limits::{
     EXCHANGE_GROUPS, EXCHANGE_SHARDS_MAX, PULLS_PER_PEER_MAX, PUSH_AGAIN_MS, PUSH_BYTES_MAX,
 };
 use crate::message::{Append, Echo, Heartbeat, Prefix, Run, Statement};
+use crate::port::Family;
 use crate::record::{Change, Entry};
 use crate::request::{Command, Reply};
+use crate::request::{Level, Request};
 use crate::session::Context;
 use crate::topology::{Keyspace, Mixing, ValueType};
 use crate::value::State;
@@ -280,7 +285,7 @@ impl Bench {
     }
 
     fn own_origin(&self) -> Origin {
-        *self.replica.membership.origins().last().unwrap()
+        *self.replica.logs.origins().last().unwrap()
     }
 
     /// What was sent to a node since asked last.

@@ -1,8 +1,8 @@
 //! One step at work: what it reads, what it wrote so far, what it will say.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::collections::btree_map::Range;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter::Peekable;
 use std::ops::ControlFlow;
 
@@ -14,6 +14,8 @@ use crate::effect::{Effect, Note};
 use crate::key::ShardId;
 use crate::port::{Damaged, Family, Reader, Write};
 use crate::version::Origin;
+
+use super::news::News;
 
 /// The working area of one step. Writes come before everything that is said.
 pub(crate) struct Turn<'a> {
@@ -29,6 +31,7 @@ pub(crate) struct Turn<'a> {
     /// Whether a vote that this step writes was counted in it.
     counted: bool,
     said: Vec<Effect>,
+    news: BTreeSet<News>,
 }
 
 impl<'a> Turn<'a> {
@@ -41,6 +44,7 @@ impl<'a> Turn<'a> {
             showed_own: Cell::new(false),
             counted: false,
             said: Vec::new(),
+            news: BTreeSet::new(),
         }
     }
 
@@ -156,6 +160,16 @@ impl<'a> Turn<'a> {
     /// Says something, after the writes.
     pub(crate) fn say(&mut self, effect: Effect) {
         self.said.push(effect);
+    }
+
+    /// Leaves news for the wings above.
+    pub(crate) fn tell(&mut self, news: News) {
+        self.news.insert(news);
+    }
+
+    /// The next news to be taken up.
+    pub(crate) fn next_news(&mut self) -> Option<News> {
+        self.news.pop_first()
     }
 
     /// Counts a rare path.

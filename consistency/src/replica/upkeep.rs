@@ -62,14 +62,4 @@ impl Replica {
         let at = turn.now.monotonic + Duration::from_millis(pause);
         self.set_timer(at, Timer::Upkeep);
     }
-
-    pub(crate) fn on_upkeep_timer(&mut self, turn: &mut Turn<'_>) {
-        self.refill_some(turn);
-        self.readmit_some(turn);
-        self.recover_some(turn);
-        self.drop_some(turn);
-        self.look_after_repairs(turn);
-        self.look_after_chain(turn);
-        self.schedule_upkeep(turn);
-    }
 }

@@ -42,6 +42,10 @@ const SPACE_NOTICED_US: u64 = 1_000_000;
 /// Synced groups that a disk loses with its tail, at most.
 const TAIL_GROUPS_MAX: u64 = 8;
 
+fn not_here(why: &str) -> Result<(), Refused> {
+    Err(Refused::NotHere(format!("{why}; real processes try it")))
+}
+
 /// The plan and what came of it.
 #[derive(Debug)]
 pub struct Faults {
@@ -161,25 +165,11 @@ impl World {
             }
             // In virtual time the plan's pause before it is enough.
             Action::AwaitVote(_) => {}
-            Action::Program(..) => {
-                return Err(Refused::NotHere(
-                    "the simulator's nodes write no formats; real processes try it".into(),
-                ));
-            }
+            Action::Program(..) => return not_here("the simulator's nodes write no formats"),
+            Action::RenewCerts => return not_here("the simulator has no connections"),
+            Action::Clone(_) => return not_here("the simulator has one process per node"),
             Action::Topology(..) => {
-                return Err(Refused::NotHere(
-                    "a plan has fixed nodes; real processes try it, and the shapes moving and sealing".into(),
-                ));
-            }
-            Action::RenewCerts => {
-                return Err(Refused::NotHere(
-                    "the simulator has no connections; real processes try it".into(),
-                ));
-            }
-            Action::Clone(_) => {
-                return Err(Refused::NotHere(
-                    "the simulator has one process per node; real processes try it".into(),
-                ));
+                return not_here("a plan has fixed nodes, unlike the shapes moving and sealing");
             }
         }
         Ok(())

@@ -387,6 +387,32 @@ fn a_wing_of_the_replica_is_named_only_within_it() {
 }
 
 #[test]
+fn a_wing_changes_the_replica_only_through_those_below_it() {
+    let told = |file: &str, method: &str| {
+        let (_folder, tree) = plant(&[
+            (
+                "consistency/src/replica/sessions.rs",
+                "impl Replica { fn wake(&mut self) {} fn keep(&self, turn: &mut Turn) {} fn look(&self) {} }",
+            ),
+            (
+                &format!("consistency/src/replica{file}"),
+                &format!("impl Replica {{ fn act(&mut self) {{ self.{method}(); }} }}"),
+            ),
+        ]);
+        wings::check(&Sources::parse(&tree).0).len()
+    };
+    for below in ["/logs/append.rs", "/jobs.rs", ".rs"] {
+        assert_eq!(
+            ["wake", "keep", "look"].map(|it| told(below, it)),
+            [1, 1, 0]
+        );
+    }
+    for allowed in ["/sessions/waiting.rs", "/strong.rs", "/dispatch/links.rs"] {
+        assert_eq!(told(allowed, "wake"), 0);
+    }
+}
+
+#[test]
 fn a_long_cycle_is_told_once_with_its_way() {
     let violations = cycles_told(&[
         ("consistency/src/a.rs", "use crate::b;"),

@@ -1,57 +1,120 @@
-//! The folders of the replica do not name each other's items, and the files beside them name none of a folder's.
+//! There is no circle between the wings of the replica, which are its folders.
 //!
-//! What two folders need stands beside them. Only `replica.rs`, which holds the state of all, names them.
+//! No wing names an item of another, and the files beside them name none of a wing's: only `dispatch` and `replica.rs` do. And a method of
+//! `Replica` that may change it, or write, is called only from its own wing and from those above.
+
+use std::collections::BTreeMap;
 
 use proc_macro2::{TokenStream, TokenTree};
 use quote::ToTokens;
+use syn::{ImplItem, Item};
 
-use super::source::{Sources, attributes, is_test_only};
+use super::source::{Source, Sources, attributes, is_test_only};
 use super::violation::Violation;
 
 const RULE: &str = "wings";
-const FOLDER: &str = "consistency/src/replica/";
-const WINGS: [&str; 6] = [
-    "eventual",
+const REPLICA: &str = "consistency/src/replica";
+const DISPATCH: &str = "dispatch";
+/// From bottom to top. All other files lie below them.
+const WINGS: [&str; 7] = [
     "logs",
-    "membership",
+    "eventual",
     "sessions",
     "strong",
     "upkeep",
+    "membership",
+    DISPATCH,
 ];
 
-/// Every path through a wing that stands outside of it.
+/// A file of the replica, and the place in [`WINGS`] of its wing.
+type Placed<'a> = (&'a Source, Option<usize>);
+
+/// Every path through a wing that stands outside of it, and every call upwards.
 pub(crate) fn check(sources: &Sources) -> Vec<Violation> {
+    let files = sources.files.iter().filter(|it| !it.is_test);
+    let files: Vec<Placed> = files.filter_map(placed).collect();
+    let changing = |(file, wing): &Placed| {
+        let names = changing_methods(file).into_iter();
+        names.map(|name| (name, *wing)).collect::<Vec<_>>()
+    };
+    let changing: BTreeMap<String, Option<usize>> = files.iter().flat_map(changing).collect();
     let mut violations = Vec::new();
-    for file in sources.files.iter().filter(|it| !it.is_test) {
-        let Some(within) = file.path.strip_prefix(FOLDER) else {
-            continue;
-        };
-        let own = within.split(['/', '.']).next();
-        let items = file.syntax.items.iter();
-        let mut named = Vec::new();
-        for item in items.filter(|it| !is_test_only(attributes(it))) {
-            wings_in(item.to_token_stream(), &mut named);
+    for (file, own) in files {
+        let may_name = own.is_some_and(|it| WINGS[it] == DISPATCH)
+            || file.path.strip_suffix(".rs") == Some(REPLICA);
+        let mut uses = Vec::new();
+        for item in items_of(file) {
+            uses_in(item.to_token_stream(), &mut uses);
         }
-        for (wing, line) in named.into_iter().filter(|(it, _)| Some(*it) != own) {
-            let what =
-                format!("an item of `{wing}` is named outside of it: move it beside the folders");
+        for (used, line) in uses {
+            let what = match used {
+                Use::Path(wing) if !may_name && Some(wing) != own => format!(
+                    "an item of `{}` is named outside of it: move it beside the folders",
+                    WINGS[wing]
+                ),
+                Use::Call(name) if changing.get(&name).is_some_and(|wing| *wing > own) => format!(
+                    "`{name}` may change the replica, and is of a wing above: leave news for it, or move it down"
+                ),
+                _ => continue,
+            };
             violations.push(Violation::new(&file.path, line, RULE, what));
         }
     }
     violations
 }
 
-/// Collects the wings that paths lead through, with their lines.
-fn wings_in(tokens: TokenStream, named: &mut Vec<(&'static str, usize)>) {
+fn placed(file: &Source) -> Option<Placed<'_>> {
+    let within = file.path.strip_prefix(REPLICA)?;
+    let first = within.split(['/', '.']).nth(1);
+    Some((file, WINGS.iter().position(|it| Some(*it) == first)))
+}
+
+fn items_of(file: &Source) -> impl Iterator<Item = &Item> {
+    let items = file.syntax.items.iter();
+    items.filter(|it| !is_test_only(attributes(it)))
+}
+
+/// The methods of `Replica` that take it or the turn to change it.
+fn changing_methods(file: &Source) -> Vec<String> {
+    let of_replica = items_of(file).filter_map(|item| match item {
+        Item::Impl(it) if it.self_ty.to_token_stream().to_string() == "Replica" => Some(&it.items),
+        _ => None,
+    });
+    let changing = |item: &ImplItem| {
+        let ImplItem::Fn(method) = item else {
+            return None;
+        };
+        let inputs = method.sig.inputs.to_token_stream().to_string();
+        let changes = inputs.contains("& mut self") || inputs.contains("& mut Turn");
+        changes.then(|| method.sig.ident.to_string())
+    };
+    of_replica.flatten().filter_map(changing).collect()
+}
+
+/// How code reaches beyond itself.
+enum Use {
+    /// By a path through the wing at this place.
+    Path(usize),
+    /// By calling this method on `self` or on a `replica`.
+    Call(String),
+}
+
+/// Collects the uses, with their lines.
+fn uses_in(tokens: TokenStream, uses: &mut Vec<(Use, usize)>) {
     let tokens: Vec<TokenTree> = tokens.into_iter().collect();
     for (at, token) in tokens.iter().enumerate() {
-        let is_colon =
-            |at| matches!(tokens.get(at), Some(TokenTree::Punct(it)) if it.as_char() == ':');
-        match token {
-            TokenTree::Group(group) => wings_in(group.stream(), named),
-            TokenTree::Ident(name) if is_colon(at + 1) && is_colon(at + 2) => {
-                let wing = WINGS.into_iter().find(|it| name == it);
-                named.extend(wing.map(|it| (it, name.span().start().line)));
+        let is =
+            |at, sign| matches!(tokens.get(at), Some(TokenTree::Punct(it)) if it.as_char() == sign);
+        match (token, tokens.get(at + 2), tokens.get(at + 3)) {
+            (TokenTree::Group(group), ..) => uses_in(group.stream(), uses),
+            (TokenTree::Ident(name), ..) if is(at + 1, ':') && is(at + 2, ':') => {
+                let wing = WINGS.iter().position(|it| name == it);
+                uses.extend(wing.map(|it| (Use::Path(it), name.span().start().line)));
+            }
+            (TokenTree::Ident(on), Some(TokenTree::Ident(name)), Some(TokenTree::Group(_)))
+                if is(at + 1, '.') && (on == "self" || on == "replica") =>
+            {
+                uses.push((Use::Call(name.to_string()), name.span().start().line));
             }
             _ => {}
         }

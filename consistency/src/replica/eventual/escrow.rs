@@ -25,6 +25,7 @@ use crate::value::{Overflow, Quota, State};
 use crate::version::{Ballot, Origin};
 
 use crate::replica::jobs::JobId;
+use crate::replica::news::News;
 use crate::replica::replies::overflow;
 use crate::replica::turn::Turn;
 use crate::replica::{Replica, Standing};
@@ -105,7 +106,7 @@ impl Replica {
             // What its earlier stores held it may have taken late.
             Standing::Voting if self.awaits_late_writes() => {
                 let present = |origin: &&Origin| origin.incarnation == self.me.incarnation;
-                let own = self.membership.origins().iter().filter(present);
+                let own = self.logs.origins().iter().filter(present);
                 own.map(|origin| quota.share_of(*origin)).sum()
             }
             Standing::Voting => quota.share(|node| self.holder(row, node) == Some(self.me.node)),
@@ -114,7 +115,7 @@ impl Replica {
             }
             // What earlier starts took may have been lost with the end of the log.
             Standing::Asking { .. } => {
-                let fresh = self.membership.fresh_origin();
+                let fresh = self.logs.fresh_origin();
                 fresh.map_or(0, |origin| quota.share_of(*origin))
             }
             Standing::Lost => 0,
@@ -243,7 +244,7 @@ impl Replica {
         }
         for id in ready {
             self.eventual.takers.remove(&id);
-            self.serve(turn, id);
+            turn.tell(News::Ready(id));
         }
     }
 }

@@ -48,11 +48,6 @@ impl Replica {
         self.finish(turn, id, result);
     }
 
-    /// The row of the eventual view.
-    pub(crate) fn record(&self, turn: &Turn<'_>, row: &Row) -> Result<Option<Record>, Damaged> {
-        turn.load(Family::Data, row.as_bytes())
-    }
-
     fn read_row(
         &mut self,
         turn: &mut Turn<'_>,

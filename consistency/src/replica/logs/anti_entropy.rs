@@ -26,6 +26,7 @@ use crate::rules::Mutant;
 use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
+use crate::replica::news::News;
 use crate::replica::peer::{Behind, Purpose};
 use crate::replica::shard::LogState;
 use crate::replica::stored::read_run;
@@ -209,24 +210,6 @@ impl Replica {
         self.send(turn, from, pull);
     }
 
-    /// A session waits at a shard: asks every replica of it for entries and closed timestamps.
-    pub(crate) fn ask_around(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
-        let now = turn.now.monotonic;
-        let Some(held) = self.shards.get(&shard) else {
-            return;
-        };
-        let nodes: Vec<NodeId> = held.placement.writers().nodes().collect();
-        for node in nodes {
-            if self.peers.get(&node).is_some_and(|p| p.reachable(now)) {
-                self.pull(turn, node, shard, Purpose::Session);
-                if !self.peers.get(&node).is_some_and(|p| p.just_sent(now)) {
-                    self.send_heartbeat(turn, node);
-                }
-            }
-        }
-        self.schedule_heartbeats(turn);
-    }
-
     /// A peer asks for entries.
     pub(crate) fn on_pull(
         &mut self,
@@ -279,7 +262,7 @@ impl Replica {
         // Whoever pulled the end has its closed timestamp right behind it: the link keeps the order.
         let now = turn.now.monotonic;
         if !more && !self.peers.get(&from).is_none_or(|p| p.just_sent(now)) {
-            self.send_heartbeat(turn, from);
+            turn.tell(News::HeartbeatDue(from));
         }
     }
 
@@ -336,11 +319,18 @@ impl Replica {
         } else if whole && pull.is_some() {
             // An answer that was asked for in this start, and no gap before what it brought.
             self.end_needless_snapshot(turn, shard);
-            self.refilled(turn, from, shard);
+            turn.tell(News::Fetched(from, shard));
         }
         self.catch_up(turn, from, None);
         if !more {
             self.ask_others(turn, shard);
+        }
+    }
+
+    /// So many bytes of a shard have come: they count where it is copied at a rate.
+    pub(super) fn note_copied(&mut self, now: Duration, shard: ShardId, bytes: usize) {
+        if let Some(rate) = self.copy_rate(shard) {
+            self.membership.note_copied(now, bytes, rate);
         }
     }
 
@@ -382,8 +372,7 @@ impl Replica {
                 peer.behind.remove(&shard);
             }
         }
-        self.wake_sessions(turn, shard);
-        self.serve_takers(turn, Some(shard));
+        turn.tell(News::Progressed(shard));
     }
 
     /// A node's logs ended before what it had stated of them: what is not missing any more is not waited for.

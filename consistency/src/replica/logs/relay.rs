@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use crate::effect::{Effect, Note};
+use crate::effect::Effect;
 use crate::key::NodeId;
 use crate::limits::RELAYS_SHUNNED_MS;
 use crate::message::{Append, Envelope, Message, Place, Receiver};
@@ -92,13 +92,10 @@ impl Replica {
         }
     }
 
-    /// What a node of another region said to this one, over one of this region.
-    pub(crate) fn on_relayed(&mut self, turn: &mut Turn<'_>, envelope: Envelope) {
+    /// Whether a node of this region may have handed this on: it is of another region, and for this node alone.
+    pub(crate) fn is_relayed_rightly(&self, envelope: &Envelope) -> bool {
         let whole = envelope.also.is_empty() && may_be_relayed(&envelope.message);
-        if whole && !self.is_near(envelope.from) {
-            turn.note(Note::Relayed);
-            self.on_received(turn, envelope);
-        }
+        whole && !self.is_near(envelope.from)
     }
 }
 

@@ -79,7 +79,6 @@ struct Elsewhere {
 impl Replica {
     /// Looks at some of the shards whose logs hold entries, each in its turn, and drops what they need not hold any more.
     pub(crate) fn drop_some(&mut self, turn: &mut Turn<'_>) {
-        self.shorten_conflict_log(turn);
         self.count_moved(turn);
         if self.logs.weight.looked_at.is_none() {
             self.logs.weight = self.weigh_logs();

@@ -21,6 +21,7 @@ use crate::topology::Topology;
 
 use crate::replica::Replica;
 use crate::replica::membership::absence::Silence;
+use crate::replica::news::News;
 use crate::replica::stored::read_meta;
 use crate::replica::turn::Turn;
 
@@ -169,8 +170,6 @@ impl Replica {
         } else if before.keyspaces.len() < chosen.topology.keyspaces.len() {
             self.place_shards(turn);
         }
-        for envelope in std::mem::take(&mut self.membership.early) {
-            self.on_received(turn, envelope);
-        }
+        turn.tell(News::Configured);
     }
 }

@@ -40,7 +40,7 @@ impl Replica {
     pub(crate) fn with_own_log(&self, opening: Roster) -> Roster {
         let may = self.membership.rosters.format >= u64::from(FORMAT_CONTINUED)
             && !self.rules.broken(Mutant::LogEachTerm);
-        match self.membership.origins.last().filter(|_| may) {
+        match self.logs.origins().last().filter(|_| may) {
             Some(origin) => opening.continuing(*origin),
             None => opening,
         }
@@ -88,8 +88,7 @@ impl Replica {
     /// Whether the uncommitted entries of an own log may be void: a store that went back does not know the terms that came after it.
     /// Then others that have applied those places may have applied other entries.
     pub(crate) fn may_be_void(&self, shard: ShardId, origin: Origin) -> bool {
-        let is_fresh =
-            self.membership.fresh_origin && self.membership.origins.last() == Some(&origin);
+        let is_fresh = self.logs.fresh_origin() == Some(&origin);
         let is_sure = self.votes() || is_fresh;
         !is_sure && self.keeps_roster(shard) && !self.rules.broken(Mutant::OwnVoidCommitted)
     }
@@ -147,14 +146,6 @@ impl Replica {
         } else {
             // Others hold more of an own log than this store.
             self.lose_data(turn);
-        }
-    }
-
-    /// This node finds that it has lost data, unless it knew.
-    pub(crate) fn lose_data(&mut self, turn: &mut Turn<'_>) {
-        if !self.is_lost() {
-            self.lose_vote(turn);
-            self.begin_refill();
         }
     }
 }

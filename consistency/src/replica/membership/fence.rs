@@ -14,12 +14,10 @@ use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, RegionId, ShardId};
 use crate::layout;
-use crate::message::Message;
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::majority;
 use crate::record::Entry;
-use crate::request::{Reason, Refusal};
-use crate::roster::{Acceptor, Decree, Gap, REPLICAS_MIN, ReplicaSet, Roster, Version};
+use crate::roster::{Acceptor, Gap, REPLICAS_MIN, ReplicaSet, Roster, Version};
 use crate::rules::Mutant;
 use crate::session::Context;
 use crate::version::{Dot, Origin, Seq};
@@ -333,36 +331,6 @@ impl Replica {
         }
     }
 
-    /// Whether a neighbour's entries may be logged; if its term is over it is told.
-    pub(crate) fn takes_append(
-        &mut self,
-        turn: &mut Turn<'_>,
-        shard: ShardId,
-        origin: Origin,
-        term: Version,
-    ) -> bool {
-        let Some(kept) = self.neighbours_of(shard) else {
-            return true;
-        };
-        if self.awaits_seal(shard) {
-            return false;
-        }
-        let node = origin.node;
-        let refused = kept.acceptor.refuses(node, term);
-        let alone = self.rules.broken(Mutant::OpensUnannounced) && term >= kept.known.version();
-        let takes = kept.acceptor.takes(node, term, &kept.known) || (alone && !refused);
-        if takes {
-            let held = self.shards.get_mut(&shard);
-            if let Some(held) = held.filter(|_| term > 0) {
-                held.logs.entry(origin).or_default().term = term;
-            }
-        } else if refused || kept.known.has_ended(node, term) {
-            let fenced = Decree::Fenced { shard, term };
-            self.send(turn, node, Message::Roster(fenced));
-        }
-        takes
-    }
-
     /// Rosters to be told since a heartbeat.
     pub(crate) fn rosters_since(&self, since: u64) -> Vec<Arc<Roster>> {
         let kept = self.membership.rosters.kept.values();
@@ -604,8 +572,8 @@ impl Replica {
     fn begin_term(&mut self, turn: &mut Turn<'_>, shards: &[ShardId], roster: &Roster) {
         turn.note(Note::TermBegun);
         if !self
-            .membership
-            .origins
+            .logs
+            .origins()
             .last()
             .is_some_and(|it| roster.continues(*it))
         {
@@ -613,7 +581,7 @@ impl Replica {
         }
         let mut rest = Vec::new();
         for shard in shards {
-            for origin in self.membership.origins.clone() {
+            for origin in self.logs.origins().to_vec() {
                 rest.extend(self.take_rest(turn, *shard, origin));
             }
             self.note_assigned(*shard);
@@ -674,7 +642,7 @@ impl Replica {
             if !self.logs_nothing(shard) {
                 continue;
             }
-            for origin in self.membership.origins.clone() {
+            for origin in self.logs.origins().to_vec() {
                 self.give_up_log(turn, shard, origin);
             }
         }
@@ -685,21 +653,6 @@ impl Replica {
         let rest = self.take_rest(turn, shard, origin);
         let waiting = rest.into_iter().flat_map(|(.., waiting)| waiting);
         self.refuse_given_up(turn, waiting);
-    }
-
-    /// Tells who waits for an own entry that this node will not have it committed.
-    pub(crate) fn refuse_given_up(
-        &mut self,
-        turn: &mut Turn<'_>,
-        waiting: impl IntoIterator<Item = Waiting>,
-    ) {
-        for waiting in waiting {
-            let refusal = match self.membership.standing {
-                Standing::Lost => Refusal::maybe_applied(Reason::AwaitingReadmission, GIVEN_UP),
-                _ => Refusal::maybe_applied(Reason::NotHere, MOVED_AWAY),
-            };
-            self.finish(turn, waiting.job, Err(refusal));
-        }
     }
 
     /// Takes out of an own log that has ended what lies behind its end, with who waits for it.
@@ -723,11 +676,6 @@ impl Replica {
         rest
     }
 }
-
-const GIVEN_UP: &str = "this node found that it had lost data before its region had the write: \
-     read the key at another node, and write it again if it is not there";
-
-const MOVED_AWAY: &str = "the key moved to other nodes before this one had finished the write: retry with the same request id";
 
 /// An own entry that lay behind the end of its log, its old place, and who waits for it.
 pub(crate) type Rest = (ShardId, Dot, Entry, Vec<Waiting>);

@@ -90,7 +90,7 @@ impl Moving {
         self.bytes_copied += bytes as u64;
     }
 
-    fn keep_done(&mut self, turn: &mut Turn<'_>, stage: u64) {
+    pub(super) fn keep_done(&mut self, turn: &mut Turn<'_>, stage: u64) {
         if std::mem::replace(&mut self.done, stage) != stage {
             turn.store(Family::Meta, layout::STAGE.into(), &stage);
         }
@@ -302,8 +302,8 @@ impl Replica {
                 self.set_closed_timestamp(turn, node, Hlc::ZERO);
             }
             self.membership.refill = None;
-            self.lose_vote(turn);
-            self.begin_refill();
+            self.membership.lose_vote(turn);
+            self.membership.begin_refill(self.shards.keys());
         }
     }
 
@@ -376,7 +376,7 @@ impl Replica {
     /// Holds a shard no more. A node that has left the cluster keeps the records: an operator may want what only it had.
     fn release_shard(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         self.forget_deleted(shard);
-        for origin in self.membership.origins.clone() {
+        for origin in self.logs.origins().to_vec() {
             self.take_uncommitted(shard, origin, u64::MAX);
         }
         let Some(held) = self.shards.remove(&shard) else {
@@ -411,12 +411,6 @@ impl Replica {
         self.schedule_move(turn.now.monotonic);
     }
 
-    /// What this store has done may be lost.
-    pub(crate) fn forget_stage(&mut self, turn: &mut Turn<'_>) {
-        self.membership.moving.keep_done(turn, 0);
-        self.begin_stage(turn);
-    }
-
     /// Whether a stage is under way, or this node has to make up for some.
     fn has_stage(&self) -> bool {
         self.stage().is_some() || self.has_missed()
@@ -438,7 +432,9 @@ impl Replica {
         if self.has_stage() && self.votes() && !self.is_removed() {
             self.seal_some(turn);
             self.transfer_some(turn);
-            if self.membership.moving.done < since
+            // It may have found just now that it has lost data.
+            if self.votes()
+                && self.membership.moving.done < since
                 && self.membership.transfers.shards_left() == 0
                 && !self.awaits_deletion()
                 && !self.tally.examples().any(|it| self.stage_needs_seal(it))

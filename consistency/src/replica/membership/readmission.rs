@@ -510,17 +510,6 @@ impl Replica {
         }
     }
 
-    /// The own logs that a lost store does not name any more are those that others hold.
-    fn find_own_logs(&mut self, turn: &mut Turn<'_>) {
-        let logs = self.shards.values().flat_map(|held| held.logs.keys());
-        let own = logs.filter(|origin| origin.node == self.me.node);
-        let found: BTreeSet<Origin> = own.copied().collect();
-        let known = std::mem::take(&mut self.membership.origins);
-        self.membership.origins = found.into_iter().filter(|it| !known.contains(it)).collect();
-        self.membership.origins.extend(known);
-        self.store_origins(turn);
-    }
-
     /// Ends the own logs where anybody holds them, and begins new ones: with the region's other replicas, or alone.
     fn begin_logs_again(&mut self, turn: &mut Turn<'_>, readmission: &Readmission) {
         let me = self.me.node;

@@ -9,21 +9,22 @@ use crate::key::{NodeId, ShardId};
 use crate::rules::Mutant;
 
 use crate::replica::Replica;
+use crate::replica::membership::Membership;
 use crate::replica::peer::{Peer, Purpose};
 use crate::replica::turn::Turn;
 
 /// The shards that are not shown yet, each with the nodes that have sent all they hold of it.
 pub(crate) type Refill = BTreeMap<ShardId, BTreeSet<NodeId>>;
 
-impl Replica {
-    /// From now on every shard has to be fetched before it is shown; once in a start.
-    pub(crate) fn begin_refill(&mut self) {
-        let shards = self.shards.keys();
-        self.membership
-            .refill
-            .get_or_insert_with(|| shards.map(|shard| (*shard, BTreeSet::new())).collect());
+impl Membership {
+    /// From now on these shards, which are all, have to be fetched before they are shown; once in a start.
+    pub(crate) fn begin_refill<'a>(&mut self, shards: impl Iterator<Item = &'a ShardId>) {
+        let none = || shards.map(|shard| (*shard, BTreeSet::new())).collect();
+        self.refill.get_or_insert_with(none);
     }
+}
 
+impl Replica {
     /// These shards are new here, and have to be fetched too if data was lost; whether it was.
     pub(crate) fn refill_also(&mut self, shards: &[ShardId]) -> bool {
         let Some(refill) = &mut self.membership.refill else {

@@ -158,7 +158,7 @@ impl Replica {
         };
         let left: LeftLogs = shards.iter().map(own).collect();
         let is_left = |last| left.iter().any(|(_, origins)| origins.contains(last));
-        if self.membership.origins.last().is_some_and(is_left)
+        if self.logs.origins().last().is_some_and(is_left)
             && !self.rules.broken(Mutant::SealedLogGoesOn)
         {
             self.renew_origin(turn);

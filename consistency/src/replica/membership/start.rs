@@ -41,10 +41,12 @@ use crate::quorum::Voters;
 use crate::request::{Level, Request};
 use crate::rules::{Mutant, Rules};
 use crate::topology::Topology;
-use crate::version::{Origin, ShardEpoch};
+use crate::version::ShardEpoch;
 
 use crate::replica::jobs::JobId;
+use crate::replica::membership::Membership;
 use crate::replica::membership::moving::{Moving, moves_of, peers_of, placed_at};
+use crate::replica::news::News;
 use crate::replica::peer::Peer;
 use crate::replica::shard::{LogStates, Shard};
 use crate::replica::stored::{read_meta, read_named};
@@ -123,19 +125,6 @@ pub(crate) struct HeldBack {
     pub(crate) until: Duration,
 }
 
-/// Own origins, as stored.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Origins(pub(crate) Vec<Origin>);
-
-impl Encode for Origins {
-    fn encode(&self, out: &mut Encoder) {
-        out.list(self.0.iter().copied());
-    }
-    fn decode(input: &mut Decoder) -> Decoded<Origins> {
-        Ok(Origins(input.list("origins")?))
-    }
-}
-
 /// What a store says at open.
 pub(crate) struct Stored {
     pub(crate) clock: Hlc,
@@ -148,7 +137,6 @@ pub(crate) struct Stored {
     pub(crate) lost: bool,
     /// Of which incarnation the store was when it was readmitted.
     pub(crate) readmitted: Option<u64>,
-    pub(crate) origins: Vec<Origin>,
     pub(crate) shards: BTreeMap<ShardId, Shard>,
     pub(crate) peers: BTreeMap<NodeId, Peer>,
     pub(crate) moving: Moving,
@@ -230,9 +218,6 @@ impl Stored {
             sure: read_meta(reader, layout::SURE)?.unwrap_or(Sure::ALL),
             lost: reader.get(Family::Meta, layout::LOST)?.is_some(),
             readmitted: read_meta(reader, layout::READMITTED)?,
-            origins: read_meta::<Origins>(reader, layout::ORIGINS)?
-                .unwrap_or_default()
-                .0,
             shards,
             peers,
             moving,
@@ -256,16 +241,32 @@ pub fn next_start(previous: u64, wall: Duration, random: u64) -> u64 {
     previous.max(clock).saturating_add(step)
 }
 
+impl Membership {
+    /// This node lost data, or can not be sure that it did not: it votes no more.
+    pub(crate) fn lose_vote(&mut self, turn: &mut Turn<'_>) {
+        if self.standing != Standing::Lost {
+            self.standing = Standing::Lost;
+            self.store_loss(turn);
+            turn.tell(News::VoteLost);
+        }
+    }
+
+    /// Writes down that nothing counts which this store has promised or done.
+    fn store_loss(&mut self, turn: &mut Turn<'_>) {
+        turn.note(Note::DataLost);
+        turn.store(Family::Meta, layout::LOST.into(), &1u64);
+        self.deciding.forget_votes(turn);
+        self.moving.keep_done(turn, 0);
+    }
+}
+
 impl Replica {
     /// The first event of a start.
     pub(crate) fn on_started(&mut self, turn: &mut Turn<'_>) {
         self.eventual.recent_mut().begin_start(turn.now);
         if self.is_lost() {
-            turn.note(Note::DataLost);
-            turn.store(Family::Meta, layout::LOST.into(), &1u64);
-            self.membership.deciding.forget_votes(turn);
-            self.forget_stage(turn);
-            self.begin_refill();
+            self.membership.store_loss(turn);
+            self.membership.begin_refill(self.shards.keys());
         }
         if matches!(self.membership.standing, Standing::Asking { .. }) {
             self.membership.held_back.until =
@@ -300,45 +301,6 @@ impl Replica {
             Standing::Asking { .. } => now.min(self.sure_sequence()),
             Standing::Voting | Standing::Lost => now,
         }
-    }
-
-    /// The origin new entries go to; a fresh one while it is not sure where the old one ends.
-    pub(crate) fn open_origin(&mut self, turn: &mut Turn<'_>) -> Origin {
-        let voting = self.votes();
-        let sure =
-            self.membership.fresh_origin || (voting && !self.rules.broken(Mutant::LogEachStart));
-        let resumed = sure || self.rules.broken(Mutant::LogResumedInDoubt);
-        if let Some(origin) = self.membership.origins.last().filter(|_| resumed) {
-            return *origin;
-        }
-        self.renew_origin(turn)
-    }
-
-    /// Takes an origin for new entries that no log has yet.
-    pub(crate) fn renew_origin(&mut self, turn: &mut Turn<'_>) -> Origin {
-        // A store without origins may have had one: it may be older than its first entry.
-        let first = self.membership.origins.is_empty() && self.votes();
-        let incarnation = match first {
-            true => self.me.incarnation,
-            false => {
-                turn.note(Note::OriginRenewed);
-                (self.random.next() as u32).max(1)
-            }
-        };
-        let origin = Origin {
-            node: self.me.node,
-            incarnation,
-        };
-        self.membership.origins.push(origin);
-        self.membership.fresh_origin = true;
-        self.store_origins(turn);
-        origin
-    }
-
-    /// Writes down the own origins.
-    pub(crate) fn store_origins(&self, turn: &mut Turn<'_>) {
-        let stored = Origins(self.membership.origins.clone());
-        turn.store(Family::Meta, layout::ORIGINS.into(), &stored);
     }
 
     /// A peer begins a new store: whatever store it had before is an old one from now on, however much it holds. Nothing of
@@ -388,29 +350,6 @@ impl Replica {
         self.tell_configuration(turn, from);
     }
 
-    /// Writes down what was seen of a peer.
-    pub(crate) fn store_seen(&mut self, turn: &mut Turn<'_>, node: NodeId) {
-        if let Some(peer) = self.peers.get_mut(&node) {
-            peer.seen_stored = true;
-            turn.store(Family::Meta, layout::seen(node), &peer.seen());
-        }
-    }
-
-    /// Writes down what was seen of a peer since it was written down last.
-    pub(crate) fn store_seen_of(&mut self, turn: &mut Turn<'_>, node: NodeId) {
-        if self.peers.get(&node).is_some_and(|peer| !peer.seen_stored) {
-            self.store_seen(turn, node);
-        }
-    }
-
-    /// Writes down every sequence seen since: at the latest with the commit entry that used the vote.
-    pub(crate) fn store_all_seen(&mut self, turn: &mut Turn<'_>) {
-        let peers: Vec<NodeId> = self.peers.keys().copied().collect();
-        for node in peers {
-            self.store_seen_of(turn, node);
-        }
-    }
-
     /// Whether a peer is asked what it saw of earlier starts. A quorum lets this node vote, but one that was away may know better.
     pub(crate) fn awaits_start_answer(&self, node: NodeId) -> bool {
         match self.membership.standing {
@@ -437,8 +376,8 @@ impl Replica {
             return;
         }
         if seen > self.membership.opened_sequence || seen_start > self.me.start {
-            self.lose_vote(turn);
-            self.begin_refill();
+            self.membership.lose_vote(turn);
+            self.membership.begin_refill(self.shards.keys());
             if seen_start > self.me.start {
                 // Peers drop what a start says that is older than one they know. Not durable: the next
                 // start learns the same again.
@@ -468,7 +407,7 @@ impl Replica {
     /// its time.
     pub(crate) fn held_until(&self, now: Duration, request: &Request) -> Option<Duration> {
         let in_doubt = matches!(self.membership.standing, Standing::Asking { .. })
-            && !self.membership.fresh_origin
+            && self.logs.fresh_origin().is_none()
             && !self.rules.broken(Mutant::LogResumedInDoubt);
         let logs = match request.level {
             Level::Strong => self.quorum_reachable(now, request.command.shard()),
@@ -482,7 +421,7 @@ impl Replica {
 
     pub(crate) fn serve_held_back(&mut self, turn: &mut Turn<'_>) {
         for id in std::mem::take(&mut self.membership.held_back.jobs) {
-            self.serve(turn, id);
+            turn.tell(News::Ready(id));
         }
     }
 
@@ -545,20 +484,6 @@ impl Replica {
             self.send_heartbeat(turn, node);
         }
         self.schedule_heartbeats(turn);
-    }
-
-    /// This node lost data, or can not be sure that it did not: it votes no more.
-    pub(crate) fn lose_vote(&mut self, turn: &mut Turn<'_>) {
-        if self.is_lost() {
-            return;
-        }
-        self.membership.standing = Standing::Lost;
-        self.set_timer(turn.now.monotonic, Timer::Answered);
-        turn.note(Note::DataLost);
-        turn.store(Family::Meta, layout::LOST.into(), &1u64);
-        self.membership.deciding.forget_votes(turn);
-        self.forget_stage(turn);
-        self.refuse_unreachable(turn);
     }
 
     /// Writes down that what was lost does not matter any more.

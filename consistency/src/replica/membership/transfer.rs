@@ -15,6 +15,7 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +36,7 @@ use crate::quorum::Voters;
 use crate::register::StrongValue;
 use crate::register::acceptor::Accepted;
 use crate::replica::Replica;
+use crate::replica::membership::Membership;
 use crate::replica::stored::read_page;
 use crate::replica::turn::{Turn, damaged};
 use crate::rules::Mutant;
@@ -141,6 +143,16 @@ impl Transfers {
     }
 }
 
+impl Membership {
+    /// So many bytes of a first copy have come, which goes at this rate.
+    pub(crate) fn note_copied(&mut self, now: Duration, bytes: usize, rate: NonZeroU64) {
+        self.moving.count_copied(bytes);
+        let takes = Duration::from_secs_f64(bytes as f64 / rate.get() as f64);
+        let until = &mut self.transfers.copied_until;
+        *until = (*until).max(now.saturating_sub(Duration::from_millis(COPY_MADE_UP_MS))) + takes;
+    }
+}
+
 /// Who asks.
 impl Replica {
     /// All that the present stage asks of this node, and what it has missed of earlier ones.
@@ -206,19 +218,10 @@ impl Replica {
         self.is_copying(shard) && !self.membership.transfers.copied.contains(&shard)
     }
 
-    /// So many bytes of a shard have come.
-    pub(crate) fn note_copied(&mut self, now: Duration, shard: ShardId, bytes: usize) {
-        let under_way = self.moves().under_way.as_ref();
-        if let Some(rate) = under_way
-            .filter(|_| self.goes_at_rate(shard))
-            .map(|it| it.max_rate)
-        {
-            self.membership.moving.count_copied(bytes);
-            let takes = Duration::from_secs_f64(bytes as f64 / rate.get() as f64);
-            let until = &mut self.membership.transfers.copied_until;
-            *until =
-                (*until).max(now.saturating_sub(Duration::from_millis(COPY_MADE_UP_MS))) + takes;
-        }
+    /// The bytes a second at which a shard is copied, while that is bounded.
+    pub(crate) fn copy_rate(&self, shard: ShardId) -> Option<NonZeroU64> {
+        let under_way = self.moves().under_way.as_ref()?;
+        self.goes_at_rate(shard).then_some(under_way.max_rate)
     }
 
     /// Goes on with the transfers, as many as may be under way.

@@ -19,6 +19,8 @@ use crate::session::Context;
 use crate::version::Origin;
 
 use crate::replica::jobs::{Asker, Job, JobId, Stage};
+use crate::replica::news::News;
+use crate::replica::peer::Purpose;
 use crate::replica::replies::{OTHER_LEVEL, unknown};
 use crate::replica::turn::Turn;
 use crate::replica::{Replica, Standing, Timer};
@@ -43,7 +45,7 @@ impl Replica {
                 let name = (*origin, held.first_uncommitted(*origin)?);
                 held.uncommitted.get(&name).map(|entry| entry.hlc)
             };
-            let uncommitted = self.membership.origins().iter().filter_map(first).min();
+            let uncommitted = self.logs.origins().iter().filter_map(first).min();
             let before = uncommitted.map_or(Hlc(u64::MAX), |first| Hlc(first.0 - 1));
             let before = before.min(self.own_word(shard));
             return match self.membership.standing() {
@@ -244,18 +246,6 @@ impl Replica {
         }
     }
 
-    /// Raises this node's clock to the newest that a session has seen: what it writes is stamped later, and what it saw
-    /// expired stays so.
-    pub(crate) fn take_up(&mut self, newest: Hlc) -> Result<(), Refusal> {
-        let known = self.clock.adopt(newest);
-        known.map_err(|_| {
-            Refusal::not_applied(
-                Reason::Invalid,
-                "the session token names a moment that has not come yet",
-            )
-        })
-    }
-
     /// Lets a job wait for its session's causes, and asks for them.
     pub(crate) fn wait_for_session(&mut self, turn: &mut Turn<'_>, id: JobId, shard: ShardId) {
         let now = turn.now.monotonic;
@@ -281,6 +271,24 @@ impl Replica {
             false => Duration::ZERO,
         };
         self.forward_later(id, now + patience);
+    }
+
+    /// A session waits at a shard: asks every replica of it for entries and closed timestamps.
+    pub(crate) fn ask_around(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+        let now = turn.now.monotonic;
+        let Some(held) = self.shards.get(&shard) else {
+            return;
+        };
+        let nodes: Vec<NodeId> = held.placement.writers().nodes().collect();
+        for node in nodes {
+            if self.peers.get(&node).is_some_and(|p| p.reachable(now)) {
+                self.pull(turn, node, shard, Purpose::Session);
+                if !self.peers.get(&node).is_some_and(|p| p.just_sent(now)) {
+                    self.send_heartbeat(turn, node);
+                }
+            }
+        }
+        self.schedule_heartbeats(turn);
     }
 
     fn forward_later(&mut self, id: JobId, at: Duration) {
@@ -360,7 +368,7 @@ impl Replica {
                 if let Some(job) = self.jobs.get_mut(&id) {
                     job.stage = Stage::Clean;
                 }
-                self.serve(turn, id);
+                turn.tell(News::Ready(id));
             } else {
                 self.sessions.waiting.entry(shard).or_default().insert(id);
             }
@@ -500,7 +508,7 @@ impl Replica {
             if let Some(job) = self.jobs.get_mut(&id) {
                 job.stage = Stage::Clean;
             }
-            self.serve(turn, id);
+            turn.tell(News::Ready(id));
         }
     }
 
@@ -520,7 +528,7 @@ impl Replica {
         let bound = Duration::from_millis(DEADLINE_MAX_MS);
         request.deadline = turn.now.monotonic + request.deadline.min(bound);
         let id = self.open_job(Asker::Peer(from, number), request);
-        self.serve(turn, id);
+        turn.tell(News::Ready(id));
     }
 
     /// A request that another node surely did not apply may be tried again here.
@@ -565,7 +573,7 @@ impl Replica {
             if let Some(job) = self.jobs.get_mut(&id) {
                 job.stage = Stage::Clean;
             }
-            return self.serve(turn, id);
+            return turn.tell(News::Ready(id));
         }
         let far = self
             .peers

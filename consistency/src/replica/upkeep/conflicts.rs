@@ -23,6 +23,7 @@ use crate::version::{Stamp, Tag};
 
 use crate::replica::Replica;
 use crate::replica::turn::Turn;
+use crate::replica::upkeep::Upkeep;
 
 /// What of the conflict log is in memory.
 #[derive(Clone, Debug)]
@@ -48,15 +49,19 @@ struct Extent {
     bytes: u64,
 }
 
-impl Replica {
-    /// Two states of a row meet here: if they are register writes that had not seen each other, the value that loses is kept.
-    pub(crate) fn keep_loser(&mut self, turn: &mut Turn<'_>, row: &Row, a: &State, b: &State) {
-        let found = self.clock.moment(turn.now);
-        if let Some(conflict) = Conflict::between(row, a, b, found) {
-            self.upkeep.conflicts.keep(turn, &conflict, [a, b]);
-        }
+impl Upkeep {
+    /// Keeps a conflict that was found between two states.
+    pub(crate) fn keep_conflict(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conflict: &Conflict,
+        met: [&State; 2],
+    ) {
+        self.conflicts.keep(turn, conflict, met);
     }
+}
 
+impl Replica {
     /// Drops what the conflict log need not keep any more.
     pub(crate) fn shorten_conflict_log(&mut self, turn: &mut Turn<'_>) {
         self.upkeep.conflicts.shorten(turn);

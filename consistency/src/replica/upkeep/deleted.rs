@@ -19,6 +19,7 @@ use crate::record::Record;
 use crate::replica::Replica;
 use crate::replica::stored::range_behind;
 use crate::replica::turn::{Turn, damaged};
+use crate::replica::upkeep::Upkeep;
 
 /// Where a replica looks for deleted rows.
 #[derive(Clone, Debug, Default)]
@@ -42,6 +43,17 @@ type Deleted = (ShardId, Rows);
 
 /// Deleted rows among those looked at, and the last of these; `None` at the end.
 type Looked = (Rows, Option<Bytes>);
+
+impl Upkeep {
+    /// The first deletion in a shard is an earlier one than `before`.
+    pub(crate) fn note_deleted(&mut self, shard: ShardId, before: Option<Hlc>, since: Hlc) {
+        let deleted = &mut self.collection.search.deleted;
+        if let Some(before) = before {
+            deleted.remove(&(before, shard));
+        }
+        deleted.insert((since, shard));
+    }
+}
 
 impl Replica {
     /// Goes back to the rows found last, if they can be forgotten now.
@@ -156,23 +168,6 @@ impl Replica {
         };
         let enough = held.voters().reached(|node| !outdated(node));
         self.is_at_rest(shard) && enough && held.holders().nodes().all(votes)
-    }
-
-    /// A shard holds a row that may hold nothing since this moment.
-    pub(crate) fn note_deleted(&mut self, shard: ShardId, since: Hlc) {
-        let Some(held) = self.shards.get_mut(&shard) else {
-            return;
-        };
-        if held.deleted.is_none_or(|first| since < first) {
-            if let Some(before) = held.deleted.replace(since) {
-                self.upkeep
-                    .collection
-                    .search
-                    .deleted
-                    .remove(&(before, shard));
-            }
-            self.upkeep.collection.search.deleted.insert((since, shard));
-        }
     }
 
     pub(crate) fn forget_deleted(&mut self, shard: ShardId) {

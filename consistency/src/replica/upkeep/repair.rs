@@ -25,6 +25,7 @@ use crate::limits::{
 use crate::message::{Message, Repair, secret};
 use crate::record::Record;
 use crate::replica::turn::Turn;
+use crate::replica::upkeep::Upkeep;
 use crate::replica::{Replica, Timer};
 use crate::rules::Mutant;
 use crate::sketch::{Difference, Differing, Item, Symbols, Undecodable, guess};
@@ -146,6 +147,15 @@ struct Answer {
     patience: Patience,
     /// Once all rows were read, until they are to be sent.
     sketch: Option<Sketch>,
+}
+
+impl Upkeep {
+    /// Remembers a damaged row, so that it is fetched from a peer.
+    pub(crate) fn remember_damaged(&mut self, key: &Bytes) {
+        if let Some(row) = Row::from_bytes(key.clone()) {
+            self.repairs.damaged.insert(row);
+        }
+    }
 }
 
 /// Everything is compared, again and again.
@@ -768,12 +778,5 @@ impl Replica {
     fn count_mended(&mut self, turn: &mut Turn<'_>, with: NodeId) {
         turn.note(Note::RowMended);
         self.upkeep.repairs.pairs.entry(with).or_default().mended += 1;
-    }
-
-    /// Remembers a damaged row, so that it is fetched from a peer.
-    pub(crate) fn remember_damaged(&mut self, key: &Bytes) {
-        if let Some(row) = Row::from_bytes(key.clone()) {
-            self.upkeep.repairs.damaged.insert(row);
-        }
     }
 }

@@ -571,23 +571,6 @@ impl Replica {
         self.keep_watermarks(turn, ask.shard, watermarks);
     }
 
-    /// What stands in for forgotten rows was raised.
-    pub(crate) fn keep_watermarks(
-        &mut self,
-        turn: &mut Turn<'_>,
-        shard: ShardId,
-        watermarks: Watermarks,
-    ) {
-        if let Some(held) = self
-            .shards
-            .get_mut(&shard)
-            .filter(|it| it.watermarks != watermarks)
-        {
-            held.watermarks = watermarks;
-            turn.store(Family::Meta, layout::forgotten(shard), &watermarks);
-        }
-    }
-
     /// Up to when deleted rows of a shard are retired here.
     pub(crate) fn retired_in(&self, shard: ShardId) -> Hlc {
         let held = self.shards.get(&shard);

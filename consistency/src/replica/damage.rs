@@ -1,0 +1,34 @@
+//! What any wing does when it finds that the store is not what was written.
+
+use crate::effect::Note;
+use crate::port::{Damaged, Family};
+use crate::request::{Reason, Refusal};
+
+use super::Replica;
+use super::turn::Turn;
+
+impl Replica {
+    /// Meets a damaged record: a row is fetched from a peer; the vote is lost when it was anything else.
+    pub(crate) fn meet_damage(&mut self, turn: &mut Turn<'_>, damage: Damaged) -> Refusal {
+        turn.note(Note::DamageMet);
+        let help = match damage.family {
+            Family::Data => "this node fetches it from its peers",
+            _ => "rebuild this one from its peers",
+        };
+        let message = format!("{damage}; ask another node, {help}");
+        match damage.family {
+            Family::Data => self.upkeep.remember_damaged(&damage.key),
+            _ => self.membership.lose_vote(turn),
+        }
+        self.damage = Some(damage);
+        Refusal::not_applied(Reason::Damaged, message)
+    }
+
+    /// This node finds that it has lost data, unless it knew.
+    pub(crate) fn lose_data(&mut self, turn: &mut Turn<'_>) {
+        if !self.is_lost() {
+            self.membership.lose_vote(turn);
+            self.membership.begin_refill(self.shards.keys());
+        }
+    }
+}

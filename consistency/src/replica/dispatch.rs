@@ -1,0 +1,287 @@
+//! Which wing gets each event, message, timer and piece of news. Nothing calls into this folder but whoever runs the replica.
+//!
+//! | file | what |
+//! | --- | --- |
+//! | `links` | what all wings do when a peer is heard, comes or goes |
+//! | `requests` | the way of a request to the wing that serves it |
+
+mod links;
+mod requests;
+
+use crate::clock::{Hlc, Now};
+use crate::codec::Encode;
+use crate::effect::{Effect, Note};
+use crate::event::Event;
+use crate::key::NodeId;
+use crate::layout;
+use crate::message::{Envelope, Message};
+use crate::port::{Damaged, Family, Reader};
+
+use super::news::News;
+use super::sessions::time::Told;
+use super::turn::Turn;
+use super::{Replica, Timer};
+
+impl Replica {
+    /// Takes up what an earlier start left, each on top of the one before.
+    pub(super) fn restored(mut self, reader: &dyn Reader) -> Result<Replica, Damaged> {
+        self.list_voters();
+        self.restore_evictions(reader)?;
+        self.restore_rosters(reader)?;
+        self.restore_format(reader)?;
+        self.restore_uncommitted(reader)?;
+        self.restore_snapshots(reader)?;
+        self.restore_watermarks(reader)?;
+        self.restore_tally();
+        self.restore_closed_timestamps(reader)?;
+        Ok(self)
+    }
+
+    /// Feeds one event. Effects are appended in the order in which they must be carried out.
+    pub fn step(&mut self, now: Now, event: Event, reader: &dyn Reader, effects: &mut Vec<Effect>) {
+        let now = self.time_of(now, &event);
+        let mut turn = Turn::new(now, reader);
+        self.run_timers(&mut turn);
+        match event {
+            Event::Started => self.on_started(&mut turn),
+            Event::Request { id, request } => self.on_request(&mut turn, id, request),
+            Event::Cancelled { id } => self.on_cancelled(id),
+            Event::Received(envelope) => self.on_received(&mut turn, envelope),
+            Event::LinkUp(node) => self.on_link_up(&mut turn, node),
+            Event::LinkDown(node) => self.on_link_down(&mut turn, node),
+            Event::Tick => {}
+            Event::Repair { mend } => self.on_repair_wanted(&mut turn, mend),
+            Event::Evict(region) => self.on_evict(&mut turn, region),
+            Event::LateMerged => self.on_late_merged(&mut turn),
+            Event::Format(format) => self.on_format(&mut turn, format),
+            Event::Propose(proposal) => self.on_propose(&mut turn, proposal),
+            Event::Configuration(chosen) => self.learn_configuration(&mut turn, &chosen),
+            Event::AdoptEpoch { shard, epoch } => {
+                self.adopt_epoch(&mut turn, shard, epoch);
+            }
+        }
+        self.take_up_news(&mut turn);
+        self.finish_turn(turn, effects);
+    }
+
+    /// The time of a step. What a peer tells of its clock counts first: else the word that corrects this node's could be refused
+    /// for that.
+    fn time_of(&mut self, now: Now, event: &Event) -> Now {
+        if let Event::Received(envelope) = event
+            && let Message::Heartbeat(heartbeat) = &envelope.message
+            && envelope.cluster == self.topology.cluster
+            && let Some(peer) = self.peers.get(&envelope.from)
+        {
+            let trip = peer.trip_of(heartbeat.echo, now.monotonic);
+            // Versions that do not tell their clocks stamp what they say with them.
+            let told = Told {
+                clock_ms: heartbeat.clock_ms.unwrap_or(envelope.hlc.ms()),
+                agreed_ms: heartbeat.agreed_ms,
+            };
+            if self.time.hear(envelope.from, told, trip, now) {
+                self.set_timer(now.monotonic, Timer::Answered);
+            }
+        }
+        let (now, present) = self.time.go_by(now);
+        let unsure = self.time.is_unsure(now.monotonic);
+        self.clock.set_bounds(present, unsure);
+        now
+    }
+
+    /// Writes what goes with every step, and hands the effects over.
+    fn finish_turn(&mut self, mut turn: Turn<'_>, effects: &mut Vec<Effect>) {
+        self.tally.count_later(turn.moved());
+        self.store_moved_logs(&mut turn);
+        // A store from which anything was ever heard holds something: an empty one was lost.
+        let begins = self.store_sequence == 0;
+        if (turn.has_written() || turn.has_said() || begins)
+            && let Some((bound, urgent)) = self.clock.reserve()
+        {
+            turn.put(Family::Meta, layout::CLOCK.into(), bound.to_record());
+            let agreed = Hlc::from_ms(self.time.told(turn.now.monotonic).agreed_ms);
+            turn.put(Family::Meta, layout::AGREED.into(), agreed.to_record());
+            if urgent {
+                turn.make_replies_wait();
+            }
+        }
+        if turn.has_written() {
+            self.store_closed_timestamps(&mut turn);
+            self.store_sequence += 1;
+            let sequence = self.store_sequence.to_record();
+            turn.put(Family::Meta, layout::SEQUENCE.into(), sequence);
+        }
+        let next = self.timers.first().map(|(at, _)| *at);
+        if next != self.woken_for {
+            self.woken_for = next;
+            if let Some(at) = next {
+                turn.say(Effect::Wake(at));
+            }
+        }
+        turn.finish(self.store_sequence, effects);
+    }
+
+    fn on_received(&mut self, turn: &mut Turn<'_>, envelope: Envelope) {
+        let Envelope {
+            from,
+            hlc,
+            ref message,
+            ..
+        } = envelope;
+        if from == self.me.node {
+            // What an earlier start said to itself was said before it forgot everything.
+            if envelope.start == self.me.start && envelope.configuration >= self.moves().since {
+                self.on_message(turn, from, hlc, envelope.message);
+            }
+            return;
+        }
+        if !self.welcome(turn, &envelope) {
+            return;
+        }
+        if let Message::ClockRefused { ahead_ms: _ } = message {
+            self.dispute_clock(turn, from);
+            return;
+        }
+        if let Err(ahead) = self.take_clock(hlc) {
+            if self.time.is_unsure(turn.now.monotonic) {
+                // Perhaps it is this node's clock that is wrong: what others tell next decides.
+                return;
+            }
+            turn.note(Note::ClockRefused);
+            self.dispute_clock(turn, from);
+            let ahead_ms = ahead.ahead_ms;
+            self.send(turn, from, Message::ClockRefused { ahead_ms });
+            return;
+        }
+        if self.is_refused(from, &envelope.message) {
+            turn.note(Note::Fenced);
+            return;
+        }
+        if !self.hear_version(turn, &envelope) {
+            return;
+        }
+        self.hand_on(turn, &envelope);
+        self.on_message(turn, from, hlc, envelope.message);
+    }
+
+    fn on_message(&mut self, turn: &mut Turn<'_>, from: NodeId, hlc: Hlc, message: Message) {
+        match message {
+            Message::Heartbeat(heartbeat) => self.on_heartbeat(turn, from, hlc, &heartbeat),
+            Message::Append(append) => self.on_append(turn, from, append),
+            Message::Committed { .. } | Message::Acknowledge { .. } => {
+                self.on_word_of_log(turn, from, &message);
+            }
+            Message::ExchangeRequest { digests } => self.on_exchange_request(turn, from, &digests),
+            Message::ExchangeReply { vectors } => self.on_exchange_reply(turn, from, vectors),
+            Message::Pull {
+                shard,
+                have,
+                after,
+                retired,
+            } => self.on_pull(turn, from, shard, (&have, retired), after),
+            Message::Entries {
+                shard,
+                runs,
+                statements,
+                more,
+            } => self.on_entries(turn, from, shard, runs, statements, more),
+            Message::Forward { id, start, request } => {
+                // Meant for an earlier start, which may have served it: a request must not be served twice.
+                if start == self.me.start {
+                    self.on_forward(turn, from, id, request);
+                }
+            }
+            Message::Forwarded { id, result } => self.on_forwarded(turn, from, id, result),
+            Message::AskShare { row, amount } => self.on_ask_share(turn, from, row, amount),
+            Message::Roster(decree) => self.on_decree(turn, from, decree),
+            Message::Chain(word) => self.on_chain(turn, from, word),
+            Message::Transfer(word) => self.on_transfer(turn, from, word),
+            Message::StartAsk => self.on_start_ask(turn, from),
+            Message::StartAnswer {
+                seen,
+                seen_start,
+                lost,
+            } => self.on_start_answer(turn, from, seen, seen_start, lost),
+            Message::Snapshot(page) => self.on_snapshot(turn, from, page),
+            Message::Repair(what) => self.on_repair(turn, from, what),
+            Message::Collect(ask) => self.on_collect(turn, from, ask),
+            Message::Collected(answer) => self.on_collected(turn, from, answer),
+            Message::Readmit(ask) => self.on_readmit(turn, from, ask),
+            Message::Handover(page) => self.on_handover(turn, from, page),
+            Message::Relayed(envelope) if self.is_relayed_rightly(&envelope) => {
+                turn.note(Note::Relayed);
+                self.on_received(turn, *envelope);
+            }
+            Message::Relayed(_) | Message::ClockRefused { .. } => {}
+            vote => self.on_vote_message(turn, from, vote),
+        }
+    }
+
+    fn run_timers(&mut self, turn: &mut Turn<'_>) {
+        while let Some((at, _)) = self.timers.first()
+            && *at <= turn.now.monotonic
+        {
+            let Some((_, timer)) = self.timers.pop_first() else {
+                return;
+            };
+            match timer {
+                Timer::Heartbeat => self.on_heartbeat_timer(turn),
+                Timer::Answered => {
+                    self.vote_if_vouched_for(turn);
+                    self.serve_held_back(turn);
+                }
+                Timer::Upkeep => self.on_upkeep_timer(turn),
+                Timer::Collect => self.on_collect_timer(turn),
+                Timer::Deadline(id) => self.on_deadline(turn, id),
+                Timer::Forward(id) => self.on_forward_timer(turn, id),
+                Timer::Attempt(row, round) => self.on_attempt_timer(turn, &row, round),
+                Timer::Retry(row) => self.on_retry_timer(turn, &row),
+                Timer::Read(round) => self.on_read_timer(turn, round),
+                Timer::Roster => self.look_after_rosters(turn),
+                Timer::Chain => self.look_after_chain(turn),
+                Timer::Move => self.on_move_timer(turn),
+                Timer::Repair => self.on_repair_timer(turn),
+                Timer::Slots(from) => self.look_at_slots(turn, &from),
+            }
+            self.take_up_news(turn);
+        }
+    }
+
+    fn on_upkeep_timer(&mut self, turn: &mut Turn<'_>) {
+        self.refill_some(turn);
+        self.readmit_some(turn);
+        self.recover_some(turn);
+        self.shorten_conflict_log(turn);
+        self.drop_some(turn);
+        self.look_after_repairs(turn);
+        self.look_after_chain(turn);
+        self.schedule_upkeep(turn);
+    }
+
+    /// Does what follows from the news that wings have left, and from what that brings about.
+    fn take_up_news(&mut self, turn: &mut Turn<'_>) {
+        while let Some(news) = turn.next_news() {
+            match news {
+                News::VoteLost => {
+                    self.set_timer(turn.now.monotonic, Timer::Answered);
+                    self.begin_stage(turn);
+                    self.refuse_unreachable(turn);
+                }
+                News::Fetched(from, shard) => self.refilled(turn, from, shard),
+                News::Committed(shard) => self.wake_sessions(turn, shard),
+                News::Progressed(shard) => {
+                    self.wake_sessions(turn, shard);
+                    self.serve_takers(turn, Some(shard));
+                }
+                News::ClosedFurther => self.wake_all_sessions(turn),
+                News::Ready(id) => self.serve(turn, id),
+                News::Configured => {
+                    for envelope in self.membership.take_early() {
+                        self.on_received(turn, envelope);
+                        self.take_up_news(turn);
+                    }
+                }
+                News::HeartbeatDue(node) => self.send_heartbeat(turn, node),
+            }
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! The way of a request: it is refused, waits, goes to another node, or reaches the wing of its level.
+
+use crate::effect::Note;
+use crate::key::OpId;
+use crate::limits::OPEN_REQUESTS_MAX;
+use crate::request::{Command, Level, Reason, Refusal, Request};
+
+use crate::replica::eventual::atomic;
+use crate::replica::jobs::{Asker, JobId};
+use crate::replica::replies::from_the_future;
+use crate::replica::turn::Turn;
+use crate::replica::{Replica, Timer, admission};
+
+impl Replica {
+    pub(super) fn on_request(&mut self, turn: &mut Turn<'_>, id: OpId, request: Request) {
+        let job = self.open_job(Asker::Client(id), request);
+        if self.jobs.len() > OPEN_REQUESTS_MAX {
+            self.refuse(
+                turn,
+                job,
+                Reason::Overloaded,
+                "too many requests are open at this node; retry later",
+            );
+            return;
+        }
+        self.serve(turn, job);
+    }
+
+    /// Begins to serve an open job.
+    pub(super) fn serve(&mut self, turn: &mut Turn<'_>, id: JobId) {
+        if !self.admits_stage(turn, id) {
+            return;
+        }
+        let Some(job) = self.jobs.get(&id) else {
+            return;
+        };
+        let issued = job.request.request_id.map(|request| request.issued);
+        let admitted = self.admit(&job.request);
+        // Once taken over it is below the clock's durable bound: a restart knows that it may be from before.
+        let known = match issued {
+            Some(issued) if admitted.is_ok() => self.clock.adopt(issued),
+            _ => Ok(()),
+        };
+        if let Err(refusal) = admitted.and(known.map_err(|ahead| from_the_future(&ahead))) {
+            self.finish(turn, id, Err(refusal));
+            return;
+        }
+        let shard = job.request.command.shard();
+        if let Some(node) = self.first_taken_by(&job.request) {
+            self.ask_who_took(turn, id, node);
+            return;
+        }
+        if let Some(until) = self.held_until(turn.now.monotonic, &job.request) {
+            self.membership.hold_back(id);
+            self.set_timer(until, Timer::Answered);
+            return;
+        }
+        if !self.serves_request(&job.request) {
+            if !self.refuse_repeated(turn, id) {
+                self.forward_to_holder(turn, id, shard);
+            }
+            return;
+        }
+        if let Some(refusal) = self.lost_to(&job.request) {
+            turn.note(Note::SessionLost);
+            self.finish(turn, id, Err(refusal));
+            return;
+        }
+        match job.request.level {
+            Level::Strong => self.serve_strong(turn, id),
+            Level::Eventual | Level::Session if !self.covers_for(turn.now.monotonic, id, shard) => {
+                if !self.refuse_repeated(turn, id) {
+                    self.wait_for_session(turn, id, shard);
+                }
+            }
+            Level::Eventual | Level::Session => self.serve_local(turn, id, shard),
+        }
+    }
+
+    /// Serves what can be served without looking further, or says why the request is refused.
+    fn admit(&self, request: &Request) -> Result<(), Refusal> {
+        match &request.command {
+            Command::Atomic(key, changes) => atomic::check(&self.topology, request, key, changes),
+            _ => admission::check(&self.topology, request),
+        }?;
+        let shard = request.command.shard();
+        let local_read = request.command.is_read() && request.level != Level::Strong;
+        if local_read {
+            return match self.refilling().contains_key(&shard) {
+                false => Ok(()),
+                true => Err(Refusal::not_applied(
+                    Reason::AwaitingReadmission,
+                    "this node lost data and has not fetched this part of it from its peers yet: retry, or ask another node",
+                )),
+            };
+        }
+        if self.is_lost() {
+            return Err(Refusal::not_applied(
+                Reason::AwaitingReadmission,
+                "this node lost data and is being refilled; it serves eventual and session reads only: ask another node",
+            ));
+        }
+        let held_here = self.shards.contains_key(&shard);
+        if held_here && self.logs.uncommitted().is_full() {
+            return Err(Refusal::not_applied(
+                Reason::Overloaded,
+                "too much written at this node waits for a majority of its region's replicas; ask another region, or retry when they are back",
+            ));
+        }
+        if held_here && self.logs.is_backlog_full() && request.level != Level::Strong {
+            return Err(Refusal::not_applied(
+                Reason::BacklogFull,
+                "no other node has got this one's latest writes, and it may keep no more for them: ask another region, mend the links, or raise `log_bytes`",
+            ));
+        }
+        if self.is_far_ahead() {
+            return Err(Refusal::not_applied(
+                Reason::ClockOutOfBounds,
+                "this node wrote while its clock was ahead of the others': they take nothing of it until that time has come; ask another node",
+            ));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,226 @@
+//! Logging the entries of others, and applying everybody's. The eventual view changes here, and where a snapshot brings what dropped
+//! entries did (`snapshot.rs`).
+
+use std::collections::BTreeMap;
+
+use crate::clock::Hlc;
+use crate::codec::Encode;
+use crate::effect::Note;
+use crate::key::{RegionId, ShardId};
+use crate::layout;
+use crate::message::Run;
+use crate::port::Family;
+use crate::record::{Change, Entry, Record};
+use crate::rules::Mutant;
+use crate::version::{Ballot, Origin, Seq};
+
+use crate::replica::Replica;
+use crate::replica::logs::append::last_of;
+use crate::replica::shard::LogStates;
+use crate::replica::turn::Turn;
+
+impl Replica {
+    /// Applies committed entries; `false` when there is a gap before them. What is merely logged here never counts by lying before
+    /// them: it may be void.
+    pub(crate) fn take_committed(&mut self, turn: &mut Turn<'_>, shard: ShardId, run: Run) -> bool {
+        let held = self.shards.get(&shard);
+        let follows = held.is_none_or(|held| run.first <= held.applied(run.origin) + 1);
+        let last = last_of(&run);
+        (follows || self.rules.broken(Mutant::EntriesOverGap))
+            && self.take_run(turn, shard, run, last)
+    }
+
+    /// Logs a run of entries and applies what is committed; `false` when there is a gap before it.
+    pub(crate) fn take_run(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        run: Run,
+        committed: Seq,
+    ) -> bool {
+        let origin = run.origin;
+        let Some(held) = self.shards.get_mut(&shard) else {
+            return true;
+        };
+        let log = held.logs.entry(origin).or_default();
+        let (mut logged, applied, mut bytes) = (log.logged, log.applied, log.bytes);
+        let over_gaps = self.rules.broken(Mutant::EntriesOverGap);
+        if run.first > logged + 1 && !over_gaps {
+            return false;
+        }
+        let mut fresh = BTreeMap::new();
+        for (seq, record) in (run.first..).zip(run.entries) {
+            // Those in between are there already, unless the store came back shorter and had dropped them.
+            if seq <= applied {
+                continue;
+            }
+            let Ok(entry) = Entry::from_record(&record) else {
+                // A newer format, or damage on the way: what follows cannot be taken either.
+                turn.note(Note::DamageMet);
+                break;
+            };
+            let far = self.clock.check(entry.hlc).is_err();
+            if far && !self.rules.broken(Mutant::FarClockAccepted) {
+                turn.note(Note::ClockRefused);
+                break;
+            }
+            if seq > logged {
+                bytes += record.len() as u64;
+            }
+            turn.put(Family::Log, layout::entry(shard, origin, seq), record);
+            fresh.insert(seq, entry);
+            logged = logged.max(seq);
+        }
+        let more = logged > log.logged;
+        if more {
+            (log.logged, log.bytes) = (logged, bytes);
+            turn.move_log(shard, origin);
+            // In one batch with the entries: their places are told again should their writer forget them.
+            self.store_seen_of(turn, origin.node);
+        }
+        self.apply_up_to(turn, shard, origin, committed.min(logged), &mut fresh);
+        if origin.node == self.me.node {
+            if more {
+                self.meet_own_entries(turn, shard, origin);
+            }
+            // Others hold more of an own log than was known here: it is committed.
+            let applied = self.shards.get(&shard).map_or(0, |s| s.applied(origin));
+            self.take_uncommitted(shard, origin, applied);
+            self.release(turn, shard, origin, 0..=applied);
+        }
+        true
+    }
+
+    /// Others hold more of an own log than this store. Nothing of an own log leaves before it is durable: so the store came
+    /// back shorter. Of a log that ended with an earlier loss somebody may have kept more than was found then.
+    pub(crate) fn meet_own_entries(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin) {
+        // Peers that lack them have to hear of them, as of what is assigned here.
+        self.note_assigned(shard);
+        let held = self.shards.get(&shard);
+        let ended = held.is_some_and(|held| held.ends.contains_key(&origin));
+        // A learner gets back what it wrote when it held the shard before.
+        if !ended && !self.is_learner(shard) {
+            self.lose_data(turn);
+        }
+    }
+
+    /// Applies logged entries in order; `at_hand` saves reading back what was just logged.
+    pub(crate) fn apply_up_to(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        origin: Origin,
+        upto: Seq,
+        at_hand: &mut BTreeMap<Seq, Entry>,
+    ) {
+        let applied = self.shards.get(&shard).map_or(0, |s| s.applied(origin));
+        let Some(region) = self.topology.region_of(origin.node) else {
+            return;
+        };
+        let mut last = None;
+        for seq in applied + 1..=upto {
+            let entry = match at_hand.remove(&seq) {
+                Some(entry) => Ok(Some(entry)),
+                None => turn.load(Family::Log, &layout::entry(shard, origin, seq)),
+            };
+            let entry = match entry {
+                Ok(Some(entry)) => entry,
+                Ok(None) if self.rules.broken(Mutant::EntriesOverGap) => continue,
+                Ok(None) => break,
+                Err(damage) => {
+                    self.meet_damage(turn, damage);
+                    break;
+                }
+            };
+            let _ = self.take_clock(entry.hlc);
+            self.apply_entry(turn, region, &entry);
+            if let Some(id) = entry.request.filter(|_| origin.node != self.me.node) {
+                self.eventual.recent_mut().taken_elsewhere(id);
+            }
+            last = Some((seq, entry.hlc));
+        }
+        let held = self.shards.get_mut(&shard);
+        if let (Some((seq, hlc)), Some(held)) = (last, held) {
+            let log = held.logs.entry(origin).or_default();
+            log.applied = seq;
+            log.hlc = hlc;
+            turn.move_log(shard, origin);
+        }
+    }
+
+    /// Writes down how far the logs are held that moved in this step, with those of neighbouring shards.
+    pub(crate) fn store_moved_logs(&self, turn: &mut Turn<'_>) {
+        let places = turn.take_moved().into_iter();
+        let places = places.map(|(shard, origin)| (layout::shards_with(shard), origin));
+        let mut places: Vec<_> = places.collect();
+        places.dedup();
+        for (shards, origin) in places {
+            let key = layout::log_states(&shards, origin);
+            let held = self.shards.range(shards);
+            let held =
+                held.filter_map(|(shard, held)| Some((shard.index, *held.logs.get(&origin)?)));
+            turn.store(Family::Meta, key, &LogStates(held.collect()));
+        }
+    }
+
+    fn apply_entry(&mut self, turn: &mut Turn<'_>, region: RegionId, entry: &Entry) {
+        let halved = region != self.me.region && self.rules.broken(Mutant::AtomicHalved);
+        let shown = if halved { 1 } else { entry.changes.len() };
+        for change in entry.changes.iter().take(shown) {
+            match self.record(turn, &change.row) {
+                Ok(before) => self.apply_change(turn, region, entry, change, before),
+                Err(damage) => {
+                    self.meet_damage(turn, damage);
+                }
+            }
+        }
+    }
+
+    fn apply_change(
+        &mut self,
+        turn: &mut Turn<'_>,
+        region: RegionId,
+        entry: &Entry,
+        change: &Change,
+        before: Option<Record>,
+    ) {
+        if before
+            .as_ref()
+            .is_some_and(|b| concurrent(b, region, entry))
+        {
+            turn.note(Note::Merged);
+        }
+        // A retired row was deleted long ago: who replaces it need not know it.
+        if let Some(before) = before.as_ref().filter(|it| !it.retired) {
+            self.keep_loser(turn, &change.row, &before.state, &change.state);
+        }
+        let chosen = before.as_ref().map_or(Ballot::ZERO, |r| r.chosen);
+        let late = region != self.me.region && self.rules.broken(Mutant::StampedAtReceipt);
+        let stamped = late.then(|| change.stamped(self.clock.last()));
+        let change = stamped.as_ref().unwrap_or(change);
+        let (record, changed) = Record::apply(before, region, entry, change, self.rules);
+        if change.chosen > Ballot::ZERO {
+            self.strong.note_chosen(&change.row, change.chosen);
+        }
+        if let Some(since) = record.ends() {
+            self.note_deleted(change.row.shard(), since);
+        }
+        if changed || record.chosen > chosen {
+            turn.store(Family::Data, change.row.as_bytes().clone(), &record);
+        }
+    }
+
+    /// Joins a chosen value into the eventual view without a log entry. Only mutants call it.
+    pub(crate) fn join_view(&mut self, turn: &mut Turn<'_>, change: &Change, entry: &Entry) {
+        if let Ok(before) = self.record(turn, &change.row) {
+            let (record, _) = Record::apply(before, self.me.region, entry, change, self.rules);
+            turn.store(Family::Data, change.row.as_bytes().clone(), &record);
+        }
+    }
+}
+
+/// Whether another region changed the row after the entry was written: neither saw the other.
+fn concurrent(before: &Record, region: RegionId, entry: &Entry) -> bool {
+    let other = |(r, hlc): (RegionId, Hlc)| r != region && hlc > entry.hlc;
+    before.touched.iter().any(other)
+}

@@ -1,0 +1,86 @@
+//! Under which origin this node writes. No place of a log is ever used twice, so it takes a fresh one when it is not sure where its
+//! log ends; else the log goes on over restarts.
+
+use std::collections::BTreeSet;
+
+use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::effect::Note;
+use crate::layout;
+use crate::port::Family;
+use crate::rules::Mutant;
+use crate::version::Origin;
+
+use crate::replica::Replica;
+use crate::replica::turn::Turn;
+
+/// The origins of this node.
+#[derive(Debug, Default)]
+pub(super) struct Origins {
+    /// Oldest first.
+    pub(super) all: Vec<Origin>,
+    /// Whether the last of them was taken in this start.
+    pub(super) is_fresh: bool,
+}
+
+impl Encode for Origins {
+    fn encode(&self, out: &mut Encoder) {
+        out.list(self.all.iter().copied());
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Origins> {
+        Ok(Origins {
+            all: input.list("origins")?,
+            is_fresh: false,
+        })
+    }
+}
+
+impl Replica {
+    /// The origin new entries go to; a fresh one while it is not sure where the old one ends.
+    pub(crate) fn open_origin(&mut self, turn: &mut Turn<'_>) -> Origin {
+        let voting = self.votes();
+        let sure =
+            self.logs.origins.is_fresh || (voting && !self.rules.broken(Mutant::LogEachStart));
+        let resumed = sure || self.rules.broken(Mutant::LogResumedInDoubt);
+        if let Some(origin) = self.logs.origins.all.last().filter(|_| resumed) {
+            return *origin;
+        }
+        self.renew_origin(turn)
+    }
+
+    /// Takes an origin for new entries that no log has yet.
+    pub(crate) fn renew_origin(&mut self, turn: &mut Turn<'_>) -> Origin {
+        // A store without origins may have had one: it may be older than its first entry.
+        let first = self.logs.origins.all.is_empty() && self.votes();
+        let incarnation = match first {
+            true => self.me.incarnation,
+            false => {
+                turn.note(Note::OriginRenewed);
+                (self.random.next() as u32).max(1)
+            }
+        };
+        let origin = Origin {
+            node: self.me.node,
+            incarnation,
+        };
+        self.logs.origins.all.push(origin);
+        self.logs.origins.is_fresh = true;
+        self.store_origins(turn);
+        origin
+    }
+
+    /// Writes down the own origins.
+    fn store_origins(&self, turn: &mut Turn<'_>) {
+        turn.store(Family::Meta, layout::ORIGINS.into(), &self.logs.origins);
+    }
+
+    /// The own logs that a lost store does not name any more are those that others hold.
+    pub(crate) fn find_own_logs(&mut self, turn: &mut Turn<'_>) {
+        let logs = self.shards.values().flat_map(|held| held.logs.keys());
+        let own = logs.filter(|origin| origin.node == self.me.node);
+        let found: BTreeSet<Origin> = own.copied().collect();
+        let known = std::mem::take(&mut self.logs.origins.all);
+        self.logs.origins.all = found.into_iter().filter(|it| !known.contains(it)).collect();
+        self.logs.origins.all.extend(known);
+        self.store_origins(turn);
+    }
+}

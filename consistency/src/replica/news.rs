@@ -1,0 +1,27 @@
+//! What a wing has to tell those above it. It can not call them, so it leaves this with the [`Turn`](super::turn::Turn), and `dispatch`
+//! does what follows from it in the same step, when the wing has finished.
+
+use crate::key::{NodeId, ShardId};
+
+use super::jobs::JobId;
+
+/// Each is taken up once, however often it was told, and in this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum News {
+    /// This node has lost data, and votes no more.
+    VoteLost,
+    /// A peer has sent all that it holds of a shard.
+    Fetched(NodeId, ShardId),
+    /// Own entries of a shard count from now on.
+    Committed(ShardId),
+    /// More is here of what others have written to a shard.
+    Progressed(ShardId),
+    /// The closed timestamp of a peer has risen in all shards.
+    ClosedFurther,
+    /// A job waits for nothing any more, and is served from its beginning.
+    Ready(JobId),
+    /// A newer configuration is known: messages that were said under it can be read.
+    Configured,
+    /// A peer is to get a heartbeat now.
+    HeartbeatDue(NodeId),
+}
