@@ -303,7 +303,7 @@ rules! {
     /// A node that lost its data gives up a snapshot that alone tells what was retired.
     RetiredNotAwaited: Script("a_lost_node_learns_what_only_one_peer_has_retired");
     /// A start waits for the word of a peer that lost its data, and waits for this node.
-    LostPeerAwaited: Script("of_two_homes_one_restarts_and_the_other_loses_its_disk");
+    LostPeerAwaited: Script("of_two_homes_one_restarts_and_the_other_loses_its_disk"), Script("a_new_node_votes_though_one_of_two_homes_has_lost_data");
     /// A peer that lost its data vouches that this node lost none.
     LostPeerVouches: Script("a_home_on_an_old_disk_is_found_out_by_a_third_region");
     /// What only heartbeats told of a peer's store is forgotten at a restart.
@@ -364,6 +364,14 @@ rules! {
     OldStageVotes: Script("nobody_votes_under_an_earlier_stage");
     /// New replicas take over no votes.
     VotesEmpty: Script("new_replicas_take_over_the_votes");
+    /// A new replica takes over the votes of one other replica only.
+    CopiesFromOne: Script("a_new_replica_takes_over_the_votes_of_all");
+    /// A vote is taken over although a higher ballot is promised.
+    TakesBelowPromises: Script("no_vote_is_taken_over_below_a_promise");
+    /// A write is delegated to a new replica, which executes it without the watermark of the shard.
+    LearnerExecutes: Script("a_new_replica_executes_no_delegated_write");
+    /// Deletions are forgotten in a shard that moves.
+    CollectedInMove: Script("no_deletion_is_forgotten_while_its_shard_moves");
     /// A new replica that has promised more than a vote that it is to take over does without it.
     PromisedRowsLeftOut: Script("a_row_whose_vote_can_not_be_taken_is_proposed");
     /// A vote that is taken over gets the state of the taker's row, whatever that holds.

@@ -55,6 +55,8 @@ pub(super) struct Membership {
     /// The store sequence at open, or at the open of the first start before that peers did not answer either:
     /// peers that saw more know that the store lost something.
     opened_sequence: u64,
+    /// The highest one that a peer has said to have seen of an earlier start.
+    seen_by_peers: u64,
     /// Whether the start before, if any, was answered.
     opened_sure: bool,
     opened_newest: Hlc,
@@ -85,6 +87,7 @@ impl Membership {
             silence: absence::Silence::default(),
             standing: Standing::opened(stored.lost_since(opened), rules),
             opened_sequence: stored.sequence.min(stored.sure.sequence),
+            seen_by_peers: 0,
             opened_sure: stored.sure == start::Sure::ALL,
             opened_newest: stored.newest.min(stored.sure.newest),
             held_back: start::HeldBack::default(),

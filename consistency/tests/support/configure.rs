@@ -9,6 +9,7 @@
 //! move NODE NODE,NODE.. lose=NODE      the first one proposes that these are the nodes, and gives that one up
 //! found .. replicas=N, move .. replicas=N      so many replicas in each region instead
 //! found .. keyspaces=N                 with the first ones only
+//! found .. homes=N, move .. homes=N   only the first regions hold `registers`
 //! found .. read_only=REGION,.., move ..        these regions are read-only for all keyspaces
 //! move .. rate=N                       each node copies so many bytes a second
 //! join NODE                            a new node starts with the newest configuration that anybody knows
@@ -40,6 +41,7 @@ pub(crate) fn run(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) ->
         "purge",
         "rate",
         "read_only",
+        "homes",
         "replicas",
         "shards",
     ]);
@@ -150,6 +152,10 @@ fn placed(before: &Topology, shape: (u8, u16), nodes: &str, words: &Words<'_>) -
     }
     for keyspace in &mut next.keyspaces {
         (keyspace.regions, keyspace.replicas) = (next.regions.keys().copied().collect(), replicas);
+    }
+    if let Some(homes) = words.named("homes") {
+        let regions = &mut next.keyspaces[0].regions;
+        regions.truncate(homes.parse().expect("a number"));
     }
     let read_only = words.named("read_only").into_iter();
     let read_only = read_only.flat_map(|it| it.split(','));

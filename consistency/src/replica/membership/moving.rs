@@ -217,8 +217,10 @@ impl Replica {
     /// Whether a shard is held here, does not move, and nothing of it is on its way but entries.
     pub(crate) fn is_at_rest(&self, shard: ShardId) -> bool {
         let held = self.shards.get(&shard);
-        held.is_some_and(|it| it.snapshot.is_none() && it.placement.stage().is_none())
-            && !self.lacks_missed(shard)
+        let stays = |it: &Shard| {
+            it.placement.stage().is_none() || self.rules.broken(Mutant::CollectedInMove)
+        };
+        held.is_some_and(|it| it.snapshot.is_none() && stays(it)) && !self.lacks_missed(shard)
     }
 
     /// Whether this node is none of the cluster any more, or was given up.

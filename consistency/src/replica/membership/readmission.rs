@@ -489,7 +489,8 @@ impl Replica {
         // The sequence goes on above that of the lost store, wherever it had come to, as peers know since they were asked:
         // should the old disk come back, it is an old one.
         let epochs = readmission.shards.values().map(|it| it.epoch.n);
-        let above = epochs.fold(readmission.seen, u64::max);
+        let seen = readmission.seen.max(self.membership.seen_by_peers);
+        let above = epochs.fold(seen, u64::max);
         self.store_sequence = self.store_sequence.max(above);
         self.membership.opened_sequence = self.store_sequence;
         self.membership.opened_sure = true;

@@ -375,6 +375,7 @@ impl Replica {
         if self.rules.broken(Mutant::IncarnationReused) {
             return;
         }
+        self.membership.seen_by_peers = self.membership.seen_by_peers.max(seen);
         if seen > self.membership.opened_sequence || seen_start > self.me.start {
             self.membership.lose_vote(turn);
             self.membership.begin_refill(self.shards.keys());

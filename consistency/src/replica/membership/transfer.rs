@@ -252,6 +252,9 @@ impl Replica {
             self.believe_statements(shard, &statements.unwrap_or_default());
         }
         self.membership.transfers.pause(shard, true);
+        if self.stage() == Some(Stage::Joint) && self.rules.broken(Mutant::CopiesFromOne) {
+            self.membership.transfers.waiting.remove(&shard);
+        }
         self.ask_next_holder(turn, shard);
         self.wake_sessions(turn, shard);
     }
@@ -410,7 +413,10 @@ impl Replica {
     ) -> Result<Option<usize>, Damaged> {
         let mut taken = 0;
         for vote @ Voted { row, ballot, .. } in votes {
-            let slot = self.load_slot(turn, row)?;
+            let mut slot = self.load_slot(turn, row)?;
+            if self.rules.broken(Mutant::TakesBelowPromises) {
+                slot.promised = slot.accepted;
+            }
             let is_outbid = slot.accepted < *ballot
                 && *ballot < slot.promised
                 && !self.rules.broken(Mutant::PromisedRowsLeftOut);

@@ -57,7 +57,12 @@ impl Replica {
         let beside = self.nearest(now, voters, self.me.region);
         let others = voters.regions().keys().filter(|it| **it != self.me.region);
         let way = |region: &RegionId| {
-            let far = self.nearest(now, voters, *region);
+            let mut far = self.nearest(now, voters, *region);
+            // The last one executes. A new replica may still lack the watermark, above which a row begins that was forgotten.
+            let is_old = |node: &NodeId| held.placement.servers().contains(*node);
+            let blind = self.rules.broken(Mutant::LearnerExecutes);
+            far.sort_by_key(|node| is_old(node) != blind);
+            far.last().filter(|node| is_old(node) || blind)?;
             let trips = far.iter().filter_map(|node| self.peers.get(node));
             let way = Way {
                 region: *region,
