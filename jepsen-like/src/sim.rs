@@ -7,6 +7,7 @@
 
 pub mod client;
 pub mod disk;
+pub mod drawn;
 pub mod faults;
 pub mod forgotten;
 pub mod invariants;
@@ -14,7 +15,6 @@ pub mod liveness;
 pub mod loss;
 #[cfg(feature = "mutants")]
 pub mod mutants;
-pub mod nemesis;
 pub mod network;
 pub mod node;
 pub mod profile;

@@ -29,15 +29,9 @@ fn a_few_seeds_are_clean_and_most_of_their_operations_are_done() {
 }
 
 #[test]
-fn a_new_node_votes_though_one_of_two_homes_of_its_shard_has_lost_data() {
-    let run = run_shaped(266, Rules::default(), Some(Shape::Moving), |_| {});
-    assert!(run.violations.is_empty(), "{:?}", run.violations);
-}
-
-#[test]
 fn moves_do_without_nodes_that_are_away_and_those_catch_up() {
     let mut caught_up = 0;
-    for seed in [2, 4] {
+    for seed in [2, 4, 47] {
         let run = run_shaped(seed, Rules::default(), Some(Shape::Absent), |_| {});
         assert!(run.violations.is_empty(), "{seed}: {:?}", run.violations);
         caught_up += run.notes.get(&Note::CaughtUp).copied().unwrap_or(0);

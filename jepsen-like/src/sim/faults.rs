@@ -1,4 +1,4 @@
-//! A plan of the shared vocabulary, carried out in the simulated world.
+//! Actions of the shared vocabulary, carried out in the simulated world: those of a plan, and those that are `drawn`.
 //!
 //! | the plan says | here |
 //! | --- | --- |
@@ -40,7 +40,7 @@ const ROT_US_MAX: u64 = 3_900_000;
 /// How long after a full disk has space again its node is back, microseconds.
 const SPACE_NOTICED_US: u64 = 1_000_000;
 /// Synced groups that a disk loses with its tail, at most.
-const TAIL_GROUPS_MAX: u64 = 8;
+const TAIL_GROUPS_MAX: u64 = 12;
 
 fn not_here(why: &str) -> Result<(), Refused> {
     Err(Refused::NotHere(format!("{why}; real processes try it")))
@@ -117,7 +117,7 @@ impl World {
         }
     }
 
-    fn do_action(&mut self, action: Action) -> Result<(), Refused> {
+    pub(super) fn do_action(&mut self, action: Action) -> Result<(), Refused> {
         match action {
             Action::Wire(from, to, wire) => {
                 let (from, to) = (self.at(from)?, self.at(to)?);
@@ -140,7 +140,8 @@ impl World {
             }
             Action::Pause(node) => {
                 let node = self.at(node)?;
-                self.pause(node, None);
+                self.faults.hinders = true;
+                self.with(node, |node| node.paused = true);
             }
             Action::Resume(node) => {
                 let node = self.at(node)?;
@@ -154,6 +155,7 @@ impl World {
             Action::Clock(node, clock) => {
                 let (node, now_us) = (self.at(node)?, self.now_us);
                 self.with(node, |node| node.set_clock(clock, now_us));
+                self.look_at_clocks();
             }
             Action::Disk(node, disk) => {
                 let node = self.at(node)?;
@@ -175,9 +177,10 @@ impl World {
         Ok(())
     }
 
-    /// The node at a place of the layout.
+    /// The node at a place of the layout, which is its number.
     fn at(&self, node: NodeIndex) -> Result<NodeId, Refused> {
-        let found = self.nodes.keys().nth(node).copied();
+        let id = u16::try_from(node).ok().map(NodeId);
+        let found = id.filter(|it| self.nodes.contains_key(it));
         found.ok_or_else(|| Refused::Failed(format!("the cluster has no node {node}")))
     }
 
@@ -240,7 +243,7 @@ impl World {
         }
     }
 
-    fn open_wires(&mut self) {
+    pub(super) fn open_wires(&mut self) {
         for (from, to) in self.network.bent() {
             self.bend(from, to, Wire::Open);
         }
@@ -254,22 +257,14 @@ impl World {
             return;
         };
         if node.replica.is_some() {
+            node.count_start(self.now_us);
             node.end(handed_over);
             self.tell_gone(id);
         }
         self.with(id, |node| node.stranded = false);
     }
 
-    /// A node stands still, for so many microseconds or until it is told to go on.
-    pub(super) fn pause(&mut self, id: NodeId, for_us: Option<u64>) {
-        self.faults.hinders = true;
-        self.with(id, |node| node.paused = true);
-        if let Some(for_us) = for_us {
-            self.after(for_us, Todo::Resume(id));
-        }
-    }
-
-    pub(super) fn resume(&mut self, id: NodeId) {
+    fn resume(&mut self, id: NodeId) {
         self.with(id, |node| node.paused = false);
         for todo in self.faults.postponed.remove(&id).unwrap_or_default() {
             self.after(0, todo);
@@ -379,12 +374,12 @@ impl World {
 
     // --- the end
 
-    /// Ends every fault of the plan; nodes that are down are started by whoever calls.
+    /// Opens every wire, and ends every fault of the plan; nodes that are down are started by whoever calls.
     pub(super) fn end_faults(&mut self) {
+        self.open_wires();
         if self.faults.planned.is_empty() {
             return;
         }
-        self.open_wires();
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
         for id in ids {
             self.resume(id);

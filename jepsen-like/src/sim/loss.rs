@@ -1,7 +1,7 @@
 //! What a disk may take with it: at one replica per region, the acknowledged eventual and session writes that
 //! were durable nowhere else, as their receipts said. Exactly those become writes of unknown outcome.
 //!
-//! A write is known by the log entry that carries it: at the crash those entries are noted that no other node
+//! A write is known by the log entry that carries it: at the crash those entries are noted that no other replica
 //! held durably, and at the end those of them count as lost that nobody holds even then (one may have been under
 //! way). The acknowledged write is the one whose reply named the entry's clock, or whose request id the entry
 //! carries; a receipt that names another region that has it is held to its word. Of sessions only those reads are no
@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode;
-use hansa_consistency::key::{NodeId, RegionId, Row};
+use hansa_consistency::key::{NodeId, RegionId, Row, ShardId};
+use hansa_consistency::layout;
 use hansa_consistency::record::{Entry, RequestId};
 use hansa_consistency::session::Context;
 use hansa_consistency::version::Ballot;
@@ -49,20 +50,23 @@ impl Losses {
         self.told.insert(line, context);
     }
 
-    /// A node lost entries of a disk, at a moment in nanoseconds.
+    /// A node lost entries of a disk, at a moment in nanoseconds. Only the copy of a node that `keeps` the shard counts.
     pub fn struck(
         &mut self,
-        nodes: &BTreeMap<NodeId, Node>,
+        (nodes, keeps): (&BTreeMap<NodeId, Node>, impl Fn(NodeId, ShardId) -> bool),
         id: NodeId,
         entries: Vec<LostEntry>,
         at_ns: u64,
     ) {
         let Some(node) = nodes.get(&id) else { return };
         for stored in entries {
-            // A log key is a shard (4 bytes), the origin's node and incarnation (2 and 4), a seq (8).
-            let own = stored.key.get(4..6) == Some(&id.0.to_be_bytes()[..]);
-            let mut others = nodes.values().filter(|other| other.id != id);
-            if !own || others.any(|other| other.disk.holds(&stored, true)) {
+            let Some((shard, origin, _)) = layout::entry_of(&stored.key) else {
+                continue;
+            };
+            let mut others = nodes
+                .values()
+                .filter(|it| it.id != id && keeps(it.id, shard));
+            if origin.node != id || others.any(|other| other.disk.holds(&stored, true)) {
                 continue;
             }
             let Ok(entry) = Entry::from_record(&stored.record) else {

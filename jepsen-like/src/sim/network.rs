@@ -1,9 +1,7 @@
-//! A simulated network: delay, jitter, loss, duplication and reordering per message, and cuts per
-//! direction. Links never break by a cut: as in a black hole, nobody is told.
-//!
-//! A planned fault gives single directions a [`Wire`] of their own on top of that.
+//! A simulated network: delay, jitter, loss, duplication and reordering per message. A fault gives single directions a [`Wire`] of their
+//! own on top of that.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use hansa_consistency::key::{NodeId, RegionId};
 
@@ -16,6 +14,9 @@ const DELAYS_US: [(u8, u8, u64); 3] = [(0, 1, 45_000), (0, 2, 75_000), (1, 2, 11
 const NEAR_US: u64 = 300;
 /// What waits longer than this for its turn on a slow wire is lost, microseconds: buffers end somewhere.
 const WIRE_QUEUE_MAX_US: u64 = 2_000_000;
+
+/// A direction that loses every message. Nobody is told, and its links stand.
+pub const CUT: Wire = Wire::Loss(1000);
 
 /// How bad the network is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,7 +33,6 @@ pub struct Weather {
 #[derive(Debug)]
 pub struct Network {
     weather: Weather,
-    cuts: BTreeSet<(NodeId, NodeId)>,
     /// The wires that are not [`Wire::Open`].
     wires: BTreeMap<(NodeId, NodeId), Wire>,
     /// Until when slow wires are busy, microseconds of the run.
@@ -51,12 +51,11 @@ pub struct Parcel {
 }
 
 impl Network {
-    /// A network without cuts.
+    /// A network without faults.
     #[must_use]
     pub fn new(weather: Weather) -> Network {
         Network {
             weather,
-            cuts: BTreeSet::new(),
             wires: BTreeMap::new(),
             busy_until_us: BTreeMap::new(),
         }
@@ -91,36 +90,15 @@ impl Network {
         !shut(a, b) && !shut(b, a)
     }
 
-    /// Cuts one direction.
-    pub fn cut(&mut self, from: NodeId, to: NodeId) {
-        self.cuts.insert((from, to));
-    }
-
-    /// Heals everything; loss, duplication and reordering end too.
+    /// Loss, duplication and reordering end.
     pub fn calm(&mut self) {
-        self.heal();
-        self.weather = Weather {
-            loss: 0,
-            duplication: 0,
-            reordering: 0,
-        };
-    }
-
-    /// Heals all cuts.
-    pub fn heal(&mut self) {
-        self.cuts.clear();
-    }
-
-    /// Whether a direction is cut.
-    #[must_use]
-    pub fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
-        self.cuts.contains(&(from, to))
+        self.weather = Weather::default();
     }
 
     /// When the copies of a message arrive, microseconds from now; none when it is lost.
     pub fn arrivals(&mut self, random: &mut Random, now_us: u64, parcel: Parcel) -> Vec<u64> {
         let Parcel { from, to, .. } = parcel;
-        if self.is_cut(from.0, to.0) || random.chance(self.weather.loss) {
+        if random.chance(self.weather.loss) {
             return Vec::new();
         }
         let base = delay_us(from.1, to.1);
@@ -214,7 +192,7 @@ mod tests {
     fn every_wire_does_what_its_name_says() {
         let open = |all: &[Vec<u64>]| all.iter().all(|it| it.len() == 1 && it[0] < 50_000);
         assert!(open(&arrivals(Wire::Open)));
-        for closed in [Wire::Blackhole, Wire::Reset, Wire::HalfOpen] {
+        for closed in [Wire::Blackhole, Wire::Reset, Wire::HalfOpen, CUT] {
             assert!(arrivals(closed).iter().all(Vec::is_empty));
         }
         assert!(arrivals(Wire::Delay(500)).iter().all(|it| it[0] > 500_000));

@@ -18,18 +18,16 @@ use hansa_consistency::rules::Rules;
 use hansa_consistency::topology::Topology;
 
 use super::client::{self, Asked, Open, Process};
-use super::disk::LostEntry;
+use super::drawn::{Drawn, FIRST_FAULT_US};
 use super::faults::{self, Faults};
 use super::forgotten::Forgotten;
 use super::invariants::Invariants;
 use super::loss::Losses;
-use super::nemesis::{Fault, Nemesis};
 use super::network::{Network, Parcel};
-use super::node::{Damage, EPOCH_MS, Node, Said};
+use super::node::{EPOCH_MS, Node, Said};
 use super::profile::Profile;
 use crate::history::{History, Record, Status};
-use crate::nemesis::Layout;
-use crate::nemesis::Wire;
+use crate::nemesis::{Action, Layout, Wire};
 use crate::random::Random;
 use crate::workload::Generator;
 
@@ -56,8 +54,10 @@ pub enum Todo {
     Ask(NodeId, u64, Box<Request>),
     /// An answer reaches a client.
     Answer(u64, Box<Result<Reply, Refusal>>),
-    /// A fault begins or ends.
-    Fault(Fault),
+    /// A fault is drawn, among these nodes or all.
+    Strike(Option<Vec<NodeId>>),
+    /// An action of such a fault is due.
+    Drawn(Action),
     /// A node comes up again.
     Restart(NodeId),
     /// A link's state is told to a node.
@@ -72,8 +72,6 @@ pub enum Todo {
     Rot(NodeId, u64),
     /// Everything that healed is back.
     Healed,
-    /// A node that stood still goes on.
-    Resume(NodeId),
     /// Somebody has a node compare its rows with all others'.
     Compare,
     /// Some node proposes the next configuration.
@@ -117,7 +115,7 @@ pub struct World {
     processes: Vec<Process>,
     open: BTreeMap<u64, usize>,
     next_op: u64,
-    nemesis: Nemesis,
+    pub(super) drawn: Drawn,
     /// The plan and what came of it.
     pub faults: Faults,
     load_until_us: u64,
@@ -215,7 +213,7 @@ impl World {
             processes,
             open: BTreeMap::new(),
             next_op: 0,
-            nemesis: Nemesis::default(),
+            drawn: Drawn::new(seed),
             faults: Faults::none(layout),
             load_until_us: profile.load_us,
             profile,
@@ -235,7 +233,7 @@ impl World {
     }
 
     fn begin(&mut self) {
-        let mut ids: Vec<NodeId> = self.nodes.keys().copied().collect();
+        let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
         for id in &ids {
             self.after(0, Todo::Restart(*id));
         }
@@ -251,15 +249,8 @@ impl World {
         }
         if self.profile.move_us > 0 {
             self.after(self.profile.move_us, Todo::Move);
-            ids.extend(
-                (ids.len() as u16..)
-                    .map(NodeId)
-                    .take(moves::STRUCK_NEW_NODES),
-            );
         }
-        for (at, fault) in Nemesis::schedule(&mut self.random, &self.profile, &ids) {
-            self.after(at, Todo::Fault(fault));
-        }
+        self.plan_strike(FIRST_FAULT_US);
     }
 
     fn compare(&mut self) {
@@ -311,7 +302,8 @@ impl World {
             Todo::GiveUp(number, why) => self.give_up(number, why),
             Todo::Ask(node, number, request) => self.ask(node, number, *request),
             Todo::Answer(number, result) => self.answered(number, *result),
-            Todo::Fault(fault) => Nemesis::strike(self, &fault),
+            Todo::Strike(among) => self.strike(among),
+            Todo::Drawn(action) => self.do_drawn(action),
             Todo::Restart(node) => self.restart(node),
             // Nobody gets a connection to a node that is down.
             Todo::Link(_, peer, true)
@@ -332,7 +324,6 @@ impl World {
                 }
             }
             Todo::Healed => self.note_healed(),
-            Todo::Resume(node) => self.resume(node),
             Todo::Compare => self.compare(),
             Todo::Configure => self.configure(),
             Todo::Move => self.propose_move(),
@@ -517,25 +508,6 @@ impl World {
 
     // --- nodes
 
-    /// Stops a node; it comes back after a while.
-    pub fn crash(&mut self, id: NodeId, damage: Damage, back_after_us: u64) {
-        let now_us = self.now_us;
-        let Some(node) = self.nodes.get_mut(&id).filter(|n| n.replica.is_some()) else {
-            return;
-        };
-        node.count_start(now_us);
-        let lost = node.crash(damage);
-        self.lose(id, lost);
-        self.tell_gone(id);
-        self.after(back_after_us, Todo::Restart(id));
-    }
-
-    /// A disk lost these entries, which had been durable on it.
-    pub fn lose(&mut self, id: NodeId, lost: Vec<LostEntry>) {
-        let now_ns = self.now_ns();
-        self.losses.struck(&self.nodes, id, lost, now_ns);
-    }
-
     /// Every peer, and every client that waits for an answer, learns soon that a node's process is gone.
     pub fn tell_gone(&mut self, id: NodeId) {
         let peers: Vec<NodeId> = self.nodes.keys().copied().filter(|n| *n != id).collect();
@@ -573,8 +545,7 @@ impl World {
         };
         if node.disk.is_damaged() {
             let lost = node.put_aside();
-            self.losses
-                .struck(&self.nodes, id, lost, self.now_us * 1000);
+            self.lose(id, lost);
         }
         let Some(node) = self.nodes.get_mut(&id) else {
             return;
@@ -757,11 +728,6 @@ impl World {
         let open = asks.filter_map(|process| process.open.as_ref());
         open.map(|open| (open.number, open.record.op.is_write()))
             .collect()
-    }
-
-    /// The faults that struck, for the record.
-    pub fn nemesis(&mut self) -> &mut Nemesis {
-        &mut self.nemesis
     }
 
     /// The cluster.

@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hansa_consistency::configuration::{self, Configuration, Proposal, Stage};
+use hansa_consistency::configuration::{self, Configuration, Placement, Proposal, Stage};
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, ShardId};
 use hansa_consistency::replica::Status;
@@ -14,7 +14,8 @@ use hansa_consistency::topology::{Keyspace, Topology};
 use super::configure::PROPOSED_FOR;
 use super::{LINK_BROKEN_US, Todo, World};
 use crate::random::Random;
-use crate::sim::nemesis::{self, Fault};
+use crate::sim::disk::LostEntry;
+use crate::sim::network::CUT;
 use crate::sim::node::{Damage, Node};
 
 /// So many regions there may be.
@@ -32,8 +33,6 @@ const AWAY_US: (u64, u64) = (7_000_000, 22_000_000);
 const BACK_US: (u64, u64) = (100_000, 6_000_000);
 /// So often a change is drawn again that needs a node which is away.
 const DRAWS_FOR_ABSENT: usize = 20;
-/// Faults strike so many nodes beside the first ones.
-pub(super) const STRUCK_NEW_NODES: usize = 4;
 
 /// What the world knows of moves.
 #[derive(Debug, Default)]
@@ -103,9 +102,9 @@ impl World {
         let may_lose = (self.profile.replicas == 1 || self.profile.seals)
             && (under_way.is_some() || !self.profile.absences);
         let loses =
-            may_lose && !is_over && !self.nemesis.lost_data && self.random.chance(60 / rarely);
+            may_lose && !is_over && !self.drawn.lost_data && self.random.chance(60 / rarely);
         let given_up: BTreeSet<NodeId> = leaving.filter(|_| loses).into_iter().collect();
-        self.nemesis.lost_data |= !given_up.is_empty();
+        self.drawn.lost_data |= !given_up.is_empty();
         if next != *before || !given_up.is_empty() {
             let proposal = Proposal {
                 after: known.map_or(0, |it| it.version),
@@ -158,7 +157,7 @@ impl World {
     /// In turn everything heals, and a region or one node is cut off. Some others may still hear it.
     fn keep_some_away(&mut self) {
         if self.now_us >= self.moves.away.1.max(FIRST_AWAY_US) {
-            self.network.heal();
+            self.open_wires();
             let ids: Vec<NodeId> = self.topology.nodes().collect();
             let first = self.random.pick(&ids).copied();
             let first = first.filter(|_| self.moves.away.0.is_empty());
@@ -173,9 +172,9 @@ impl World {
         let (away, until_us) = &self.moves.away;
         for other in self.nodes.keys().filter(|it| !away.contains(it)) {
             for node in away {
-                self.network.cut(*other, *node);
+                self.network.set_wire(*other, *node, CUT);
                 if !(until_us + u64::from(other.0)).is_multiple_of(4) {
-                    self.network.cut(*node, *other);
+                    self.network.set_wire(*node, *other, CUT);
                 }
             }
         }
@@ -254,12 +253,9 @@ impl World {
             return;
         }
         for _ in 0..self.random.below(SEAL_FAULTS_MAX + 1) {
-            let fault = nemesis::draw(&mut self.random, &self.profile, &nodes);
             let within_us = 1000 << self.random.below(8);
             let at_us = self.random.below(within_us);
-            if let Some(fault) = fault.filter(|it| *it != Fault::Heal) {
-                self.after(at_us, Todo::Fault(fault));
-            }
+            self.after(at_us, Todo::Strike(Some(nodes.clone())));
         }
     }
 
@@ -297,6 +293,18 @@ impl World {
             self.tell_gone(id);
             self.nodes.remove(&id);
         }
+    }
+
+    /// A disk lost these entries, which had been durable on it. A new replica's copy is none yet: the move may be taken back.
+    pub fn lose(&mut self, id: NodeId, lost: Vec<LostEntry>) {
+        let keeps = |node, shard| {
+            self.moves.newest.as_ref().is_none_or(|it| {
+                let placement = Placement::of(&it.topology, &it.moves, shard);
+                placement.holders().contains(node) && !placement.is_learner(node)
+            })
+        };
+        let now_ns = self.now_ns();
+        self.losses.struck((&self.nodes, keeps), id, lost, now_ns);
     }
 
     /// Whether the last move has ended everywhere and left nothing behind, and no other one is about to begin.
