@@ -403,10 +403,16 @@ impl Settings {
             keyspaces: Vec::new(),
         };
         let settings = build(&partial, nothing.into())?;
-        if settings.region.is_none() {
+        let Some(region) = &settings.region else {
             let advice = "give --region, set HANSA_REGION, or write it into node.toml";
             let problem = Problem::new("region", "is missing, and the node joins by a URL", advice);
             return Err(problem.at(partial.place_in_file("region")).into());
+        };
+        // No topology is there yet that would have to name them.
+        for (field, name) in [("node", &settings.node), ("region", region)] {
+            if let Some(problem) = topology::name_problem(field, name) {
+                return Err(problem.at(partial.place_in_file(field)).into());
+            }
         }
         let origins = partial.origins();
         Ok(Some(Loaded { settings, origins }))

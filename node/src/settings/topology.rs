@@ -308,7 +308,7 @@ pub fn is_name(name: &str) -> bool {
     starts && name.len() <= NAME_BYTES_MAX && name.chars().all(fits)
 }
 
-fn name_problem(field: &str, name: &str) -> Option<Problem> {
+pub(super) fn name_problem(field: &str, name: &str) -> Option<Problem> {
     (!is_name(name)).then(|| {
         Problem::new(
             field,

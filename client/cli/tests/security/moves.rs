@@ -340,6 +340,11 @@ fn a_node_joins_by_an_address_and_a_number_takes_it_and_lets_it_go() {
     let joins_by = format!("join = \"{url}\"\nregion = \"us\"\n");
     bank.write("us-2.toml", &(bank.read("us-2.toml") + &joins_by));
     bank.ends("config check --config us-2.toml", 0, "joins by");
+    bank.ends(
+        "config check --config us-2.toml --region US",
+        2,
+        "`US` is no name",
+    );
     bank.restart_joined("us-2", &[]);
     bank.until(
         &format!("kv get profiles ada --level strong {at_new}"),
