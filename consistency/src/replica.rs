@@ -5,9 +5,9 @@
 //! duties stand at [`crate::effect`]; in short: carry effects out in order, and let
 //! nothing that stands behind a write leave before the write is durable.
 //!
-//! The folders are *wings*. Each keeps its state in one value with private fields. It may look at what the others know, but it calls
-//! methods that change the replica only in the wings below it; for those above it leaves `news`. So no wing is entered again while it is
-//! at work. From top to bottom:
+//! The folders are *wings*. Each keeps its state in one value with private fields, whose methods reach nothing else and may be called
+//! from anywhere. So may methods of [`Replica`] that only look. Those that change it a wing calls only in the wings below; for those above
+//! it leaves `news`. So no wing is entered again while it is at work. From top to bottom:
 //!
 //! | folder | what |
 //! | --- | --- |

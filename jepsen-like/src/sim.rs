@@ -7,7 +7,6 @@
 
 pub mod client;
 pub mod disk;
-pub mod drawn;
 pub mod faults;
 pub mod forgotten;
 pub mod invariants;
@@ -18,6 +17,7 @@ pub mod mutants;
 pub mod network;
 pub mod node;
 pub mod profile;
+pub mod random_faults;
 pub mod repair;
 pub mod scenario;
 pub mod several;

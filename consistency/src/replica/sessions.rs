@@ -2,7 +2,7 @@
 //!
 //! | file | what |
 //! | --- | --- |
-//! | `heartbeat` | liveness, closed timestamps, staleness |
+//! | `heartbeat` | liveness, closed timestamps |
 //! | `time` | the time that a node goes by |
 //! | `waiting` | waiting for a session's causes, or forwarding |
 

@@ -95,9 +95,10 @@ impl Plan {
 
     fn add(&mut self, kind: Nemesis, random: &mut Random) {
         let awaits = |it: &&Planned| matches!(it.action, Action::AwaitVote(_));
-        let earliest = self.planned.iter().find(awaits).map(|it| it.at);
-        let at = between(random, PAUSE_MS.0, PAUSE_MS.1).min(self.until / 4);
-        let mut at = at.max(earliest.unwrap_or_default());
+        let awaited = self.planned.iter().find(awaits);
+        let earliest = awaited.map_or(Duration::ZERO, |it| it.at);
+        let pause = between(random, PAUSE_MS.0, PAUSE_MS.1);
+        let mut at = earliest + pause.min(self.until.saturating_sub(earliest) / 4);
         loop {
             let left = self.until.saturating_sub(at);
             let lasts = between(random, LASTS_MS.0, LASTS_MS.1).min(left / 2);

@@ -1,4 +1,4 @@
-//! Actions of the shared vocabulary, carried out in the simulated world: those of a plan, and those that are `drawn`.
+//! Actions of the shared vocabulary, carried out in the simulated world: those of a plan, and those of `random_faults`.
 //!
 //! | the plan says | here |
 //! | --- | --- |
@@ -22,7 +22,7 @@ use hansa_consistency::message::Envelope;
 use hansa_consistency::request::{Applied, Reason, Refusal};
 
 use super::node::Node;
-use super::world::{CLIENT_US, LINK_BROKEN_US, Todo, World};
+use super::world::{CLIENT_US, Todo, World};
 use crate::nemesis::{
     Action, Clock, Data, Disk, Layout, Nemesis, NodeIndex, Planned, Refused, Situation, Wire,
 };
@@ -204,12 +204,8 @@ impl World {
         }
         self.network.set_wire(from, to, wire);
         match wire {
-            Wire::Reset => {
-                self.tell_link(from, to, false);
-                // Tried again until it is let through.
-                self.after(LINK_BROKEN_US, Todo::Link(from, to, true));
-                self.after(LINK_BROKEN_US, Todo::Link(to, from, true));
-            }
+            // A new connection is tried until it is let through.
+            Wire::Reset => self.drop_link(from, to),
             Wire::HalfOpen => {
                 let noticed = self.random.between(NOTICED_US.0, NOTICED_US.1);
                 self.after(noticed, Todo::Noticed(from, to));
@@ -218,13 +214,6 @@ impl World {
         }
         if before == Wire::Blackhole && wire != Wire::Blackhole {
             self.release_held((from, to));
-        }
-    }
-
-    fn tell_link(&mut self, a: NodeId, b: NodeId, up: bool) {
-        for (from, to) in [(a, b), (b, a)] {
-            let told = self.random.between(0, 1_000);
-            self.after(told, Todo::Link(from, to, up));
         }
     }
 

@@ -18,7 +18,6 @@ use hansa_consistency::rules::Rules;
 use hansa_consistency::topology::Topology;
 
 use super::client::{self, Asked, Open, Process};
-use super::drawn::{Drawn, FIRST_FAULT_US};
 use super::faults::{self, Faults};
 use super::forgotten::Forgotten;
 use super::invariants::Invariants;
@@ -26,6 +25,7 @@ use super::loss::Losses;
 use super::network::{Network, Parcel};
 use super::node::{EPOCH_MS, Node, Said};
 use super::profile::Profile;
+use super::random_faults::{Drawn, FIRST_FAULT_US};
 use crate::history::{History, Record, Status};
 use crate::nemesis::{Action, Layout, Wire};
 use crate::random::Random;
@@ -98,7 +98,7 @@ pub struct World {
     queue: BinaryHeap<Reverse<(u64, u64)>>,
     todos: BTreeMap<u64, Todo>,
     next_todo: u64,
-    /// All chance.
+    /// All chance but that of faults.
     pub random: Random,
     /// The shape of this run.
     pub profile: Profile,

@@ -6,7 +6,7 @@ use hansa_consistency::key::NodeId;
 use hansa_consistency::version::ShardEpoch;
 
 use super::network::CUT;
-use super::world::{LINK_BROKEN_US, Todo, World};
+use super::world::{Todo, World};
 use crate::history::{Datum, Op, Record, Status};
 use crate::nemesis::{Action, Clock, Data, Wire};
 use crate::random::Random;
@@ -22,7 +22,7 @@ type Fault = Vec<(u64, Action)>;
 /// What faults are drawn with.
 #[derive(Debug)]
 pub struct Drawn {
-    /// Of their own, so that a seed has the same faults whatever the replicas say.
+    /// Apart from that of messages, so that one more of those does not shift all faults of a seed.
     random: Random,
     /// Whether a node has lost what it had synced. One at most may: two would be more than is promised.
     pub(super) lost_data: bool,
@@ -107,7 +107,7 @@ impl World {
             3 => self.power_cut(id, Data::DropUnsynced, back)?,
             4 => self.power_cut(id, Data::LoseTail(0), back)?,
             5 => self.power_cut(id, Data::Wipe, back)?,
-            6 => self.reset(id, other, random.between(1_000, LINK_BROKEN_US))?,
+            6 => self.reset(id, other)?,
             7 => vec![(0, Action::Pause(node)), (back, Action::Resume(node))],
             8 => self.clocks(
                 Some(id),
@@ -149,11 +149,10 @@ impl World {
         ])
     }
 
-    /// The links between two nodes break, and stand again.
-    fn reset(&self, a: NodeId, b: NodeId, lasts_us: u64) -> Option<Fault> {
-        let wire = |wire| Action::Wire(a.0.into(), b.0.into(), wire);
-        let is_open = a != b && self.network.wire(a, b) == Wire::Open;
-        is_open.then(|| vec![(0, wire(Wire::Reset)), (lasts_us, wire(Wire::Open))])
+    /// The links between two nodes break, and stand again soon. A cut between them stays.
+    fn reset(&self, a: NodeId, b: NodeId) -> Option<Fault> {
+        let set = |wire| (0, Action::Wire(a.0.into(), b.0.into(), wire));
+        (a != b).then(|| vec![set(Wire::Reset), set(self.network.wire(a, b))])
     }
 
     /// The wall clock of one node, or of all, is off by this from now on.
