@@ -9,7 +9,7 @@ use super::load::Desk;
 use super::shipping::Shipping;
 use crate::history::Record;
 use crate::nemesis::{
-    Action, Effect, Layout, Nemesis, NodeIndex, Plan, Planned, Refused, Situation,
+    Action, Data, Effect, Layout, Nemesis, NodeIndex, Plan, Planned, Refused, Situation,
 };
 use crate::target::{RunClock, Target};
 
@@ -61,7 +61,10 @@ impl Tally {
         let strike = self.0.get_mut(&planned.of);
         if let Some(strike) = strike.filter(|_| !planned.action.heals()) {
             let nothing = effect == Effect::Nothing;
-            strike.changed |= !nothing;
+            // A load may end before an old copy is put back: then there was a restart and no more.
+            let prepares = planned.of == Nemesis::OldCopy
+                && !matches!(planned.action, Action::Data(_, Data::Restore));
+            strike.changed |= !nothing && !prepares;
             strike.missed |= nothing && matches!(planned.action, Action::Data(..));
         }
     }
@@ -212,7 +215,6 @@ fn line(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nemesis::Data;
 
     /// Notes actions, each with its effect; the first begins the strike.
     fn struck(kind: Nemesis, actions: &[(Action, Effect)]) -> (u64, u64) {
@@ -252,5 +254,8 @@ mod tests {
             "a kill and no more"
         );
         assert_eq!(struck(Nemesis::Calm, &[]), (0, 0));
+        let copy = [Data::Keep, Data::Restore].map(|it| (Action::Data(0, it), Changed));
+        assert_eq!(struck(Nemesis::OldCopy, &copy[..1]), (0, 1));
+        assert_eq!(struck(Nemesis::OldCopy, &copy), (1, 0));
     }
 }
