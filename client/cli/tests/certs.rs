@@ -251,9 +251,7 @@ impl Load {
                         .await
                         .unwrap();
                     let got = client.get("locks", "key").level(level).await.unwrap();
-                    // The first eventual read may go to another node than the first write.
-                    let may_lack = level == Consistency::Eventual;
-                    assert!(got.bytes().map_or(may_lack, |it| it == "value"));
+                    assert_eq!(got.bytes().unwrap(), "value");
                 }
                 count.fetch_add(1, Ordering::Relaxed);
             }
@@ -275,6 +273,8 @@ fn a_running_cluster_moves_to_tls_and_back_without_a_refused_call() {
     let mut cluster = Cluster::start_with(SHAPE, |it| it.engine = Engine::Fjall);
     let trouble = |cluster: &Cluster| statuses(cluster)[0]["certs_trouble"].to_string();
 
+    // The load's first eventual read may go to another node than its first write.
+    cluster.ok(&["kv", "put", "locks", "key", "value", "--ack-regions", "2"]);
     let plain = Load::on(&cluster, None);
     cluster.roll(|it| (it.certs, it.plain) = (Some(dir.clone()), Plain::Accept));
     // The load is connected to whichever node it turned to last, and may be dialling just now.
