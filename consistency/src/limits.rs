@@ -165,21 +165,8 @@ pub const SHARES_AGAIN_MS: u64 = 1000;
 /// How long a peer that sends a snapshot may take for a page before others are asked for the next one, milliseconds.
 pub const SNAPSHOT_PAGE_MS: u64 = 10_000;
 
-/// A node that is readmitted asks a voter again that did not answer for this long, milliseconds: longer than what is under way
-/// takes over a slow link.
-pub const HANDOVER_AGAIN_MS: u64 = 10_000;
-
-/// It is asked again after this time where entries have to come first, milliseconds.
-pub const HANDOVER_PAUSE_MS: u64 = 500;
-
-/// Pages of promised and accepted ballots under way at once from one voter to a node that is readmitted.
-pub const HANDOVERS_PER_PEER_MAX: usize = 8;
-
 /// Slots that are dropped in one step before votes are taken over, at most.
-pub const SLOTS_DROPPED_AT_ONCE: usize = 1024;
-
-/// Such a page, bytes, about at most (the record that crosses the bound is still in it).
-pub const HANDOVER_BYTES_MAX: usize = 256 << 10;
+pub const SLOTS_DROPPED_AT_ONCE: usize = 8192;
 
 /// Times in which a region may have lost writes that are told apart. Of more the oldest are told as one.
 pub const GAPS_MAX: usize = 8;
@@ -236,7 +223,7 @@ pub const COPY_BYTES_PER_SECOND: std::num::NonZeroU64 =
 /// A copy makes up for so long in which nothing came, milliseconds: after each pause for its rate it waits a round trip.
 pub const COPY_MADE_UP_MS: u64 = 500;
 
-/// Moving shards of which a node asks the other replicas at once.
+/// Shards of which a node asks the other replicas at once.
 pub const TRANSFER_SHARDS_MAX: usize = 64;
 
 /// A page of their votes, bytes, about at most (the record that crosses the bound is still in it).
@@ -244,6 +231,12 @@ pub const TRANSFER_PAGE_BYTES: usize = 64 << 10;
 
 /// Such a page is asked for again after this time, milliseconds.
 pub const TRANSFER_AGAIN_MS: u64 = 2000;
+
+/// The same after a loss, when all votes come: longer than what is under way takes over a slow link.
+pub const LOST_VOTES_AGAIN_MS: u64 = 10_000;
+
+/// The same where a node's own entries have to come back first.
+pub const OWN_LOGS_AGAIN_MS: u64 = 500;
 
 /// Rows that a node proposes anew at once, since it could not take over their votes.
 pub const TRANSFER_PROPOSED_MAX: usize = 64;

@@ -11,20 +11,20 @@ use crate::clock::Hlc;
 use crate::configuration::{Chain, StoreName};
 use crate::eviction::{Eviction, Renewed};
 use crate::key::{ClusterId, NodeId, Row, ShardId};
-use crate::register::{
-    Batch, Combined, Executed, Promise, Promises, ReadAnswer, StrongValue, Watermark,
-};
+use crate::register::{Batch, Combined, Executed, Promise, Promises, ReadAnswer, StrongValue};
 use crate::request::{Refusal, Reply, Request};
-use crate::roster::{Acceptor, Decree, Roster, Version};
+use crate::roster::{Decree, Roster, Version};
 use crate::tombstone::{Collect, Collected};
 use crate::version::{Ballot, Origin, Seq, ShardEpoch};
 
+mod format1;
 mod keyspaces;
 mod repair;
 mod transfer;
 
+pub use format1::{Handover, HandoverRest, Readmit};
 pub use repair::{Repair, secret};
-pub use transfer::{Fetch, Page, Seen, Transfer, Voted, Votes};
+pub use transfer::{Fetch, Need, Page, Rejoin, Remains, Seen, Transfer, Voted, Votes};
 
 /// A message with what every one carries.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -128,57 +128,6 @@ pub struct Snapshot {
     /// Whether there are rows behind them.
     pub more: bool,
     /// Rows that were changed up to this clock value and that are not here were deleted, and are forgotten.
-    pub retired: Hlc,
-}
-
-/// The question of a node that forgot its votes and is to vote again.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Readmit {
-    /// In which shard.
-    pub shard: ShardId,
-    /// In which epoch it is to vote: the receiver adopts it before it answers.
-    pub epoch: ShardEpoch,
-    /// A ballot of the sender. A receiver of its region promises it for their next roster.
-    pub ballot: Ballot,
-    /// The slots asked for are those behind this storage key.
-    pub after: Bytes,
-    /// How far the sender holds its own logs.
-    pub logs: Vec<Prefix>,
-}
-
-/// What a voter hands over to one that is readmitted: a page of what it promised and accepted.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Handover {
-    /// In which shard.
-    pub shard: ShardId,
-    /// The sender's epoch. Where it is not the one asked for, the page is empty.
-    pub epoch: ShardEpoch,
-    /// The slots are those behind this storage key; empty for the first page.
-    pub after: Bytes,
-    /// Storage keys of slots with their stored records, in order.
-    pub slots: Vec<(Bytes, Bytes)>,
-    /// What goes with the last page.
-    pub rest: Option<HandoverRest>,
-}
-
-/// What a voter knows of a node that is readmitted, beside votes.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct HandoverRest {
-    /// How far it holds the node's logs; 0 of those that it was only told of.
-    pub logs: Vec<Prefix>,
-    /// Entries of them that it holds beyond what the node does and that are not known to be committed.
-    pub tails: Vec<Run>,
-    /// Everything that the node wrote with a clock up to this is among what it holds.
-    pub safe: Hlc,
-    /// The highest store sequence of the node that it saw.
-    pub seen: u64,
-    /// What it promised and accepted of the next roster that it keeps with the node.
-    pub acceptor: Option<Acceptor>,
-    /// The newest one that it knows to be chosen.
-    pub roster: Option<Arc<Roster>>,
-    /// What stands in for slots that it dropped.
-    pub floor: Watermark,
-    /// Up to when it has retired deleted rows.
     pub retired: Hlc,
 }
 
@@ -443,7 +392,7 @@ pub enum Message {
     // --- the configuration
     /// A version of it, or a word on the next one.
     Chain(Chain),
-    /// A word between the replicas of a shard that moves.
+    /// A word between a replica that is new to a shard, or has lost it, and one that holds it.
     Transfer(Transfer),
 
     // --- for others of the region
@@ -468,9 +417,9 @@ pub enum Message {
         /// Whether the sender itself lost data: its answer does not count.
         lost: bool,
     },
-    /// I forgot my votes: let me vote again, and tell me what you hold.
+    /// A [`Fetch`] of votes after a loss, in format 1.
     Readmit(Readmit),
-    /// What I hold.
+    /// Its [`Page`].
     Handover(Handover),
     /// Dropped: the sender's clock is out of bounds as seen from here.
     ClockRefused {

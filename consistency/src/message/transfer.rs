@@ -1,15 +1,16 @@
-//! What the replicas of a moving shard ask each other: see `replica/membership/transfer.rs`.
+//! What a replica asks the holders of a shard, and what they answer: see `replica/membership/transfer.rs`.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Statement;
+use super::{Prefix, Run, Statement};
 use crate::clock::Hlc;
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 use crate::key::{NodeId, Row, ShardId};
 use crate::register::{StrongValue, Watermark};
-use crate::version::{Ballot, Origin, Seq};
+use crate::roster::{Acceptor, Roster};
+use crate::version::{Ballot, Origin, Seq, ShardEpoch};
 
 /// What is asked of a shard's votes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,6 +25,45 @@ pub enum Votes {
     BareValues,
 }
 
+/// What a question is for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Need {
+    /// The stage of a move. Voters answer, when they have done their part of it.
+    Stage,
+    /// The asker has lost data, and is to show the shard again. Everybody answers.
+    Rows,
+    /// It is to vote again. Voters answer.
+    Votes(Rejoin),
+}
+
+/// On what terms a node that has lost data is to vote again.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Rejoin {
+    /// In this epoch: the receiver adopts it before it answers.
+    pub epoch: ShardEpoch,
+    /// A ballot of the sender. A receiver of its region promises it for their next roster.
+    pub ballot: Ballot,
+    /// How far the sender holds its own logs.
+    pub logs: Vec<Prefix>,
+}
+
+/// What a voter has kept of a node's lost store.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Remains {
+    /// How far it holds the node's logs; 0 of those that it was only told of.
+    pub logs: Vec<Prefix>,
+    /// Entries of them that it holds beyond what the node does and that are not known to be committed.
+    pub tails: Vec<Run>,
+    /// Everything that the node wrote with a clock up to this is among what it holds.
+    pub closed: Hlc,
+    /// The highest store sequence of the node that it saw.
+    pub seen: u64,
+    /// What it promised and accepted of the next roster that it keeps with the node.
+    pub acceptor: Option<Acceptor>,
+    /// The newest one that it knows to be chosen.
+    pub roster: Option<Arc<Roster>>,
+}
+
 /// A question.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fetch {
@@ -31,6 +71,8 @@ pub struct Fetch {
     pub shard: ShardId,
     /// The asker's number for it.
     pub round: u64,
+    /// What it is for.
+    pub need: Need,
     /// Which votes are wanted.
     pub votes: Votes,
     /// Those behind this storage key.
@@ -87,11 +129,13 @@ pub struct Page {
     pub shard: ShardId,
     /// To which question.
     pub round: u64,
+    /// The sender's epoch. Where [`Rejoin`] has named an older one, the page is empty.
+    pub epoch: ShardEpoch,
     /// In order of rows.
     pub votes: Vec<Voted>,
     /// Behind which storage key there are more; `None` on the last page.
     pub next: Option<Bytes>,
-    /// How far the sender holds every log.
+    /// How far the asker has to apply each log to have what the sender has.
     pub logs: Vec<(Origin, Seq)>,
     /// What stands in for the slots that it has dropped.
     pub watermark: Watermark,
@@ -101,6 +145,27 @@ pub struct Page {
     pub statements: Vec<Statement>,
     /// What it has seen of them.
     pub seen: Vec<(NodeId, Seen)>,
+    /// With the last page for [`Need::Votes`].
+    pub remains: Option<Box<Remains>>,
+}
+
+impl Page {
+    /// A last page that tells nothing.
+    pub fn empty(shard: ShardId, round: u64, epoch: ShardEpoch) -> Page {
+        Page {
+            shard,
+            round,
+            epoch,
+            votes: Vec::new(),
+            next: None,
+            logs: Vec::new(),
+            watermark: Watermark::default(),
+            retired: Hlc::ZERO,
+            statements: Vec::new(),
+            seen: Vec::new(),
+            remains: None,
+        }
+    }
 }
 
 /// A word of a transfer.
@@ -158,6 +223,77 @@ impl Encode for Statement {
     }
 }
 
+impl Encode for Prefix {
+    fn encode(&self, out: &mut Encoder) {
+        out.put(&(self.origin, self.seq));
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Prefix> {
+        input.get().map(|(origin, seq)| Prefix { origin, seq })
+    }
+}
+
+impl Encode for Run {
+    fn encode(&self, out: &mut Encoder) {
+        out.put(&(self.origin, self.first));
+        out.list(self.entries.iter().cloned());
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Run> {
+        let (origin, first) = input.get()?;
+        Ok(Run {
+            origin,
+            first,
+            entries: input.list("entries")?,
+        })
+    }
+}
+
+impl Encode for Need {
+    fn encode(&self, out: &mut Encoder) {
+        match self {
+            Need::Stage => out.u8(0),
+            Need::Rows => out.u8(1),
+            Need::Votes(it) => {
+                out.u8(2);
+                out.put(&(it.epoch, it.ballot));
+                out.list(it.logs.iter().copied());
+            }
+        }
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Need> {
+        let what = "need of a transfer";
+        match input.u8(what)? {
+            0 => Ok(Need::Stage),
+            1 => Ok(Need::Rows),
+            2 => Ok(Need::Votes(Rejoin {
+                epoch: input.get()?,
+                ballot: input.get()?,
+                logs: input.list("logs")?,
+            })),
+            _ => Err(DecodeError::Malformed { what }),
+        }
+    }
+}
+
+impl Encode for Remains {
+    fn encode(&self, out: &mut Encoder) {
+        out.list(self.logs.iter().copied());
+        out.list(self.tails.iter().cloned());
+        out.put(&(self.closed, self.seen));
+        out.option(self.acceptor.as_ref());
+        out.option(self.roster.as_deref());
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Remains> {
+        Ok(Remains {
+            logs: input.list("logs")?,
+            tails: input.list("tails")?,
+            closed: input.get()?,
+            seen: input.get()?,
+            acceptor: input.option()?,
+            roster: input.option()?.map(Arc::new),
+        })
+    }
+}
+
 impl Encode for Transfer {
     fn encode(&self, out: &mut Encoder) {
         out.put(&self.shard());
@@ -165,11 +301,13 @@ impl Encode for Transfer {
             Transfer::Fetch(it) => {
                 out.number(it.round);
                 out.u8(it.votes as u8);
+                out.put(&it.need);
                 out.bytes(&it.after);
             }
             Transfer::Page(it) => {
                 out.number(it.round);
                 out.u8(PAGE);
+                out.put(&it.epoch);
                 out.list(it.votes.iter().cloned());
                 out.option(it.next.as_ref());
                 out.list(it.logs.iter().copied());
@@ -177,6 +315,7 @@ impl Encode for Transfer {
                 out.put(&it.retired);
                 out.list(it.statements.iter().cloned());
                 out.list(it.seen.iter().map(|(node, it)| (u64::from(node.0), *it)));
+                out.option(it.remains.as_deref());
             }
         }
     }
@@ -188,6 +327,7 @@ impl Encode for Transfer {
             return Ok(Transfer::Page(Page {
                 shard,
                 round,
+                epoch: input.get()?,
                 votes: input.list("votes")?,
                 next: input.option()?,
                 logs: input.list("logs")?,
@@ -195,6 +335,7 @@ impl Encode for Transfer {
                 retired: input.get()?,
                 statements: input.list("closed timestamps")?,
                 seen: input.map("absent nodes", |it| u16::try_from(it).ok().map(NodeId))?,
+                remains: input.option()?.map(Box::new),
             }));
         }
         let votes = [
@@ -208,6 +349,7 @@ impl Encode for Transfer {
             shard,
             round,
             votes: *votes.ok_or(DecodeError::Malformed { what })?,
+            need: input.get()?,
             after: input.bytes("row")?,
         }))
     }

@@ -26,9 +26,6 @@ impl Replica {
 
     /// This node finds that it has lost data, unless it knew.
     pub(crate) fn lose_data(&mut self, turn: &mut Turn<'_>) {
-        if !self.is_lost() {
-            self.membership.lose_vote(turn);
-            self.membership.begin_refill(self.shards.keys());
-        }
+        self.membership.lose(turn, self.shards.keys());
     }
 }

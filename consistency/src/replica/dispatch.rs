@@ -247,8 +247,7 @@ impl Replica {
     }
 
     fn on_upkeep_timer(&mut self, turn: &mut Turn<'_>) {
-        self.refill_some(turn);
-        self.readmit_some(turn);
+        self.come_back(turn);
         self.recover_some(turn);
         self.shorten_conflict_log(turn);
         self.drop_some(turn);
@@ -266,7 +265,7 @@ impl Replica {
                     self.begin_stage(turn);
                     self.refuse_unreachable(turn);
                 }
-                News::Fetched(from, shard) => self.refilled(turn, from, shard),
+                News::Fetched(from, shard) => self.on_pulled_whole(turn, from, shard),
                 News::Committed(shard) => self.wake_sessions(turn, shard),
                 News::Progressed(shard) => {
                     self.wake_sessions(turn, shard);

@@ -8,13 +8,13 @@
 //! | `continued` | logs that go on when their writer is let in again |
 //! | `eviction` | regions that will not be back soon |
 //! | `fence` | rosters: where a dead replica's logs end, and how one that was closed begins new ones |
+//! | `format1` | what nodes of the first format need |
+//! | `lost` | how a node comes back that has lost data |
 //! | `moving` | a node's part in a move: its roles, its reports, deleting what it holds no more |
-//! | `readmission` | how a node that forgot its votes votes again |
-//! | `refill` | which shards a node that lost data may show again |
 //! | `roster` | how the replicas of a region decide the next roster, and when |
 //! | `seal` | how a shard passes from several replicas of a region to others |
 //! | `start` | may this start vote? |
-//! | `transfer` | how the new replicas of a shard get what the others hold |
+//! | `transfer` | how a node gets what the other replicas of a shard hold |
 
 pub(super) mod absence;
 pub(super) mod chain;
@@ -22,9 +22,9 @@ pub(super) mod configured;
 pub(super) mod continued;
 pub(super) mod eviction;
 pub(super) mod fence;
+mod format1;
+pub(super) mod lost;
 pub(super) mod moving;
-pub(super) mod readmission;
-pub(super) mod refill;
 pub(super) mod roster;
 pub(super) mod seal;
 pub(super) mod start;
@@ -49,7 +49,7 @@ pub(super) struct Membership {
     /// Messages under a later configuration.
     early: Vec<Envelope>,
     moving: moving::Moving,
-    transfers: transfer::Transfers,
+    transfers: transfer::stage::Transfers,
     silence: absence::Silence,
     standing: Standing,
     /// The store sequence at open, or at the open of the first start before that peers did not answer either:
@@ -62,10 +62,8 @@ pub(super) struct Membership {
     opened_newest: Hlc,
     /// Requests that wait until it is known whether the own log may be gone on with.
     held_back: start::HeldBack,
-    /// Since a loss: shards that are not shown yet, and who has sent what it holds of them.
-    refill: Option<refill::Refill>,
-    /// How far it came with being readmitted as a voter.
-    readmission: Option<readmission::Readmission>,
+    /// How far it has come back, if it has lost data.
+    loss: Option<lost::Loss>,
     evictions: eviction::Evictions,
     rosters: fence::Rosters,
 }
@@ -83,7 +81,7 @@ impl Membership {
             deciding: chain::Deciding::load(reader)?,
             early: Vec::new(),
             moving: std::mem::take(&mut stored.moving),
-            transfers: transfer::Transfers::default(),
+            transfers: transfer::stage::Transfers::default(),
             silence: absence::Silence::default(),
             standing: Standing::opened(stored.lost_since(opened), rules),
             opened_sequence: stored.sequence.min(stored.sure.sequence),
@@ -91,8 +89,7 @@ impl Membership {
             opened_sure: stored.sure == start::Sure::ALL,
             opened_newest: stored.newest.min(stored.sure.newest),
             held_back: start::HeldBack::default(),
-            refill: None,
-            readmission: None,
+            loss: None,
             evictions: eviction::Evictions::default(),
             rosters: fence::Rosters::default(),
         })

@@ -151,7 +151,7 @@ impl Replica {
             shards: self.tally.shards(),
             entries_applied: self.entries_applied(),
             entries_uncommitted: self.logs.uncommitted().len(),
-            shards_refilling: self.refilling().len(),
+            shards_refilling: self.shards_hidden(),
             open_requests: self.jobs.len(),
             sessions_waiting: self.sessions.waiting(),
             obstacle: self.obstacle(monotonic),

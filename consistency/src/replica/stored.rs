@@ -1,4 +1,4 @@
-//! Reading what is stored: single records, those of one name, a page of a shard, a run of a log.
+//! Going through what is stored: single records, those of one name, a page of a shard, a run of a log.
 
 use std::ops::{ControlFlow, RangeInclusive};
 
@@ -125,4 +125,30 @@ pub(crate) fn read_run(
         first,
         entries,
     })
+}
+
+/// Deletes a shard's records behind a key while there is room; the last one of them, or `None` at the end.
+pub(crate) fn delete_behind(
+    turn: &mut Turn<'_>,
+    family: Family,
+    (shard, after): (ShardId, &Bytes),
+    room: &mut usize,
+) -> Result<Option<Bytes>, Damaged> {
+    let mut keys = Vec::new();
+    let scanned = range_behind(shard, after).map_or(Ok(()), |(from, to)| {
+        turn.scan(family, (&from, &to), &mut |key, _| {
+            keys.push(Bytes::copy_from_slice(key));
+            match keys.len() < *room {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            }
+        })
+    });
+    let last = keys.last().filter(|_| keys.len() == *room).cloned();
+    // A search that finds nothing takes time, too.
+    *room = room.saturating_sub(keys.len().max(1));
+    for key in keys {
+        turn.delete(family, key);
+    }
+    scanned.map(|()| last)
 }

@@ -272,10 +272,7 @@ impl Cluster {
         if let Some(joined) = joined {
             self.feed(node, Event::Configuration(joined));
         }
-        // Only regions with several replicas do anything else in a later format.
-        if self.topology.regions.values().any(|nodes| nodes.len() > 1) {
-            self.feed(node, Event::Format(self.format));
-        }
+        self.feed(node, Event::Format(self.format));
         for peer in self.up_peers(node) {
             self.feed(peer, Event::LinkUp(node));
             self.feed(node, Event::LinkUp(peer));

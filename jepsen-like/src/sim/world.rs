@@ -560,10 +560,7 @@ impl World {
         if let Some(kept) = kept {
             self.feed(id, Event::Configuration(kept));
         }
-        // Nothing else is different in that format.
-        let differs =
-            self.profile.replicas > 1 || self.profile.configure_us + self.profile.move_us > 0;
-        if differs && now >= self.profile.upgraded_us {
+        if now >= self.profile.upgraded_us {
             self.feed(id, Event::Format(FORMAT_CONTINUED));
         }
         let peers: Vec<NodeId> = self.nodes.keys().copied().filter(|n| *n != id).collect();

@@ -48,7 +48,8 @@ pub(super) fn claim(message: &Message) -> Claim {
         | Message::StartAsk
         | Message::StartAnswer { .. } => Claim::Stored,
         Message::Roster(decree) if !decree.is_vote() => Claim::Stored,
-        Message::Transfer(Transfer::Fetch(_)) => Claim::Nothing,
+        // After a loss it names a ballot and an epoch.
+        Message::Transfer(Transfer::Fetch(_)) => Claim::Clock,
         Message::Chain(word) if !word.is_vote() => Claim::Stored,
         Message::Forwarded { result, .. } => outcome(result),
         // The group's number must not be given a second time after a crash.

@@ -86,7 +86,7 @@ impl Replica {
         let shard = request.command.shard();
         let local_read = request.command.is_read() && request.level != Level::Strong;
         if local_read {
-            return match self.refilling().contains_key(&shard) {
+            return match self.is_hidden(shard) {
                 false => Ok(()),
                 true => Err(Refusal::not_applied(
                     Reason::AwaitingReadmission,

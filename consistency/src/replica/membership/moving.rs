@@ -5,7 +5,6 @@
 //! the stage did without it (`absence`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,10 +18,10 @@ use crate::layout;
 use crate::limits::{DELETED_AT_ONCE, MOVE_STEP_MS};
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Voters;
-use crate::replica::membership::transfer::Transfers;
+use crate::replica::membership::transfer::stage::Transfers;
 use crate::replica::peer::Peer;
 use crate::replica::shard::Shard;
-use crate::replica::stored::{range_behind, read_meta, read_named};
+use crate::replica::stored::{delete_behind, read_meta, read_named};
 use crate::replica::turn::Turn;
 use crate::replica::{Replica, Timer};
 use crate::request::{Level, Request};
@@ -283,7 +282,7 @@ impl Replica {
         self.notice_skipped_stage(turn, before);
         self.follow_generations(turn, &generations);
         self.vote_if_vouched_for(turn);
-        self.membership.readmission = None;
+        self.membership.ask_anew_after_loss();
         self.upkeep.abandon_collection();
         self.begin_stage(turn);
         self.restart_strong(turn);
@@ -303,9 +302,8 @@ impl Replica {
             for node in self.peers.keys().copied().collect::<Vec<_>>() {
                 self.set_closed_timestamp(turn, node, Hlc::ZERO);
             }
-            self.membership.refill = None;
-            self.membership.lose_vote(turn);
-            self.membership.begin_refill(self.shards.keys());
+            self.membership.loss = None;
+            self.lose_data(turn);
         }
     }
 
@@ -355,10 +353,7 @@ impl Replica {
         // Who holds none of these may be the only one to know a roster that others need now.
         self.tell_rosters_again();
         self.keep_rosters_of(turn, &changed);
-        if self.refill_also(&added) && !added.is_empty() {
-            // Its lost store may have voted in them.
-            self.membership.readmission = None;
-        }
+        self.hide_also(&added);
     }
 
     /// The placement as it is, unless a mutant does without seals or one of two quorums, or lets everybody vote.
@@ -385,9 +380,7 @@ impl Replica {
             return;
         };
         self.strong.forget_accepted(shard);
-        if let Some(refill) = &mut self.membership.refill {
-            refill.remove(&shard);
-        }
+        self.show_if_fetched(turn, shard);
         if self.is_removed() {
             return;
         }
@@ -434,6 +427,7 @@ impl Replica {
         if self.has_stage() && self.votes() && !self.is_removed() {
             self.seal_some(turn);
             self.transfer_some(turn);
+            self.propose_untaken(turn);
             // It may have found just now that it has lost data.
             if self.votes()
                 && self.membership.moving.done < since
@@ -493,30 +487,4 @@ impl Replica {
             self.begin_stage(turn);
         }
     }
-}
-
-/// Deletes a shard's records behind a key while there is room; the last one of them, or `None` at the end.
-fn delete_behind(
-    turn: &mut Turn<'_>,
-    family: Family,
-    (shard, after): (ShardId, &Bytes),
-    room: &mut usize,
-) -> Result<Option<Bytes>, Damaged> {
-    let mut keys = Vec::new();
-    let scanned = range_behind(shard, after).map_or(Ok(()), |(from, to)| {
-        turn.scan(family, (&from, &to), &mut |key, _| {
-            keys.push(Bytes::copy_from_slice(key));
-            match keys.len() < *room {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
-            }
-        })
-    });
-    let last = keys.last().filter(|_| keys.len() == *room).cloned();
-    // A search that finds nothing takes time, too.
-    *room = room.saturating_sub(keys.len().max(1));
-    for key in keys {
-        turn.delete(family, key);
-    }
-    scanned.map(|()| last)
 }

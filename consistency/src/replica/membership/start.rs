@@ -4,8 +4,8 @@
 //! the highest one they used. At start a node asks everybody it shares a shard with:
 //! an answer fences the node's earlier starts (their messages still under way no longer
 //! count) and tells the highest sequence seen. If nobody saw more than the store holds,
-//! and a quorum answered, it votes as before. Otherwise it has lost data: it refills from
-//! its peers, serves eventual reads, and does not vote. Peers that were away are asked when they are back.
+//! and a quorum answered, it votes as before. Otherwise it has lost data, and
+//! gets them back from its peers first (`lost`). Peers that were away are asked when they are back.
 //!
 //! A peer that lost data itself is no witness. Where no quorum of a shard is left without it, as in a keyspace of two regions, it
 //! would wait for this node's votes and this node for its word. Then the quorum of a shard in more regions vouches instead: the
@@ -266,7 +266,7 @@ impl Replica {
         self.eventual.recent_mut().begin_start(turn.now);
         if self.is_lost() {
             self.membership.store_loss(turn);
-            self.membership.begin_refill(self.shards.keys());
+            self.lose_data(turn);
         }
         if matches!(self.membership.standing, Standing::Asking { .. }) {
             self.membership.held_back.until =
@@ -377,8 +377,7 @@ impl Replica {
         }
         self.membership.seen_by_peers = self.membership.seen_by_peers.max(seen);
         if seen > self.membership.opened_sequence || seen_start > self.me.start {
-            self.membership.lose_vote(turn);
-            self.membership.begin_refill(self.shards.keys());
+            self.lose_data(turn);
             if seen_start > self.me.start {
                 // Peers drop what a start says that is older than one they know. Not durable: the next
                 // start learns the same again.

@@ -339,8 +339,7 @@ impl Replica {
 
     /// Whether all of these shards is here that is known to be.
     fn may_compare(&self, shards: &[ShardId]) -> bool {
-        let whole = |it: &ShardId| self.is_at_rest(*it) && !self.refilling().contains_key(it);
-        !self.is_lost() && shards.iter().all(whole)
+        !self.is_lost() && shards.iter().all(|it| self.is_at_rest(*it))
     }
 
     fn applied_in_all(&self, shards: &[ShardId]) -> Seq {

@@ -312,17 +312,9 @@ fn next_of_pages(message: &Message) -> Option<Message> {
             amount: 1,
         },
         Message::AskShare { .. } => Message::Chain(Chain::Accepted { ballot }),
-        Message::Chain(_) => Message::Transfer(Transfer::Page(Page {
-            statements: Vec::new(),
-            seen: Vec::new(),
-            shard: vote().row.shard(),
-            round: 1,
-            votes: Vec::new(),
-            next: None,
-            logs: Vec::new(),
-            watermark: Watermark::default(),
-            retired: Hlc::ZERO,
-        })),
+        Message::Chain(_) => {
+            Message::Transfer(Transfer::Page(Page::empty(SHARD, 1, ShardEpoch::default())))
+        }
         _ => return None,
     })
 }

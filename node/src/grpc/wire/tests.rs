@@ -8,8 +8,8 @@ use hansa_consistency::eviction::{Eviction, Renewed};
 use hansa_consistency::key::{ClusterId, RegionId, ShardId};
 use hansa_consistency::message::{
     Append, Delegate, Delegated, Echo, End, Envelope, Fetch, Handover, HandoverRest, Heartbeat,
-    Message, Place, Prefix, Readmit, Receiver, Repair, Run, Snapshot, Statement, Transfer, Vote,
-    Votes, secret,
+    Message, Need, Place, Prefix, Readmit, Receiver, Repair, Run, Snapshot, Statement, Transfer,
+    Vote, Votes, secret,
 };
 use hansa_consistency::register::proposer::Eventual;
 use hansa_consistency::register::{
@@ -380,6 +380,7 @@ fn log_messages() -> Vec<Message> {
                 index: 2,
             },
             round: 3,
+            need: Need::Rows,
             votes: Votes::Values,
             after: "row".into(),
         })),

@@ -85,8 +85,7 @@ impl Replica {
         let Some(held) = self.shards.get(&shard) else {
             return;
         };
-        let lacks = self.refilling().contains_key(&shard) || self.is_learner(shard);
-        if self.is_lost() || lacks {
+        if self.is_lost() || self.is_learner(shard) {
             return;
         }
         let ends = held.applied_ends();

@@ -1,0 +1,140 @@
+//! The [transfer](crate::replica::membership::transfer) in the words of format 1, which has it after a loss only.
+//!
+//! A pull that brings everything stands for the page about rows. [`Readmit`] and [`Handover`] stand for question and page about votes.
+
+use bytes::Bytes;
+
+use crate::codec::{Decoded, Encode};
+use crate::effect::Note;
+use crate::key::{NodeId, ShardId};
+use crate::layout;
+use crate::message::{
+    Fetch, Handover, HandoverRest, Message, Need, Page, Readmit, Rejoin, Remains, Voted, Votes,
+};
+use crate::register::acceptor::Accepted;
+use crate::replica::Replica;
+use crate::replica::turn::Turn;
+use crate::version::{Ballot, ShardEpoch};
+
+/// This node asks.
+impl Replica {
+    pub(crate) fn fetch_in_format_1(&mut self, turn: &mut Turn<'_>, to: NodeId, fetch: Fetch) {
+        let Need::Votes(rejoin) = fetch.need else {
+            return self.pull_in_turn(turn, to, fetch.shard);
+        };
+        let ask = Readmit {
+            shard: fetch.shard,
+            epoch: rejoin.epoch,
+            ballot: rejoin.ballot,
+            after: fetch.after,
+            logs: rejoin.logs,
+        };
+        self.send(turn, to, Message::Readmit(ask));
+    }
+
+    fn asked_after_loss(&self, shard: ShardId, of: NodeId) -> Option<(u64, &Bytes)> {
+        let loss = self.membership.loss.as_ref()?;
+        loss.fetches.open_question(shard, of)
+    }
+
+    /// A pull has brought all that a peer holds of a shard.
+    pub(crate) fn on_pulled_whole(&mut self, turn: &mut Turn<'_>, from: NodeId, shard: ShardId) {
+        if !self.may_configure()
+            && self.is_hidden(shard)
+            && let Some((round, _)) = self.asked_after_loss(shard, from)
+        {
+            self.on_page(turn, from, Page::empty(shard, round, ShardEpoch::default()));
+        }
+    }
+
+    pub(crate) fn on_handover(&mut self, turn: &mut Turn<'_>, from: NodeId, told: Handover) {
+        let asked = self.asked_after_loss(told.shard, from);
+        let asked = asked.filter(|(_, after)| **after == told.after && !self.is_hidden(told.shard));
+        match asked.map(|(round, _)| page_of(told, round)) {
+            Some(Ok(page)) => self.on_page(turn, from, page),
+            // It is asked for again.
+            Some(Err(_)) => turn.note(Note::DamageMet),
+            None => {}
+        }
+    }
+}
+
+fn page_of(told: Handover, round: u64) -> Decoded<Page> {
+    let mut page = Page::empty(told.shard, round, told.epoch);
+    for (key, record) in &told.slots {
+        if let Some((row, layout::ACCEPTED)) = layout::slot_row(key) {
+            let Accepted { ballot, value } = Accepted::from_record(record)?;
+            page.votes.push(Voted {
+                row,
+                ballot,
+                value: Some(value),
+                bare: None,
+            });
+        }
+    }
+    let Some(rest) = told.rest else {
+        page.next = Some(told.slots.last().map_or(told.after, |(key, _)| key.clone()));
+        return Ok(page);
+    };
+    (page.watermark, page.retired) = (rest.floor, rest.retired);
+    page.remains = Some(Box::new(Remains {
+        logs: rest.logs,
+        tails: rest.tails,
+        closed: rest.safe,
+        seen: rest.seen,
+        acceptor: rest.acceptor,
+        roster: rest.roster,
+    }));
+    Ok(page)
+}
+
+/// A peer asks.
+impl Replica {
+    pub(crate) fn on_readmit(&mut self, turn: &mut Turn<'_>, from: NodeId, ask: Readmit) {
+        let fetch = Fetch {
+            shard: ask.shard,
+            round: 0,
+            need: Need::Votes(Rejoin {
+                epoch: ask.epoch,
+                ballot: ask.ballot,
+                logs: ask.logs,
+            }),
+            votes: Votes::Values,
+            after: ask.after,
+        };
+        if let Some(page) = self.answer_fetch(turn, from, &fetch) {
+            let told = handover_of(page, fetch.after);
+            self.send(turn, from, Message::Handover(told));
+        }
+    }
+}
+
+fn handover_of(page: Page, after: Bytes) -> Handover {
+    let slot = |vote: Voted| {
+        let (ballot, value) = (vote.ballot, vote.value?);
+        let key = layout::slot(&vote.row, layout::ACCEPTED);
+        Some((key, Accepted { ballot, value }.to_record()))
+    };
+    let mut slots: Vec<_> = page.votes.into_iter().filter_map(slot).collect();
+    // The asker goes on behind the last slot that it is sent. Where a page ends with a promise, that is one of nothing.
+    let is_promise = |next: &Bytes| slots.last().is_none_or(|(key, _)| key != next);
+    if let Some(next) = page.next.filter(is_promise) {
+        slots.push((next, Ballot::ZERO.to_record()));
+    }
+    Handover {
+        shard: page.shard,
+        epoch: page.epoch,
+        after,
+        slots,
+        rest: page.remains.map(|it| HandoverRest {
+            logs: it.logs,
+            tails: it.tails,
+            safe: it.closed,
+            seen: it.seen,
+            acceptor: it.acceptor,
+            roster: it.roster,
+            floor: page.watermark,
+            retired: page.retired,
+        }),
+    }
+}

@@ -1,0 +1,333 @@
+//! How a node comes back that has lost data: by two [transfers](super::transfer) of all its shards, first of rows, then of votes.
+//!
+//! It shows a shard when it has what a peer that votes holds of it, or, where nobody votes, what every other replica holds: before that,
+//! `nothing` would be said of rows that are there everywhere else.
+//!
+//! It votes again when nobody can miss what it forgot. A value may have been chosen with an acceptance that it does not remember. Whoever
+//! accepted it, too, still knows. So every other replica of a shard tells what it has accepted, but for those that lost data themselves;
+//! if no quorum fits among the rest, nothing that was chosen is missing. That no value is chosen with a forgotten vote *later* is due to
+//! a new epoch of the shard, which each of them adopts durably before it answers: votes of different epochs never count together. The
+//! roster of a region has no epochs; there the others promise a ballot of this node instead.
+//!
+//! | file | what |
+//! | --- | --- |
+//! | `obstacle` | whose word it needs, and why it does not vote yet |
+//! | `own_logs` | how its logs come back, end, and begin again |
+
+pub(crate) mod obstacle;
+mod own_logs;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use self::obstacle::Obstacle;
+use crate::clock::Hlc;
+use crate::effect::Note;
+use crate::key::{NodeId, ShardId};
+use crate::limits::{CLOCK_AHEAD_MAX_MS, SLOTS_DROPPED_AT_ONCE};
+use crate::message::{Need, Page, Prefix, Rejoin};
+use crate::port::Family;
+use crate::replica::Replica;
+use crate::replica::membership::Membership;
+use crate::replica::membership::transfer::Fetches;
+use crate::replica::stored::delete_behind;
+use crate::replica::turn::Turn;
+use crate::rules::Mutant;
+use crate::version::{Origin, ShardEpoch};
+
+/// How far it has come. Nothing of it is kept over a restart.
+#[derive(Debug, Default)]
+pub(crate) struct Loss {
+    /// The shards that are not shown yet.
+    hidden: BTreeSet<ShardId>,
+    part: Part,
+    pub(super) fetches: Fetches,
+}
+
+#[derive(Debug, Default)]
+enum Part {
+    /// Nobody is asked yet, by the roles that replicas have now.
+    #[default]
+    Unplanned,
+    Rows,
+    /// Whatever the lost store held was written before this moment, which has to pass: epochs are numbered by clocks, so that it can be
+    /// told which ones began after the loss.
+    Clock(Hlc),
+    /// What the store remembers of votes is dropped, up to these keys: it may be of rows that the others have forgotten since.
+    Slots(Hlc, BTreeMap<ShardId, Bytes>),
+    Votes(TakingOver),
+}
+
+#[derive(Debug)]
+struct TakingOver {
+    /// That of [`Part::Clock`].
+    lost_before: Hlc,
+    shards: BTreeMap<ShardId, Told>,
+}
+
+/// What voters have told of one shard.
+#[derive(Debug, Default)]
+struct Told {
+    /// The epoch in which this node is to vote.
+    epoch: ShardEpoch,
+    /// Everything that this node wrote to the shard up to this is held by somebody.
+    closed: Hlc,
+    /// The own logs that others know of.
+    logs: BTreeSet<Origin>,
+}
+
+impl Membership {
+    /// This node has lost data, unless it knew: it votes no more, and shows none of these shards, which are all.
+    pub(crate) fn lose<'a>(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shards: impl Iterator<Item = &'a ShardId>,
+    ) {
+        self.lose_vote(turn);
+        self.loss.get_or_insert_with(|| Loss {
+            hidden: shards.copied().collect(),
+            ..Loss::default()
+        });
+    }
+
+    /// Replicas have other roles, or there are more shards: everybody is asked anew. What is shown stays so.
+    pub(super) fn ask_anew_after_loss(&mut self) {
+        if let Some(loss) = &mut self.loss {
+            (loss.part, loss.fetches) = Default::default();
+        }
+    }
+
+    fn taking_over(&mut self) -> Option<&mut TakingOver> {
+        match &mut self.loss.as_mut()?.part {
+            Part::Votes(votes) => Some(votes),
+            _ => None,
+        }
+    }
+}
+
+/// Rows.
+impl Replica {
+    /// Whether a shard was lost here, and is not shown yet.
+    pub(crate) fn is_hidden(&self, shard: ShardId) -> bool {
+        let loss = self.membership.loss.as_ref();
+        loss.is_some_and(|it| it.hidden.contains(&shard))
+    }
+
+    /// How many are.
+    pub(crate) fn shards_hidden(&self) -> usize {
+        let loss = self.membership.loss.as_ref();
+        loss.map_or(0, |it| it.hidden.len())
+    }
+
+    /// These shards are new here. If data was lost, the lost store may have held them.
+    pub(super) fn hide_also(&mut self, added: &[ShardId]) {
+        let hides = !self.rules.broken(Mutant::NewShardsNotRefilled);
+        if let Some(loss) = self.membership.loss.as_mut().filter(|_| !added.is_empty()) {
+            loss.hidden.extend(added.iter().filter(|_| hides));
+            self.membership.ask_anew_after_loss();
+        }
+    }
+
+    /// Whether nothing is missing at a peer. One that did not vote yet when it answered had lost nothing if it votes now.
+    pub(super) fn has_all_rows(&self, node: NodeId) -> bool {
+        let has_missed = self.moves().absences.missed.contains_key(&node);
+        self.peers.get(&node).is_some_and(|it| it.votes)
+            && (!has_missed || self.rules.broken(Mutant::RefilledByWhoMissed))
+    }
+
+    /// The other replicas whose rows of a shard count.
+    fn other_readers(&self, shard: ShardId) -> Vec<NodeId> {
+        let held = self.shards.get(&shard).into_iter();
+        let readers = held.flat_map(|it| it.placement.readers().nodes());
+        readers.filter(|it| self.peers.contains_key(it)).collect()
+    }
+
+    /// Shows a shard if enough of its replicas were heard, or it is held no more.
+    pub(super) fn show_if_fetched(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+        let Some(loss) = self
+            .membership
+            .loss
+            .as_ref()
+            .filter(|_| self.is_hidden(shard))
+        else {
+            return;
+        };
+        let readers = self.other_readers(shard);
+        let heard = || {
+            readers
+                .iter()
+                .filter(|it| !loss.fetches.awaits(shard, **it))
+        };
+        if (heard().count() == readers.len() || heard().any(|it| self.has_all_rows(*it)))
+            && let Some(loss) = &mut self.membership.loss
+        {
+            loss.fetches.want(shard, None);
+            loss.hidden.remove(&shard);
+            if loss.hidden.is_empty() {
+                turn.note(Note::Refilled);
+            }
+        }
+    }
+}
+
+/// Votes.
+impl Replica {
+    /// Goes on coming back, if this node has lost data; votes again when nothing is missing any more.
+    pub(crate) fn come_back(&mut self, turn: &mut Turn<'_>) {
+        let Some(obstacle) = self.obstacle(turn.now.monotonic) else {
+            return;
+        };
+        let may_vote = matches!(obstacle, Obstacle::Fetching | Obstacle::Silent(_));
+        if may_vote {
+            // Damage alone costs the vote, and hides nothing until this node can get that back.
+            self.lose_data(turn);
+        }
+        self.fetch_rows(turn);
+        if may_vote && self.shards_hidden() == 0 && !self.awaits_deletion() {
+            self.fetch_votes(turn);
+        }
+    }
+
+    fn fetch_rows(&mut self, turn: &mut Turn<'_>) {
+        let Some(loss) = &self.membership.loss else {
+            return;
+        };
+        let hidden: Vec<ShardId> = loss.hidden.iter().copied().collect();
+        if matches!(loss.part, Part::Unplanned) {
+            let mut fetches = Fetches::default();
+            for shard in &hidden {
+                fetches.want(*shard, self.other_readers(*shard));
+            }
+            self.begin_part(Part::Rows, fetches);
+        }
+        for shard in &hidden {
+            self.show_if_fetched(turn, *shard);
+        }
+        if !hidden.is_empty() {
+            self.transfer_some(turn);
+        }
+    }
+
+    fn begin_part(&mut self, part: Part, fetches: Fetches) {
+        if let Some(loss) = &mut self.membership.loss {
+            (loss.part, loss.fetches) = (part, fetches);
+        }
+    }
+
+    fn fetch_votes(&mut self, turn: &mut Turn<'_>) {
+        let Some(loss) = &mut self.membership.loss else {
+            return;
+        };
+        let wall = Hlc::from_ms(turn.now.wall_ms);
+        if matches!(loss.part, Part::Rows) {
+            loss.part = Part::Clock(wall.plus_ms(CLOCK_AHEAD_MAX_MS + 1).max(self.clock.last()));
+        }
+        if let Part::Clock(lost_before) = loss.part
+            && self.clock.last().max(wall) > lost_before
+        {
+            let all = self.shards.keys().map(|it| (*it, Bytes::new()));
+            loss.part = Part::Slots(lost_before, all.collect());
+        }
+        if let Some(lost_before) = self.drop_own_slots(turn) {
+            self.plan_votes(turn, lost_before);
+        }
+        if self.membership.taking_over().is_some() {
+            self.transfer_some(turn);
+            if self.has_all_votes() && self.deciders_unheard().is_empty() {
+                self.vote_again(turn);
+            }
+        }
+    }
+
+    /// Goes on with [`Part::Slots`], and returns its moment when all are gone.
+    fn drop_own_slots(&mut self, turn: &mut Turn<'_>) -> Option<Hlc> {
+        let Part::Slots(lost_before, left) = &mut self.membership.loss.as_mut()?.part else {
+            return None;
+        };
+        let mut room = SLOTS_DROPPED_AT_ONCE;
+        while room > 0
+            && let Some((shard, after)) = left.pop_first()
+        {
+            self.strong.forget_accepted(shard);
+            match delete_behind(turn, Family::Slot, (shard, &after), &mut room) {
+                Ok(last) => left.extend(last.map(|it| (shard, it))),
+                Err(damage) => {
+                    left.insert(shard, after);
+                    self.meet_damage(turn, damage);
+                    return None;
+                }
+            }
+        }
+        left.is_empty().then_some(*lost_before)
+    }
+
+    fn fresh_epoch(&mut self, turn: &Turn<'_>) -> ShardEpoch {
+        ShardEpoch {
+            n: self.clock.tick(turn.now).0,
+            proposer: self.me.node.0,
+        }
+    }
+
+    fn other_holders(&self, shard: ShardId) -> Vec<NodeId> {
+        let held = self.shards.get(&shard).into_iter();
+        let holders = held.flat_map(|it| it.holders().nodes());
+        holders.filter(|it| *it != self.me.node).collect()
+    }
+
+    fn plan_votes(&mut self, turn: &Turn<'_>, lost_before: Hlc) {
+        let epoch = self.fresh_epoch(turn);
+        let (mut fetches, mut shards) = (Fetches::default(), BTreeMap::new());
+        for shard in self.shards.keys().copied() {
+            fetches.want(shard, self.other_holders(shard));
+            shards.entry(shard).or_insert_with(Told::default).epoch = epoch;
+        }
+        let votes = TakingOver {
+            lost_before,
+            shards,
+        };
+        self.begin_part(Part::Votes(votes), fetches);
+    }
+
+    /// What a question about a shard is for, if data was lost.
+    pub(super) fn need_after_loss(&mut self, turn: &Turn<'_>, shard: ShardId) -> Option<Need> {
+        let Part::Votes(votes) = &self.membership.loss.as_ref()?.part else {
+            return Some(Need::Rows);
+        };
+        let logs = self.shards.get(&shard)?.logs.iter();
+        let own = logs.filter(|(origin, _)| origin.node == self.me.node);
+        let own = own.map(|(origin, log)| Prefix {
+            origin: *origin,
+            seq: log.logged,
+        });
+        Some(Need::Votes(Rejoin {
+            epoch: votes.shards.get(&shard)?.epoch,
+            logs: own.collect(),
+            ballot: self.fresh_ballot(turn),
+        }))
+    }
+
+    /// Whether a page is of the epoch in which this node is to vote, if it asks for one. A peer in a newer one may have got there with
+    /// votes that this node forgot, or for another node that has lost data: then everybody is asked again.
+    pub(super) fn is_of_epoch_wanted(&mut self, turn: &Turn<'_>, page: &Page) -> bool {
+        let Some(votes) = self.membership.taking_over() else {
+            return true;
+        };
+        let wanted = votes.shards.get(&page.shard).map(|it| it.epoch);
+        if wanted.is_none_or(|it| page.epoch <= it) {
+            return wanted == Some(page.epoch);
+        }
+        let epoch = match page.epoch.n > votes.lost_before.0 {
+            true => page.epoch,
+            false => self.fresh_epoch(turn),
+        };
+        let holders = self.other_holders(page.shard);
+        if let Some(loss) = &mut self.membership.loss
+            && let Part::Votes(votes) = &mut loss.part
+        {
+            votes.shards.entry(page.shard).or_default().epoch = epoch;
+            loss.fetches.want(page.shard, holders);
+        }
+        false
+    }
+}

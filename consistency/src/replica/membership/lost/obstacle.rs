@@ -1,0 +1,100 @@
+//! Whose word a node that has lost data needs, and why it does not vote yet.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::Part;
+use crate::key::NodeId;
+use crate::port::Family;
+use crate::quorum::is_majority;
+use crate::replica::Replica;
+use crate::replica::peer::Peer;
+use crate::roster::ReplicaSet;
+use crate::rules::Mutant;
+
+/// Why a node that lost data does not vote yet.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Obstacle {
+    /// It is under way: data or votes are being fetched.
+    Fetching,
+    /// A record was met that is damaged: the node has to be rebuilt from its peers.
+    Damaged,
+    /// These hold what is needed, and do not answer or do not vote themselves.
+    Silent(Vec<NodeId>),
+    /// So many replicas of a shard lost data that what they had decided together may be forgotten: these.
+    TooManyLost(Vec<NodeId>),
+}
+
+impl Replica {
+    /// Why this node does not vote yet, if it lost data.
+    pub(crate) fn obstacle(&self, now: Duration) -> Option<Obstacle> {
+        if !self.is_lost() {
+            return None;
+        }
+        if self
+            .damage
+            .as_ref()
+            .is_some_and(|it| it.family != Family::Data)
+        {
+            return Some(Obstacle::Damaged);
+        }
+        if let Some(lost) = self.too_many_lost() {
+            return Some(Obstacle::TooManyLost(lost));
+        }
+        let silent = |(node, peer): (&NodeId, &Peer)| {
+            (self.needs_votes_of(*node, peer) && !peer.is_voting(now)).then_some(*node)
+        };
+        let mut silent: BTreeSet<NodeId> = self.peers.iter().filter_map(silent).collect();
+        silent.extend(self.deciders_unheard());
+        match silent.is_empty() {
+            true => Some(Obstacle::Fetching),
+            false => Some(Obstacle::Silent(silent.into_iter().collect())),
+        }
+    }
+
+    /// The replicas of a shard that lost data, this one included, if what was decided may have been decided by them alone. Who
+    /// told its votes before it lost any counts.
+    fn too_many_lost(&self) -> Option<Vec<NodeId>> {
+        let me = self.me.node;
+        let forgot = |node, peer: &Peer| {
+            (peer.lost || self.is_outdated(node)) && !self.has_all_of(node, peer)
+        };
+        let lost = |node| node == me || self.peers.get(&node).is_some_and(|it| forgot(node, it));
+        let forgetful = |node| lost(node) && !self.remembers(node);
+        let region = self.me.region;
+        // In stage moved the voters are the new ones, and the old ones still decide their seal.
+        let is_forgotten =
+            |set: &ReplicaSet| set.nodes.len() > 1 && is_majority(&set.nodes, forgetful);
+        if let Some(set) = self
+            .unsealed_sets()
+            .find(|it| it.has(me) && is_forgotten(it))
+        {
+            return Some(set.nodes.iter().copied().filter(|it| lost(*it)).collect());
+        }
+        let mut all = self.all_voters();
+        let voters = all.find(|voters| voters.may_know_alone(region, lost, forgetful))?;
+        Some(voters.nodes().filter(|node| lost(*node)).collect())
+    }
+
+    /// Whether a peer has told its votes of every shard that both hold.
+    fn has_all_of(&self, node: NodeId, peer: &Peer) -> bool {
+        self.membership.loss.as_ref().is_some_and(|loss| {
+            let has = |shard: &_| !loss.fetches.awaits(*shard, node);
+            matches!(loss.part, Part::Votes(_)) && peer.shared.iter().all(has)
+        })
+    }
+
+    /// Whether a peer remembers votes that are not all here.
+    fn needs_votes_of(&self, node: NodeId, peer: &Peer) -> bool {
+        !(peer.lost || self.is_outdated(node) || peer.shared.is_empty())
+            && !self.has_all_of(node, peer)
+    }
+
+    /// Whether every replica has told its votes that has not lost data itself.
+    pub(super) fn has_all_votes(&self) -> bool {
+        let peers = || self.peers.iter().filter(|(_, it)| !it.shared.is_empty());
+        !peers().any(|(node, peer)| self.needs_votes_of(*node, peer))
+            || (self.rules.broken(Mutant::ReadmittedByOne)
+                && peers().any(|(node, peer)| self.has_all_of(*node, peer)))
+    }
+}

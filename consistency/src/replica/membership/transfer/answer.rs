@@ -1,0 +1,156 @@
+//! What a holder of a shard answers, and when.
+
+use std::collections::BTreeMap;
+
+use crate::codec::Encode;
+use crate::key::{NodeId, ShardId};
+use crate::layout;
+use crate::limits::TRANSFER_PAGE_BYTES;
+use crate::message::{Fetch, Need, Page, Prefix, Rejoin, Remains, Run, Votes};
+use crate::port::{Damaged, Family};
+use crate::register::acceptor::Accepted;
+use crate::replica::Replica;
+use crate::replica::stored::{read_page, read_run};
+use crate::replica::turn::{Turn, damaged};
+use crate::roster::ReplicaSet;
+use crate::rules::Mutant;
+
+impl Replica {
+    /// The answer to a question; `None` where there is none now, and the asker has to ask again.
+    pub(crate) fn answer_fetch(
+        &mut self,
+        turn: &mut Turn<'_>,
+        from: NodeId,
+        fetch: &Fetch,
+    ) -> Option<Page> {
+        let shard = fetch.shard;
+        let may_answer = match fetch.need {
+            Need::Rows => true,
+            Need::Votes(_) => self.votes(),
+            Need::Stage => {
+                self.votes()
+                    && !self.is_about_to_write_last(shard)
+                    && !self.is_copying(shard)
+                    && !self.stage_needs_seal(shard)
+            }
+        };
+        if !may_answer || !self.shards.get(&shard)?.holders().contains(from) {
+            return None;
+        }
+        let mut page = Page::empty(shard, fetch.round, self.epoch_of(shard)?);
+        if let Need::Votes(Rejoin { epoch, .. }) = fetch.need {
+            // No vote of the asker's lost store counts from here on.
+            self.outdate_earlier_stores(turn, from, epoch.n);
+            if !self.rules.broken(Mutant::ReadmittedInOldEpoch) {
+                self.adopt_epoch(turn, shard, epoch);
+                if page.epoch > epoch {
+                    return Some(page);
+                }
+            }
+            page.epoch = epoch;
+        }
+        let filled = self.fill_page(turn, from, fetch, &mut page);
+        let filled = filled.map_err(|damage| self.meet_damage(turn, damage));
+        filled.ok().map(|()| page)
+    }
+
+    fn page_bytes(&self) -> usize {
+        self.retention.page_bytes.min(TRANSFER_PAGE_BYTES)
+    }
+
+    fn fill_page(
+        &mut self,
+        turn: &mut Turn<'_>,
+        to: NodeId,
+        fetch: &Fetch,
+        page: &mut Page,
+    ) -> Result<(), Damaged> {
+        let (shard, room) = (fetch.shard, self.page_bytes());
+        let (slots, more) = match fetch.votes {
+            Votes::None => (Vec::new(), false),
+            _ => read_page(turn, Family::Slot, shard, &fetch.after, room, false)?,
+        };
+        for (key, record) in &slots {
+            if let Some((row, layout::ACCEPTED)) = layout::slot_row(key) {
+                let Accepted { ballot, value } =
+                    Accepted::from_record(record).map_err(|e| damaged(Family::Slot, &e))?;
+                let vote = self.voted(turn, (row, ballot, value), fetch.votes);
+                page.votes.push(vote);
+            }
+        }
+        if more {
+            page.next = slots.last().map(|(key, _)| key.clone());
+            return Ok(());
+        }
+        (page.watermark, page.retired) = (self.watermark_of(shard), self.retired_in(shard));
+        match &fetch.need {
+            Need::Stage => {
+                page.logs = self.logged_in(shard);
+                (page.statements, page.seen) = self.tell_of_absent(turn, shard);
+            }
+            // What is not committed may wait for the asker's own vote.
+            Need::Rows => {
+                let applied = self.prefixes(shard).into_iter();
+                page.logs = applied.map(|it| (it.origin, it.seq)).collect();
+            }
+            Need::Votes(rejoin) => {
+                page.remains = Some(Box::new(self.remains_of(turn, (shard, to), rejoin)?));
+            }
+        }
+        Ok(())
+    }
+
+    fn remains_of(
+        &mut self,
+        turn: &mut Turn<'_>,
+        (shard, node): (ShardId, NodeId),
+        rejoin: &Rejoin,
+    ) -> Result<Remains, Damaged> {
+        let set = self.set_shared_with(shard, node);
+        let (logs, tails) = self.logs_of(turn, (shard, node), &rejoin.logs)?;
+        let peer = self.peers.get(&node);
+        Ok(Remains {
+            logs,
+            tails,
+            closed: self.closed_timestamp(shard, node),
+            seen: peer.map_or(0, |peer| peer.seen_before.max(peer.seen_sequence)),
+            roster: set.as_ref().map(|it| self.membership.rosters.known(it)),
+            acceptor: set.and_then(|it| self.promise_next_roster(turn, it, rejoin.ballot)),
+        })
+    }
+
+    /// The set of a shard in which this node may have decided something together with another.
+    fn set_shared_with(&self, shard: ShardId, node: NodeId) -> Option<ReplicaSet> {
+        let (held, me) = (self.shards.get(&shard)?, self.me.node);
+        let mut sets = [me, node].into_iter().filter_map(|it| held.set_of(it));
+        sets.find(|it| it.has(me) && it.has(node) && held.goes_by(it))
+            .cloned()
+    }
+
+    /// How far the logs of a node are held here, those it only told of included; and, for a node of this region, the entries behind
+    /// `theirs` that may not be committed: nobody else is asked for those.
+    fn logs_of(
+        &self,
+        turn: &Turn<'_>,
+        (shard, node): (ShardId, NodeId),
+        theirs: &[Prefix],
+    ) -> Result<(Vec<Prefix>, Vec<Run>), Damaged> {
+        let (near, mut room) = (self.is_neighbour(shard, node), self.page_bytes());
+        let behind = self.peers.get(&node).and_then(|it| it.behind.get(&shard));
+        let told = behind.into_iter().flat_map(|it| it.stated.keys());
+        let mut logs: BTreeMap<_, _> = told.map(|origin| (*origin, 0)).collect();
+        let mut tails = Vec::new();
+        let held = self.shards.get(&shard).into_iter().flat_map(|it| &it.logs);
+        for (origin, log) in held.filter(|(origin, _)| origin.node == node) {
+            logs.insert(*origin, if near { log.logged } else { log.applied });
+            let has = theirs.iter().find(|it| it.origin == *origin);
+            let has = has.map_or(0, |it| it.seq);
+            if near && has >= log.applied && has < log.logged && room > 0 {
+                let seqs = has + 1..=log.logged;
+                tails.push(read_run(turn, shard, *origin, seqs, &mut room)?);
+            }
+        }
+        let prefix = |(origin, seq)| Prefix { origin, seq };
+        Ok((logs.into_iter().map(prefix).collect(), tails))
+    }
+}

@@ -1,0 +1,179 @@
+//! What the stage of a move asks of the new replicas of a shard: to hold what the others hold.
+//!
+//! Who answers knows the stage, so it votes under no older one any more, and in stage moved an old replica answers when it has written its
+//! last entry. In stage joint every new voter, also one that stays, takes over all that anybody has accepted.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use super::Fetches;
+use crate::configuration::Stage;
+use crate::key::{NodeId, Row, ShardId};
+use crate::limits::COPY_MADE_UP_MS;
+use crate::message::Statement;
+use crate::quorum::Voters;
+use crate::replica::Replica;
+use crate::replica::membership::Membership;
+use crate::replica::turn::Turn;
+use crate::rules::Mutant;
+use crate::version::Ballot;
+
+/// What this node still has to get in the present stage.
+#[derive(Debug, Default)]
+pub(crate) struct Transfers {
+    pub(super) fetches: Fetches,
+    /// Rows that are proposed anew until this node has accepted a ballot as high as this, and from when on.
+    pub(super) proposed: BTreeMap<Row, (Ballot, Duration)>,
+    /// When what was copied would have come at the move's rate.
+    copied_until: Duration,
+    /// Shards of which all that one holder had is here. The rest is what clients wrote meanwhile, and comes as fast as it can.
+    copied: BTreeSet<ShardId>,
+    /// Shards of which this node may have missed entries while it was absent, with the holders of which any one has them.
+    missed: BTreeMap<ShardId, Missed>,
+}
+
+#[derive(Debug)]
+struct Missed {
+    holders: BTreeSet<NodeId>,
+    /// Those of them of which the stage itself wants nothing.
+    spare: BTreeSet<NodeId>,
+}
+
+impl Transfers {
+    /// Shards that are not complete.
+    pub(crate) fn shards_left(&self) -> usize {
+        let proposed: BTreeSet<ShardId> = self.proposed.keys().map(Row::shard).collect();
+        let others = proposed.into_iter().filter(|it| !self.fetches.lacks(*it));
+        self.fetches.len() + others.count()
+    }
+
+    /// Whether no holder was heard yet that has what this node has missed of a shard.
+    pub(crate) fn lacks_missed(&self, shard: ShardId) -> bool {
+        self.missed.contains_key(&shard)
+    }
+
+    /// The rate is another one: nothing waits for the one before.
+    pub(crate) fn forget_copied(&mut self) {
+        self.copied_until = Duration::ZERO;
+    }
+}
+
+impl Membership {
+    /// So many bytes of a first copy have come, which goes at this rate.
+    pub(crate) fn note_copied(&mut self, now: Duration, bytes: usize, rate: NonZeroU64) {
+        self.moving.count_copied(bytes);
+        let takes = Duration::from_secs_f64(bytes as f64 / rate.get() as f64);
+        let until = &mut self.transfers.copied_until;
+        *until = (*until).max(now.saturating_sub(Duration::from_millis(COPY_MADE_UP_MS))) + takes;
+    }
+}
+
+impl Replica {
+    /// All that the present stage asks of this node, and what it has missed of earlier ones.
+    pub(crate) fn transfers_due(&self) -> Transfers {
+        let mut due = Transfers::default();
+        for shard in self.shards.keys().copied() {
+            let asked = self
+                .asked_in_stage(shard)
+                .into_iter()
+                .flat_map(Voters::nodes);
+            let asked: BTreeSet<NodeId> = asked
+                .chain(self.first_to_copy(shard).filter(|_| self.is_learner(shard)))
+                .filter(|it| *it != self.me.node && !self.moves().does_without(*it))
+                .collect();
+            let holders = self.hold_what_was_missed(shard);
+            due.fetches.want(shard, asked.union(&holders).copied());
+            if !holders.is_empty() {
+                let spare = &holders - &asked;
+                due.missed.insert(shard, Missed { holders, spare });
+            }
+        }
+        due
+    }
+
+    /// The holders of a shard from which the present stage wants this node to get something.
+    fn asked_in_stage(&self, shard: ShardId) -> Option<&Voters> {
+        let (me, placement) = (self.me.node, &self.shards.get(&shard)?.placement);
+        match placement.stage()? {
+            _ if !placement.target().contains(me) => None,
+            Stage::Learning => placement.is_learner(me).then(|| placement.readers()),
+            Stage::Moved if self.rules.broken(Mutant::ForgetsLeavers) => None,
+            Stage::Joint if !placement.has_other_replicas() => None,
+            Stage::Joint | Stage::Moved => Some(placement.holders()),
+        }
+    }
+
+    /// Of several replicas of a shard that is new to this region, the one that copies it over the border. The others copy from that one.
+    pub(super) fn first_to_copy(&self, shard: ShardId) -> Option<NodeId> {
+        let placement = &self.shards.get(&shard)?.placement;
+        let sets = placement.sets_near(self.me.node)?;
+        let is_first_copy = placement.stage() == Some(Stage::Learning)
+            && sets.old.is_none()
+            && !self.rules.broken(Mutant::EachLearnerCopies);
+        let nodes = &sets.new.as_ref().filter(|_| is_first_copy)?.nodes;
+        nodes
+            .get(usize::from(shard.index) % nodes.len().max(1))
+            .copied()
+    }
+
+    /// Whether a shard's first copy has to wait for the move's rate. The timer of the move goes on with it.
+    pub(crate) fn copies_too_fast(&self, now: Duration, shard: ShardId) -> bool {
+        // A node that has lost data votes in no shard before it has them all.
+        self.goes_at_rate(shard) && now < self.membership.transfers.copied_until && !self.is_lost()
+    }
+
+    fn goes_at_rate(&self, shard: ShardId) -> bool {
+        self.is_copying(shard) && !self.membership.transfers.copied.contains(&shard)
+    }
+
+    /// The bytes a second at which a shard is copied, while that is bounded.
+    pub(crate) fn copy_rate(&self, shard: ShardId) -> Option<NonZeroU64> {
+        let under_way = self.moves().under_way.as_ref()?;
+        self.goes_at_rate(shard).then_some(under_way.max_rate)
+    }
+
+    /// Whether this node is still at its first copy of a shard.
+    pub(crate) fn is_copying(&self, shard: ShardId) -> bool {
+        self.stage() == Some(Stage::Learning)
+            && self.is_learner(shard)
+            && self.membership.transfers.fetches.lacks(shard)
+    }
+
+    /// Whether this node serves a shard no longer, and has begun something there that may still end in an entry.
+    pub(crate) fn is_about_to_write_last(&self, shard: ShardId) -> bool {
+        let Some(held) = self.shards.get(&shard) else {
+            return false;
+        };
+        let mut rows = self.strong.rows();
+        held.placement.stage() == Some(Stage::Moved)
+            && !self.serves(shard)
+            && (!held.uncommitted.is_empty() || rows.any(|row| row.shard() == shard))
+            && !self.rules.broken(Mutant::LeaverAnswersEarly)
+    }
+
+    /// All is here that a holder has of a shard, with the entries on which its word for absent nodes rests.
+    pub(super) fn got_for_stage(
+        &mut self,
+        turn: &mut Turn<'_>,
+        (shard, from): (ShardId, NodeId),
+        statements: &[Statement],
+    ) {
+        if !self.rules.broken(Mutant::AbsentNeverClosed) {
+            self.believe_statements(shard, statements);
+        }
+        let one_is_enough =
+            self.stage() == Some(Stage::Joint) && self.rules.broken(Mutant::CopiesFromOne);
+        let transfers = &mut self.membership.transfers;
+        transfers.copied.insert(shard);
+        if let Entry::Occupied(missed) = transfers.missed.entry(shard)
+            && missed.get().holders.contains(&from)
+        {
+            let spare = missed.remove().spare;
+            transfers.fetches.spare(shard, |it| spare.contains(&it));
+        }
+        transfers.fetches.spare(shard, |_| one_is_enough);
+        self.wake_sessions(turn, shard);
+    }
+}

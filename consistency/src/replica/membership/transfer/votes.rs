@@ -1,0 +1,135 @@
+//! How votes are taken over.
+//!
+//! A node that votes takes a value as a vote of its own. Where it has promised more it may not, or a read would take the value for chosen:
+//! then it proposes the row anew. An absent node may have accepted more than anybody tells, so a move that does without one also proposes
+//! anew what is not known to be chosen. Promises are not taken over: what was not accepted under an older stage or epoch never will be.
+//!
+//! As a rule a value's state is that of its row, which was copied before. So it is left out where the sender's row has it, and the asker
+//! takes it from its own row, if that has the same digest.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::codec::Encode;
+use crate::key::Row;
+use crate::limits::{TRANSFER_PROPOSE_AFTER_MS, TRANSFER_PROPOSED_MAX};
+use crate::message::{Voted, Votes};
+use crate::port::Damaged;
+use crate::register::StrongValue;
+use crate::replica::Replica;
+use crate::replica::turn::Turn;
+use crate::rules::Mutant;
+use crate::value::State;
+use crate::version::Ballot;
+
+impl Replica {
+    /// Takes over the votes that are newer than this node's, and returns how many; `None` where their values are not told.
+    pub(super) fn take_votes(
+        &mut self,
+        turn: &mut Turn<'_>,
+        votes: &[Voted],
+    ) -> Result<Option<usize>, Damaged> {
+        let mut taken = 0;
+        for vote @ Voted { row, ballot, .. } in votes {
+            let mut slot = self.load_slot(turn, row)?;
+            if self.is_lost() || self.rules.broken(Mutant::TakesBelowPromises) {
+                slot.promised = slot.accepted;
+            }
+            let is_outbid = slot.accepted < *ballot
+                && *ballot < slot.promised
+                && !self.rules.broken(Mutant::PromisedRowsLeftOut);
+            if is_outbid || (slot.accepted <= *ballot && self.may_be_outbid(turn, row, *ballot)) {
+                let patience = Duration::from_millis(TRANSFER_PROPOSE_AFTER_MS);
+                let due = turn.now.monotonic + patience + self.random.jitter(patience);
+                let proposed = self.membership.transfers.proposed.entry(row.clone());
+                let (wanted, _) = proposed.or_insert((*ballot, due));
+                *wanted = (*wanted).max(*ballot);
+            }
+            if slot.accepted < *ballot && *ballot >= slot.promised {
+                let Some(value) = self.value_of(turn, vote) else {
+                    return Ok(None);
+                };
+                self.store_accepted(turn, row, *ballot, &value);
+                if let Ok(Some(known)) = self.record(turn, row) {
+                    self.strong.note_chosen(row, known.chosen);
+                }
+                taken += 1;
+            }
+        }
+        Ok(Some(taken))
+    }
+
+    /// Whether an absent node may have accepted a higher ballot that does not build on this one.
+    fn may_be_outbid(&self, turn: &Turn<'_>, row: &Row, ballot: Ballot) -> bool {
+        let chosen = || self.record(turn, row).ok().flatten().map(|it| it.chosen);
+        !self.moves().absences.absent.is_empty()
+            && self.votes()
+            && chosen().is_none_or(|it| it < ballot)
+            && !self.rules.broken(Mutant::AbsentVotesIgnored)
+    }
+
+    /// The whole value of a vote, if it was told, or this node's row has what was left out.
+    fn value_of(&self, turn: &Turn<'_>, vote: &Voted) -> Option<Arc<StrongValue>> {
+        let mut value = vote.value.clone()?;
+        if let Some(digest) = vote.bare {
+            let state = self.record(turn, &vote.row).ok().flatten()?.state;
+            if digest_of(&state) != digest && !self.rules.broken(Mutant::VoteOfOtherRow) {
+                return None;
+            }
+            Arc::make_mut(&mut value).state = Some(state);
+        }
+        Some(value)
+    }
+
+    /// Proposes rows whose votes could not be taken over, until this node has accepted something newer.
+    pub(crate) fn propose_untaken(&mut self, turn: &mut Turn<'_>) {
+        let rows = self
+            .membership
+            .transfers
+            .proposed
+            .iter()
+            .take(TRANSFER_PROPOSED_MAX);
+        let rows: Vec<_> = rows.map(|(row, it)| (row.clone(), *it)).collect();
+        for (row, (ballot, due)) in rows {
+            let is_enough = |accepted| {
+                accepted > ballot || (accepted == ballot && !self.may_be_outbid(turn, &row, ballot))
+            };
+            if self
+                .load_slot(turn, &row)
+                .is_ok_and(|it| is_enough(it.accepted))
+            {
+                self.membership.transfers.proposed.remove(&row);
+            } else if turn.now.monotonic >= due
+                && !self.strong.coordinates(&row)
+                && self.quorum_reachable(turn.now.monotonic, row.shard())
+            {
+                self.propose_row(turn, row);
+            }
+        }
+    }
+
+    /// So much of a vote as was asked for.
+    pub(super) fn voted(
+        &self,
+        turn: &Turn<'_>,
+        (row, ballot, mut value): (Row, Ballot, Arc<StrongValue>),
+        asked: Votes,
+    ) -> Voted {
+        let is_in_row = asked == Votes::BareValues
+            && self
+                .record(turn, &row)
+                .is_ok_and(|it| it.map(|it| it.state) == value.state);
+        let left_out = is_in_row.then(|| Arc::make_mut(&mut value).state.take());
+        Voted {
+            row,
+            ballot,
+            bare: left_out.flatten().as_ref().map(digest_of),
+            value: (asked != Votes::Ballots).then_some(value),
+        }
+    }
+}
+
+/// Of all that a state holds: two replicas that have accepted one ballot must have the same value.
+fn digest_of(state: &State) -> u128 {
+    xxhash_rust::xxh3::xxh3_128(&state.to_record())
+}
