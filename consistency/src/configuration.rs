@@ -1,5 +1,5 @@
 //! The configuration: one numbered value that says what a cluster is like. Its next version is decided by the deciders of the
-//! present one (`replica/membership/chain.rs`). Before the first version every node goes by its own topology file.
+//! present one (`replica/membership/chain.rs`). Until a topology is applied every node goes by its own file for that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
+use crate::eviction::{Eviction, Evictions};
 use crate::key::{ClusterId, KeyspaceId, NodeId, RegionId};
 use crate::limits::DECIDERS_PER_REGION;
 use crate::quorum::Voters;
@@ -29,6 +30,9 @@ const HAS_MOVES: u64 = 1 << 63;
 /// Set there, too, where [`Absences`] follow the moves.
 const HAS_ABSENCES: u64 = 1 << 62;
 
+/// Set there, too, where evictions and default levels come last.
+const HAS_SETTINGS: u64 = 1 << 61;
+
 /// Set in the encoded number of a region that is read-only for a keyspace.
 const READ_ONLY: u64 = 1 << 8;
 
@@ -43,17 +47,40 @@ pub type StoreName = u64;
 pub struct Configuration {
     /// Its place in the chain, from 1.
     pub version: u64,
-    /// Who there is, and who holds what, when no move is under way any more.
+    /// Who there is, and who holds what, when no move is under way any more. It counts only where it [is
+    /// applied](Configuration::is_applied).
     pub topology: Arc<Topology>,
     /// The store with which each decider counts for the next version.
     pub stores: BTreeMap<NodeId, StoreName>,
-    /// The same topology with its names and addresses. The core does not read it.
+    /// The same topology with its names and addresses. The core does not read it. Empty while nodes go by their files.
     pub description: Bytes,
     /// How far shards have moved.
     pub moves: Moves,
+    /// The regions that were given up for a time.
+    pub evictions: Evictions,
+    /// What operators chose for requests that name no level. The core does not read it.
+    pub default_levels: Bytes,
 }
 
 impl Configuration {
+    /// What there is before the first version: nodes go by a file with this topology.
+    pub fn of_files(topology: Arc<Topology>) -> Configuration {
+        Configuration {
+            version: 0,
+            topology,
+            stores: BTreeMap::new(),
+            description: Bytes::new(),
+            moves: Moves::default(),
+            evictions: Evictions::default(),
+            default_levels: Bytes::new(),
+        }
+    }
+
+    /// Whether its topology stands in for the nodes' files.
+    pub fn is_applied(&self) -> bool {
+        !self.description.is_empty()
+    }
+
     /// The topology with which a node opens a store that may lack this version. It has the shards in which the node may have voted: a store
     /// without any would not ask its peers what it has lost.
     pub fn opening_topology(&self, node: NodeId) -> &Arc<Topology> {
@@ -67,16 +94,30 @@ impl Configuration {
 pub struct Proposal {
     /// The version that it follows; 0 for the first one. It is given up when another one has followed that.
     pub after: u64,
-    /// As in [`Configuration`].
-    pub topology: Arc<Topology>,
-    /// As in [`Configuration`].
-    pub description: Bytes,
-    /// Nodes that leave, and are not to be waited for.
-    pub given_up: BTreeSet<NodeId>,
-    /// As in [`Move`]; `None` leaves it as it is.
-    pub max_rate: Option<NonZeroU64>,
+    /// What is to be otherwise.
+    pub change: Change,
     /// It is not begun again after this, on the monotonic clock. What was accepted by then is still decided.
     pub deadline: Duration,
+}
+
+/// How a version differs from the one before.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Change {
+    /// Another topology is applied.
+    Topology {
+        /// As in [`Configuration`].
+        topology: Arc<Topology>,
+        /// As in [`Configuration`]; not empty.
+        description: Bytes,
+        /// Nodes that leave, and are not to be waited for.
+        given_up: BTreeSet<NodeId>,
+        /// As in [`Move`]; `None` leaves it as it is.
+        max_rate: Option<NonZeroU64>,
+    },
+    /// Other default levels are chosen.
+    DefaultLevels(Bytes),
+    /// A region is evicted.
+    Evict(Eviction),
 }
 
 /// What nodes say to each other about the configuration.
@@ -243,7 +284,11 @@ impl Encode for Configuration {
     fn encode(&self, out: &mut Encoder) {
         let has_moves = self.moves != Moves::default();
         let has_absences = self.moves.absences != Absences::default();
-        let marks = (HAS_MOVES * u64::from(has_moves)) | (HAS_ABSENCES * u64::from(has_absences));
+        let has_settings =
+            self.evictions != Evictions::default() || !self.default_levels.is_empty();
+        let marks = (HAS_MOVES * u64::from(has_moves))
+            | (HAS_ABSENCES * u64::from(has_absences))
+            | (HAS_SETTINGS * u64::from(has_settings));
         out.number(self.version | marks);
         out.put(self.topology.as_ref());
         let stores = self.stores.iter();
@@ -256,6 +301,10 @@ impl Encode for Configuration {
         }
         if has_absences {
             out.put(&self.moves.absences);
+        }
+        if has_settings {
+            out.put(&self.evictions);
+            out.bytes(&self.default_levels);
         }
     }
     fn decode(input: &mut Decoder) -> Decoded<Configuration> {
@@ -276,8 +325,14 @@ impl Encode for Configuration {
         if version & HAS_ABSENCES != 0 {
             moves.absences = input.get()?;
         }
+        let (evictions, default_levels) = match version & HAS_SETTINGS {
+            0 => Default::default(),
+            _ => input.get()?,
+        };
         Ok(Configuration {
-            version: version & !(HAS_MOVES | HAS_ABSENCES),
+            evictions,
+            default_levels,
+            version: version & !(HAS_MOVES | HAS_ABSENCES | HAS_SETTINGS),
             topology: Arc::new(topology),
             stores,
             description,

@@ -200,6 +200,9 @@ pub const DECIDERS_PER_REGION: usize = 3;
 /// About so long an attempt to decide the next configuration may take before another one begins, milliseconds.
 pub const CHAIN_ATTEMPT_MS: u64 = 2000;
 
+/// For so long a node tries to have an eviction decided, milliseconds.
+pub const EVICTION_PROPOSED_MS: u64 = 5000;
+
 /// About so long after its ballot was refused a node tries again, milliseconds.
 pub const CHAIN_REFUSED_MS: u64 = 600;
 

@@ -457,9 +457,9 @@ pub struct Heartbeat {
     /// Rosters that the sender has accepted and does not know to be chosen, each by a shard of those it is for: what the
     /// heartbeat says of them is to be believed by who knows a roster as new.
     pub accepted: Vec<(ShardId, Version)>,
-    /// Evicted regions.
+    /// Evictions that no configuration has.
     pub evicted: Vec<Eviction>,
-    /// Nodes whose stores began after an eviction. The sender is not among them if its own did not.
+    /// After which eviction the sender's store began, if it did. Beside `evicted` also what it knows of other nodes.
     pub renewed: Vec<Renewed>,
     /// Whether the sender, if it lost data, remembers what the replicas of its region decided about their logs.
     pub remembers: bool,

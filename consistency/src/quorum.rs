@@ -88,15 +88,9 @@ impl Voters {
         self.regions.values().flatten().copied()
     }
 
-    /// The others. A region that has no other voter does not count.
-    #[must_use]
-    pub fn without(&self, node: NodeId) -> Voters {
-        let mut regions = BTreeMap::clone(&self.regions);
-        regions.retain(|_, nodes| {
-            nodes.retain(|it| *it != node);
-            !nodes.is_empty()
-        });
-        Voters::new(regions)
+    /// Whether no quorum fits among the others: nothing was decided without one of these.
+    pub fn covers(&self, has: impl Fn(NodeId) -> bool) -> bool {
+        !self.reached(|node| !has(node))
     }
 
     /// Those of some regions.

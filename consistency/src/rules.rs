@@ -272,6 +272,12 @@ rules! {
     MergedStaysLate: Script("an_old_copy_of_an_outdated_store_brings_nothing_back");
     /// An eviction counts though a store that went back tells it.
     EvictionOfOldCopy: Script("an_eviction_that_was_given_up_does_not_return_with_an_old_copy");
+    /// An eviction that was only told counts beside a decided one, though they leave no quorum.
+    HearsayOverDecision: Script("a_decided_eviction_wins_over_one_that_was_told");
+    /// A store that began after an eviction votes before the configuration says so.
+    RenewalUndecided: Script("an_evicted_node_votes_when_its_new_store_is_decided");
+    /// Who hears of an eviction takes the region for lost, though it has begun anew since.
+    RenewedTakenForLost: Script("a_region_that_was_evicted_once_is_asked_for_its_votes");
     /// What a page has shown is not in its session's token.
     PageNotInToken: Script("what_a_page_has_shown_is_seen_everywhere");
     /// A repeated request's token does not name the first attempt's write.
@@ -340,8 +346,14 @@ rules! {
     VoidHandedOver: Script("void_entries_are_not_handed_over");
     /// Who proposes a configuration passes over one that was accepted.
     AcceptedVersionIgnored: Script("a_version_that_was_accepted_is_decided_first");
-    /// A decider votes on a disk that the configuration does not name.
-    AnyDisk: Script("a_decider_on_a_new_disk_counts_when_it_is_named");
+    /// A decider votes on a disk that the configuration does not name, without its earlier votes.
+    AnyDisk: Script("a_decider_on_a_new_disk_first_takes_over_its_votes");
+    /// A decider on a new disk takes over its votes from whoever answers first.
+    DeciderTakesFromOne: Script("a_decider_on_a_new_disk_first_takes_over_its_votes");
+    /// It does not take over what the others have accepted.
+    DeciderTakesNothing: Script("deciders_lose_their_disks_one_after_the_other");
+    /// A version is decided by the deciders that it names itself.
+    ChainOfNext: Script("a_version_is_decided_by_the_deciders_before_it");
     /// The first configuration, before which no disk is named, is decided by a majority.
     FirstByMajority: Script("the_first_version_takes_every_decider");
     /// A message is read by who does not know its configuration.
@@ -408,6 +420,8 @@ rules! {
     AbsentUnwitnessed: Script("new_replicas_stand_witness_for_an_absent_node");
     /// A node that has missed stages serves sessions before it has what former replicas wrote.
     MissedNothing: Script("who_has_missed_a_move_catches_up_before_it_serves_sessions");
+    /// A shard is held again while its earlier records are being deleted.
+    ReturnsUndeleted: Script("a_shard_returns_when_it_is_deleted");
     /// A node that lost data shows a shard when it has what one holds that has missed stages.
     RefilledByWhoMissed: Script("who_has_missed_a_move_refills_nobody_alone");
     /// Each replica of a new region copies its shards over the border.

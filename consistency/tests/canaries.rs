@@ -172,10 +172,13 @@ mod canaries {
         }
     }
 
-    /// What is wrong in the end.
-    fn wrong(rules: Rules, steps: &[Step]) -> Result<(), String> {
+    /// What is wrong in the end. From step `configured` on a node proposes the first version of the configuration, which decides evictions.
+    fn wrong(rules: Rules, steps: &[Step], configured: usize) -> Result<(), String> {
         let mut story = Story::new(rules);
-        for step in steps {
+        for (at, step) in steps.iter().enumerate() {
+            if at >= configured && story.play.run("configurations") == "a=- b=- c=-" {
+                story.run(&[&format!("levels {}", NODES[at % NODES.len()]), "tick 450ms"]);
+            }
             story.step(step);
         }
         story.run(&["heal", "tick 90s"]);
@@ -206,8 +209,9 @@ mod canaries {
             ..ProptestConfig::with_cases(cases)
         };
         let mut runner = TestRunner::new(config);
-        let played = runner.run(&steps(), |steps| {
-            wrong(Rules::default(), &steps).map_err(TestCaseError::fail)
+        let configured = prop_oneof![Just(0), 0..40usize];
+        let played = runner.run(&(steps(), configured), |(steps, configured)| {
+            wrong(Rules::default(), &steps, configured).map_err(TestCaseError::fail)
         });
         played.unwrap();
     }
@@ -227,7 +231,7 @@ mod canaries {
             let random = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
             let mut runner = TestRunner::new_with_rng(config, random);
             let played = runner.run(&steps(), |steps| {
-                wrong(Rules::without(*mutant), &steps).map_err(TestCaseError::fail)
+                wrong(Rules::without(*mutant), &steps, usize::MAX).map_err(TestCaseError::fail)
             });
             played.is_ok()
         };

@@ -125,13 +125,17 @@ mod scripts {
     fn scripts_notice_that_their_rule_is_broken() {
         use hansa_consistency::rules::Mutant;
         let named = |mutant: Mutant| mutant.scripts().map(move |name| (mutant, name));
+        let mut unnoticed = Vec::new();
         for (mutant, name) in Mutant::ALL.into_iter().flat_map(named) {
             let script = std::fs::read_to_string(folder().join(name).with_extension("txt"));
             let script = script.unwrap();
             let now = played_under(Rules::without(mutant), &script);
-            assert_ne!(now, script, "{name} goes on without {mutant:?}");
-            println!("{mutant:?}: {}", first_difference(&script, &now));
+            match now == script {
+                true => unnoticed.push((mutant, name)),
+                false => println!("{mutant:?}: {}", first_difference(&script, &now)),
+            }
         }
+        assert!(unnoticed.is_empty(), "{unnoticed:?}");
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! The cluster's configuration as a node goes by it. From the first `apply` on it stands in for the topology file, which then only tells
+//! The cluster's configuration as a node goes by it. From the first `apply` on its topology stands in for the file, which then only tells
 //! where peers may be.
 //!
-//! The core decides and stores it. The data directory has a copy, since names are needed before the store is opened, and a store may be
+//! The core decides and stores it. From then on the data directory has a copy, since names are needed before the store is opened, and a store may be
 //! put aside:
 //!
 //! ```text
@@ -172,6 +172,9 @@ impl Follower {
     /// Catches up with the store, which may hold a newer configuration than its copy, and follows until the driver ends.
     pub(crate) async fn start(mut self, names: &Arc<Names>, runtime: &tokio::runtime::Handle) {
         self.tell_drift(names);
+        if let Some(kept) = names.configuration() {
+            self.edge.follow(Arc::clone(kept)).await;
+        }
         self.catch_up().await;
         drop(runtime.spawn(async move {
             while self.driver.next_status().await {
@@ -187,6 +190,10 @@ impl Follower {
         let Some(newest) = newest.filter(|it| it.version > kept) else {
             return;
         };
+        if !newest.is_applied() {
+            self.versions = (newest.version, newest.version);
+            return self.edge.follow(newest).await;
+        }
         let is_news = newest.version > seen;
         self.versions.0 = newest.version;
         let names = names_of(&newest, &self.settings);
@@ -208,7 +215,10 @@ impl Follower {
         }
         if is_news {
             match names {
-                Ok(names) => self.go_by(&names),
+                Ok(names) => {
+                    self.go_by(&names);
+                    self.edge.follow(newest).await;
+                }
                 Err(error) => {
                     tracing::error!(%error, "this node can not go by the newest configuration")
                 }
@@ -288,11 +298,9 @@ mod tests {
             .with_values(&added)
             .unwrap();
         let configuration = Configuration {
-            moves: hansa_consistency::configuration::Moves::default(),
             version: 3,
-            topology: Arc::clone(next.names().unwrap().topology()),
-            stores: [].into(),
             description: next.to_text().unwrap().into(),
+            ..Configuration::of_files(Arc::clone(next.names().unwrap().topology()))
         };
         write(dir.path(), &configuration).unwrap();
         settings.protections.entry(first).or_default().restricted = true;

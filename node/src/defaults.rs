@@ -1,7 +1,7 @@
 //! The level of requests that name none: what the topology file says of their keyspace, until operators choose another one.
 //!
-//! What they chose is one strong register in [`KeyspaceId::SYSTEM`], written here as JSON. Every node reads it again and again,
-//! and keeps the newest in its data directory: it counts from the first request after a start, also while nobody else answers.
+//! What they chose is a field of the configuration, written here as JSON. Every node keeps the newest in its data directory: it counts
+//! from the first request after a start, also with a new store, and while nobody else answers.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -109,8 +109,7 @@ pub struct DefaultLevels {
 struct Kept {
     names: Arc<Names>,
     chosen: Chosen,
-    /// The version that the file holds.
-    on_disk: u64,
+    is_on_disk: bool,
 }
 
 impl DefaultLevels {
@@ -136,7 +135,7 @@ impl DefaultLevels {
             version: AtomicU64::new(0),
             chosen: Mutex::new(Kept {
                 names,
-                on_disk: chosen.version,
+                is_on_disk: true,
                 chosen,
             }),
         };
@@ -185,13 +184,13 @@ impl DefaultLevels {
     /// When it can not be written: it counts, and the next call tries again.
     pub fn take(&self, chosen: &Chosen, clock: impl Fn() -> Hlc) -> io::Result<()> {
         let mut kept = self.kept();
-        if chosen.version > kept.chosen.version {
-            kept.chosen = chosen.clone();
+        if chosen.version >= kept.chosen.version && *chosen != kept.chosen {
+            (kept.chosen, kept.is_on_disk) = (chosen.clone(), false);
             self.apply(&kept, clock);
         }
-        if kept.on_disk < kept.chosen.version {
+        if !kept.is_on_disk {
             replace_file(&self.path, &kept.chosen.to_bytes())?;
-            kept.on_disk = kept.chosen.version;
+            kept.is_on_disk = true;
         }
         Ok(())
     }

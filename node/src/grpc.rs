@@ -14,8 +14,9 @@
 //! | `topology`, `joining` | changes of the topology; nodes that wait for one |
 //! | `security` | statements of residency, data keys |
 //! | `audited` | what goes into the audit log |
-//! | `documents` | how the next two are changed, and come to every node |
-//! | `rules` | the access rules |
+//! | `deciding` | how the next version of the configuration comes about |
+//! | `rules`, `documents` | the access rules; how they are changed, and come to every node |
+//! | `format1` | default levels while there is no configuration |
 //! | `defaults` | the level of requests that name none |
 //! | `conflicts` | the conflict log, read |
 //! | `backup` | shards read for a backup, and merged back in |
@@ -34,11 +35,13 @@ mod audited;
 pub mod backup;
 mod bundle;
 mod conflicts;
+mod deciding;
 mod defaults;
 mod documents;
 mod encrypted;
 mod erase;
 mod eviction;
+mod format1;
 mod gate;
 pub mod health;
 mod heard;
@@ -111,8 +114,10 @@ use crate::traces::Traces;
 /// What the services of one node share.
 pub struct Edge {
     names: watch::Sender<Arc<Names>>,
-    /// Held while a change of the topology is proposed: the core takes one at a time.
-    apply_turn: tokio::sync::Mutex<()>,
+    /// The newest one that the names and default levels follow.
+    configuration: watch::Sender<Option<Arc<Configuration>>>,
+    /// Held while a change of it is proposed: the core takes one at a time.
+    change_turn: tokio::sync::Mutex<()>,
     /// A peer's configuration that numbers things otherwise than this node's file.
     offered: watch::Sender<Option<Arc<Configuration>>>,
     node: NodeId,
@@ -212,7 +217,8 @@ impl Edge {
             heard: Heard::default(),
             subject_keys: Remembered::default(),
             names: watch::Sender::new(names),
-            apply_turn: tokio::sync::Mutex::default(),
+            configuration: watch::Sender::default(),
+            change_turn: tokio::sync::Mutex::default(),
             offered: watch::Sender::default(),
             node,
             opened,
@@ -245,6 +251,7 @@ impl Edge {
         };
         tokio::join!(
             Arc::clone(&self).keep_default_levels(),
+            Arc::clone(&self).keep_levels_of_format_1(),
             Arc::clone(&self).keep_document::<Rules>(),
             Arc::clone(&self).keep_rules_confirmed(),
             Arc::clone(&self).keep_audit(),

@@ -229,7 +229,8 @@ fn take_keyspaces(
     if identity.layout == layout {
         return Ok(());
     }
-    let known = replica.configuration().or(replica.accepted_configuration());
+    let known = [replica.configuration(), replica.accepted_configuration()];
+    let known = known.into_iter().flatten().find(|it| it.is_applied());
     let known = known.filter(|_| plan.names.version() == 0);
     let known = known.and_then(|it| Names::configured(it, &Protections::new()).ok());
     if known.is_some_and(|it| !it.layout().starts_with(layout)) {

@@ -1,4 +1,5 @@
 use super::*;
+use crate::clock::Hlc;
 use crate::version::Origin;
 
 fn topology(nodes: &[u16]) -> Topology {
@@ -166,12 +167,22 @@ fn a_region_is_given_up_whole_or_keeps_a_majority_and_is_not_taken_back_late() {
 fn every_message_comes_back_and_no_part_of_one_is_taken() {
     let (before, after) = (topology(&[2, 1]), without(topology(&[2, 1]), 1));
     let moves = Moves::default().followed_by((&before, &after), &BTreeSet::new(), 7);
+    let eviction = Eviction {
+        region: RegionId(1),
+        at: Hlc(4),
+        known: Hlc(3),
+    };
     let next = Arc::new(Configuration {
         version: 7,
         topology: Arc::new(after),
         moves: moves.unwrap(),
         stores: [(NodeId(0), u64::MAX), (NodeId(2), 1)].into(),
         description: "names".into(),
+        evictions: Evictions {
+            regions: [(eviction.region, eviction)].into(),
+            renewed: [(NodeId(2), Hlc(4))].into(),
+        },
+        default_levels: "levels".into(),
     });
     let origin = Origin {
         node: NodeId(1),
@@ -217,42 +228,5 @@ fn a_topology_follows_where_numbers_mean_the_same() {
         let (before, mut next) = (topology(&[2, 1]), topology(&[2, 1]));
         edit(&mut next);
         assert_eq!(may_follow(&before, &next), follows, "case {at}");
-    }
-}
-
-/// A decider on a new disk is named by a quorum of the others. Two such quorums that do not meet each hold the old store of the one who
-/// asks the other, and only one of the two can have been lost last.
-#[test]
-fn quorums_of_deciders_meet_also_where_one_names_its_store() {
-    let shapes: [&[u16]; 9] = [
-        &[1, 1],
-        &[2],
-        &[3],
-        &[1, 1, 1],
-        &[2, 1],
-        &[2, 2, 1],
-        &[3, 1, 1],
-        &[1, 1, 1, 1],
-        &[4, 2, 1, 1],
-    ];
-    for shape in shapes {
-        let all = deciders(&topology(shape));
-        let nodes: Vec<NodeId> = all.nodes().collect();
-        let bit = |node: NodeId| 1u32 << nodes.iter().position(|it| *it == node).unwrap();
-        let quorums = |voters: &Voters, asker: u32| -> Vec<(u32, u32)> {
-            let sets = (0..1 << nodes.len()).filter(|set| set & asker == 0);
-            let reached = sets.filter(|set| voters.reached(|node| set & bit(node) != 0));
-            reached.map(|set| (set, asker)).collect()
-        };
-        let mut found = quorums(&all, 0);
-        for node in &nodes {
-            found.extend(quorums(&all.without(*node), bit(*node)));
-        }
-        for (one, of_one) in &found {
-            for (other, of_other) in &found {
-                let crossed = one & of_other != 0 && other & of_one != 0;
-                assert!(one & other != 0 || crossed, "{shape:?}: {one:b} {other:b}");
-            }
-        }
     }
 }

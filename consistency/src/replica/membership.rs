@@ -64,7 +64,8 @@ pub(super) struct Membership {
     held_back: start::HeldBack,
     /// How far it has come back, if it has lost data.
     loss: Option<lost::Loss>,
-    evictions: eviction::Evictions,
+    evicted: eviction::Evicted,
+    hearsay: format1::evictions::Hearsay,
     rosters: fence::Rosters,
 }
 
@@ -90,7 +91,8 @@ impl Membership {
             opened_newest: stored.newest.min(stored.sure.newest),
             held_back: start::HeldBack::default(),
             loss: None,
-            evictions: eviction::Evictions::default(),
+            evicted: eviction::Evicted::default(),
+            hearsay: format1::evictions::Hearsay::default(),
             rosters: fence::Rosters::default(),
         })
     }
@@ -117,8 +119,8 @@ impl Membership {
         &self.deciding
     }
 
-    pub(super) fn evictions(&self) -> &eviction::Evictions {
-        &self.evictions
+    pub(super) fn evicted(&self) -> &eviction::Evicted {
+        &self.evicted
     }
 
     /// The messages that had to wait for a later configuration.

@@ -4,6 +4,7 @@
 //! cluster keyspaces=1                  the nodes' files have only the first keyspace
 //! propose NODE WORD keyspaces=N        the next version, described by a word, with so many keyspaces; as many as now when not named
 //! propose NODE WORD purge=N            ... in which the keyspace of that number lies nowhere
+//! levels NODE                          the next version has other default levels; a first one leaves the topology to the files
 //! configurations                       the version and word that each node knows
 //! found NODE,NODE.. shards=N           after `cluster nodes=N`: start over with these nodes alone, and one replica in each region
 //! move NODE NODE,NODE.. lose=NODE      the first one proposes that these are the nodes, and gives that one up
@@ -22,7 +23,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hansa_consistency::configuration::{Absences, Configuration, FORMAT_CONFIGURED, Proposal};
+use hansa_consistency::configuration::{
+    Absences, Change, Configuration, FORMAT_CONFIGURED, Proposal,
+};
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId};
 use hansa_consistency::topology::Topology;
@@ -84,7 +87,8 @@ pub(crate) fn run(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) ->
                 cluster.run_until(cluster.now + Duration::from_millis(1));
             }
         }
-        _ => propose(cluster, shape, words),
+        "levels" => propose(cluster, node(), Change::DefaultLevels("levels".into())),
+        _ => propose(cluster, node(), other_topology(cluster, shape, words)),
     }
     Vec::new()
 }
@@ -172,9 +176,9 @@ fn placed(before: &Topology, shape: (u8, u16), nodes: &str, words: &Words<'_>) -
     next
 }
 
-fn propose(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) {
+fn other_topology(cluster: &Cluster, shape: (u8, u16), words: &Words<'_>) -> Change {
     let node = words::node(words.at(1), shape.1);
-    let known = known(cluster, node);
+    let known = known(cluster, node).filter(|it| it.is_applied());
     let mut next = (**known.as_ref().map_or(&cluster.topology, |it| &it.topology)).clone();
     if words.at(0) == "move" {
         next = placed(&next, shape, words.at(2), words);
@@ -189,12 +193,18 @@ fn propose(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) {
             .regions
             .clear();
     }
-    let proposal = Proposal {
-        after: known.map_or(0, |it| it.version),
+    Change::Topology {
         topology: Arc::new(next),
         description: words::bytes(words.at(2)),
         given_up: BTreeSet::from_iter(words.named("lose").map(|it| words::node(it, shape.1))),
         max_rate: words.named("rate").map(|it| it.parse().expect("a number")),
+    }
+}
+
+fn propose(cluster: &mut Cluster, node: NodeId, change: Change) {
+    let proposal = Proposal {
+        after: known(cluster, node).map_or(0, |it| it.version),
+        change,
         deadline: cluster.now + PROPOSED_FOR,
     };
     cluster.feed(node, Event::Format(FORMAT_CONFIGURED));

@@ -140,8 +140,8 @@ impl Play {
                 self.cluster.upgrade();
                 Vec::new()
             }
-            "propose" | "configurations" | "found" | "move" | "join" | "stages" | "absences"
-            | "until" => super::configure::run(&mut self.cluster, self.shape, &words),
+            "propose" | "levels" | "configurations" | "found" | "move" | "join" | "stages"
+            | "absences" | "until" => super::configure::run(&mut self.cluster, self.shape, &words),
             "tick" => self.tick(words::duration(words.at(1))),
             "cut" | "down" | "isolate" | "heal" => self.connect(&words),
             "hold" | "held" | "deliver" | "drop" | "repeat" | "release" => self.mail(&words),

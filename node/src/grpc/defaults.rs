@@ -1,49 +1,21 @@
 //! `Admin.SetDefaultLevel`, and what the default level means for a request.
 
-use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use hansa_consistency::configuration::{Change, Configuration};
 use hansa_consistency::request::{Command, Level, Reason, Refusal};
 use hansa_consistency::topology::ValueType;
 use hansa_proto::v1;
 
-use super::documents::Document;
+use super::Edge;
+use super::deciding::undecided;
 use super::repeated::{is_after, is_said};
 use super::status::Failure;
 use super::wire::{self, Target};
-use super::{Edge, now};
 use crate::access::Asker;
 use crate::defaults::Chosen;
+use crate::limits::DEFAULT_LEVELS_INTERVAL;
 use crate::settings::level_from;
-
-impl Document for Chosen {
-    const KEY: &str = "default-levels";
-
-    fn version(&self) -> u64 {
-        self.version
-    }
-
-    fn decode(bytes: &[u8]) -> Result<Chosen, String> {
-        Chosen::from_bytes(bytes)
-    }
-
-    fn encode(&self) -> Bytes {
-        self.to_bytes().into()
-    }
-
-    fn applied(edge: &Edge) -> u64 {
-        edge.defaults.version()
-    }
-
-    fn known(edge: &Edge) -> Chosen {
-        edge.defaults.chosen()
-    }
-
-    fn take(&self, edge: &Edge) -> io::Result<()> {
-        edge.defaults.take(self, || now(&edge.driver))
-    }
-}
 
 impl Edge {
     /// Where a request wants to go, with the default level that counts now.
@@ -93,27 +65,111 @@ impl Edge {
     ) -> Result<v1::SetDefaultLevelReply, Failure> {
         let target = self.target(&request.keyspace)?;
         let level = wanted(target, &request.level)?;
-        let change = |newest: Chosen| match request.if_version {
-            Some(version) if version != newest.version => Err(changed(newest.version)),
-            _ if newest.level(&request.keyspace) == level => Ok(newest),
-            _ => Ok(newest.with(&request.keyspace, level)),
-        };
         let what = (
             "set_default_level",
             Some(target.id),
             level.map_or("topology", Level::name).to_owned(),
         );
-        let version = self
-            .recorded(asker, what, self.change_document(change))
-            .await?
-            .version;
+        let set = |newest: Chosen| match newest.level(&request.keyspace) == level {
+            true => Ok(newest),
+            false => Ok(newest.with(&request.keyspace, level)),
+        };
+        let change = |newest: Chosen| match request.if_version {
+            Some(version) if version != newest.version => Err(changed(newest.version)),
+            _ => set(newest),
+        };
+        let chosen = async {
+            if self.configuration().is_some() || self.may_decide().is_ok() {
+                return self.change_levels(change).await;
+            }
+            let chosen = self.change_document(change).await?;
+            match self.driver.status().configuration {
+                // It may have taken over the register before this change.
+                Some(_) => self.change_levels(set).await,
+                None => Ok(chosen),
+            }
+        };
+        let version = self.recorded(asker, what, chosen).await?.version;
         Ok(v1::SetDefaultLevelReply { version })
     }
 
-    /// Looks again and again what was chosen, until the future is dropped.
-    pub async fn keep_default_levels(self: Arc<Edge>) {
-        self.keep_document::<Chosen>().await;
+    /// Replaces what was chosen by what `change` makes of it. Also what changes nothing is decided: only then is it sure that this
+    /// node knew the newest.
+    async fn change_levels(
+        self: &Arc<Edge>,
+        change: impl Fn(Chosen) -> Result<Chosen, Failure>,
+    ) -> Result<Chosen, Failure> {
+        let mut turn = self.turn_to_change().await?;
+        loop {
+            let known = turn.newest();
+            self.may_decide()?;
+            let decided = match known.as_deref().and_then(levels_in) {
+                Some(decided) => decided?,
+                None => self.levels_of_format_1().await?,
+            };
+            // This node may have taken a later choice from the register, before it heard of the first version.
+            let own = self.blocking(|edge| edge.defaults.chosen()).await?;
+            let next = change(if own.version > decided.version {
+                own
+            } else {
+                decided
+            })?;
+            let after = known.map_or(0, |it| it.version);
+            turn.propose(after, Change::DefaultLevels(next.to_bytes().into()))
+                .await?;
+            match turn.newest().as_deref().and_then(levels_in).transpose()? {
+                Some(now) if now == next => return Ok(next),
+                Some(now) if now.version > next.version => {
+                    let why = "default levels were changed several times meanwhile";
+                    return Err(undecided(Reason::UnknownOutcome, why));
+                }
+                _ => {}
+            }
+        }
     }
+
+    /// Applies the default levels of a version, unless later ones are known.
+    pub(super) async fn take_decided_levels(self: &Arc<Edge>, version: &Configuration) {
+        match levels_in(version) {
+            Some(Ok(decided)) => drop(self.take_over(decided).await),
+            Some(Err(Failure { message, .. })) => tracing::error!(message),
+            None => {}
+        }
+    }
+
+    /// Sees to it that the configuration has the default levels, until the future is dropped. So the first node of a cluster begins the
+    /// configuration, as soon as all read format 2.
+    pub async fn keep_default_levels(self: Arc<Edge>) {
+        loop {
+            tokio::time::sleep(DEFAULT_LEVELS_INTERVAL).await;
+            let is_due = match self.configuration().as_deref().and_then(levels_in) {
+                Some(Ok(decided)) if decided.version < self.defaults.version() => true,
+                Some(Ok(decided)) => {
+                    // The disk may have refused them before.
+                    self.take_over(decided).await;
+                    false
+                }
+                Some(Err(_)) => false,
+                None => self.names().topology().nodes().min() == Some(self.node),
+            };
+            if is_due
+                && self.may_decide().is_ok()
+                && let Err(Failure { message, .. }) = self.change_levels(Ok).await
+            {
+                tracing::debug!(
+                    message,
+                    "the configuration does not have the default levels yet"
+                );
+            }
+        }
+    }
+}
+
+/// The default levels of a version, if it has any.
+fn levels_in(version: &Configuration) -> Option<Result<Chosen, Failure>> {
+    let unread = |why| Failure::internal(format!("the default levels can not be read: {why}"));
+    let levels = &version.default_levels;
+    (!levels.is_empty()).then(|| Chosen::from_bytes(levels).map_err(unread))
 }
 
 /// The level that a request names; `None` for that of the topology file.

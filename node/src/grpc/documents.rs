@@ -1,4 +1,4 @@
-//! What a cluster keeps of its own settings: default levels and access rules. Each is one strong register in
+//! Access rules, and the default levels of format 1. Each is one strong register in
 //! [`KeyspaceId::SYSTEM`] with a version, which every node reads again and again, and of which it keeps the newest on its disk.
 
 use std::io;

@@ -1,7 +1,10 @@
 //! `Admin.EvictRegion`: a region that will not be back soon is given up.
 
-use hansa_consistency::replica::PeerStatus;
+use hansa_consistency::key::{KeyspaceId, RegionId};
+use hansa_consistency::quorum::majority;
+use hansa_consistency::replica::{PeerStatus, Status};
 use hansa_consistency::request::Applied;
+use hansa_consistency::topology::Topology;
 use hansa_proto::v1;
 
 use super::Edge;
@@ -31,20 +34,29 @@ impl Edge {
             let nodes = answering.join(", ");
             return refused(format!("{nodes} of it answers: stop its nodes first"));
         }
-        if !status.strong_available {
+        if names.under_way().is_some() {
+            let message = "data is moving: wait for the end of that, or take it back";
+            return Err(Failure::change_under_way(message));
+        }
+        if !status.strong_available || !leaves_majorities(names.topology(), &status, region) {
             let message =
                 "without it this node reaches no majority of the regions of every keyspace";
             return refused(message.to_owned());
         }
-        driver.evict(region);
+        let is_evicted = || {
+            let status = driver.status();
+            status.peers.iter().filter(of_it).all(|it| it.evicted)
+        };
+        let mut turn = self.turn_to_change().await?;
+        // Where another change comes first it is proposed again.
+        while let Some(known) = turn.newest().filter(|_| !is_evicted()) {
+            self.may_decide()?;
+            driver.evict(region);
+            turn.version_after(known.version).await?;
+        }
         let told = async {
-            while !driver
-                .status()
-                .peers
-                .iter()
-                .filter(of_it)
-                .all(|it| it.evicted)
-            {
+            while !is_evicted() {
+                driver.evict(region);
                 tokio::time::sleep(STATUS_INTERVAL).await;
             }
         };
@@ -58,4 +70,23 @@ impl Edge {
             .await
             .map_err(late)
     }
+}
+
+/// Whether each keyspace that lies in other regions, too, keeps a majority of those that vote on it.
+fn leaves_majorities(topology: &Topology, status: &Status, region: RegionId) -> bool {
+    let is_evicted = |it: &RegionId| {
+        status
+            .peers
+            .iter()
+            .any(|peer| peer.region == *it && peer.evicted)
+    };
+    (0..)
+        .map(KeyspaceId)
+        .zip(&topology.keyspaces)
+        .all(|(id, keyspace)| {
+            let voting = || topology.voting_regions(id);
+            let left = voting().filter(|it| *it != region && !is_evicted(it));
+            keyspace.regions.iter().all(|it| *it == region)
+                || left.count() >= majority(voting().count())
+        })
 }

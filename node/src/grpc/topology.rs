@@ -8,21 +8,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::configuration::{Configuration, MoveRefused, Proposal};
+use hansa_consistency::configuration::{Change, Configuration, MoveRefused};
 use hansa_consistency::key::NodeId;
-use hansa_consistency::request::{Applied, Reason};
+use hansa_consistency::request::Reason;
 use hansa_proto::v1;
 use hansa_proto::v1::cluster_server::Cluster;
-use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
 
 use super::Edge;
 use super::admin::NodeAdmin;
+use super::deciding::undecided;
 use super::gate::shown;
 use super::status::Failure;
 use crate::access::Asker;
 use crate::cipher::sha256;
-use crate::limits::{APPLY_WITHIN, DROPPED_LOOK_EVERY, TOPOLOGY_BYTES_MAX, TOPOLOGY_VALUES_MAX};
+use crate::limits::{DROPPED_LOOK_EVERY, TOPOLOGY_BYTES_MAX, TOPOLOGY_VALUES_MAX};
 use crate::settings::{ChangeRefused, Described, Fleet, Names, SettingsError};
 
 /// The service `hansa.v1.Cluster` of a node.
@@ -249,19 +249,10 @@ impl Edge {
         &self,
         request: &v1::ApplyTopologyRequest,
     ) -> Result<v1::ApplyTopologyReply, Failure> {
-        let deadline = Instant::now() + APPLY_WITHIN;
-        let busy = |_| {
-            Failure::refused(
-                Reason::Overloaded,
-                "this node is busy with other changes of the topology: try again",
-            )
-        };
-        let _turn = timeout_at(deadline, self.apply_turn.lock())
-            .await
-            .map_err(busy)?;
-        let (mut newest, max_rate) = (self.names.subscribe(), NonZeroU64::new(request.max_rate));
+        let mut turn = self.turn_to_change().await?;
+        let max_rate = NonZeroU64::new(request.max_rate);
         loop {
-            let before = self.names();
+            let (known, before) = (turn.newest(), self.names());
             let Next {
                 names: next,
                 given_up,
@@ -269,31 +260,22 @@ impl Edge {
             } = self.next_of(&before, request)?;
             self.may_decide()?;
             self.may_give_up(&before, &given_up)?;
-            self.driver.propose(Proposal {
-                after: before.version(),
+            let change = Change::Topology {
                 topology: Arc::clone(next.topology()),
                 description: next.description().map_err(wrong("file"))?.into(),
                 given_up: given_up.clone(),
                 max_rate,
-                deadline: self.after(deadline.saturating_duration_since(Instant::now())),
-            });
-            let decided = async {
-                newest
-                    .wait_for(|it| it.version() > before.version())
-                    .await
-                    .is_ok()
             };
-            if timeout_at(deadline, decided).await != Ok(true) {
-                return Err(undecided(
-                    Reason::QuorumUnreachable,
-                    "no majority of regions has decided it in time",
-                ));
-            }
+            // The names have the version of an applied topology, and may be newer than `known`.
+            let unapplied = known.filter(|it| !it.is_applied());
+            let after = unapplied.map_or(before.version(), |it| it.version);
+            turn.propose(after, change).await?;
             let now = self.names();
             let is_given_up = |node: &NodeId| {
                 !now.takes_part(*node) || now.moves().is_some_and(|it| it.gives_up(*node))
             };
-            if (now.decided(), now.topology()) == (next.decided(), next.topology())
+            if now.version() > after
+                && (now.decided(), now.topology()) == (next.decided(), next.topology())
                 && given_up.iter().all(is_given_up)
                 && now
                     .under_way()
@@ -358,42 +340,13 @@ impl Edge {
         })
     }
 
-    /// Refuses at once what can not be decided now.
-    fn may_decide(&self) -> Result<(), Failure> {
-        let (status, names) = (self.driver.status(), self.names());
-        if status.moves.is_removed || self.is_joining() {
-            return Err(Failure::refused(
-                Reason::QuorumUnreachable,
-                "this node is none of the cluster: ask another one",
-            ));
-        }
-        if !status.deciders_missed.is_empty() {
-            let missed: Vec<&str> = status
-                .deciders_missed
-                .iter()
-                .map(|it| names.node_name(*it))
-                .collect();
-            let needed = match names.version() {
-                0 => "the first change takes all regions",
-                _ => "a change takes a majority of regions",
-            };
-            let message = format!(
-                "{needed}, and no vote comes from {}: start them, or mend the way to them",
-                missed.join(", ")
-            );
-            return Err(Failure::refused(Reason::QuorumUnreachable, message));
-        }
-        let message = "not every node was heard to read format 2: upgrade and start all of them, without a lower `format_max`";
-        status
-            .may_configure
-            .then_some(())
-            .ok_or_else(|| Failure::change_refused(message))
-    }
-
     /// A peer has a configuration that this node's file does not fit. It is of use to a node that has none, and no data.
     pub(super) fn offer(&self, configuration: &Bytes) {
         let status = self.driver.status();
-        let is_unused = status.configuration.is_none()
+        let is_unused = status
+            .configuration
+            .as_ref()
+            .is_none_or(|it| !it.is_applied())
             && self.names().version() == 0
             && status.entries_applied == 0
             && status.entries_uncommitted == 0;
@@ -411,15 +364,6 @@ impl Edge {
         let fitting = offered.wait_for(|it| it.as_ref().is_some_and(&fits)).await;
         fitting.ok().and_then(|it| it.clone())
     }
-}
-
-fn undecided(reason: Reason, why: &str) -> Failure {
-    let mut failure = Failure::refused(
-        reason,
-        format!("{why}: look at the topology, or repeat the call"),
-    );
-    failure.applied = Applied::Maybe;
-    failure
 }
 
 #[cfg(test)]

@@ -69,8 +69,9 @@ fn a_keyspace_is_added_while_the_cluster_serves_and_outlasts_old_files_and_disks
     let mut bank = Bank::secured();
     bank.ok("kv put profiles ada before --level strong");
     bank.stop(US);
+    bank.stop(FR);
     let add = format!("topology apply {CARTS}");
-    bank.until(&add, 3, "the first change takes all regions");
+    bank.until(&add, 3, "no vote comes from fr, us");
     bank.start_all();
     bank.ends(&format!("topology plan {CARTS}"), 0, "--if-epoch 1");
     apply(&bank, CARTS);

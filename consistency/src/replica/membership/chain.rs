@@ -1,7 +1,8 @@
 //! How the next configuration is decided: by one round of Paxos among the deciders of the present one. There is no leader and no log.
 //!
-//! A decider counts with the store that the present version names. On any other it first has that one named, by a quorum of the other
-//! deciders. Before the first version no store is named, so that one takes the votes of all: then one disk that stays is enough.
+//! A decider counts with the store that the present version names. On any other it has forgotten its votes. It takes them over from so many
+//! deciders that no quorum fits among the rest, then counts for the next version, and proposes that this names its store.
+//! Before the first version no store is named, so that one takes the votes of all: then one disk that stays is enough.
 //!
 //! What a version means for a replica, and how it spreads, is in `configured`.
 
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::configuration::{
-    Chain, Configuration, FORMAT_CONFIGURED, Moves, Proposal, StoreName, deciders,
+    Chain, Change, Configuration, FORMAT_CONFIGURED, Moves, Proposal, StoreName, deciders,
 };
 use crate::key::NodeId;
 use crate::layout;
@@ -36,8 +37,8 @@ pub(crate) struct Deciding {
     attempt: Option<Attempt>,
     /// No attempt begins before.
     next_at: Duration,
-    /// Since when a move has to go on.
-    moves_due_at: Option<Duration>,
+    /// Since when a version is due that nobody has asked for.
+    due_since: Option<Duration>,
 }
 
 /// What is stored of it.
@@ -46,6 +47,8 @@ struct Votes {
     /// 0 until it needs a name.
     store: StoreName,
     acceptor: Acceptor<Configuration>,
+    /// Whether those of an earlier store were taken over, for the next version.
+    are_taken_over: bool,
 }
 
 #[derive(Debug)]
@@ -77,18 +80,26 @@ impl Deciding {
     /// A version is chosen: all that was about it is over.
     pub(crate) fn begin_next(&mut self, turn: &mut Turn<'_>) {
         (self.proposal, self.attempt, self.next_at) = (None, None, Duration::ZERO);
-        self.moves_due_at = None;
-        self.keep(turn, self.votes.store, Acceptor::default());
+        self.due_since = None;
+        let votes = Votes {
+            store: self.votes.store,
+            ..Votes::default()
+        };
+        self.keep(turn, votes);
     }
 
     /// The store may have lost votes: it counts no more under its name.
     pub(crate) fn forget_votes(&mut self, turn: &mut Turn<'_>) {
         self.attempt = None;
-        self.keep(turn, 0, Acceptor::default());
+        self.keep(turn, Votes::default());
     }
 
-    fn keep(&mut self, turn: &mut Turn<'_>, store: StoreName, acceptor: Acceptor<Configuration>) {
-        let votes = Votes { store, acceptor };
+    /// An attempt may begin at once.
+    pub(super) fn hurry(&mut self) {
+        self.next_at = Duration::ZERO;
+    }
+
+    fn keep(&mut self, turn: &mut Turn<'_>, votes: Votes) {
         if votes != self.votes {
             self.votes = votes;
             turn.store(Family::Meta, layout::CHAIN.into(), &self.votes);
@@ -102,6 +113,7 @@ impl Encode for Votes {
         out.put(&self.acceptor.promised);
         out.put(&self.acceptor.accepted);
         out.option(self.acceptor.value.as_ref());
+        out.bool(self.are_taken_over);
     }
     fn decode(input: &mut Decoder) -> Decoded<Votes> {
         Ok(Votes {
@@ -111,6 +123,7 @@ impl Encode for Votes {
                 accepted: input.get()?,
                 value: input.option()?,
             },
+            are_taken_over: !input.is_empty() && input.bool("votes taken over")?,
         })
     }
 }
@@ -119,23 +132,36 @@ impl Encode for Votes {
 impl Replica {
     /// Somebody wants the next version.
     pub(crate) fn on_propose(&mut self, turn: &mut Turn<'_>, proposal: Proposal) {
-        let fits = proposal.after == self.version() && self.moves_after(&proposal).is_some();
+        let fits = proposal.after == self.version() && self.changed(&proposal.change).is_some();
         if fits && self.may_configure() {
             self.membership.deciding.proposal = Some(proposal);
             if self.membership.deciding.attempt.is_none() {
-                self.membership.deciding.next_at = Duration::ZERO;
+                self.membership.deciding.hurry();
             }
             self.look_after_chain(turn);
         }
     }
 
-    /// What the next version says of moves if it is as proposed; `None` where it can not be.
-    fn moves_after(&self, proposal: &Proposal) -> Option<Moves> {
-        let topologies = (&*self.topology, &*proposal.topology);
-        let moves = self
-            .moves()
-            .followed_by(topologies, &proposal.given_up, self.version() + 1);
-        Some(moves.ok()?.at_rate(proposal.max_rate))
+    /// The present version with a change; `None` where that can not be made.
+    fn changed(&self, change: &Change) -> Option<Configuration> {
+        let known = self.configuration().map(|it| (**it).clone());
+        let mut next = known.unwrap_or_else(|| Configuration::of_files(self.topology.clone()));
+        match change {
+            Change::Topology {
+                topology,
+                description,
+                given_up,
+                max_rate,
+            } => {
+                let (both, version) = ((&*self.topology, &**topology), self.version() + 1);
+                let moves = next.moves.followed_by(both, given_up, version).ok()?;
+                next.moves = moves.at_rate(*max_rate);
+                (next.topology, next.description) = (topology.clone(), description.clone());
+            }
+            Change::DefaultLevels(levels) => next.default_levels = levels.clone(),
+            Change::Evict(it) => drop(next.evictions.regions.insert(it.region, *it)),
+        }
+        Some(next)
     }
 
     /// Who decides the next version.
@@ -155,9 +181,21 @@ impl Replica {
         }
     }
 
+    /// The present version with what has to follow without anybody asking, if anything has.
+    fn version_due(&self) -> Option<Configuration> {
+        let known = self.configuration()?;
+        let (moves, evictions) = (self.moves_due(), self.evictions_due());
+        let mut next = match moves {
+            Some(moves) => self.with_moves(known, moves),
+            None => evictions.is_some().then(|| (**known).clone())?,
+        };
+        next.evictions = evictions.unwrap_or(next.evictions);
+        Some(next)
+    }
+
     /// Whether this node is to propose that now. As a rule the first decider does, and the others have nothing left to do.
-    fn is_turn_to_move(&mut self, now: Duration) -> bool {
-        if self.moves_due().is_none() || !self.is_decider() {
+    fn is_turn_to_propose(&mut self, now: Duration) -> bool {
+        if self.version_due().is_none() || !self.is_decider() {
             return false;
         }
         let (me, all) = (self.me.node, self.deciders());
@@ -166,7 +204,7 @@ impl Replica {
             .take_while(|it| *it != me)
             .filter(|it| self.peers.get(it).is_some_and(|it| it.reachable(now)));
         let patience = Duration::from_millis(STAGE_TURN_MS) * before.count() as u32;
-        now >= *self.membership.deciding.moves_due_at.get_or_insert(now) + patience
+        now >= *self.membership.deciding.due_since.get_or_insert(now) + patience
     }
 
     /// Whether every node reads a format with configurations.
@@ -181,7 +219,7 @@ impl Replica {
             Some(peer) => peer.is_voting(now),
             None => self.votes(),
         };
-        match self.are_enough(false, votes) {
+        match self.are_enough(votes) {
             true => Vec::new(),
             false => self.deciders().nodes().filter(|it| !votes(*it)).collect(),
         }
@@ -198,13 +236,16 @@ impl Replica {
             .deciding
             .proposal
             .take_if(|it| now >= it.deadline);
-        let names_store =
-            self.membership.configuration.is_some() && self.is_decider() && !self.is_named();
+        // Its ballot has to be above all that the lost store may have promised.
+        let names_store = self.membership.configuration.is_some()
+            && (self.votes() || self.is_taking_votes())
+            && self.deciders().contains(self.me.node)
+            && !self.is_named();
         let is_left = self.membership.deciding.votes.acceptor.value.is_some();
         if !(names_store
             || is_left
             || self.membership.deciding.proposal.is_some()
-            || self.is_turn_to_move(now))
+            || self.is_turn_to_propose(now))
         {
             return;
         }
@@ -238,12 +279,55 @@ impl Replica {
         }
     }
 
-    fn are_enough(&self, names_store: bool, has: impl Fn(NodeId) -> bool) -> bool {
-        let all = self.deciders();
-        if self.membership.configuration.is_none() && !self.rules.broken(Mutant::FirstByMajority) {
-            return all.nodes().all(has);
+    /// Whose votes this node counts.
+    fn asked(&self) -> Voters {
+        match self
+            .membership
+            .deciding
+            .proposal
+            .as_ref()
+            .map(|it| &it.change)
+        {
+            Some(Change::Topology { topology, .. }) if self.rules.broken(Mutant::ChainOfNext) => {
+                deciders(topology)
+            }
+            _ => self.deciders(),
         }
-        all.reached(&has) || (names_store && all.without(self.me.node).reached(&has))
+    }
+
+    fn are_enough(&self, has: impl Fn(NodeId) -> bool) -> bool {
+        let all = self.asked();
+        match self.configuration().is_none() && !self.rules.broken(Mutant::FirstByMajority) {
+            true => all.nodes().all(has),
+            false => all.reached(has),
+        }
+    }
+
+    /// A store that is not named counts from the moment in which the promises of an attempt cover the deciders: whatever an earlier store
+    /// has helped to choose is among what they tell, and nothing that it has promised comes to anything later.
+    fn take_over_votes(&mut self, turn: &mut Turn<'_>, attempt: &mut Attempt) {
+        let is_covered = self
+            .deciders()
+            .covers(|it| attempt.promised.contains_key(&it))
+            || self.rules.broken(Mutant::DeciderTakesFromOne);
+        if !attempt.names_store || self.membership.deciding.votes.are_taken_over || !is_covered {
+            return;
+        }
+        let newest = attempt.newest.clone();
+        let newest = newest.filter(|_| !self.rules.broken(Mutant::DeciderTakesNothing));
+        let votes = Votes {
+            store: self.membership.deciding.votes.store,
+            acceptor: Acceptor {
+                promised: attempt.ballot,
+                accepted: newest.as_ref().map_or(Ballot::ZERO, |it| it.0),
+                value: newest.map(|it| it.1),
+            },
+            are_taken_over: true,
+        };
+        attempt.promised.insert(self.me.node, votes.store);
+        self.membership.deciding.keep(turn, votes);
+        // Should one of them forget its promise, this node can tell.
+        self.store_all_seen(turn);
     }
 
     fn on_chain_promised(
@@ -264,7 +348,8 @@ impl Replica {
         {
             attempt.newest = accepted;
         }
-        if self.are_enough(attempt.names_store, |it| attempt.promised.contains_key(&it)) {
+        self.take_over_votes(turn, &mut attempt);
+        if self.are_enough(|it| attempt.promised.contains_key(&it)) {
             let newest = attempt.newest.take().map(|(_, newest)| newest);
             let Some(next) = newest.or_else(|| self.wanted_version(&attempt)) else {
                 return;
@@ -279,25 +364,20 @@ impl Replica {
 
     /// The version that this node wants, where none was accepted. One that was left at this node alone is decided all the same.
     fn wanted_version(&self, attempt: &Attempt) -> Option<Arc<Configuration>> {
-        let known = self.membership.configuration.as_deref();
-        let mut next = match (&self.membership.deciding.proposal, known) {
-            (_, Some(known)) if attempt.names_store => known.clone(),
-            (Some(proposal), _) => Configuration {
-                version: 0,
-                topology: proposal.topology.clone(),
-                stores: known.map_or(&attempt.promised, |it| &it.stores).clone(),
-                description: proposal.description.clone(),
-                moves: self.moves_after(proposal)?,
-            },
-            (None, known) => match known.zip(self.moves_due()) {
-                Some((known, moves)) => self.with_moves(known, moves),
-                None => return self.membership.deciding.votes.acceptor.value.clone(),
+        let (known, deciding) = (self.configuration(), &self.membership.deciding);
+        let mut next = match (&deciding.proposal, known) {
+            (_, Some(known)) if attempt.names_store => (**known).clone(),
+            (Some(proposal), _) => self.changed(&proposal.change)?,
+            (None, _) => match self.version_due() {
+                Some(due) => due,
+                None => return deciding.votes.acceptor.value.clone(),
             },
         };
         next.version = self.version() + 1;
-        if attempt.names_store {
-            next.stores
-                .insert(self.me.node, self.membership.deciding.votes.store);
+        if known.is_none() {
+            next.stores.clone_from(&attempt.promised);
+        } else if attempt.names_store {
+            next.stores.insert(self.me.node, deciding.votes.store);
         }
         Some(Arc::new(next))
     }
@@ -324,7 +404,6 @@ impl Replica {
     fn on_chain_accepted(&mut self, turn: &mut Turn<'_>, from: NodeId, ballot: Ballot) {
         let attempt = self.membership.deciding.attempt.as_mut();
         let Some(Attempt {
-            names_store,
             asked: Some((next, accepted)),
             ..
         }) = attempt.filter(|it| it.ballot == ballot)
@@ -332,8 +411,8 @@ impl Replica {
             return;
         };
         accepted.insert(from);
-        let (names_store, next, accepted) = (*names_store, next.clone(), accepted.clone());
-        if self.are_enough(names_store, |node| accepted.contains(&node)) {
+        let (next, accepted) = (next.clone(), accepted.clone());
+        if self.are_enough(|node| accepted.contains(&node)) {
             self.store_all_seen(turn);
             self.learn_configuration(turn, &next);
         }
@@ -385,13 +464,15 @@ impl Replica {
         }
         let counts = self.membership.configuration.is_none()
             || self.is_named()
+            || self.membership.deciding.votes.are_taken_over
             || self.rules.broken(Mutant::AnyDisk);
         let fits = next.is_none_or(|next| self.fits(next));
         if version > self.version() + 1 || !self.is_decider() || !counts || !fits {
             return;
         }
         let store = self.name_store(turn);
-        let mut acceptor = self.membership.deciding.votes.acceptor.clone();
+        let mut votes = self.membership.deciding.votes.clone();
+        let acceptor = &mut votes.acceptor;
         let accepted = acceptor.value.clone().map(|it| (acceptor.accepted, it));
         let answer = match next {
             None => acceptor.prepare(ballot).map(|()| Chain::Promised {
@@ -403,7 +484,7 @@ impl Replica {
                 .accept(ballot, next, self.rules)
                 .map(|_| Chain::Accepted { ballot }),
         };
-        self.membership.deciding.keep(turn, store, acceptor);
+        self.membership.deciding.keep(turn, votes);
         if self.membership.deciding.attempt.is_none() && self.membership.deciding.proposal.is_none()
         {
             // The one who asks is given the time to finish.
@@ -438,10 +519,11 @@ impl Replica {
     /// The name of this store, which gets one if it has none.
     pub(crate) fn name_store(&mut self, turn: &mut Turn<'_>) -> StoreName {
         if self.membership.deciding.votes.store == 0 {
-            let name = self.random.next().max(1);
-            self.membership
-                .deciding
-                .keep(turn, name, Acceptor::default());
+            let votes = Votes {
+                store: self.random.next().max(1),
+                ..Votes::default()
+            };
+            self.membership.deciding.keep(turn, votes);
         }
         self.membership.deciding.votes.store
     }

@@ -25,18 +25,19 @@ use crate::replica::news::News;
 use crate::replica::stored::read_meta;
 use crate::replica::turn::Turn;
 
-/// The configuration that a store holds, and the topology to go by: its own, else that of the file.
+/// The configuration that a store holds, and the topology to go by: the one that was applied, else that of the file.
 pub(crate) fn load(
     reader: &dyn Reader,
     file: Arc<Topology>,
 ) -> Result<(Option<Arc<Configuration>>, Arc<Topology>), Damaged> {
     let stored: Option<Arc<Configuration>> = read_meta(reader, layout::CONFIGURATION)?;
-    let topology = stored.as_ref().map_or(file, |it| it.topology.clone());
+    let applied = stored.as_ref().filter(|it| it.is_applied());
+    let topology = applied.map_or(file, |it| it.topology.clone());
     Ok((stored, topology))
 }
 
 impl Replica {
-    /// The newest configuration that is known to be chosen; `None` while the cluster goes by its topology files.
+    /// The newest configuration that is known to be chosen; `None` before the first.
     pub fn configuration(&self) -> Option<&Arc<Configuration>> {
         self.membership.configuration.as_ref()
     }
@@ -105,6 +106,7 @@ impl Replica {
         chosen: &Arc<Configuration>,
     ) {
         let is_unasked = self.votes()
+            && chosen.is_applied()
             && chosen.topology.keyspaces.len() > self.topology.keyspaces.len()
             && self.peers.get(&from).is_some_and(|it| !it.has_answered)
             && !self.rules.broken(Mutant::ShardsTakenUnasked);
@@ -121,11 +123,7 @@ impl Replica {
         let heard = |node| read(node).is_some() || (node != me && self.is_outdated(node));
         // The first version takes them all, so one can tell that there is none.
         let is_none = self.version() == 0 && all.nodes().filter_map(read).any(|it| it.votes);
-        if is_none
-            || all.reached(heard)
-            || all.without(me).reached(heard)
-            || self.rules.broken(Mutant::ReadmittedUninformed)
-        {
+        if is_none || all.covers(heard) || self.rules.broken(Mutant::ReadmittedUninformed) {
             return Vec::new();
         }
         all.nodes().filter(|it| *it != me && !heard(*it)).collect()
@@ -133,8 +131,8 @@ impl Replica {
 
     /// Whether this node can go by a version. Until shards have moved they lie where its own topology has them.
     pub(crate) fn fits(&self, later: &Configuration) -> bool {
-        may_follow(&self.topology, &later.topology)
-            && (later.moves.since > 0 || same_places(&self.topology, &later.topology))
+        let stays = || later.moves.since > 0 || same_places(&self.topology, &later.topology);
+        !later.is_applied() || (may_follow(&self.topology, &later.topology) && stays())
     }
 
     /// A version is chosen.
@@ -153,7 +151,10 @@ impl Replica {
         self.membership.configuration = Some(chosen.clone());
         self.membership.deciding.begin_next(turn);
         self.membership.silence = Silence::default();
-        let before = std::mem::replace(&mut self.topology, chosen.topology.clone());
+        let before = self.topology.clone();
+        if chosen.is_applied() {
+            self.topology = chosen.topology.clone();
+        }
         // Also those that it removes.
         let up = self.peers.iter().filter(|(_, peer)| peer.up);
         for node in up.map(|(node, _)| *node).collect::<Vec<_>>() {
@@ -164,12 +165,13 @@ impl Replica {
             self.membership.transfers.forget_copied();
         }
         let stages = |moves: &Moves| (moves.since, moves.done_by(self.me.node));
-        if stages(&moves) != stages(&chosen.moves) || purges(&before, &chosen.topology) {
+        if stages(&moves) != stages(&chosen.moves) || purges(&before, &self.topology) {
             self.follow_moves(turn, &moves);
             self.serve_held_back(turn);
-        } else if before.keyspaces.len() < chosen.topology.keyspaces.len() {
+        } else if before.keyspaces.len() < self.topology.keyspaces.len() {
             self.place_shards(turn);
         }
+        self.follow_evictions(turn, &chosen.evictions);
         turn.tell(News::Configured);
     }
 }

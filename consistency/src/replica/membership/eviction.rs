@@ -5,15 +5,13 @@
 //! nothing from it: what it holds may have been deleted since, and what it accepted may be forgotten.
 //!
 //! When it is back it hears of that from the first heartbeat. Each of its nodes then puts its store aside and begins anew with an
-//! empty one, as if its disk were lost: it is refilled and readmitted. It takes over from the old store only what its region had
+//! empty one, as if its disk were lost: see `lost`. It takes over from the old store only what its region had
 //! decided about its logs ([`outliving`]), which nobody else might remember. What clients wrote there in the meantime is
 //! merged in again from the old store, row by row, by who runs the node (`merge`).
 //!
-//! A node says after which eviction its store began, so it is known whose store is outdated. Only replicas that agree on that
-//! forget rows together. Operators who do not hear of each other may evict so many regions that no quorum is left: each
-//! node holds to what it heard first then, until a quorum says otherwise (`believes`).
+//! The configuration says which regions are evicted, and which of their nodes have begun anew: a node tells that of itself, and a decider
+//! proposes it. Only replicas that agree on whose stores are outdated forget rows together.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -21,11 +19,12 @@ use bytes::Bytes;
 
 use crate::clock::Hlc;
 use crate::codec::Encode;
+use crate::configuration::{Chain, Change, Proposal};
 use crate::effect::{Effect, Note};
-use crate::eviction::{Eviction, Renewed};
+use crate::eviction::{Eviction, Evictions, Renewed};
 use crate::key::{NodeId, RegionId, ShardId, prefix_end};
 use crate::layout;
-use crate::limits::PEER_SILENT_MS;
+use crate::limits::{EVICTION_PROPOSED_MS, PEER_SILENT_MS};
 use crate::message::{Heartbeat, Message};
 use crate::port::{Damaged, Family, Reader};
 use crate::rules::Mutant;
@@ -55,14 +54,9 @@ enum Late {
 
 /// What is known of evicted regions.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Evictions {
-    regions: BTreeMap<RegionId, Eviction>,
-    /// The eviction after which each node's store began, as it says.
-    renewed: BTreeMap<NodeId, Hlc>,
-    /// Which eviction of this node's own region each peer knows.
-    mine: BTreeMap<NodeId, Hlc>,
-    /// Who says evictions that are not believed here.
-    said: BTreeMap<(RegionId, Hlc), BTreeSet<NodeId>>,
+pub(crate) struct Evicted {
+    /// What the configuration says, and what is still to be proposed for it. It outlives the store.
+    pub(super) known: Evictions,
     /// Whether this store began after a loss and remembers what its region decided about logs.
     pub(crate) remembers: bool,
     late: Late,
@@ -103,7 +97,7 @@ pub fn outliving(
 impl Replica {
     /// Takes up what earlier starts knew.
     pub(crate) fn restore_evictions(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
-        let evictions = &mut self.membership.evictions;
+        let evictions = &mut self.membership.evicted;
         evictions.remembers = reader.get(Family::Meta, layout::REMEMBERS)?.is_some();
         if let Some(late) = reader.get(Family::Meta, layout::LATE)? {
             evictions.late = match late == MERGED.to_record() {
@@ -112,32 +106,73 @@ impl Replica {
             };
         }
         read_named::<Eviction>(reader, layout::EVICTED, |_, eviction| {
-            evictions.regions.insert(eviction.region, eviction);
+            evictions.known.regions.insert(eviction.region, eviction);
         })?;
         read_named::<Hlc>(reader, layout::RENEWED, |key, at| {
             if let Some(node) = layout::renewed_of(key) {
-                evictions.renewed.insert(node, at);
+                evictions.known.renewed.insert(node, at);
             }
         })
     }
 
-    /// What heartbeats say of evictions.
-    pub(crate) fn told_evictions(&self) -> (Vec<Eviction>, Vec<Renewed>) {
-        let Evictions {
-            regions, renewed, ..
-        } = &self.membership.evictions;
-        let renewed = renewed.iter().map(|(node, at)| Renewed {
-            node: *node,
-            at: *at,
-            merged: *node == self.me.node && self.membership.evictions.late == Late::Merged,
-        });
-        (regions.values().copied().collect(), renewed.collect())
-    }
-
     /// The eviction after which a node's store began.
     fn renewed(&self, node: NodeId) -> Hlc {
-        let known = self.membership.evictions.renewed.get(&node).copied();
-        known.unwrap_or(Hlc::ZERO)
+        self.membership.evicted.known.renewed(node)
+    }
+
+    /// What a heartbeat says of evictions: after which one this store began, and what format 1 has to tell.
+    pub(crate) fn told_evictions(&self) -> (Vec<Eviction>, Vec<Renewed>) {
+        let (evicted, mut renewed) = self.undecided_evictions();
+        let own = Renewed {
+            node: self.me.node,
+            at: self.renewed(self.me.node),
+            merged: self.membership.evicted.late == Late::Merged,
+        };
+        renewed.extend((own.at > Hlc::ZERO).then_some(own));
+        (evicted, renewed)
+    }
+
+    /// Whether the configuration has an eviction.
+    pub(super) fn is_decided(&self, eviction: &Eviction) -> bool {
+        let known = self.configuration();
+        known.is_some_and(|it| it.evictions.has(eviction))
+    }
+
+    /// What the next version is to say of evictions, where this node knows more than the present one.
+    pub(super) fn evictions_due(&self) -> Option<Evictions> {
+        let decided = &self.configuration()?.evictions;
+        let next = decided.clone().joined(&self.membership.evicted.known);
+        (next != *decided && !self.is_outdated(self.me.node)).then_some(next)
+    }
+
+    /// Whether this store began after an eviction, and the configuration does not say so yet. Until then it takes over no votes: a node
+    /// that has nothing but the configuration to go by would not ask it for them.
+    pub(super) fn awaits_renewal(&self) -> bool {
+        let me = self.me.node;
+        let lacks = |it: &Evictions| it.renewed(me) < self.renewed(me);
+        self.configuration().is_some_and(|it| lacks(&it.evictions))
+            && !self.rules.broken(Mutant::RenewalUndecided)
+    }
+
+    /// A version says this of evictions.
+    pub(super) fn follow_evictions(&mut self, turn: &mut Turn<'_>, decided: &Evictions) {
+        for (node, at) in &decided.renewed {
+            self.raise_renewed(turn, *node, *at);
+        }
+        for eviction in decided.regions.values() {
+            match self.membership.evicted.known.has(eviction) {
+                true => self.raise_known(turn, *eviction),
+                false => self.learn_eviction(turn, *eviction),
+            }
+        }
+        self.yield_to_decided(turn, decided);
+    }
+
+    /// Somebody else says that a peer's store began after an eviction.
+    pub(super) fn raise_renewed(&mut self, turn: &mut Turn<'_>, node: NodeId, at: Hlc) {
+        if node != self.me.node && self.renewed(node) < at {
+            self.set_renewed(turn, node, at);
+        }
     }
 
     /// Whether this store took the place of an outdated one, and has got back all that anybody holds of its logs.
@@ -147,7 +182,7 @@ impl Replica {
 
     /// What is known of the eviction of a node's region.
     fn eviction_of(&self, node: NodeId) -> Option<Eviction> {
-        let regions = &self.membership.evictions.regions;
+        let regions = &self.membership.evicted.known.regions;
         if regions.is_empty() {
             return None;
         }
@@ -176,166 +211,122 @@ impl Replica {
     pub(crate) fn remembers(&self, node: NodeId) -> bool {
         let peer = self.peers.get(&node);
         match node == self.me.node {
-            true => self.membership.evictions.remembers,
+            true => self.membership.evicted.remembers,
             false => self.is_outdated(node) || peer.is_some_and(|peer| peer.remembers),
         }
     }
 
-    /// Whether a message is not taken because it rests on an outdated store.
+    /// Whether a message is not taken because it rests on an outdated store. A version is chosen whoever tells of it.
     pub(crate) fn is_refused(&self, from: NodeId, message: &Message) -> bool {
-        let harmless = matches!(message, Message::Heartbeat(_) | Message::StartAsk);
+        let harmless = matches!(
+            message,
+            Message::Heartbeat(_) | Message::StartAsk | Message::Chain(Chain::Chosen(_))
+        );
         !harmless && self.is_outdated(from) && !self.rules.broken(Mutant::OutdatedHeard)
+    }
+
+    /// Whether a node counts once a region is evicted.
+    pub(super) fn stays_without(&self, region: RegionId, node: NodeId) -> bool {
+        !self.is_outdated(node) && self.topology.region_of(node) != Some(region)
+    }
+
+    /// Whether a region is silent, and leaves a quorum of every shard that others hold, too.
+    fn may_evict(&self, now: Duration, region: RegionId) -> bool {
+        let nodes = || self.peers.iter().filter(|(_, peer)| peer.region == region);
+        let is_of_it = |node| self.topology.region_of(node) == Some(region);
+        let goes_on = |shard| {
+            let placement = self.placement_of(shard);
+            placement.holders().nodes().all(is_of_it)
+                || placement
+                    .voters()
+                    .reached(|it| self.stays_without(region, it))
+        };
+        // A region without peers is the own one, or none.
+        !nodes().all(|(node, _)| self.is_outdated(*node))
+            && !nodes().any(|(_, peer)| peer.reachable(now))
+            && self.votes()
+            && !self.is_outdated(self.me.node)
+            && self.stage().is_none()
+            && self.shards.keys().all(|it| self.quorum_reachable(now, *it))
+            && self.topology.shards().all(goes_on)
     }
 
     /// An operator gives a region up.
     pub(crate) fn on_evict(&mut self, turn: &mut Turn<'_>, region: RegionId) {
-        let now = turn.now.monotonic;
-        let quorums = |replica: &Replica| {
-            let counts = |node: NodeId| !replica.is_outdated(node);
-            let mut shards = replica.shards.iter();
-            shards.all(|(shard, held)| {
-                replica.quorum_reachable(now, *shard) && held.voters().reached(counts)
-            })
-        };
-        let nodes = || self.peers.iter().filter(|(_, peer)| peer.region == region);
-        let evicted = nodes().all(|(node, _)| self.is_outdated(*node));
-        let there = nodes().any(|(_, peer)| peer.reachable(now));
-        // A region without peers is the own one, or none.
-        let counts = self.votes() && !self.is_outdated(self.me.node) && self.stage().is_none();
-        if evicted || there || !counts || !quorums(self) {
+        if !self.may_evict(turn.now.monotonic, region) {
             return;
         }
-        let nodes = nodes().map(|(_, peer)| peer);
-        let earlier = self
-            .membership
-            .evictions
-            .regions
-            .get(&region)
-            .map(|it| it.known);
-        let known = nodes.map(Peer::known_everywhere).chain(earlier).min();
+        let nodes = self.peers.values().filter(|peer| peer.region == region);
+        let earlier = self.membership.evicted.known.regions.get(&region);
+        let known = nodes.map(Peer::known_everywhere);
         let eviction = Eviction {
             region,
+            known: known
+                .chain(earlier.map(|it| it.known))
+                .min()
+                .unwrap_or_default(),
             at: self.clock.tick(turn.now),
-            known: known.unwrap_or(Hlc::ZERO),
         };
-        self.learn_eviction(turn, eviction);
-        self.tell_votes(turn);
+        if self.configuration().is_none() {
+            return self.evict_in_format_1(turn, eviction);
+        }
+        let proposal = Proposal {
+            after: self.version(),
+            change: Change::Evict(eviction),
+            deadline: turn.now.monotonic + Duration::from_millis(EVICTION_PROPOSED_MS),
+        };
+        self.on_propose(turn, proposal);
     }
 
-    /// A peer tells of evictions, and whose stores began after them; whether its own may be listened to.
+    /// A peer tells after which eviction its store began; whether that may be listened to. Its word counts above what was decided: it
+    /// may have got an older store back.
     pub(crate) fn hear_evictions(
         &mut self,
         turn: &mut Turn<'_>,
         from: NodeId,
         heartbeat: &Heartbeat,
     ) -> bool {
-        self.hear_renewed(turn, from, &heartbeat.renewed);
-        let evictions = &heartbeat.evicted[..];
-        let mine = evictions.iter().find(|it| it.region == self.me.region);
-        let mine = mine.map_or(Hlc::ZERO, |it| it.at);
-        self.membership.evictions.mine.insert(from, mine);
-        // That of its own region first: it says what the others are worth.
-        let region = self.topology.region_of(from);
-        let mut ordered = evictions.to_vec();
-        ordered.sort_by_key(|it| Some(it.region) != region);
-        for eviction in ordered {
-            // A store that went back in time may know of one that was given up since: that of two which excluded each other. Who knows
-            // nothing any more listens to everybody.
-            let counts =
-                heartbeat.votes || self.is_lost() || self.rules.broken(Mutant::EvictionOfOldCopy);
-            if counts && self.believes(turn, from, (eviction, evictions)) {
-                self.learn_eviction(turn, eviction);
-            }
-            if !self.is_outdated(from) {
-                self.raise_known(turn, eviction);
-            }
+        let own = heartbeat.renewed.iter().find(|it| it.node == from);
+        let (at, merged) = own.map_or((Hlc::ZERO, false), |it| (it.at, it.merged));
+        if let Some(peer) = self.peers.get_mut(&from) {
+            peer.merged = merged;
         }
+        if self.renewed(from) != at {
+            self.set_renewed(turn, from, at);
+        }
+        self.hear_undecided_evictions(turn, from, heartbeat);
         !self.is_outdated(from) || self.rules.broken(Mutant::OutdatedHeard)
     }
 
-    /// What a node says of its own store counts; others may not know yet that it began anew, or lost that store.
-    fn hear_renewed(&mut self, turn: &mut Turn<'_>, from: NodeId, renewed: &[Renewed]) {
-        let own = renewed.iter().any(|it| it.node == from);
-        let none = (!own).then_some(Renewed {
-            node: from,
-            at: Hlc::ZERO,
-            merged: false,
-        });
-        for Renewed { node, at, merged } in renewed.iter().copied().chain(none) {
-            if let Some(peer) = self.peers.get_mut(&from).filter(|_| node == from) {
-                peer.merged = merged;
-            }
-            let known = self.renewed(node);
-            let news = known < at || (node == from && known != at);
-            if news && node != self.me.node {
-                self.set_renewed(turn, node, at);
-            }
-        }
-    }
-
-    fn set_renewed(&mut self, turn: &mut Turn<'_>, node: NodeId, at: Hlc) {
-        self.membership.evictions.renewed.insert(node, at);
+    pub(super) fn set_renewed(&mut self, turn: &mut Turn<'_>, node: NodeId, at: Hlc) {
+        self.membership.evicted.known.renewed.insert(node, at);
         turn.store(Family::Meta, layout::renewed(node), &at);
     }
 
-    /// Whether an eviction counts that a peer tells of: if it leaves a quorum of each shard beside those known already, and the peer
-    /// was not evicted itself. Else when a quorum tells of it; known ones count no more then, unless the peer knows them, too.
-    fn believes(
-        &mut self,
-        turn: &mut Turn<'_>,
-        from: NodeId,
-        (eviction, all): (Eviction, &[Eviction]),
-    ) -> bool {
-        let Eviction { region, at, .. } = eviction;
-        let known = self.membership.evictions.regions.get(&region);
-        if known.is_some_and(|known| known.at >= at) {
-            return false;
-        }
-        let stays =
-            |node: NodeId| !self.is_outdated(node) && self.topology.region_of(node) != Some(region);
-        if !self.is_outdated(from) && self.all_voters().all(|voters| voters.reached(stays)) {
-            return true;
-        }
-        let said = self
-            .membership
-            .evictions
-            .said
-            .entry((region, at))
-            .or_default();
-        said.insert(from);
-        let said = said.clone();
-        let say = |node: NodeId| said.contains(&node);
-        if !self.all_voters().all(|voters| voters.reached(say)) {
-            return false;
-        }
-        self.take_over(turn, all);
-        true
-    }
-
-    /// Nothing counts but what these say.
-    fn take_over(&mut self, turn: &mut Turn<'_>, evictions: &[Eviction]) {
-        for region in std::mem::take(&mut self.membership.evictions.regions).into_keys() {
-            turn.delete(Family::Meta, layout::evicted(region));
-        }
-        for eviction in evictions {
-            self.keep_eviction(turn, *eviction);
-        }
-    }
-
     /// Remembers this of a region, and nothing else.
-    fn keep_eviction(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
+    pub(super) fn keep_eviction(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
         let region = eviction.region;
-        self.membership.evictions.regions.insert(region, eviction);
+        self.membership
+            .evicted
+            .known
+            .regions
+            .insert(region, eviction);
         turn.store(Family::Meta, layout::evicted(region), &eviction);
     }
 
-    fn learn_eviction(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
+    pub(super) fn learn_eviction(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
         let region = eviction.region;
         self.keep_eviction(turn, eviction);
         turn.note(Note::RegionEvicted);
-        let peers = self.peers.iter_mut();
-        for (_, peer) in peers.filter(|(_, peer)| peer.region == region) {
-            (peer.votes, peer.lost) = (false, true);
+        // The eviction may be long past. Who has begun anew since may have votes that this node needs.
+        let (known, all) = (
+            &self.membership.evicted.known,
+            self.rules.broken(Mutant::RenewedTakenForLost),
+        );
+        for (node, peer) in self.peers.iter_mut().filter(|it| it.1.region == region) {
+            if known.renewed(*node) < eviction.at || all {
+                (peer.votes, peer.lost) = (false, true);
+            }
         }
     }
 
@@ -361,21 +352,22 @@ impl Replica {
     }
 
     /// More of what an evicted region wrote is known to others.
-    fn raise_known(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
-        let held = self.membership.evictions.regions.get(&eviction.region);
+    pub(super) fn raise_known(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
+        let held = self.membership.evicted.known.regions.get(&eviction.region);
         let more = held.is_some_and(|it| it.at == eviction.at && it.known < eviction.known);
         if more && eviction.known > eviction.at {
             self.keep_eviction(turn, eviction);
         }
     }
 
-    /// If this node's own store is outdated, whoever runs it is asked for another one. Not before a quorum of others says so and
-    /// votes: if one of them lost its disk, or was evicted by others, this store may be the only one that remembers.
+    /// If this node's own store is outdated, whoever runs it is asked for another one. Not before a quorum of others
+    /// votes: if one of them lost its disk, this store may be the only one that remembers.
     pub(crate) fn begin_anew(&mut self, turn: &mut Turn<'_>) {
         let me = self.me.node;
         let eviction = self
             .membership
-            .evictions
+            .evicted
+            .known
             .regions
             .get(&self.me.region)
             .copied();
@@ -395,7 +387,7 @@ impl Replica {
         };
         let votes = |node: NodeId| {
             let peer = self.peers.get(&node);
-            let agrees = self.membership.evictions.mine.get(&node) == Some(&eviction.at);
+            let agrees = self.is_decided(&eviction) || self.has_told_eviction(node, &eviction);
             agrees && peer.is_some_and(|peer| peer.is_voting(now) && said(peer))
         };
         if self.all_voters().all(|voters| voters.reached(votes)) {
@@ -406,14 +398,14 @@ impl Replica {
     /// What clients had written in an outdated store is merged in.
     pub(crate) fn on_late_merged(&mut self, turn: &mut Turn<'_>) {
         if self.awaits_late_writes() {
-            self.membership.evictions.late = Late::Merged;
+            self.membership.evicted.late = Late::Merged;
             turn.store(Family::Meta, layout::LATE.into(), &MERGED);
         }
     }
 
     /// Whether something may be missing here that this node had acknowledged before its region was evicted.
     pub(crate) fn awaits_late_writes(&self) -> bool {
-        self.membership.evictions.late == Late::Awaited
+        self.membership.evicted.late == Late::Awaited
     }
 
     /// Whether a register's write was made in a region that was evicted then, and came here in no other way than from an old store.

@@ -1,7 +1,10 @@
-//! What nodes of format 1 need, while a cluster is upgraded or `format_max` holds it there.
+//! What nodes of format 1 need, while a cluster is upgraded or `format_max` holds it there. It ends with
+//! the first release after 2027-12-31, as do `message/format1.rs` and the node's `grpc/format1.rs`.
 //!
 //! | file | what |
 //! | --- | --- |
+//! | `evictions` | evictions that no configuration has |
 //! | `handover` | the transfer after a loss, in their words |
 
+pub(super) mod evictions;
 mod handover;

@@ -173,6 +173,12 @@ impl Replica {
 
 /// Votes.
 impl Replica {
+    /// Whether this node is at the last part of coming back: its clock is past all that the lost store has seen.
+    pub(super) fn is_taking_votes(&self) -> bool {
+        let loss = self.membership.loss.as_ref();
+        loss.is_some_and(|it| matches!(it.part, Part::Votes(_)))
+    }
+
     /// Goes on coming back, if this node has lost data; votes again when nothing is missing any more.
     pub(crate) fn come_back(&mut self, turn: &mut Turn<'_>) {
         let Some(obstacle) = self.obstacle(turn.now.monotonic) else {
@@ -184,7 +190,11 @@ impl Replica {
             self.lose_data(turn);
         }
         self.fetch_rows(turn);
-        if may_vote && self.shards_hidden() == 0 && !self.awaits_deletion() {
+        if may_vote
+            && self.shards_hidden() == 0
+            && !self.awaits_deletion()
+            && !self.awaits_renewal()
+        {
             self.fetch_votes(turn);
         }
     }
@@ -232,7 +242,7 @@ impl Replica {
         if let Some(lost_before) = self.drop_own_slots(turn) {
             self.plan_votes(turn, lost_before);
         }
-        if self.membership.taking_over().is_some() {
+        if self.is_taking_votes() {
             self.transfer_some(turn);
             if self.has_all_votes() && self.deciders_unheard().is_empty() {
                 self.vote_again(turn);

@@ -334,7 +334,11 @@ impl Replica {
             match self.shards.get_mut(&shard) {
                 Some(held) if held.placement == placement => continue,
                 Some(held) => held.place(shard, placement),
-                None if self.membership.moving.is_deleting(shard) => continue,
+                None if self.membership.moving.is_deleting(shard)
+                    && !self.rules.broken(Mutant::ReturnsUndeleted) =>
+                {
+                    continue;
+                }
                 None => {
                     self.shards.insert(shard, Shard::new(placement));
                     added.push(shard);

@@ -156,10 +156,10 @@ impl Replica {
 
     /// What a holder has named may have become void since, or it may be gone. A late answer to the same question still counts.
     fn ask_again(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+        let is_first_copy = self.is_copying(shard) || self.is_hidden(shard);
         let Some(mut asked) = self.membership.fetches_mut().asking.remove(&shard) else {
             return;
         };
-        let is_first_copy = self.is_copying(shard) || self.is_hidden(shard);
         let next = self.next_holder(turn.now.monotonic, shard, &asked.left);
         if asked.holds.is_some() && is_first_copy {
             (asked.held_before, asked.round) = (asked.holds.take(), self.fresh_round());

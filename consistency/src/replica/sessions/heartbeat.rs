@@ -150,7 +150,7 @@ impl Replica {
         let heartbeat = Heartbeat {
             evicted,
             renewed,
-            remembers: self.membership.evictions().remembers,
+            remembers: self.membership.evicted().remembers,
             ping: self.sessions.next_ping,
             echo,
             since,

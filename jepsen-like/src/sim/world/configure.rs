@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hansa_consistency::configuration::Proposal;
+use hansa_consistency::configuration::{Change, Proposal};
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{ClusterId, NodeId, RegionId};
 use hansa_consistency::replica::Status;
@@ -93,12 +93,19 @@ impl World {
         };
         let known = replica.configuration();
         let keyspaces = known.map_or(1, |it| it.topology.keyspaces.len());
+        let unique = self.now_us.to_string().into();
+        let change = match adds || self.now_us.is_multiple_of(2) {
+            true => Change::Topology {
+                topology: self.with_keyspaces(keyspaces + usize::from(adds)),
+                description: unique,
+                given_up: BTreeSet::new(),
+                max_rate: None,
+            },
+            false => Change::DefaultLevels(unique),
+        };
         let proposal = Proposal {
             after: known.map_or(0, |it| it.version),
-            topology: self.with_keyspaces(keyspaces + usize::from(adds)),
-            description: self.now_us.to_string().into(),
-            given_up: BTreeSet::new(),
-            max_rate: None,
+            change,
             deadline: node.now(self.now_us).monotonic + PROPOSED_FOR,
         };
         self.feed(node.id, Event::Propose(proposal));

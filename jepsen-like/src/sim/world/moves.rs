@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hansa_consistency::configuration::{self, Configuration, Placement, Proposal, Stage};
+use hansa_consistency::configuration::{self, Change, Configuration, Placement, Proposal, Stage};
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, ShardId};
 use hansa_consistency::replica::Status;
@@ -108,10 +108,12 @@ impl World {
         if next != *before || !given_up.is_empty() {
             let proposal = Proposal {
                 after: known.map_or(0, |it| it.version),
-                topology: Arc::new(next),
-                description: self.now_us.to_string().into(),
-                given_up,
-                max_rate: NonZeroU64::new(RATES[self.now_us as usize % RATES.len()]),
+                change: Change::Topology {
+                    topology: Arc::new(next),
+                    description: self.now_us.to_string().into(),
+                    given_up,
+                    max_rate: NonZeroU64::new(RATES[self.now_us as usize % RATES.len()]),
+                },
                 deadline,
             };
             self.moves.proposed_until_us = self.now_us + PROPOSED_FOR.as_micros() as u64;

@@ -11,9 +11,7 @@ use hansa_consistency::message::{
     Append, Delegate, Delegated, Envelope, Handover, Heartbeat, Message, Page, Readmit, Repair,
     Run, Snapshot, Transfer, Vote,
 };
-use hansa_consistency::register::{
-    Batch, Combined, Executed, Promise, Promises, ReadAnswer, Watermark,
-};
+use hansa_consistency::register::{Batch, Combined, Executed, Promise, Promises, ReadAnswer};
 use hansa_consistency::request::{Command, Level, Reason, Refusal, Request};
 use hansa_consistency::roster::Decree;
 use hansa_consistency::tombstone::{Collect, Collected, Step};

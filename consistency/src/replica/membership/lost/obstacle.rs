@@ -46,6 +46,10 @@ impl Replica {
         };
         let mut silent: BTreeSet<NodeId> = self.peers.iter().filter_map(silent).collect();
         silent.extend(self.deciders_unheard());
+        if self.awaits_renewal() {
+            let missed = self.deciders_missed(now).into_iter();
+            silent.extend(missed.filter(|it| *it != self.me.node));
+        }
         match silent.is_empty() {
             true => Some(Obstacle::Fetching),
             false => Some(Obstacle::Silent(silent.into_iter().collect())),
@@ -86,8 +90,8 @@ impl Replica {
 
     /// Whether a peer remembers votes that are not all here.
     fn needs_votes_of(&self, node: NodeId, peer: &Peer) -> bool {
-        !(peer.lost || self.is_outdated(node) || peer.shared.is_empty())
-            && !self.has_all_of(node, peer)
+        let remembers = !peer.lost && !self.is_outdated(node);
+        remembers && !peer.shared.is_empty() && !self.has_all_of(node, peer)
     }
 
     /// Whether every replica has told its votes that has not lost data itself.

@@ -95,6 +95,7 @@ impl Replica {
         self.begin_logs_again(turn, &votes);
         self.acknowledge_region(turn);
         self.tell_votes(turn);
+        self.membership.deciding.hurry();
         // A comparison may have brought one peer a row whose log entry only the lost store had: no log tells the others of it.
         if !self.rules.broken(Mutant::ReadmittedUncompared) {
             self.begin_sweep(turn.now.monotonic, true, true);
@@ -111,7 +112,7 @@ impl Replica {
         let sets: Vec<_> = sets.map(|it| (it.clone(), self.shards_of(it))).collect();
         let shards = sets.iter().flat_map(|(_, shards)| shards);
         let closed = |shard| votes.shards.get(shard).map_or(Hlc::ZERO, |it| it.closed);
-        let Some(from) = shards.map(|shard| closed(shard)).min() else {
+        let Some(from) = shards.map(closed).min() else {
             return;
         };
         let to = self.clock.tick(turn.now);

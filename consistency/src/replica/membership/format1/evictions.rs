@@ -1,0 +1,141 @@
+//! Evictions without a configuration: nodes tell them to each other in heartbeats, until a version has them.
+//!
+//! Operators who do not hear of each other may evict so many regions that no quorum is left. Each node holds to what it heard first then,
+//! until a quorum says otherwise, or the configuration does.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::clock::Hlc;
+use crate::eviction::{Eviction, Evictions, Renewed};
+use crate::key::{NodeId, RegionId};
+use crate::layout;
+use crate::message::Heartbeat;
+use crate::port::Family;
+use crate::replica::Replica;
+use crate::replica::turn::Turn;
+use crate::rules::Mutant;
+
+/// What peers have told.
+#[derive(Debug, Default)]
+pub(crate) struct Hearsay {
+    /// Which eviction of this node's own region each of them knows.
+    mine: BTreeMap<NodeId, Hlc>,
+    /// Who says evictions that are not believed here.
+    said: BTreeMap<(RegionId, Hlc), BTreeSet<NodeId>>,
+}
+
+impl Replica {
+    pub(crate) fn evict_in_format_1(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
+        self.learn_eviction(turn, eviction);
+        self.tell_votes(turn);
+    }
+
+    /// The evictions that no configuration has, and, with any, whose stores began after one.
+    pub(crate) fn undecided_evictions(&self) -> (Vec<Eviction>, Vec<Renewed>) {
+        let known = &self.membership.evicted.known;
+        let all = known.regions.values().copied();
+        let evicted: Vec<Eviction> = all.filter(|it| !self.is_decided(it)).collect();
+        let others = known.renewed.iter().filter(|it| *it.0 != self.me.node);
+        let renewed = others
+            .filter(|_| !evicted.is_empty())
+            .map(|(node, at)| Renewed {
+                node: *node,
+                at: *at,
+                merged: false,
+            });
+        let renewed = renewed.collect();
+        (evicted, renewed)
+    }
+
+    /// Whether a peer knows of this eviction of the own region.
+    pub(crate) fn has_told_eviction(&self, node: NodeId, eviction: &Eviction) -> bool {
+        self.membership.hearsay.mine.get(&node) == Some(&eviction.at)
+    }
+
+    /// A peer tells of such evictions.
+    pub(crate) fn hear_undecided_evictions(
+        &mut self,
+        turn: &mut Turn<'_>,
+        from: NodeId,
+        heartbeat: &Heartbeat,
+    ) {
+        for it in &heartbeat.renewed {
+            self.raise_renewed(turn, it.node, it.at);
+        }
+        let evictions = &heartbeat.evicted[..];
+        let mine = evictions.iter().find(|it| it.region == self.me.region);
+        let mine = mine.map_or(Hlc::ZERO, |it| it.at);
+        self.membership.hearsay.mine.insert(from, mine);
+        // That of its own region first: it says what the others are worth.
+        let region = self.topology.region_of(from);
+        let mut ordered = evictions.to_vec();
+        ordered.sort_by_key(|it| Some(it.region) != region);
+        for eviction in ordered {
+            // A store that went back in time may know of one that was given up since: that of two which excluded each other. Who knows
+            // nothing any more listens to everybody.
+            let counts =
+                heartbeat.votes || self.is_lost() || self.rules.broken(Mutant::EvictionOfOldCopy);
+            if counts && self.believes(turn, from, (eviction, evictions)) {
+                self.learn_eviction(turn, eviction);
+            }
+            if !self.is_outdated(from) {
+                self.raise_known(turn, eviction);
+            }
+        }
+    }
+
+    /// Whether an eviction counts that a peer tells of: if it leaves a quorum of each shard beside those known already, and the peer
+    /// was not evicted itself. Else, before the first version, when a quorum tells of it; known ones count no more then, unless the peer knows them, too.
+    fn believes(
+        &mut self,
+        turn: &mut Turn<'_>,
+        from: NodeId,
+        (eviction, all): (Eviction, &[Eviction]),
+    ) -> bool {
+        let Eviction { region, at, .. } = eviction;
+        if self.membership.evicted.known.has(&eviction) {
+            return false;
+        }
+        let stays = |node| self.stays_without(region, node);
+        if !self.is_outdated(from) && self.all_voters().all(|voters| voters.reached(stays)) {
+            return true;
+        }
+        if self.configuration().is_some() {
+            return false;
+        }
+        let said = self
+            .membership
+            .hearsay
+            .said
+            .entry((region, at))
+            .or_default();
+        said.insert(from);
+        let said = said.clone();
+        let say = |node: NodeId| said.contains(&node);
+        if !self.all_voters().all(|voters| voters.reached(say)) {
+            return false;
+        }
+        self.take_over(turn, all.iter().copied());
+        true
+    }
+
+    /// Where what was decided leaves no quorum beside what was only told, the latter counts no more.
+    pub(crate) fn yield_to_decided(&mut self, turn: &mut Turn<'_>, decided: &Evictions) {
+        let stays = |node| !self.is_outdated(node);
+        let yields = !self.undecided_evictions().0.is_empty()
+            && !self.all_voters().all(|voters| voters.reached(stays));
+        if yields && !self.rules.broken(Mutant::HearsayOverDecision) {
+            self.take_over(turn, decided.regions.values().copied());
+        }
+    }
+
+    /// Nothing counts but these.
+    fn take_over(&mut self, turn: &mut Turn<'_>, evictions: impl Iterator<Item = Eviction>) {
+        for region in std::mem::take(&mut self.membership.evicted.known.regions).into_keys() {
+            turn.delete(Family::Meta, layout::evicted(region));
+        }
+        for eviction in evictions {
+            self.keep_eviction(turn, eviction);
+        }
+    }
+}

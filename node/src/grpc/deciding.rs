@@ -1,0 +1,116 @@
+//! How a node has the next version of the configuration decided, whatever it changes: one at a time, and within [`APPLY_WITHIN`].
+
+use std::sync::Arc;
+
+use hansa_consistency::configuration::{Change, Configuration, Proposal};
+use hansa_consistency::request::{Applied, Reason};
+use tokio::sync::{MutexGuard, watch};
+use tokio::time::{Instant, timeout_at};
+
+use super::Edge;
+use super::status::Failure;
+use crate::limits::APPLY_WITHIN;
+
+/// Nothing else is proposed at this node while it is held.
+pub(super) struct ChangeTurn<'a> {
+    edge: &'a Edge,
+    versions: watch::Receiver<Option<Arc<Configuration>>>,
+    deadline: Instant,
+    _held: MutexGuard<'a, ()>,
+}
+
+impl ChangeTurn<'_> {
+    /// The version that the node goes by.
+    pub(super) fn newest(&self) -> Option<Arc<Configuration>> {
+        self.edge.configuration()
+    }
+
+    /// Proposes a change of this version, and returns when the node goes by a later one, which may have another change.
+    pub(super) async fn propose(&mut self, after: u64, change: Change) -> Result<(), Failure> {
+        let left = self.deadline.saturating_duration_since(Instant::now());
+        self.edge.driver.propose(Proposal {
+            after,
+            change,
+            deadline: self.edge.after(left),
+        });
+        self.version_after(after).await
+    }
+
+    /// Returns when the node goes by a later version than this.
+    pub(super) async fn version_after(&mut self, version: u64) -> Result<(), Failure> {
+        let is_later = |it: &Option<Arc<Configuration>>| it.iter().any(|it| it.version > version);
+        match timeout_at(self.deadline, self.versions.wait_for(is_later)).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(undecided(
+                Reason::QuorumUnreachable,
+                "no majority of regions has decided it in time",
+            )),
+        }
+    }
+}
+
+impl Edge {
+    /// The newest version that this node goes by; `None` before the first.
+    pub(super) fn configuration(&self) -> Option<Arc<Configuration>> {
+        self.configuration.borrow().clone()
+    }
+
+    /// Goes by a newer version, whose names are in force already.
+    pub(crate) async fn follow(self: &Arc<Edge>, newest: Arc<Configuration>) {
+        self.take_decided_levels(&newest).await;
+        self.configuration.send_replace(Some(newest));
+    }
+
+    /// Waits for the changes that this node was asked for before.
+    pub(super) async fn turn_to_change(&self) -> Result<ChangeTurn<'_>, Failure> {
+        let deadline = Instant::now() + APPLY_WITHIN;
+        let busy = |_| {
+            let message = "this node is busy with other changes of the configuration: try again";
+            Failure::refused(Reason::Overloaded, message)
+        };
+        let held = timeout_at(deadline, self.change_turn.lock()).await;
+        Ok(ChangeTurn {
+            edge: self,
+            versions: self.configuration.subscribe(),
+            deadline,
+            _held: held.map_err(busy)?,
+        })
+    }
+
+    /// Refuses at once what can not be decided now.
+    pub(super) fn may_decide(&self) -> Result<(), Failure> {
+        let (status, names) = (self.driver.status(), self.names());
+        if status.moves.is_removed || self.is_joining() {
+            return Err(Failure::refused(
+                Reason::QuorumUnreachable,
+                "this node is none of the cluster: ask another one",
+            ));
+        }
+        if !status.deciders_missed.is_empty() {
+            let missed = status.deciders_missed.iter();
+            let missed: Vec<&str> = missed.map(|it| names.node_name(*it)).collect();
+            let needed = match status.configuration {
+                None => "the first configuration takes all regions",
+                Some(_) => "a change takes a majority of regions",
+            };
+            let message = format!(
+                "{needed}, and no vote comes from {}: start them, or mend the way to them",
+                missed.join(", ")
+            );
+            return Err(Failure::refused(Reason::QuorumUnreachable, message));
+        }
+        let message = "not every node was heard to read format 2: upgrade and start all of them, without a lower `format_max`";
+        status
+            .may_configure
+            .then_some(())
+            .ok_or_else(|| Failure::change_refused(message))
+    }
+}
+
+/// Of a change that may have been made.
+pub(super) fn undecided(reason: Reason, why: &str) -> Failure {
+    let message = format!("{why}: look at what counts now, or repeat the call");
+    let mut failure = Failure::refused(reason, message);
+    failure.applied = Applied::Maybe;
+    failure
+}
