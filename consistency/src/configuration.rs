@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 use crate::eviction::{Eviction, Evictions};
+use crate::gap::Gap;
 use crate::key::{ClusterId, KeyspaceId, NodeId, RegionId};
 use crate::limits::DECIDERS_PER_REGION;
 use crate::quorum::Voters;
@@ -30,7 +31,7 @@ const HAS_MOVES: u64 = 1 << 63;
 /// Set there, too, where [`Absences`] follow the moves.
 const HAS_ABSENCES: u64 = 1 << 62;
 
-/// Set there, too, where evictions and default levels come last.
+/// Set there, too, where evictions, default levels and gaps come last.
 const HAS_SETTINGS: u64 = 1 << 61;
 
 /// Set in the encoded number of a region that is read-only for a keyspace.
@@ -60,6 +61,8 @@ pub struct Configuration {
     pub evictions: Evictions,
     /// What operators chose for requests that name no level. The core does not read it.
     pub default_levels: Bytes,
+    /// The times in which each node may have lost writes, oldest first.
+    pub gaps: BTreeMap<NodeId, Vec<Gap>>,
 }
 
 impl Configuration {
@@ -73,6 +76,7 @@ impl Configuration {
             moves: Moves::default(),
             evictions: Evictions::default(),
             default_levels: Bytes::new(),
+            gaps: BTreeMap::new(),
         }
     }
 
@@ -118,6 +122,8 @@ pub enum Change {
     DefaultLevels(Bytes),
     /// A region is evicted.
     Evict(Eviction),
+    /// A node has lost what it wrote in this time, as far as nobody else had it.
+    Gap(NodeId, Gap),
 }
 
 /// What nodes say to each other about the configuration.
@@ -284,8 +290,9 @@ impl Encode for Configuration {
     fn encode(&self, out: &mut Encoder) {
         let has_moves = self.moves != Moves::default();
         let has_absences = self.moves.absences != Absences::default();
-        let has_settings =
-            self.evictions != Evictions::default() || !self.default_levels.is_empty();
+        let has_settings = self.evictions != Evictions::default()
+            || !self.default_levels.is_empty()
+            || !self.gaps.is_empty();
         let marks = (HAS_MOVES * u64::from(has_moves))
             | (HAS_ABSENCES * u64::from(has_absences))
             | (HAS_SETTINGS * u64::from(has_settings));
@@ -305,6 +312,9 @@ impl Encode for Configuration {
         if has_settings {
             out.put(&self.evictions);
             out.bytes(&self.default_levels);
+            let gaps = self.gaps.iter();
+            let gaps = gaps.flat_map(|(node, all)| all.iter().map(|it| (u64::from(node.0), *it)));
+            out.list(gaps.collect::<Vec<_>>().into_iter());
         }
     }
     fn decode(input: &mut Decoder) -> Decoded<Configuration> {
@@ -325,11 +335,17 @@ impl Encode for Configuration {
         if version & HAS_ABSENCES != 0 {
             moves.absences = input.get()?;
         }
-        let (evictions, default_levels) = match version & HAS_SETTINGS {
-            0 => Default::default(),
-            _ => input.get()?,
-        };
+        let (mut evictions, mut default_levels) = Default::default();
+        let mut gaps = BTreeMap::<NodeId, Vec<Gap>>::new();
+        if version & HAS_SETTINGS != 0 {
+            (evictions, default_levels) = input.get()?;
+            for (number, gap) in input.list::<(u64, Gap)>("gaps")? {
+                let of = node(number).ok_or(DecodeError::Malformed { what: "gaps" })?;
+                gaps.entry(of).or_default().push(gap);
+            }
+        }
         Ok(Configuration {
+            gaps,
             evictions,
             default_levels,
             version: version & !(HAS_MOVES | HAS_ABSENCES | HAS_SETTINGS),

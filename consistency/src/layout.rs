@@ -3,7 +3,7 @@
 //! ```text
 //! meta   clock | agreed | format | sequence | sure | lost | readmitted | remembers | late | origins | safe | seen/<node u16> | epoch/<shard> | logs/<shards><origin>
 //!        snapshot/<shard> | forgotten/<shard> | evicted/<region u8> | renewed/<node u16>
-//!        roster/<set> | fence/<set> | configuration | chain | stage | leaving/<shard>
+//!        seals/<shard> | roster/<set> | fence/<set> | configuration | chain | stage | leaving/<shard>
 //! data   <row>
 //! slot   <row> p (promised)        <row> a (accepted)
 //! log    <shard><origin><seq u64>
@@ -62,6 +62,8 @@ pub const LATE: &[u8] = b"late";
 pub const EVICTED: &[u8] = b"evicted/";
 /// First byte string of the keys of the evictions after which stores began.
 pub const RENEWED: &[u8] = b"renewed/";
+/// First byte string of the keys of the seals of a shard's writers.
+pub const SEALS: &[u8] = b"seals/";
 /// First byte string of the keys of rosters.
 pub const ROSTER: &[u8] = b"roster/";
 /// First byte string of the keys of what this node promised of rosters.
@@ -91,6 +93,16 @@ pub fn seen(node: NodeId) -> Bytes {
 /// Where stands a shard's epoch.
 pub fn epoch(shard: ShardId) -> Bytes {
     named(&[EPOCH, &shard.prefix()])
+}
+
+/// Where stand the seals of a shard's writers.
+pub fn seals(shard: ShardId) -> Bytes {
+    named(&[SEALS, &shard.prefix()])
+}
+
+/// The shard of a key made by [`seals`].
+pub fn seals_of(key: &[u8]) -> Option<ShardId> {
+    shard_of(key.strip_prefix(SEALS)?)
 }
 
 /// Where stands how far a snapshot of a shard came.

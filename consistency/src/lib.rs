@@ -21,6 +21,7 @@ pub mod conflict;
 pub mod effect;
 pub mod event;
 pub mod eviction;
+pub mod gap;
 pub mod key;
 pub mod layout;
 pub mod limits;

@@ -200,8 +200,8 @@ pub const DECIDERS_PER_REGION: usize = 3;
 /// About so long an attempt to decide the next configuration may take before another one begins, milliseconds.
 pub const CHAIN_ATTEMPT_MS: u64 = 2000;
 
-/// For so long a node tries to have an eviction decided, milliseconds.
-pub const EVICTION_PROPOSED_MS: u64 = 5000;
+/// For so long a node tries to have an eviction or a gap decided, milliseconds.
+pub const PROPOSED_FOR_MS: u64 = 5000;
 
 /// About so long after its ballot was refused a node tries again, milliseconds.
 pub const CHAIN_REFUSED_MS: u64 = 600;
@@ -393,8 +393,8 @@ pub const DEADLINE_MAX_MS: u64 = 60_000;
 /// Regions a cluster may have: one clock value each in every session token.
 pub const REGIONS_MAX: usize = 16;
 
-/// How often a node looks after the rosters of its region, milliseconds: a part of the times below.
-pub const ROSTER_LOOK_MS: u64 = 100;
+/// How often a node looks after the seals of its region, milliseconds: a part of the times below.
+pub const SEAL_LOOK_MS: u64 = 100;
 
 /// A replica of the region whose link is down for this long is taken for dead, milliseconds. Longer than a restart of
 /// the link alone.
@@ -408,14 +408,13 @@ pub const REPLICA_HEARD_MS: u64 = HEARTBEAT_IDLE_MS;
 
 /// Each further replica of a region waits so much longer before it proposes a roster, milliseconds: so that as a rule one
 /// does.
-pub const ROSTER_TURN_MS: u64 = 200;
+pub const SEAL_TURN_MS: u64 = 200;
 
-/// A proposal of a roster that is not decided by then is made anew, milliseconds. Entries that came by meanwhile stay.
-pub const ROSTER_ATTEMPT_MS: u64 = 500;
+/// A proposal of a seal that is not decided by then is made anew, milliseconds. Entries that came by meanwhile stay.
+pub const SEAL_ATTEMPT_MS: u64 = 500;
 
-/// A seal waits so long at most for replicas that leave to finish their strong operations, milliseconds: two round trips round the
-/// world, and a retry. Writes at new replicas wait as long.
-pub const DRAIN_WITHIN_MS: u64 = 1000;
+/// Shards of which one attempt seals a writer's logs, at most: its messages name them all.
+pub const SEAL_SHARDS_MAX: usize = 2048;
 
 /// Values that lost to concurrent writes, all together with what is said of them, bytes: about at most.
 pub const CONFLICT_LOG_BYTES_MAX: u64 = 64 << 20;

@@ -20,10 +20,12 @@ use crate::version::{Ballot, Origin, Seq, ShardEpoch};
 mod format1;
 mod keyspaces;
 mod repair;
+mod seal;
 mod transfer;
 
 pub use format1::{Handover, HandoverRest, Readmit};
 pub use repair::{Repair, secret};
+pub use seal::{SealStep, Sealing, Tail};
 pub use transfer::{Fetch, Need, Page, Rejoin, Remains, Seen, Transfer, Voted, Votes};
 
 /// A message with what every one carries.
@@ -218,7 +220,7 @@ pub enum Message {
         origin: Origin,
         /// Up to where.
         seq: Seq,
-        /// The [`Roster::continuation`] of the log, as the sender knows it; 0 between regions.
+        /// The number of the writer's term, as the sender knows it; 0 between regions.
         continuation: Version,
     },
     /// The sender holds the receiver's log durably up to here.
@@ -229,7 +231,7 @@ pub enum Message {
         origin: Origin,
         /// Up to where.
         seq: Seq,
-        /// The [`Roster::continuation`] of the log, as the sender knows it; 0 between regions.
+        /// The number of the writer's term, as the sender knows it; 0 between regions.
         continuation: Version,
     },
     /// Digests of the sender's version vectors, by group of shards: ours differed.
@@ -385,8 +387,10 @@ pub enum Message {
         amount: u64,
     },
 
-    // --- who of a region may write
-    /// A word on the roster; between replicas of one region.
+    // --- where logs end
+    /// A word on the seal of a writer's logs; between replicas of one region.
+    Seal(Sealing),
+    /// A word on the roster, which format 1 has in place of seals.
     Roster(Decree),
 
     // --- the configuration
@@ -439,7 +443,8 @@ pub struct Heartbeat {
     /// A receiver that has not processed that one must not draw conclusions from this one.
     pub since: u64,
     /// For each shard that changed since the heartbeat the peer last echoed: the last seq assigned in
-    /// each of the sender's own logs.
+    /// each of the sender's own logs. And for each silent writer that it vouches for there: an origin of incarnation 0, and how far it has
+    /// applied that one's logs.
     pub assigned: Vec<(ShardId, Origin, Seq)>,
     /// A digest of the sender's version vectors over the shards it shares with the peer; `None` when
     /// not computed this time.
@@ -496,6 +501,9 @@ impl Message {
         if let Message::Roster(decree) = self {
             return decree.is_vote();
         }
+        if let Message::Seal(word) = self {
+            return word.is_vote();
+        }
         if let Message::Chain(chain) = self {
             return chain.is_vote();
         }
@@ -540,6 +548,7 @@ impl Message {
                 | Message::Combine { .. }
                 | Message::Collect(_)
                 | Message::Readmit(_)
+                | Message::Seal(_)
                 | Message::Transfer(_)
         )
     }
@@ -573,6 +582,7 @@ impl Message {
             Message::Forward { .. } => "forward",
             Message::Forwarded { .. } => "forwarded",
             Message::AskShare { .. } => "ask_share",
+            Message::Seal(_) => "seal",
             Message::Roster(_) => "roster",
             Message::Chain(_) => "chain",
             Message::Transfer(_) => "transfer",

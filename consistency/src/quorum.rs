@@ -146,7 +146,7 @@ impl Voters {
     }
 
     /// Whether nobody but these may know of something that was decided: a quorum is among them, or of a region of several replicas,
-    /// which decides who of it may write, a majority that has forgotten that.
+    /// which decides where its logs end, a majority that has forgotten that.
     pub fn may_know_alone(
         &self,
         region: RegionId,
@@ -158,6 +158,62 @@ impl Voters {
             .get(&region)
             .is_some_and(|nodes| nodes.len() > 1);
         self.reached(these) || (several && self.region_reached(region, forgetful))
+    }
+}
+
+/// The replicas of a shard in one region that commit its entries: one set, or two while it moves between them.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Committers(Vec<Vec<NodeId>>);
+
+impl Committers {
+    /// A majority of each of these sets commits.
+    pub fn new(sets: impl IntoIterator<Item = Vec<NodeId>>) -> Committers {
+        let mut sets: Vec<_> = sets.into_iter().collect();
+        sets.dedup();
+        Committers(sets)
+    }
+
+    /// Whether they are two sets.
+    pub fn is_joint(&self) -> bool {
+        self.0.len() > 1
+    }
+
+    /// Each of them once.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
+        let sets = self.0.iter().enumerate();
+        sets.flat_map(move |(at, set)| {
+            set.iter()
+                .filter(move |it| at == 0 || !self.0[0].contains(it))
+        })
+        .copied()
+    }
+
+    /// Whether a node is one of them.
+    pub fn has(&self, node: NodeId) -> bool {
+        self.0.iter().any(|set| set.contains(&node))
+    }
+
+    /// Whether these are a majority of each set.
+    pub fn reached(&self, has: impl Fn(NodeId) -> bool) -> bool {
+        self.0.iter().all(|set| is_majority(set, &has))
+    }
+
+    /// Whether no majority of any set is without one that has `answered` and `remembers`. Nobody can remember for a set of one.
+    pub fn are_covered(
+        &self,
+        answered: impl Fn(NodeId) -> bool,
+        remembers: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        self.0.iter().all(|set| {
+            let counts = |node| answered(node) && (remembers(node) || set.len() == 1);
+            !is_majority(set, |node| !counts(node))
+        })
+    }
+
+    /// The highest value that a majority of each set has reached.
+    pub fn reached_value<T: Ord + Copy>(&self, of: impl Fn(NodeId) -> Option<T>) -> Option<T> {
+        let is_reached = |value: &T| self.reached(|node| of(node) >= Some(*value));
+        self.nodes().filter_map(&of).filter(is_reached).max()
     }
 }
 

@@ -26,7 +26,7 @@
 //! | `turn`, `news`, `jobs` | one step at work; what is left to do in it; open requests |
 //! | `admission`, `replies` | which requests are taken; what clients are told |
 //! | `stored`, `rows`, `damage` | reading records, pages and runs; what follows when a row changes, or is not what was written |
-//! | `peer`, `seen`, `shard`, `tally` | what is known of one peer and of its store, of one shard, of all shards together |
+//! | `peer`, `seen`, `shard`, `seals`, `tally` | what is known of one peer and of its store, of one shard and its writers, of all shards together |
 //! | `status` | what operators see |
 
 mod admission;
@@ -41,6 +41,7 @@ mod peer;
 mod random;
 mod replies;
 mod rows;
+mod seals;
 mod seen;
 mod sessions;
 mod shard;
@@ -139,8 +140,8 @@ enum Timer {
     Retry(Row),
     /// A strong read has lasted long enough.
     Read(u64),
-    /// Time to look after the rosters of this region.
-    Roster,
+    /// Time to look after the logs of this region's writers.
+    Seals,
     /// Time to try once more to decide the next configuration.
     Chain,
     /// Time to go on with a move.

@@ -1,4 +1,4 @@
-//! The roster: which replicas of a region may write, and where the logs of those end that may not any more.
+//! The roster of format 1: which replicas of a region may write, and where the logs of those end that may not any more.
 //!
 //! The replicas that hold the same shards in one region decide one roster after the other, each by a ballot register
 //! of their own: a majority promises a ballot, a majority accepts a roster under it, and then it is chosen. A promise
@@ -10,31 +10,27 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::clock::Hlc;
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 use crate::key::{KeyspaceId, NodeId, ShardId};
-use crate::limits::GAPS_MAX;
 use crate::quorum::majority;
 use crate::version::{Ballot, Origin, Seq};
 
 mod decree;
 
+pub use crate::gap::Gap;
 pub use decree::{Decree, Tail};
 
 /// Replicas of which a region keeps a roster from the beginning. One alone has a roster only once it lost its data.
 pub const REPLICAS_MIN: usize = 2;
 
-/// A roster's number, with its set's generation in the high bits: all rosters of a shard in a region are in one order. The version of the
-/// roster that let a node in is the *term* of its logs.
+/// A roster's number. The version of the roster that let a node in is the *term* of its logs.
 pub type Version = u64;
 
-/// Bits of a [`Version`] that count within one generation.
-const GENERATION_SHIFT: u32 = 32;
-
-/// The replicas of a shard in one region that commit their logs together, and keep one roster.
+/// The replicas of a shard in one region.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ReplicaSet {
-    /// The version of the configuration that began the last move in which the region's sets were sealed; 0 before the first.
+    /// The version of the configuration that began the last move which changed a set of several in the region. Only generation 0 has
+    /// rosters.
     pub generation: u64,
     /// In order.
     pub nodes: Vec<NodeId>,
@@ -46,40 +42,14 @@ impl ReplicaSet {
         self.nodes.contains(&node)
     }
 
-    /// The version of its first roster, which nobody decides or stores.
-    pub fn first_version(&self) -> Version {
-        self.generation << GENERATION_SHIFT
-    }
-
-    /// Whether a roster's version is of its generation.
-    pub fn numbers(&self, version: Version) -> bool {
-        version >> GENERATION_SHIFT == self.generation
-    }
-
     /// Whether a roster is one of its own.
     pub fn keeps(&self, roster: &Roster) -> bool {
-        self.numbers(roster.version) && roster.members.keys().eq(&self.nodes)
+        self.generation == 0 && roster.members.keys().eq(&self.nodes)
     }
 }
 
 /// The last entries of logs that have ended.
 pub type Ends = BTreeMap<(ShardId, Origin), Seq>;
-
-/// A time in which a region acknowledged writes that are nowhere any more: the disk of its only replica is gone.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
-pub struct Gap {
-    /// Everything up to this is held by somebody.
-    pub from: Hlc,
-    /// The region wrote nothing after this and before it told of the loss.
-    pub to: Hlc,
-}
-
-impl Gap {
-    /// Whether what was written at a moment may be lost.
-    pub fn holds(&self, hlc: Hlc) -> bool {
-        self.from < hlc && hlc < self.to
-    }
-}
 
 /// Whether a replica may write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
@@ -90,21 +60,6 @@ pub enum Member {
     Closed,
 }
 
-/// The format from which on a replica that is let in again continues its log. Nodes of format 1 take every end for final.
-pub const FORMAT_CONTINUED: u8 = 2;
-
-/// Set in the encoded version of a roster that has continued logs: their list follows its gaps.
-const HAS_CONTINUED: u64 = 1 << 63;
-
-/// A log that was written in more than one term. Its places behind an end are used again, so entries of two terms may have one.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Default)]
-struct Continued {
-    /// The newest of its later terms that has moved one of its ends; 0 when none has.
-    moved_in: Version,
-    /// Whether its writer's present term continues it: then its ends only say where that term begins.
-    is_open: bool,
-}
-
 /// One roster.
 #[derive(Clone, PartialEq, Eq, Debug, Hash)]
 pub struct Roster {
@@ -113,28 +68,16 @@ pub struct Roster {
     ends: Ends,
     /// In order of time.
     gaps: Vec<Gap>,
-    continued: BTreeMap<Origin, Continued>,
 }
 
 impl Roster {
-    /// The first one of the first generation: all these replicas write.
+    /// The first one, which nobody decides or stores: all these replicas write.
     pub fn first(nodes: impl IntoIterator<Item = NodeId>) -> Roster {
-        Roster::first_of(&ReplicaSet {
-            generation: 0,
-            nodes: nodes.into_iter().collect(),
-        })
-    }
-
-    /// The first one of a set: all its replicas write.
-    pub fn first_of(set: &ReplicaSet) -> Roster {
-        let version = set.first_version();
-        let open = |node: &NodeId| (*node, Member::Open(version));
         Roster {
-            version,
-            members: set.nodes.iter().map(open).collect(),
+            version: 0,
+            members: nodes.into_iter().map(|it| (it, Member::Open(0))).collect(),
             ends: Ends::new(),
             gaps: Vec::new(),
-            continued: BTreeMap::new(),
         }
     }
 
@@ -146,18 +89,18 @@ impl Roster {
     /// Whose it is.
     pub fn set(&self) -> ReplicaSet {
         ReplicaSet {
-            generation: self.version >> GENERATION_SHIFT,
+            generation: 0,
             nodes: self.members.keys().copied().collect(),
         }
     }
 
     /// Whether somebody has decided it.
     pub fn is_decided(&self) -> bool {
-        self.version as u32 > 0
+        self.version > 0
     }
 
-    /// Whether all logs of its set have ended for good.
-    pub fn is_sealed(&self) -> bool {
+    /// Whether it is the last one: all logs of its set have ended, and later ones go by seals.
+    pub fn is_last(&self) -> bool {
         self.members.values().all(|it| *it == Member::Closed)
     }
 
@@ -205,11 +148,15 @@ impl Roster {
         self.next(node, Member::Closed, ends)
     }
 
-    /// The last roster: the logs of all replicas end there, and nobody is let in again.
+    /// The last roster: the logs of all replicas end there.
     #[must_use]
-    pub fn sealed(&self, ends: &Ends) -> Roster {
+    pub fn last(&self, ends: &Ends) -> Roster {
         let close = |roster: Roster, node: &NodeId| {
-            let own = ends.iter().filter(|((_, origin), _)| origin.node == *node);
+            // What a closed one holds of a log that no roster names is void.
+            let is_open = self.term(*node).is_some();
+            let own = ends
+                .iter()
+                .filter(|((_, origin), _)| origin.node == *node && is_open);
             roster.closing(*node, own.map(|(log, end)| (*log, *end)).collect())
         };
         Roster {
@@ -225,28 +172,14 @@ impl Roster {
     }
 
     /// The next roster of a region's only replica, which lost its data and votes again: its earlier logs end there, and
-    /// what it wrote within the gap may be nowhere. A sealed one stays so.
+    /// what it wrote within the gap may be nowhere.
     #[must_use]
     pub fn after_loss(&self, node: NodeId, ends: Ends, gap: Option<Gap>) -> Roster {
-        let held = |shard, origin| ends.get(&(shard, origin)).copied().unwrap_or(0);
-        let mut next = match self.is_sealed() {
-            true => self.closing(node, Ends::new()).shortened(node, held),
-            false => self.opening(node, ends),
-        };
-        next.gaps.extend(gap);
-        if next.gaps.len() > GAPS_MAX {
-            // Who saw nothing between the two oldest is told of a loss all the same.
-            let oldest = next.gaps.remove(0);
-            next.gaps[0].from = oldest.from;
+        let mut next = self.opening(node, ends);
+        if let Some(gap) = gap {
+            gap.add_to(&mut next.gaps);
         }
         next
-    }
-
-    /// The same roster, which lets a replica in, where that one continues a log behind its ends.
-    #[must_use]
-    pub fn continuing(mut self, origin: Origin) -> Roster {
-        self.continued.entry(origin).or_default().is_open = true;
-        self
     }
 
     /// The same roster, where a replica's logs end no later than `held` says: their rest is nowhere.
@@ -264,52 +197,14 @@ impl Roster {
         let mut next = self.clone();
         next.version += 1;
         next.members.insert(node, member);
-        for ((shard, origin), end) in ends {
-            let open = next.continued.get_mut(&origin).filter(|it| it.is_open);
-            let Some(continued) = open else {
-                // The end of a log that is not continued never grows.
-                next.ends.entry((shard, origin)).or_insert(end);
-                continue;
-            };
-            let known = next.ends.entry((shard, origin)).or_default();
-            if end > *known {
-                *known = end;
-                continued.moved_in = self.term(node).unwrap_or_default();
-            }
-        }
-        for (origin, continued) in &mut next.continued {
-            continued.is_open &= origin.node != node;
+        for (log, end) in ends {
+            // An end never grows.
+            next.ends.entry(log).or_insert(end);
         }
         next
     }
 
-    /// Whether its writer's present term continues a log.
-    pub fn continues(&self, origin: Origin) -> bool {
-        self.continued.get(&origin).is_some_and(|it| it.is_open)
-    }
-
-    /// The logs that some term has continued.
-    pub fn continued(&self) -> impl Iterator<Item = Origin> + '_ {
-        self.continued.keys().copied()
-    }
-
-    /// Two replicas mean the same entries by the uncommitted places of a log only if their rosters agree on this. It is 0 until the
-    /// log is continued, and `None` while it is not written.
-    pub fn continuation(&self, origin: Origin) -> Option<Version> {
-        match self.continued.get(&origin) {
-            None => Some(0),
-            Some(continued) => self.term(origin.node).filter(|_| continued.is_open),
-        }
-    }
-
-    /// Whether a whole term has added to a log since an earlier roster. What was taken under that one and not committed may be other
-    /// entries than those that count now.
-    pub fn has_rewritten(&self, origin: Origin, before: &Roster) -> bool {
-        let continued = self.continued.get(&origin);
-        continued.is_some_and(|it| it.moved_in > before.version)
-    }
-
-    /// Where the logs of one shard end that have ended and are not continued.
+    /// Where the logs of one shard end that have ended.
     pub fn ends_of(&self, shard: ShardId) -> impl Iterator<Item = (Origin, Seq)> + '_ {
         let first = Origin {
             node: NodeId(0),
@@ -317,22 +212,16 @@ impl Roster {
         };
         let ends = self.ends.range((shard, first)..);
         let same = ends.take_while(move |((other, _), _)| *other == shard);
-        let ends = same.map(|((_, origin), seq)| (*origin, *seq));
-        ends.filter(|(origin, _)| !self.continues(*origin))
+        same.map(|((_, origin), seq)| (*origin, *seq))
     }
 
-    /// The ends that this roster adds to those of an earlier one. Of a log that has grown since it was continued these are all:
-    /// who missed that term drops what it has not applied, so those who accept this roster have to hold it.
+    /// The ends that this roster adds to those of an earlier one.
     pub fn new_ends<'a>(
         &'a self,
         before: &'a Roster,
     ) -> impl Iterator<Item = (&'a (ShardId, Origin), &'a Seq)> {
-        let moved_in = |roster: &Roster, origin| roster.continued.get(origin).map(|it| it.moved_in);
-        self.ends.iter().filter(move |(log @ (_, origin), _)| {
-            let has_grown =
-                moved_in(self, origin).unwrap_or(0) > moved_in(before, origin).unwrap_or(0);
-            has_grown || !before.ends.contains_key(*log)
-        })
+        let ends = self.ends.iter();
+        ends.filter(|(log, _)| !before.ends.contains_key(log))
     }
 }
 
@@ -509,19 +398,6 @@ impl Encode for End {
     }
 }
 
-impl Encode for Gap {
-    fn encode(&self, out: &mut Encoder) {
-        out.put(&self.from);
-        out.put(&self.to);
-    }
-    fn decode(input: &mut Decoder) -> Decoded<Gap> {
-        Ok(Gap {
-            from: input.get()?,
-            to: input.get()?,
-        })
-    }
-}
-
 fn ends_from(input: &mut Decoder) -> Decoded<Ends> {
     let listed: Vec<End> = input.list("log ends")?;
     // One map has one encoding.
@@ -531,54 +407,23 @@ fn ends_from(input: &mut Decoder) -> Decoded<Ends> {
     Ok(listed.into_iter().map(|End(log, seq)| (log, seq)).collect())
 }
 
-impl Encode for Continued {
-    fn encode(&self, out: &mut Encoder) {
-        out.number(self.moved_in);
-        out.bool(self.is_open);
-    }
-    fn decode(input: &mut Decoder) -> Decoded<Continued> {
-        Ok(Continued {
-            moved_in: input.number("term")?,
-            is_open: input.bool("open log")?,
-        })
-    }
-}
-
-fn continued_from(input: &mut Decoder) -> Decoded<BTreeMap<Origin, Continued>> {
-    let what = "continued logs";
-    let listed: Vec<(Origin, Continued)> = input.list(what)?;
-    // One roster has one encoding.
-    match !listed.is_empty() && listed.is_sorted_by(|one, next| one.0 < next.0) {
-        true => Ok(listed.into_iter().collect()),
-        false => Err(DecodeError::Malformed { what }),
-    }
-}
-
 impl Encode for Roster {
     fn encode(&self, out: &mut Encoder) {
-        let has_continued = !self.continued.is_empty();
-        out.number(self.version | if has_continued { HAS_CONTINUED } else { 0 });
+        out.number(self.version);
         let members = self.members.iter();
         out.list(members.map(|(node, member)| (u64::from(node.0), *member)));
         out.list(self.ends.iter().map(|(log, seq)| End(*log, *seq)));
         out.list(self.gaps.iter().copied());
-        if has_continued {
-            out.list(self.continued.iter().map(|(origin, it)| (*origin, *it)));
-        }
     }
     fn decode(input: &mut Decoder) -> Decoded<Roster> {
         let version = input.number("roster version")?;
         let node = |number| u16::try_from(number).ok().map(NodeId);
         let members = BTreeMap::from_iter(input.map("roster members", node)?);
         Ok(Roster {
-            version: version & !HAS_CONTINUED,
+            version,
             members,
             ends: ends_from(input)?,
             gaps: input.list("gaps")?,
-            continued: match version & HAS_CONTINUED {
-                0 => BTreeMap::new(),
-                _ => continued_from(input)?,
-            },
         })
     }
 }

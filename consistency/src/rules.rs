@@ -326,24 +326,44 @@ rules! {
     SilentClockCounts: Script("a_silent_clock_bears_out_no_leap");
     /// The leader of a collection answers another leader's proposal with one of its own.
     LeadersDuel: Script("two_leaders_of_a_collection_do_not_outbid_each_other");
-    /// A node begins a new log each time that it is let in again.
-    LogEachTerm: Simulator, Script("a_closed_node_continues_its_log");
-    /// A node asks to be let in again before its peers have confirmed its store.
+    /// A node asks for a new term before its peers have confirmed its store.
     LetInInDoubt: Script("a_closed_node_waits_for_its_peers_before_it_is_let_in");
     /// A roster goes on naming entries that were lost with an evicted region's stores.
     EvictedEndsAwaited: Script("an_evicted_node_that_was_closed_comes_back");
-    /// The end of a log counts as final though its writer continues it.
-    ContinuedLogEnds: Script("a_closed_node_continues_its_log");
     /// A neighbour applies void entries when it hears that their places are committed.
-    VoidApplied: Script("who_missed_a_roster_applies_no_void_entry");
+    VoidApplied: Script("who_missed_a_term_applies_no_void_entry");
     /// A neighbour that holds void entries counts as holding those that replaced them.
-    VoidAcknowledged: Script("who_missed_a_roster_confirms_no_entry");
-    /// A neighbour that missed a whole term keeps what it had not applied.
-    VoidKept: Script("who_missed_a_whole_term_drops_what_it_had_not_applied");
+    VoidAcknowledged: Script("who_missed_a_term_confirms_no_entry");
+    /// Who has promised a seal takes entries under an older one.
+    OldSeals: Script("who_promises_a_seal_takes_no_more_entries");
+    /// Of several tails the longest counts, whatever their seals.
+    Longest: Script("of_two_tails_the_one_under_the_higher_seal_counts");
+    /// A seal counts before a majority holds its entries.
+    SaysEarly: Script("a_seal_counts_when_a_majority_holds_its_entries");
+    /// A log is sealed at what the first to answer holds.
+    SealsAlone: Script("a_seal_asks_one_of_every_majority");
+    /// What lay behind a seal is written again with its old clock values.
+    KeepsClocks: Script("what_lay_behind_a_seal_is_written_again");
+    /// A writer goes on committing while it asks for a new term.
+    CommitsBetweenTerms: Script("a_writer_commits_nothing_between_two_terms");
+    /// The promise of a seal is forgotten at a restart.
+    SealNotDurable: Script("who_promises_a_seal_takes_no_more_entries");
+    /// A replica vouches for a writer after it has promised that one a term.
+    VouchesAfterPromise: Script("who_has_promised_a_term_vouches_no_more");
+    /// One replica's word for a silent writer is believed.
+    VouchedByOne: Script("it_takes_a_majority_to_vouch_for_a_writer");
+    /// The word for a silent writer is believed without its entries.
+    VouchedWithoutEnds: Script("a_word_for_a_writer_counts_with_its_entries");
+    /// A replica that lost its disk votes again before its neighbours' logs are sealed anew.
+    ForgetsPromises: Script("a_replica_that_lost_its_disk_has_logs_sealed_anew");
+    /// What a replica that lost its disk holds of a log counts for a seal.
+    BlankCounts: Script("a_blank_replica_tells_nothing_of_a_log");
+    /// In stage joint the new replicas of a region commit alone.
+    CommittedByNew: Script("in_stage_joint_both_sets_commit");
+    /// A neighbour that hears of a new term keeps what it had not applied.
+    VoidKept: Script("who_hears_of_a_term_drops_what_it_had_not_applied");
     /// A store that went back commits its void entries when others have applied their places.
     OwnVoidCommitted: Script("an_old_disk_commits_no_void_entry");
-    /// A node that lost its data takes void entries of its own log from a neighbour.
-    VoidHandedOver: Script("void_entries_are_not_handed_over");
     /// Who proposes a configuration passes over one that was accepted.
     AcceptedVersionIgnored: Script("a_version_that_was_accepted_is_decided_first");
     /// A decider votes on a disk that the configuration does not name, without its earlier votes.
@@ -364,8 +384,6 @@ rules! {
     ShardsTakenUnasked: Script("a_node_without_shards_asks_whether_it_lost_some");
     /// A node that lost its data votes again before the deciders have told it the newest configuration.
     ReadmittedUninformed: Script("a_lost_node_waits_for_the_deciders");
-    /// Who gets its first shard of some replicas is not told their roster.
-    RostersNotToldAgain: Script("a_new_keyspace_goes_by_the_rosters_that_there_are");
     /// A stage of a move ends before every node has done it that it waits for.
     LeavesEarly: Script("a_move_waits_for_every_node");
     /// In stage joint a quorum of the old replicas is enough.
@@ -426,20 +444,14 @@ rules! {
     RefilledByWhoMissed: Script("who_has_missed_a_move_refills_nobody_alone");
     /// Each replica of a new region copies its shards over the border.
     EachLearnerCopies: Script("a_new_region_copies_a_shard_over_the_border_once");
-    /// The seal of a set that was given up ends the logs of the set that has followed it.
-    LateSealCuts: Script("a_seal_that_is_heard_after_its_set_was_given_up_ends_nothing");
-    /// A new replica set commits entries before the old one is sealed.
-    SealNotAwaited: Script("a_new_set_waits_for_the_seal_of_the_old");
-    /// A move ends before the old replica sets are sealed.
-    MoveEndsUnsealed: Script("a_move_ends_when_its_sets_are_sealed");
-    /// A set is sealed while a replica that leaves has a strong write under way.
-    SealedUndrained: Script("a_seal_waits_for_what_a_leaving_replica_has_begun");
-    /// Who promises to seal its set goes on taking entries.
-    SealWithoutFence: Script("who_promises_a_seal_takes_no_more_entries");
-    /// A replica goes on in a log that a seal has ended.
-    SealedLogGoesOn: Script("what_lay_behind_a_seal_is_written_again");
+    /// A move goes on before the logs are sealed with the new replicas.
+    MoveEndsUnsealed: Script("a_move_ends_when_its_logs_are_sealed");
+    /// Who promises the last roster goes on taking entries.
+    LastWithoutFence: Script("who_promises_the_last_roster_takes_no_more_entries");
+    /// A log that the last roster has ended is written further.
+    EndedLogGoesOn: Script("who_promises_the_last_roster_takes_no_more_entries");
     /// A replica that goes by the new set takes an uncommitted entry of the old one for committed.
-    PushTakenForCommitted: Script("an_entry_behind_a_seal_is_shown_by_nobody");
+    PushTakenForCommitted: Script("a_replica_that_has_left_shows_no_uncommitted_entry");
     /// Who takes from the share of a former replica does not write down that it is its own now.
     InheritedUnbooked: Script("shares_of_former_replicas_are_taken_once");
 }

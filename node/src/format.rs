@@ -6,13 +6,13 @@
 //! | format | what it brings |
 //! | --- | --- |
 //! | 1 | version 0.1.0 |
-//! | 2 | a replica that is let in again continues its log, which rosters and acknowledgements name; a [configuration](crate::configuration) |
+//! | 2 | seals in place of rosters, so that a log goes on over restarts; a [configuration](crate::configuration) |
 
 /// The format of version 0.1.0, and the oldest there is.
 pub const FORMAT: u8 = 1;
 
 /// The format of this version.
-pub const CURRENT: u8 = hansa_consistency::roster::FORMAT_CONTINUED;
+pub const CURRENT: u8 = hansa_consistency::configuration::FORMAT_CONFIGURED;
 
 /// The variable that lets a development build stand for the next version, for tests of upgrades: it reads format `CURRENT + 1`,
 /// too, and writes it as that version would. A release build refuses it.

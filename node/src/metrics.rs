@@ -104,7 +104,7 @@ pub const TABLE: [Described; 50] = [
     row("hansa_open_requests", "gauge", "requests", "", "requests open in the core"),
     row("hansa_sessions_waiting", "gauge", "requests", "", "session requests that wait for entries"),
     row("hansa_unsettled_rows", "gauge", "rows", "", "rows with an accepted strong value not known chosen"),
-    row("hansa_ended_logs", "gauge", "logs", "", "logs whose ends rosters name: one for each shard that a closed node wrote, and more after lost disks"),
+    row("hansa_ended_logs", "gauge", "logs", "", "logs whose ends rosters of format 1 name: one for each shard that a closed node wrote, and more after lost disks"),
     row("hansa_entries_applied", "gauge", "entries", "", "log entries of all nodes applied"),
     row("hansa_peer_reachable", "gauge", "0 or 1", "peer, peer_region", "whether messages get through both ways"),
     row("hansa_peer_link_up", "gauge", "0 or 1", "peer, peer_region", "whether our stream to the peer stands"),

@@ -49,7 +49,7 @@ pub struct Move {
     pub stage: Stage,
     /// Nodes that leave and are not waited for. Nothing is taken from them any more.
     pub given_up: BTreeSet<NodeId>,
-    /// The regions whose replica sets are sealed in stage moved, and followed by those of the generation `begun`.
+    /// The regions in which a set of several replicas changes: their sets are followed by those of the generation `begun`.
     pub sealing: BTreeSet<RegionId>,
     /// How many bytes a second each node copies at most in stage learning.
     pub max_rate: NonZeroU64,
@@ -318,14 +318,18 @@ fn with_keyspaces_of(before: &Topology, next: &Topology) -> Result<Topology, Mov
     Ok(from)
 }
 
-/// The regions in which several replicas of some shard would be other ones, or more or fewer: a roster knows one set of nodes. Where
-/// one replica takes the place of another, each commits by itself, and neither needs to know where the other's logs end.
+/// The regions in which several replicas of some shard would be other ones, or more or fewer, or the first ones. Rosters, which know
+/// one set of nodes, are not kept there any more.
 fn to_be_sealed(before: &Topology, next: &Topology) -> BTreeSet<RegionId> {
     let mut regions = BTreeSet::new();
     for (old, new) in before.keyspaces.iter().zip(&next.keyspaces) {
-        for region in old.regions.iter().filter(|it| new.regions.contains(it)) {
+        for region in &new.regions {
             let [old, new] = [(before, old), (next, new)].map(|(topology, keyspace)| {
-                let nodes = topology.regions.get(region).map_or(&[][..], |it| it);
+                let nodes = topology
+                    .regions
+                    .get(region)
+                    .filter(|_| keyspace.regions.contains(region));
+                let nodes = nodes.map_or(&[][..], |it| it);
                 (nodes.len().min(keyspace.replicas.into()), nodes)
             });
             if old != new && old.0.max(new.0) > 1 {

@@ -6,6 +6,8 @@
 //! | joint | old and new | old and new | a quorum of each | old |
 //! | moved | old and new | old and new | new | new |
 //!
+//! Where a region has several replicas, those that vote there also commit its entries.
+//!
 //! A new replica counts as a writer one stage before it writes: by then every node waits for its word.
 //!
 //! A replica in a read-only region gets entries, and serves reads below level strong. It is no writer and no voter, so it takes a move
@@ -13,7 +15,7 @@
 
 use super::{Moves, Stage};
 use crate::key::{NodeId, RegionId, ShardId};
-use crate::quorum::Voters;
+use crate::quorum::{Committers, Voters};
 use crate::roster::ReplicaSet;
 use crate::topology::Topology;
 
@@ -66,8 +68,8 @@ pub struct RegionSets {
     pub old: Option<ReplicaSet>,
     /// The one that a move leads to, if that is another.
     pub new: Option<ReplicaSet>,
-    /// Whether the new one commits nothing before the old one is sealed. Otherwise no node is in both.
-    pub needs_seal: bool,
+    /// Who commits the entries of all of them; `None` where each set is one node, which commits its own.
+    pub committers: Option<Committers>,
 }
 
 impl RegionSets {
@@ -77,14 +79,18 @@ impl RegionSets {
             let nodes = voters.regions().get(&region)?.clone();
             Some(ReplicaSet { generation, nodes })
         });
-        // Nobody is left to seal a set that is given up, and nothing is taken from it.
-        let is_moved = moves
-            .under_way
-            .as_ref()
-            .is_some_and(|it| it.stage == Stage::Moved);
-        let is_gone = |set: &ReplicaSet| is_moved && set.nodes.iter().all(|it| moves.gives_up(*it));
+        let stage = moves.under_way.as_ref().map(|it| it.stage);
+        // Nothing is taken from a set that is given up.
+        let is_gone = |set: &ReplicaSet| set.nodes.iter().all(|it| moves.gives_up(*it));
+        let committing = match (&old, &new, stage) {
+            (Some(old), Some(new), Some(Stage::Joint)) if !is_gone(old) => vec![old, new],
+            (_, Some(new), Some(Stage::Joint | Stage::Moved)) => vec![new],
+            _ => old.iter().chain(&new).take(1).collect(),
+        };
+        let are_several = old.iter().chain(&new).any(|it| it.nodes.len() > 1);
+        let committing = committing.into_iter().map(|it| it.nodes.clone());
         RegionSets {
-            needs_seal: before != after && old.as_ref().is_some_and(|it| !is_gone(it)),
+            committers: are_several.then(|| Committers::new(committing)),
             new: new.filter(|it| Some(it) != old.as_ref()),
             old,
         }
@@ -115,11 +121,15 @@ impl Placement {
         }
     }
 
-    /// The same where new sets do not wait for a seal. Only a mutant calls it.
-    pub(crate) fn without_seals(&self) -> Placement {
+    /// The same where the new set of a region commits alone from stage joint on. Only a mutant calls it.
+    pub(crate) fn with_new_committers(&self) -> Placement {
         let mut placement = self.clone();
         for sets in &mut placement.regions {
-            sets.needs_seal &= self.stage != Some(Stage::Moved);
+            if let Some(new) = &sets.new
+                && sets.committers.as_ref().is_some_and(Committers::is_joint)
+            {
+                sets.committers = Some(Committers::new([new.nodes.clone()]));
+            }
         }
         placement
     }
@@ -217,8 +227,8 @@ impl Placement {
         self.regions.iter().find(has)
     }
 
-    /// Those that a node is in.
-    pub fn sets_with(&self, node: NodeId) -> impl Iterator<Item = &ReplicaSet> {
-        self.sets().filter(move |it| it.has(node))
+    /// Who commits the entries of a node; `None` where it does that alone.
+    pub fn committers(&self, node: NodeId) -> Option<&Committers> {
+        self.sets_near(node)?.committers.as_ref()
     }
 }

@@ -183,6 +183,17 @@ fn every_message_comes_back_and_no_part_of_one_is_taken() {
             renewed: [(NodeId(2), Hlc(4))].into(),
         },
         default_levels: "levels".into(),
+        gaps: [(
+            NodeId(2),
+            vec![
+                Gap {
+                    from: Hlc(1),
+                    to: Hlc(2)
+                };
+                2
+            ],
+        )]
+        .into(),
     });
     let origin = Origin {
         node: NodeId(1),

@@ -51,6 +51,10 @@ impl Message {
                     }
                 }
             }
+            Message::Seal(it) => {
+                let tails = it.tails.iter().filter(|it| !it.runs.is_empty());
+                tails.for_each(|it| each(it.shard.keyspace));
+            }
             Message::Roster(decree) => of_decree(decree, each),
             Message::Relayed(envelope) => envelope.message.keyspaces(each),
             // Clocks, positions in logs, and who is there.
@@ -90,8 +94,7 @@ fn of_decree(decree: &Decree, each: &mut Each<'_>) {
     match decree {
         Decree::Tails { tails } => tails.iter().for_each(|it| each(it.shard.keyspace)),
         Decree::Prepare { .. }
-        | Decree::Seal { .. }
-        | Decree::Drained { .. }
+        | Decree::Last { .. }
         | Decree::Promised { .. }
         | Decree::Accept { .. }
         | Decree::Accepted { .. }

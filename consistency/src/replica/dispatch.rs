@@ -28,6 +28,7 @@ impl Replica {
         self.list_voters();
         self.restore_evictions(reader)?;
         self.restore_rosters(reader)?;
+        self.restore_seals(reader)?;
         self.restore_format(reader)?;
         self.restore_uncommitted(reader)?;
         self.restore_snapshots(reader)?;
@@ -192,6 +193,7 @@ impl Replica {
             }
             Message::Forwarded { id, result } => self.on_forwarded(turn, from, id, result),
             Message::AskShare { row, amount } => self.on_ask_share(turn, from, row, amount),
+            Message::Seal(word) => self.on_seal(turn, from, word),
             Message::Roster(decree) => self.on_decree(turn, from, decree),
             Message::Chain(word) => self.on_chain(turn, from, word),
             Message::Transfer(word) => self.on_transfer(turn, from, word),
@@ -236,7 +238,7 @@ impl Replica {
                 Timer::Attempt(row, round) => self.on_attempt_timer(turn, &row, round),
                 Timer::Retry(row) => self.on_retry_timer(turn, &row),
                 Timer::Read(round) => self.on_read_timer(turn, round),
-                Timer::Roster => self.look_after_rosters(turn),
+                Timer::Seals => self.look_after_seals(turn),
                 Timer::Chain => self.look_after_chain(turn),
                 Timer::Move => self.on_move_timer(turn),
                 Timer::Repair => self.on_repair_timer(turn),

@@ -5,27 +5,21 @@
 //! | `absence` | how a move does without nodes that do not answer, and how those catch up |
 //! | `chain` | how the next configuration is decided |
 //! | `configured` | what a replica does with a new configuration, and how that spreads |
-//! | `continued` | logs that go on when their writer is let in again |
 //! | `eviction` | regions that will not be back soon |
-//! | `fence` | rosters: where a dead replica's logs end, and how one that was closed begins new ones |
 //! | `format1` | what nodes of the first format need |
 //! | `lost` | how a node comes back that has lost data |
 //! | `moving` | a node's part in a move: its roles, its reports, deleting what it holds no more |
-//! | `roster` | how the replicas of a region decide the next roster, and when |
-//! | `seal` | how a shard passes from several replicas of a region to others |
+//! | `seal` | where a writer's logs end, when it is silent and when it goes on |
 //! | `start` | may this start vote? |
 //! | `transfer` | how a node gets what the other replicas of a shard hold |
 
 pub(super) mod absence;
 pub(super) mod chain;
 pub(super) mod configured;
-pub(super) mod continued;
 pub(super) mod eviction;
-pub(super) mod fence;
 mod format1;
 pub(super) mod lost;
 pub(super) mod moving;
-pub(super) mod roster;
 pub(super) mod seal;
 pub(super) mod start;
 pub(super) mod transfer;
@@ -45,7 +39,10 @@ use super::{Opened, Replica, Standing};
 #[derive(Debug)]
 pub(super) struct Membership {
     configuration: Option<Arc<Configuration>>,
+    /// The newest format that every node was heard to read.
+    format: u64,
     deciding: chain::Deciding,
+    sealer: seal::Sealer,
     /// Messages under a later configuration.
     early: Vec<Envelope>,
     moving: moving::Moving,
@@ -66,7 +63,7 @@ pub(super) struct Membership {
     loss: Option<lost::Loss>,
     evicted: eviction::Evicted,
     hearsay: format1::evictions::Hearsay,
-    rosters: fence::Rosters,
+    rosters: format1::rosters::Rosters,
 }
 
 impl Membership {
@@ -79,6 +76,8 @@ impl Membership {
     ) -> Result<Membership, Damaged> {
         Ok(Membership {
             configuration,
+            format: 0,
+            sealer: seal::Sealer::default(),
             deciding: chain::Deciding::load(reader)?,
             early: Vec::new(),
             moving: std::mem::take(&mut stored.moving),
@@ -93,7 +92,7 @@ impl Membership {
             loss: None,
             evicted: eviction::Evicted::default(),
             hearsay: format1::evictions::Hearsay::default(),
-            rosters: fence::Rosters::default(),
+            rosters: format1::rosters::Rosters::default(),
         })
     }
 
@@ -107,7 +106,7 @@ impl Membership {
         self.opened_newest
     }
 
-    pub(super) fn rosters(&self) -> &fence::Rosters {
+    pub(super) fn rosters(&self) -> &format1::rosters::Rosters {
         &self.rosters
     }
 

@@ -4,10 +4,12 @@
 //! | --- | --- |
 //! | `heartbeat` | liveness, closed timestamps |
 //! | `time` | the time that a node goes by |
+//! | `vouching` | the closed timestamp of a silent writer, on the word of others |
 //! | `waiting` | waiting for a session's causes, or forwarding |
 
 pub(super) mod heartbeat;
 pub(super) mod time;
+mod vouching;
 pub(super) mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,6 @@
 //! What a replica keeps in memory of one shard it holds.
 
-use std::collections::{BTreeMap, btree_map};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +22,7 @@ use crate::version::{Dot, Origin, Seq, ShardEpoch};
 
 use super::jobs::JobId;
 use super::peer::Behind;
+use super::seals::Seals;
 use super::tally::Count;
 
 /// How far one origin's log of a shard is held here.
@@ -179,9 +180,13 @@ pub(crate) struct Shard {
     pub(crate) snapshot: Option<Progress>,
     /// Closed timestamps learned from relays, per node.
     pub(crate) relayed: BTreeMap<NodeId, Hlc>,
+    /// What is kept of the seals of this region's writers.
+    pub(crate) seals: Seals,
+    /// Silent writers, each with the peers that vouch for it.
+    pub(crate) vouched: BTreeSet<(NodeId, NodeId)>,
     /// The newest roster of each set of its replicas that is known to be chosen; none where nobody was ever closed.
     pub(crate) rosters: Vec<Arc<Roster>>,
-    /// Where the logs end that have ended and are not continued.
+    /// Where the logs end that a roster has ended.
     pub(crate) ends: BTreeMap<Origin, Seq>,
     /// What stands in for rows that are forgotten.
     pub(crate) watermarks: Watermarks,
@@ -203,6 +208,8 @@ impl Shard {
             count: Count::default(),
             snapshot: None,
             relayed: BTreeMap::new(),
+            seals: Seals::default(),
+            vouched: BTreeSet::new(),
             rosters: Vec::new(),
             ends: BTreeMap::new(),
             watermarks: Watermarks::default(),
@@ -224,6 +231,9 @@ impl Shard {
     pub(crate) fn place(&mut self, shard: ShardId, placement: Arc<Placement>) {
         let stays = |node| placement.holders().contains(node) && !placement.is_learner(node);
         self.acknowledged.retain(|(_, node), _| stays(*node));
+        let writes = |node| placement.writers().contains(node);
+        self.vouched
+            .retain(|(writer, by)| writes(*writer) && writes(*by));
         self.rosters
             .retain(|it| placement.sets().any(|set| set.keeps(it)));
         self.placement = placement;
@@ -262,6 +272,17 @@ impl Shard {
         self.logs.get(&origin).map_or(0, |log| log.applied)
     }
 
+    /// How far it is held.
+    pub(crate) fn logged(&self, origin: Origin) -> Seq {
+        self.logs.get(&origin).map_or(0, |log| log.logged)
+    }
+
+    /// The logs of one node.
+    pub(crate) fn logs_of(&self, node: NodeId) -> impl Iterator<Item = (Origin, LogState)> + '_ {
+        let logs = self.logs.iter().filter(move |it| it.0.node == node);
+        logs.map(|(origin, log)| (*origin, *log))
+    }
+
     /// Whether a log is applied up to what was stated of it, or up to its end if it ended before that. Of a closed node's
     /// log that no roster names nobody had anything: it ended empty.
     pub(crate) fn has(&self, origin: Origin, stated: Seq) -> bool {
@@ -275,7 +296,7 @@ impl Shard {
 
     /// Whether everything is here that a node stated.
     pub(crate) fn reaches(&self, node: NodeId, behind: &Behind) -> bool {
-        let known = self.roster_version(node) >= behind.roster;
+        let known = self.knows_roster(node, behind.roster);
         let mut stated = behind.stated.iter();
         known && stated.all(|(origin, seq)| self.has(*origin, *seq))
     }
@@ -285,84 +306,53 @@ impl Shard {
         self.rosters.iter().find(|it| set.keeps(it))
     }
 
-    /// The old set of a region, while its seal is due and not known.
-    fn unsealed<'a>(&self, sets: &'a RegionSets) -> Option<&'a ReplicaSet> {
-        let is_open = |set: &&ReplicaSet| !self.roster(set).is_some_and(|it| it.is_sealed());
-        sets.old
-            .as_ref()
-            .filter(|it| sets.needs_seal && is_open(it))
+    /// The set with which a node keeps a roster, or did.
+    pub(crate) fn roster_set(&self, node: NodeId) -> Option<&ReplicaSet> {
+        let old = self.placement.sets_near(node)?.old.as_ref();
+        old.filter(|it| it.generation == 0 && it.has(node))
     }
 
-    /// The same in the region of a node.
-    pub(crate) fn unsealed_near(&self, node: NodeId) -> Option<&ReplicaSet> {
-        self.unsealed(self.placement.sets_near(node)?)
-    }
-
-    /// The set with which a node commits its logs: of two, the new one once the old one is sealed.
-    pub(crate) fn set_of(&self, node: NodeId) -> Option<&ReplicaSet> {
-        let sets = self.placement.sets_near(node)?;
-        let [old, new] = [&sets.old, &sets.new].map(|it| it.as_ref().filter(|it| it.has(node)));
-        match self.unsealed(sets) {
-            Some(_) => old.or(new),
-            None => new.or(old),
-        }
-    }
-
-    /// Its nodes.
-    pub(crate) fn neighbourhood(&self, node: NodeId) -> &[NodeId] {
-        self.set_of(node).map_or(&[], |set| &set.nodes)
-    }
-
-    /// Whether a node is in a new set only, which commits nothing yet.
-    pub(crate) fn awaits_seal(&self, node: NodeId) -> bool {
-        self.placement.stage().is_some() && self.unsealed_near(node).is_some_and(|it| !it.has(node))
-    }
-
-    /// Whether a set is one of this shard's, and not one that waits for the seal of another.
-    pub(crate) fn goes_by(&self, set: &ReplicaSet) -> bool {
-        let unsealed = set.nodes.first().and_then(|it| self.unsealed_near(*it));
-        self.placement.sets().any(|it| it == set) && unsealed.is_none_or(|it| it == set)
-    }
-
-    /// The newest roster of a node's set that is known to be chosen.
+    /// The newest roster of that set that is known to be chosen.
     pub(crate) fn roster_of(&self, node: NodeId) -> Option<&Arc<Roster>> {
         self.rosters.first()?;
-        self.roster(self.set_of(node)?)
+        self.roster(self.roster_set(node)?)
     }
 
-    /// The version of the roster by which a node's writes are judged here: that of the old set until it is sealed.
-    pub(crate) fn roster_version(&self, node: NodeId) -> Version {
-        let set = self.unsealed_near(node).or_else(|| self.set_of(node));
-        let version = |set| self.roster(set).map(|it| it.version());
-        set.map_or(0, |set| version(set).unwrap_or(set.first_version()))
+    /// Whether a node's logs go by rosters, as far as is known here, and not by seals.
+    pub(crate) fn goes_by_rosters(&self, node: NodeId) -> bool {
+        self.roster_set(node).is_some_and(|it| it.nodes.len() > 1)
+            && !self.roster_of(node).is_some_and(|it| it.is_last())
     }
 
-    /// The newest version that names a node, also of a set that this shard does not go by yet: others may.
+    /// The version of that roster.
     pub(crate) fn newest_roster(&self, node: NodeId) -> Version {
-        let named = self
-            .rosters
-            .iter()
-            .filter(|it| it.members().contains_key(&node));
-        named
-            .map(|it| it.version())
-            .fold(self.roster_version(node), Ord::max)
+        self.roster_of(node).map_or(0, |it| it.version())
+    }
+
+    /// Whether a roster as new as this is known of a node's set, or none matters any more.
+    pub(crate) fn knows_roster(&self, node: NodeId, version: Version) -> bool {
+        version <= self.newest_roster(node) || self.roster_set(node).is_none()
     }
 
     /// Whether a log of a node may hold less than the node has once stated.
     pub(crate) fn may_shorten(&self, node: NodeId) -> bool {
-        self.roster_of(node).is_some() || self.set_of(node).is_some_and(|it| it.generation > 0)
+        let has_changed = |sets: &RegionSets| sets.iter().any(|it| it.generation > 0);
+        self.roster_of(node).is_some() || self.placement.sets_near(node).is_some_and(has_changed)
     }
 
-    /// Whether the closed timestamp does without a node: its logs have ended, or not begun.
+    /// Whether a roster lets the closed timestamp do without a node.
     pub(crate) fn is_closed(&self, node: NodeId) -> bool {
         let closed = |roster: &Arc<Roster>| roster.members().get(&node) == Some(&Member::Closed);
-        self.roster_of(node).is_some_and(closed) || self.awaits_seal(node)
+        self.roster_of(node)
+            .is_some_and(|it| closed(it) && !it.is_last())
     }
 
-    /// Whether everything is applied of a region's logs that have ended.
+    /// Whether everything is applied of a region's logs that a roster has ended. From the last one on their ends are stated.
     pub(crate) fn ends_reached(&self, nodes: &[NodeId]) -> bool {
         let mut ends = self.ends.iter();
-        ends.all(|(origin, end)| !nodes.contains(&origin.node) || self.applied(*origin) >= *end)
+        let counts =
+            |node| nodes.contains(&node) && !self.roster_of(node).is_some_and(|it| it.is_last());
+        ends.all(|(origin, end)| self.applied(*origin) >= *end || !counts(origin.node))
     }
 
     /// The first entry of an own log that is not committed in the region yet.

@@ -13,6 +13,7 @@ use crate::rules::{Mutant, Rules};
 use crate::version::{Origin, Seq};
 
 use super::Replica;
+use super::seals::sealer;
 use super::shard::Shard;
 use super::turn::Turn;
 
@@ -104,12 +105,11 @@ impl Replica {
             tally.moved.insert(*shard);
         }
         for shard in changed {
-            let mut logs = self
+            if self
                 .shards
                 .get(shard)
-                .into_iter()
-                .flat_map(|held| held.logs.keys());
-            if logs.any(|origin| origin.node == self.me.node) {
+                .is_some_and(|it| is_stated(it, self.me.node))
+            {
                 self.note_assigned(*shard);
             }
         }
@@ -124,14 +124,15 @@ impl Replica {
         for shard in &written {
             // Whether something was deleted there shows when its rows are looked at.
             self.note_deleted(*shard, Hlc::ZERO);
-            let Some(held) = self.shards.get(shard) else {
-                continue;
-            };
             self.tally.moved.insert(*shard);
-            if held.logs.keys().any(|origin| origin.node == self.me.node) {
-                self.tally.stated.insert((held.changed_at, *shard));
-            }
         }
+        let stated = self
+            .shards
+            .iter()
+            .filter(|it| is_stated(it.1, self.me.node));
+        self.tally
+            .stated
+            .extend(stated.map(|(shard, held)| (held.changed_at, *shard)));
     }
 
     /// An entry was assigned in an own log of a shard, or such a log ended.
@@ -149,8 +150,9 @@ impl Replica {
     pub(crate) fn state_all_again(&mut self) {
         let stated = self.tally.stated.iter().map(|(_, shard)| *shard);
         let may_shorten = |it: &Shard| it.may_shorten(self.me.node);
-        let is_due =
-            |it: &ShardId| self.keeps_roster(*it) || self.shards.get(it).is_some_and(may_shorten);
+        let is_due = |it: &ShardId| {
+            self.committers(*it).is_some() || self.shards.get(it).is_some_and(may_shorten)
+        };
         let shards: Vec<ShardId> = stated.filter(is_due).collect();
         for shard in shards {
             self.note_assigned(shard);
@@ -160,6 +162,7 @@ impl Replica {
     /// States the own logs of the shards shared with a peer, from this place on, about `most` of them.
     pub(crate) fn assigned(&self, to: NodeId, from: Mark, most: usize) -> Stated {
         let mut assigned = Vec::new();
+        let is_change = self.peers.get(&to).is_some_and(|it| it.echoed != 0);
         for (changed_at, shard) in self.tally.stated.range(from..) {
             let Some(held) = self.shards.get(shard) else {
                 continue;
@@ -175,6 +178,8 @@ impl Replica {
             let own = held.logs.iter();
             let own = own.filter(|(o, log)| o.node == self.me.node && (log.logged > 0 || ended));
             assigned.extend(own.map(|(origin, log)| (*shard, *origin, log.logged)));
+            let vouched = vouching(held, self.me.node, is_change);
+            assigned.extend(vouched.map(|(origin, seq)| (*shard, origin, seq)));
         }
         (assigned, None)
     }
@@ -233,6 +238,25 @@ impl Replica {
             peer.not_agreed.extend(shared.map(|(shard, _)| *shard));
         }
     }
+}
+
+/// Whether a node has anything to state of a shard.
+fn is_stated(held: &Shard, me: NodeId) -> bool {
+    held.logs_of(me).next().is_some() || held.seals.vouched_by(me).next().is_some()
+}
+
+/// What a node states for the silent writers of a shard. Whatever is stated of a shard replaces what it has vouched for there, so a
+/// heartbeat that builds on an earlier one has to name a shard that it has no log in, too.
+fn vouching(held: &Shard, me: NodeId, is_change: bool) -> impl Iterator<Item = (Origin, Seq)> + '_ {
+    let is_unnamed = is_change && !held.seals.0.is_empty() && held.logs_of(me).next().is_none();
+    let of_writer = |writer| {
+        let logs = held
+            .logs_of(writer)
+            .map(|(origin, log)| (origin, log.applied));
+        logs.chain([(sealer(writer), 0)])
+    };
+    let vouched = held.seals.vouched_by(me).flat_map(of_writer);
+    vouched.chain(is_unnamed.then_some((sealer(me), 0)))
 }
 
 fn count(shard: ShardId, held: &Shard, rules: Rules) -> Count {

@@ -38,13 +38,8 @@ pub enum Decree {
         /// Whose logs are to end.
         closing: Option<NodeId>,
     },
-    /// I have finished what I had begun in the shards that I leave: our set may be sealed.
-    Drained {
-        /// One of that set's shards.
-        shard: ShardId,
-    },
-    /// As `Prepare`, for the seal: refuse the entries of all replicas.
-    Seal {
+    /// As `Prepare`, for the last roster: refuse the entries of all replicas.
+    Last {
         /// The ballot.
         ballot: Ballot,
         /// The newest roster that the sender knows to be chosen.
@@ -200,11 +195,7 @@ impl Encode for Decree {
                 put_shard(out, *shard);
                 out.number(*term);
             }
-            Decree::Drained { shard } => {
-                out.u8(9);
-                put_shard(out, *shard);
-            }
-            Decree::Seal { ballot, known } => {
+            Decree::Last { ballot, known } => {
                 out.u8(8);
                 out.put(ballot);
                 out.put(known.as_ref());
@@ -253,12 +244,9 @@ impl Encode for Decree {
                 shard: shard(input)?,
                 term: input.number("term")?,
             },
-            8 => Decree::Seal {
+            8 => Decree::Last {
                 ballot: input.get()?,
                 known: Arc::new(input.get()?),
-            },
-            9 => Decree::Drained {
-                shard: shard(input)?,
             },
             _ => return Err(DecodeError::Malformed { what }),
         })

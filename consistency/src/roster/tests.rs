@@ -135,23 +135,13 @@ fn what_is_accepted_counts_until_its_version_is_known_to_be_chosen() {
 }
 
 #[test]
-fn a_seal_ends_all_logs_for_good_and_the_next_generation_numbers_above_it() {
+fn the_last_roster_ends_all_logs() {
     let first = Roster::first(nodes(3));
-    let seal = first.sealed(&ends(1, 5));
-    assert!(seal.is_sealed() && !first.closing(X, Ends::new()).is_sealed());
-    assert_eq!((seal.version(), seal.ends()), (1, &ends(1, 5)));
-    let after_loss = seal.after_loss(X, ends(1, 3), None);
-    assert!(after_loss.is_sealed());
-    assert_eq!(after_loss.ends(), &ends(1, 3));
-
-    let set = ReplicaSet {
-        generation: 7,
-        ..first.set()
-    };
-    let next = Roster::first_of(&set);
-    assert!(next.version() > after_loss.version() && !next.is_decided());
-    assert!(set.keeps(&next.closing(X, Ends::new())) && !set.keeps(&seal));
-    assert_eq!(next.set(), set);
+    let last = first.last(&ends(1, 5));
+    assert!(last.is_last() && !first.closing(X, Ends::new()).is_last());
+    assert_eq!((last.version(), last.ends()), (1, &ends(1, 5)));
+    let closed = first.closing(X, Ends::new());
+    assert!(closed.last(&ends(1, 5)).ends().is_empty());
 }
 
 fn rosters() -> impl Strategy<Value = Roster> {

@@ -123,7 +123,7 @@ pub(crate) struct Cluster {
 }
 
 /// The format that all nodes of a cluster read unless a script says otherwise.
-pub(crate) const FORMAT: u8 = hansa_consistency::roster::FORMAT_CONTINUED;
+pub(crate) const FORMAT: u8 = hansa_consistency::configuration::FORMAT_CONFIGURED;
 
 /// How long a node votes before what is in its outdated store is merged in.
 const MERGED_AFTER: Duration = Duration::from_secs(3);

@@ -204,7 +204,8 @@ impl Play {
             if let Some(count) = number("keyspaces") {
                 topology.keyspaces.truncate(count as usize);
             }
-            self.cluster = Cluster::keeping(retention, self.rules, topology);
+            let format = number("format").map_or(super::cluster::FORMAT, |it| it as u8);
+            self.cluster = Cluster::in_format(format, retention, self.rules, topology);
         } else if let Some(format) = number("format") {
             let topology = super::cluster::topology(regions, nodes);
             let usual = Retention::default();

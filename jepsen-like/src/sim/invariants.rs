@@ -110,7 +110,8 @@ impl Invariants {
     /// Watches what a node tells of its own logs, of whose starts so many ended before peers had answered.
     pub fn stated(&mut self, by: NodeId, logs: &[(ShardId, Origin, Seq)], unanswered: usize) {
         let mut of_shard: BTreeMap<ShardId, BTreeSet<Origin>> = BTreeMap::new();
-        for (shard, origin, _) in logs {
+        let is_own_log = |it: &&(_, Origin, _)| it.1.node == by && it.1.incarnation != 0;
+        for (shard, origin, _) in logs.iter().filter(is_own_log) {
             of_shard.entry(*shard).or_default().insert(*origin);
         }
         let most = of_shard.values().map(BTreeSet::len).max().unwrap_or(0);

@@ -293,7 +293,6 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         | Mutant::RepeatNotInToken => Some(Shape::Wandering),
         Mutant::UncommittedNotCounted => Some(Shape::Busy),
         Mutant::LogEachStart => Some(Shape::Old),
-        Mutant::LogEachTerm => Some(Shape::OldNeighbours),
         _ => None,
     }
 }

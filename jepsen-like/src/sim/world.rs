@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hansa_consistency::configuration::FORMAT_CONFIGURED;
 use hansa_consistency::effect::{Effect, Note};
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, OpId, RegionId};
@@ -13,7 +14,6 @@ use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
 use hansa_consistency::message::{Envelope, Message, Run};
 use hansa_consistency::quorum::majority;
 use hansa_consistency::request::{Applied, Refusal, Reply, Request};
-use hansa_consistency::roster::FORMAT_CONTINUED;
 use hansa_consistency::rules::Rules;
 use hansa_consistency::topology::Topology;
 
@@ -247,6 +247,12 @@ impl World {
         if self.profile.configure_us > 0 {
             self.after(self.profile.configure_us, Todo::Configure);
         }
+        if self.profile.configure_us + self.profile.move_us == 0 {
+            self.after(
+                self.profile.upgraded_us + configure::BEGUN_AFTER_US,
+                Todo::Configure,
+            );
+        }
         if self.profile.move_us > 0 {
             self.after(self.profile.move_us, Todo::Move);
         }
@@ -461,7 +467,9 @@ impl World {
         if let Message::Heartbeat(heartbeat) = &envelope.message
             && self.profile.stays_connected
         {
-            let unanswered = self.nodes.get(&from).map_or(0, |node| node.unanswered);
+            // What it wrote before the last roster of its set is in a log of its own.
+            let unanswered = self.nodes.get(&from).map_or(0, |node| node.unanswered)
+                + usize::from(self.profile.replicas > 1);
             self.invariants
                 .stated(from, &heartbeat.assigned, unanswered);
         }
@@ -561,7 +569,7 @@ impl World {
             self.feed(id, Event::Configuration(kept));
         }
         if now >= self.profile.upgraded_us {
-            self.feed(id, Event::Format(FORMAT_CONTINUED));
+            self.feed(id, Event::Format(FORMAT_CONFIGURED));
         }
         let peers: Vec<NodeId> = self.nodes.keys().copied().filter(|n| *n != id).collect();
         for peer in peers {

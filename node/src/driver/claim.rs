@@ -50,12 +50,14 @@ pub(super) fn claim(message: &Message) -> Claim {
         Message::Roster(decree) if !decree.is_vote() => Claim::Stored,
         // After a loss it names a ballot and an epoch.
         Message::Transfer(Transfer::Fetch(_)) => Claim::Clock,
+        Message::Seal(word) if !word.is_vote() => Claim::Stored,
         Message::Chain(word) if !word.is_vote() => Claim::Stored,
         Message::Forwarded { result, .. } => outcome(result),
         // The group's number must not be given a second time after a crash.
         Message::Combine { errand, .. } if errand.eventual.is_none() => Claim::Clock,
         Message::Heartbeat(_)
         | Message::Roster(_)
+        | Message::Seal(_)
         | Message::Chain(_)
         | Message::Combine { .. }
         | Message::Promised { .. }

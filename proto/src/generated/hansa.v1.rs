@@ -2015,7 +2015,7 @@ pub struct Envelope {
     pub configuration: u64,
     #[prost(
         oneof = "envelope::Message",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52"
     )]
     pub message: ::core::option::Option<envelope::Message>,
 }
@@ -2095,11 +2095,21 @@ pub mod envelope {
         Chain(super::PeerChain),
         #[prost(message, tag = "51")]
         Transfer(super::PeerTransfer),
+        /// Between the replicas of one region.
+        #[prost(message, tag = "52")]
+        Seal(super::PeerSeal),
     }
 }
 /// A version of the configuration, or a word on the next one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerChain {
+    /// In its stored form.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub word: ::prost::bytes::Bytes,
+}
+/// A word about where a writer's logs end.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerSeal {
     /// In its stored form.
     #[prost(bytes = "bytes", tag = "1")]
     pub word: ::prost::bytes::Bytes,

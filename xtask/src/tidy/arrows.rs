@@ -103,6 +103,8 @@ pub(crate) const LAYERS: &[Layers] = &[
             &["clock", "codec", "key", "version"],
             // What two replicas hold differently.
             &["sketch"],
+            // What a region has lost.
+            &["gap"],
             // Who has seen what, who must agree, where it lies.
             &["layout", "quorum", "roster", "session", "topology"],
             // What is stored.

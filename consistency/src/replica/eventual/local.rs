@@ -436,7 +436,10 @@ impl Replica {
                 let peer = self.peers.get(&node)?;
                 let fresh_at = match self.rules.broken(Mutant::FreshWhenHeard) {
                     true => peer.heard_at?,
-                    false => peer.known(shard).fresh_at?,
+                    false => peer
+                        .known(shard)
+                        .fresh_at
+                        .max(self.vouched_fresh_at(now, shard, node))?,
                 };
                 Some(now.saturating_sub(fresh_at))
             })

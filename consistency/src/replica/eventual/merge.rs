@@ -66,12 +66,7 @@ impl Replica {
         if record.is_some_and(deleted) {
             return true;
         }
-        let lost = |hlc| {
-            self.membership
-                .rosters()
-                .gaps_in(held)
-                .any(|gap| gap.holds(hlc))
-        };
+        let lost = |hlc| self.may_be_lost(held, hlc);
         let known = match state {
             State::Register(register) => {
                 let written = register.marker.hlc;

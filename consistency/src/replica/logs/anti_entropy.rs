@@ -281,7 +281,7 @@ impl Replica {
                 .filter(|(origin, _)| origin.node == node)
                 .map(|(origin, log)| (*origin, log.applied))
                 .collect(),
-            roster: match self.is_neighbour(shard, node) {
+            roster: match self.is_near(node) {
                 true => self.newest_accepted(shard).max(held.newest_roster(node)),
                 false => held.newest_roster(node),
             },
@@ -345,8 +345,8 @@ impl Replica {
             let reached = |(origin, seq): &(Origin, Seq)| held.has(*origin, *seq);
             let reached = statement.ends.iter().all(reached);
             whole &= reached;
-            let known = held.roster_version(statement.node);
-            let believed = reached && (blind || statement.roster <= known);
+            let believed =
+                reached && (blind || held.knows_roster(statement.node, statement.roster));
             if believed && statement.node != self.me.node {
                 let known = held.relayed.entry(statement.node).or_default();
                 *known = (*known).max(statement.hlc);

@@ -19,10 +19,8 @@ use crate::layout;
 use crate::limits::{PUSH_AGAIN_MS, PUSH_BYTES_MAX};
 use crate::message::{Append, Message, Run};
 use crate::port::{Damaged, Family, Reader};
-use crate::quorum::majority;
 use crate::record::Entry;
 use crate::request::{Level, Reason, Refusal};
-use crate::roster::{Decree, Version};
 use crate::rules::Mutant;
 use crate::version::{Dot, Origin, Seq};
 
@@ -34,8 +32,6 @@ use crate::replica::{Replica, Standing};
 
 const GIVEN_UP: &str = "this node found that it had lost data before its region had the write: \
      read the key at another node, and write it again if it is not there";
-
-const MOVED_AWAY: &str = "the key moved to other nodes before this one had finished the write: retry with the same request id";
 
 impl Replica {
     /// Appends an entry to the own log of a shard; replies may wait for its durability.
@@ -53,7 +49,12 @@ impl Replica {
         let origin = self.open_origin(turn);
         self.note_assigned(shard);
         let me = self.me.node;
-        let term = self.own_term(shard);
+        let term = self.roster_term(shard);
+        let is_enough = self
+            .committers(shard)
+            .is_none_or(|it| it.reached(|node| node == me));
+        let alone =
+            (is_enough && self.may_commit(shard)) || self.rules.broken(Mutant::CommittedAlone);
         let Some(held) = self.shards.get_mut(&shard) else {
             return;
         };
@@ -72,8 +73,6 @@ impl Replica {
         for waiting in waiting {
             wait_for(&mut self.jobs, held, dot, waiting);
         }
-        let alone = self.rules.broken(Mutant::CommittedAlone)
-            || (held.neighbourhood(me).len() == 1 && !held.awaits_seal(me));
         if alone && applied + 1 == seq {
             // Committed as it is written, as most entries are: it need not be remembered first.
             let records = vec![(entry.hlc, record)];
@@ -99,10 +98,7 @@ impl Replica {
         waiting: impl IntoIterator<Item = Waiting>,
     ) {
         for waiting in waiting {
-            let refusal = match self.membership.standing() {
-                Standing::Lost => Refusal::maybe_applied(Reason::AwaitingReadmission, GIVEN_UP),
-                _ => Refusal::maybe_applied(Reason::NotHere, MOVED_AWAY),
-            };
+            let refusal = Refusal::maybe_applied(Reason::AwaitingReadmission, GIVEN_UP);
             self.finish(turn, waiting.job, Err(refusal));
         }
     }
@@ -130,20 +126,10 @@ impl Replica {
         }
     }
 
-    /// The region's other replicas of a shard.
-    pub(crate) fn neighbours(&self, shard: ShardId) -> Vec<NodeId> {
-        let others = self.region_replicas(shard).iter().copied();
-        others.filter(|node| *node != self.me.node).collect()
-    }
-
-    /// Whether a node commits its logs of a shard together with this one. One of this region that takes the place of this one does not.
-    pub(crate) fn is_neighbour(&self, shard: ShardId, node: NodeId) -> bool {
-        self.region_replicas(shard).contains(&node)
-    }
-
     /// What was just appended goes out at once; a backlog piece by piece, as it is acknowledged.
     fn push_to(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, node: NodeId) {
-        let takes = self.peers.get(&node).is_some_and(|p| p.up) && self.is_neighbour(shard, node);
+        let takes = self.peers.get(&node).is_some_and(|p| p.up)
+            && self.committers(shard).is_some_and(|it| it.has(node));
         // Between two terms everything waits here.
         let Some(term) = self.open_term(shard).filter(|_| takes) else {
             return;
@@ -353,10 +339,10 @@ impl Replica {
         let last = last_of(&run);
         // The message tells whether it is committed: during a move its sender may go by another set than this node.
         let near = match self.rules.broken(Mutant::PushTakenForCommitted) {
-            true => self.is_neighbour(shard, from),
+            true => self.commits_for(shard, from),
             false => self.is_near(from) && committed < last,
         };
-        if near && !(self.is_neighbour(shard, from) && self.takes_append(turn, shard, origin, term))
+        if near && !(self.commits_for(shard, from) && self.takes_append(turn, shard, origin, term))
         {
             return;
         }
@@ -371,7 +357,7 @@ impl Replica {
             return;
         };
         let trusted = self.peers.get(&from).is_some_and(|peer| peer.votes);
-        let known = held.roster_version(from) >= roster;
+        let known = held.knows_roster(from, roster);
         let blind = self.rules.broken(Mutant::StatementWithoutRoster);
         if (trusted || self.rules.broken(Mutant::TrustsWhoeverStarts)) && (known || blind) {
             held.learn_closed_timestamp(origin, last, &others);
@@ -389,36 +375,6 @@ impl Replica {
         {
             turn.tell(News::ClosedFurther);
         }
-    }
-
-    /// Whether a neighbour's entries may be logged; if its term is over it is told.
-    fn takes_append(
-        &mut self,
-        turn: &mut Turn<'_>,
-        shard: ShardId,
-        origin: Origin,
-        term: Version,
-    ) -> bool {
-        let Some(kept) = self.neighbours_of(shard) else {
-            return true;
-        };
-        if self.awaits_seal(shard) {
-            return false;
-        }
-        let node = origin.node;
-        let refused = kept.acceptor.refuses(node, term);
-        let alone = self.rules.broken(Mutant::OpensUnannounced) && term >= kept.known.version();
-        let takes = kept.acceptor.takes(node, term, &kept.known) || (alone && !refused);
-        if takes {
-            let held = self.shards.get_mut(&shard);
-            if let Some(held) = held.filter(|_| term > 0) {
-                held.logs.entry(origin).or_default().term = term;
-            }
-        } else if refused || kept.known.has_ended(node, term) {
-            let fenced = Decree::Fenced { shard, term };
-            self.send(turn, node, Message::Roster(fenced));
-        }
-        takes
     }
 
     /// The peer's log is committed in its region: what is logged here may be applied.
@@ -473,26 +429,35 @@ impl Replica {
         if let Some(pushed) = held.pushed.get_mut(&(origin, from)) {
             pushed.waits_since = turn.now.monotonic;
         }
-        // The highest entry that a majority of the region's replicas hold.
-        let nodes = held.neighbourhood(self.me.node);
-        let mut ends: Vec<Seq> = nodes
-            .iter()
-            .map(|node| match *node == self.me.node {
-                true => log.logged,
-                false => held
-                    .acknowledged
-                    .get(&(origin, *node))
-                    .copied()
-                    .unwrap_or(0),
-            })
-            .collect();
-        ends.sort_unstable_by(|a, b| b.cmp(a));
-        let committed = ends.get(majority(ends.len()) - 1).copied().unwrap_or(0);
-        if !held.awaits_seal(self.me.node) {
-            self.commit_own(turn, shard, origin, committed);
-        }
+        self.commit_held(turn, shard, origin);
         self.release(turn, shard, origin, before + 1..=now_held);
         self.push_to(turn, shard, origin, from);
+    }
+
+    /// Commits an own log as far as a majority holds it.
+    fn commit_held(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin) {
+        let Some(held) = self.shards.get(&shard).filter(|_| self.may_commit(shard)) else {
+            return;
+        };
+        let holds = |node| match node == self.me.node {
+            true => Some(held.logged(origin)),
+            false => held.acknowledged.get(&(origin, node)).copied(),
+        };
+        let committed = match self.committers(shard) {
+            Some(committers) => committers.reached_value(holds),
+            None => holds(self.me.node),
+        };
+        if let Some(upto) = committed.filter(|_| !self.may_be_void(shard, origin)) {
+            self.commit_own(turn, shard, origin, upto);
+        }
+    }
+
+    /// Other replicas commit now: they may hold what is uncommitted, or have to be sent it.
+    pub(crate) fn follow_committers(&mut self, turn: &mut Turn<'_>) {
+        for (shard, origin) in self.logs.uncommitted.logs() {
+            self.commit_held(turn, shard, origin);
+            self.push(turn, shard, origin);
+        }
     }
 
     /// Tells an origin how far its log is held durably here.
@@ -502,11 +467,9 @@ impl Replica {
             return;
         };
         let seq = log.logged;
-        let near = self.is_neighbour(shard, origin.node);
-        if origin.node != self.me.node
-            && (!near || self.may_acknowledge(shard, origin, log))
-            && let Some(continuation) = self.continuation(shard, origin)
-        {
+        let near = self.commits_for(shard, origin.node);
+        if origin.node != self.me.node && (!near || self.may_acknowledge(shard, origin)) {
+            let continuation = self.named_term(shard, origin);
             let word = Message::Acknowledge {
                 shard,
                 origin,

@@ -97,7 +97,8 @@ impl Replica {
         // Peers that lack them have to hear of them, as of what is assigned here.
         self.note_assigned(shard);
         let held = self.shards.get(&shard);
-        let ended = held.is_some_and(|held| held.ends.contains_key(&origin));
+        let ended = held.is_some_and(|held| held.ends.contains_key(&origin))
+            || self.has_ended_with_loss(origin);
         // A learner gets back what it wrote when it held the shard before.
         if !ended && !self.is_learner(shard) {
             self.lose_data(turn);

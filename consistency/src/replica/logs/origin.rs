@@ -20,16 +20,25 @@ pub(super) struct Origins {
     pub(super) all: Vec<Origin>,
     /// Whether the last of them was taken in this start.
     pub(super) is_fresh: bool,
+    /// So many of the first ones ended with a loss.
+    lost: usize,
 }
 
 impl Encode for Origins {
     fn encode(&self, out: &mut Encoder) {
         out.list(self.all.iter().copied());
+        if self.lost > 0 {
+            out.number(self.lost as u64);
+        }
     }
     fn decode(input: &mut Decoder) -> Decoded<Origins> {
         Ok(Origins {
             all: input.list("origins")?,
             is_fresh: false,
+            lost: match input.is_empty() {
+                true => 0,
+                false => input.small("lost origins")?,
+            },
         })
     }
 }
@@ -73,14 +82,23 @@ impl Replica {
         turn.store(Family::Meta, layout::ORIGINS.into(), &self.logs.origins);
     }
 
-    /// The own logs that a lost store does not name any more are those that others hold.
-    pub(crate) fn find_own_logs(&mut self, turn: &mut Turn<'_>) {
-        let logs = self.shards.values().flat_map(|held| held.logs.keys());
-        let own = logs.filter(|origin| origin.node == self.me.node);
-        let found: BTreeSet<Origin> = own.copied().collect();
+    /// The own logs that a lost store does not name any more are those that others hold, or were `told` of. All end now.
+    pub(crate) fn find_own_logs(&mut self, turn: &mut Turn<'_>, mut told: BTreeSet<Origin>) {
+        let logs = self.shards.values().flat_map(|it| it.logs_of(self.me.node));
+        told.extend(logs.map(|it| it.0));
         let known = std::mem::take(&mut self.logs.origins.all);
-        self.logs.origins.all = found.into_iter().filter(|it| !known.contains(it)).collect();
+        self.logs.origins.all = told.into_iter().filter(|it| !known.contains(it)).collect();
         self.logs.origins.all.extend(known);
+        if self.may_configure() {
+            // Format 1 can not read it, and has the ends in a roster.
+            self.logs.origins.lost = self.logs.origins.all.len();
+        }
         self.store_origins(turn);
+    }
+
+    /// Whether an own log ended with a loss.
+    pub(crate) fn has_ended_with_loss(&self, origin: Origin) -> bool {
+        let Origins { all, lost, .. } = &self.logs.origins;
+        all.iter().take(*lost).any(|it| *it == origin)
     }
 }

@@ -55,13 +55,13 @@ impl Replica {
         let committed = held.applied(origin);
         let silent = !held.is_awaited_elsewhere(origin, first..=committed);
         let others = held.other_ends(origin);
-        let own = held.neighbourhood(self.me.node);
+        let committers = self.committers(shard);
         let far = held.holders().regions().values();
         let far = far.map(|nodes| {
             nodes
                 .iter()
                 .copied()
-                .filter(|it| !own.contains(it))
+                .filter(|it| *it != self.me.node && !committers.is_some_and(|own| own.has(*it)))
                 .collect()
         });
         let far: Vec<Vec<NodeId>> = far.collect();
@@ -99,10 +99,7 @@ impl Replica {
     }
 
     fn tell_committed(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, seq: Seq) {
-        // Between two terms the roster tells it.
-        let Some(continuation) = self.continuation(shard, origin) else {
-            return;
-        };
+        let continuation = self.named_term(shard, origin);
         for node in self.neighbours(shard) {
             if self.peers.get(&node).is_some_and(|peer| peer.up) {
                 let word = Message::Committed {

@@ -168,8 +168,9 @@ impl Replica {
 
     /// A seal of which this node never hears may have ended logs before what was stated of them: all is stated anew.
     pub(crate) fn forget_what_was_stated(&mut self) {
-        let region = self.me.region;
-        let far = self.peers.values_mut().filter(|it| it.region != region);
-        far.for_each(|it| it.forget_stated());
+        let far = self.peers.keys().copied().filter(|it| !self.is_near(*it));
+        for node in far.collect::<Vec<_>>() {
+            self.forget_stated(node);
+        }
     }
 }

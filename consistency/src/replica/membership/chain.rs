@@ -16,7 +16,7 @@ use crate::configuration::{
 };
 use crate::key::NodeId;
 use crate::layout;
-use crate::limits::{CHAIN_ATTEMPT_MS, CHAIN_REFUSED_MS, STAGE_TURN_MS};
+use crate::limits::{CHAIN_ATTEMPT_MS, CHAIN_REFUSED_MS, PROPOSED_FOR_MS, STAGE_TURN_MS};
 use crate::message::Message;
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Voters;
@@ -94,6 +94,11 @@ impl Deciding {
         self.keep(turn, Votes::default());
     }
 
+    /// Whether somebody waits for a version.
+    pub(super) fn has_proposal(&self) -> bool {
+        self.proposal.is_some()
+    }
+
     /// An attempt may begin at once.
     pub(super) fn hurry(&mut self) {
         self.next_at = Duration::ZERO;
@@ -142,6 +147,16 @@ impl Replica {
         }
     }
 
+    /// This node itself wants the next version.
+    pub(super) fn propose_change(&mut self, turn: &mut Turn<'_>, change: Change) {
+        let proposal = Proposal {
+            after: self.version(),
+            change,
+            deadline: turn.now.monotonic + Duration::from_millis(PROPOSED_FOR_MS),
+        };
+        self.on_propose(turn, proposal);
+    }
+
     /// The present version with a change; `None` where that can not be made.
     fn changed(&self, change: &Change) -> Option<Configuration> {
         let known = self.configuration().map(|it| (**it).clone());
@@ -159,6 +174,7 @@ impl Replica {
                 (next.topology, next.description) = (topology.clone(), description.clone());
             }
             Change::DefaultLevels(levels) => next.default_levels = levels.clone(),
+            Change::Gap(node, gap) => gap.add_to(next.gaps.entry(*node).or_default()),
             Change::Evict(it) => drop(next.evictions.regions.insert(it.region, *it)),
         }
         Some(next)
@@ -210,7 +226,7 @@ impl Replica {
     /// Whether every node reads a format with configurations.
     pub(crate) fn may_configure(&self) -> bool {
         self.membership.configuration.is_some()
-            || self.membership.rosters.format >= u64::from(FORMAT_CONFIGURED)
+            || self.membership.format >= u64::from(FORMAT_CONFIGURED)
     }
 
     /// The deciders that do not answer or vote, if too few are left to decide the next version.
@@ -313,8 +329,10 @@ impl Replica {
         if !attempt.names_store || self.membership.deciding.votes.are_taken_over || !is_covered {
             return;
         }
+        attempt
+            .newest
+            .take_if(|_| self.rules.broken(Mutant::DeciderTakesNothing));
         let newest = attempt.newest.clone();
-        let newest = newest.filter(|_| !self.rules.broken(Mutant::DeciderTakesNothing));
         let votes = Votes {
             store: self.membership.deciding.votes.store,
             acceptor: Acceptor {
@@ -462,12 +480,20 @@ impl Replica {
         if version <= self.version() {
             return self.tell_configuration(turn, to);
         }
-        let counts = self.membership.configuration.is_none()
-            || self.is_named()
+        let remembers = self.is_named()
             || self.membership.deciding.votes.are_taken_over
             || self.rules.broken(Mutant::AnyDisk);
+        let counts = match self.votes() {
+            true => remembers || self.configuration().is_none(),
+            // Its own vote may be needed for the version that tells of its loss.
+            false => remembers && self.is_taking_votes(),
+        };
         let fits = next.is_none_or(|next| self.fits(next));
-        if version > self.version() + 1 || !self.is_decider() || !counts || !fits {
+        if version > self.version() + 1
+            || !self.deciders().contains(self.me.node)
+            || !counts
+            || !fits
+        {
             return;
         }
         let store = self.name_store(turn);

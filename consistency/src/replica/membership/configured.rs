@@ -42,7 +42,22 @@ impl Replica {
         self.membership.configuration.as_ref()
     }
 
-    /// Its version; 0 without one.
+    /// Takes up which format all nodes read: an earlier start has heard them, and some may be away now.
+    pub(crate) fn restore_format(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
+        self.membership.format = read_meta(reader, layout::FORMAT)?.unwrap_or_default();
+        Ok(())
+    }
+
+    /// Every node reads this format.
+    pub(crate) fn on_format(&mut self, turn: &mut Turn<'_>, format: u8) {
+        let format = u64::from(format);
+        if format > self.membership.format {
+            self.membership.format = format;
+            turn.store(Family::Meta, layout::FORMAT.into(), &format);
+        }
+    }
+
+    /// The version of the configuration; 0 without one.
     pub(crate) fn version(&self) -> u64 {
         self.membership
             .configuration
@@ -148,7 +163,8 @@ impl Replica {
         turn.note(Note::Configured);
         turn.store(Family::Meta, layout::CONFIGURATION.into(), chosen);
         let moves = self.moves().clone();
-        self.membership.configuration = Some(chosen.clone());
+        let known = self.membership.configuration.replace(chosen.clone());
+        self.follow_gaps(known.as_deref(), chosen);
         self.membership.deciding.begin_next(turn);
         self.membership.silence = Silence::default();
         let before = self.topology.clone();

@@ -19,12 +19,12 @@ use bytes::Bytes;
 
 use crate::clock::Hlc;
 use crate::codec::Encode;
-use crate::configuration::{Chain, Change, Proposal};
+use crate::configuration::{Chain, Change, Configuration};
 use crate::effect::{Effect, Note};
 use crate::eviction::{Eviction, Evictions, Renewed};
 use crate::key::{NodeId, RegionId, ShardId, prefix_end};
 use crate::layout;
-use crate::limits::{EVICTION_PROPOSED_MS, PEER_SILENT_MS};
+use crate::limits::PEER_SILENT_MS;
 use crate::message::{Heartbeat, Message};
 use crate::port::{Damaged, Family, Reader};
 use crate::rules::Mutant;
@@ -33,7 +33,7 @@ use crate::version::{Dot, Tag};
 
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
-use crate::replica::stored::read_named;
+use crate::replica::stored::{read_meta, read_named};
 use crate::replica::turn::Turn;
 
 /// What a new store says of late writes in the one before it: they are to be merged in.
@@ -86,7 +86,11 @@ pub fn outliving(
         })?;
     }
     let is_there = |key| Ok(old.get(Family::Meta, key)?.is_some());
-    if is_there(layout::SEQUENCE)? && (!is_there(layout::LOST)? || is_there(layout::REMEMBERS)?) {
+    // An old copy that is put back: another store has begun after the same eviction, and may have promised anything.
+    let decided: Option<Configuration> = read_meta(old, layout::CONFIGURATION)?;
+    let is_second = decided.is_some_and(|it| it.evictions.renewed(node) >= eviction.at);
+    let was_whole = !is_there(layout::LOST)? || is_there(layout::REMEMBERS)?;
+    if is_there(layout::SEQUENCE)? && was_whole && !is_second {
         records.push((layout::REMEMBERS.into(), 1u64.to_record()));
     }
     records.push((layout::LATE.into(), AWAITED.to_record()));
@@ -270,12 +274,7 @@ impl Replica {
         if self.configuration().is_none() {
             return self.evict_in_format_1(turn, eviction);
         }
-        let proposal = Proposal {
-            after: self.version(),
-            change: Change::Evict(eviction),
-            deadline: turn.now.monotonic + Duration::from_millis(EVICTION_PROPOSED_MS),
-        };
-        self.on_propose(turn, proposal);
+        self.propose_change(turn, Change::Evict(eviction));
     }
 
     /// A peer tells after which eviction its store began; whether that may be listened to. Its word counts above what was decided: it

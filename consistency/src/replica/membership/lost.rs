@@ -6,14 +6,16 @@
 //! It votes again when nobody can miss what it forgot. A value may have been chosen with an acceptance that it does not remember. Whoever
 //! accepted it, too, still knows. So every other replica of a shard tells what it has accepted, but for those that lost data themselves;
 //! if no quorum fits among the rest, nothing that was chosen is missing. That no value is chosen with a forgotten vote *later* is due to
-//! a new epoch of the shard, which each of them adopts durably before it answers: votes of different epochs never count together. The
-//! roster of a region has no epochs; there the others promise a ballot of this node instead.
+//! a new epoch of the shard, which each of them adopts durably before it answers: votes of different epochs never count together. What
+//! it held of the logs of its own region it does not get back: those are [sealed](super::seal) anew before it votes.
 //!
 //! | file | what |
 //! | --- | --- |
+//! | `gaps` | what is lost for good, and who is told |
 //! | `obstacle` | whose word it needs, and why it does not vote yet |
 //! | `own_logs` | how its logs come back, end, and begin again |
 
+mod gaps;
 pub(crate) mod obstacle;
 mod own_logs;
 
@@ -24,6 +26,7 @@ use bytes::Bytes;
 use self::obstacle::Obstacle;
 use crate::clock::Hlc;
 use crate::effect::Note;
+use crate::gap::Gap;
 use crate::key::{NodeId, ShardId};
 use crate::limits::{CLOCK_AHEAD_MAX_MS, SLOTS_DROPPED_AT_ONCE};
 use crate::message::{Need, Page, Prefix, Rejoin};
@@ -34,7 +37,7 @@ use crate::replica::membership::transfer::Fetches;
 use crate::replica::stored::delete_behind;
 use crate::replica::turn::Turn;
 use crate::rules::Mutant;
-use crate::version::{Origin, ShardEpoch};
+use crate::version::{Ballot, Origin, ShardEpoch};
 
 /// How far it has come. Nothing of it is kept over a restart.
 #[derive(Debug, Default)]
@@ -64,6 +67,10 @@ struct TakingOver {
     /// That of [`Part::Clock`].
     lost_before: Hlc,
     shards: BTreeMap<ShardId, Told>,
+    /// What was accepted of a log under a lower ballot is forgotten.
+    blank_below: Ballot,
+    /// Once all have told.
+    gap: Option<Gap>,
 }
 
 /// What voters have told of one shard.
@@ -96,6 +103,23 @@ impl Membership {
         if let Some(loss) = &mut self.loss {
             (loss.part, loss.fetches) = Default::default();
         }
+    }
+
+    fn votes_taken(&self) -> Option<&TakingOver> {
+        match &self.loss.as_ref()?.part {
+            Part::Votes(votes) => Some(votes),
+            _ => None,
+        }
+    }
+
+    /// The ballot below which this node has forgotten seals, while it takes over votes.
+    pub(super) fn blank_below(&self) -> Option<Ballot> {
+        self.votes_taken().map(|it| it.blank_below)
+    }
+
+    /// Whether nothing is missing but a version that tells of the loss.
+    fn awaits_gap(&self) -> bool {
+        self.votes_taken().is_some_and(|it| it.gap.is_some())
     }
 
     fn taking_over(&mut self) -> Option<&mut TakingOver> {
@@ -175,8 +199,7 @@ impl Replica {
 impl Replica {
     /// Whether this node is at the last part of coming back: its clock is past all that the lost store has seen.
     pub(super) fn is_taking_votes(&self) -> bool {
-        let loss = self.membership.loss.as_ref();
-        loss.is_some_and(|it| matches!(it.part, Part::Votes(_)))
+        self.membership.votes_taken().is_some()
     }
 
     /// Goes on coming back, if this node has lost data; votes again when nothing is missing any more.
@@ -244,7 +267,11 @@ impl Replica {
         }
         if self.is_taking_votes() {
             self.transfer_some(turn);
-            if self.has_all_votes() && self.deciders_unheard().is_empty() {
+            if self.has_all_votes()
+                && self.deciders_unheard().is_empty()
+                && !self.has_blanks()
+                && self.tell_gap(turn)
+            {
                 self.vote_again(turn);
             }
         }
@@ -285,7 +312,7 @@ impl Replica {
         holders.filter(|it| *it != self.me.node).collect()
     }
 
-    fn plan_votes(&mut self, turn: &Turn<'_>, lost_before: Hlc) {
+    fn plan_votes(&mut self, turn: &mut Turn<'_>, lost_before: Hlc) {
         let epoch = self.fresh_epoch(turn);
         let (mut fetches, mut shards) = (Fetches::default(), BTreeMap::new());
         for shard in self.shards.keys().copied() {
@@ -295,6 +322,8 @@ impl Replica {
         let votes = TakingOver {
             lost_before,
             shards,
+            blank_below: self.forget_seals(turn),
+            gap: None,
         };
         self.begin_part(Part::Votes(votes), fetches);
     }

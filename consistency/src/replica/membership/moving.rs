@@ -277,10 +277,10 @@ impl Replica {
         self.meet_peers();
         let clocks = established(&self.topology, self.membership.configuration.as_ref());
         self.time.go_by_regions(clocks);
-        let generations = self.generations();
         self.place_shards(turn);
         self.notice_skipped_stage(turn, before);
-        self.follow_generations(turn, &generations);
+        self.forget_former_sets(turn);
+        self.follow_committers(turn);
         self.vote_if_vouched_for(turn);
         self.membership.ask_anew_after_loss();
         self.upkeep.abandon_collection();
@@ -356,17 +356,18 @@ impl Replica {
         self.count_anew(&changed);
         // Who holds none of these may be the only one to know a roster that others need now.
         self.tell_rosters_again();
-        self.keep_rosters_of(turn, &changed);
+        self.keep_rosters_of(&changed);
+        self.follow_writers(turn, &changed);
         self.hide_also(&added);
     }
 
-    /// The placement as it is, unless a mutant does without seals or one of two quorums, or lets everybody vote.
+    /// The placement as it is, unless a mutant does without one of two quorums, or lets everybody vote.
     fn as_ruled(&self, placement: Arc<Placement>) -> Arc<Placement> {
         if self.rules.broken(Mutant::ReadOnlyVotes) {
             return Arc::new(placement.with_all_voting());
         }
-        if self.rules.broken(Mutant::SealNotAwaited) {
-            return Arc::new(placement.without_seals());
+        if self.rules.broken(Mutant::CommittedByNew) {
+            return Arc::new(placement.with_new_committers());
         }
         match [Mutant::OnlyOld, Mutant::OnlyNew].map(|it| self.rules.broken(it)) {
             [false, false] => placement,
@@ -391,7 +392,12 @@ impl Replica {
         for origin in held.logs.keys() {
             turn.move_log(shard, *origin);
         }
-        for key in [layout::epoch, layout::snapshot, layout::forgotten] {
+        for key in [
+            layout::epoch,
+            layout::seals,
+            layout::snapshot,
+            layout::forgotten,
+        ] {
             turn.delete(Family::Meta, key(shard));
         }
         turn.store(Family::Meta, layout::leaving(shard), &1u64);
@@ -429,7 +435,6 @@ impl Replica {
         self.delete_some(turn);
         let since = self.moves().since;
         if self.has_stage() && self.votes() && !self.is_removed() {
-            self.seal_some(turn);
             self.transfer_some(turn);
             self.propose_untaken(turn);
             // It may have found just now that it has lost data.
@@ -437,7 +442,7 @@ impl Replica {
                 && self.membership.moving.done < since
                 && self.membership.transfers.shards_left() == 0
                 && !self.awaits_deletion()
-                && !self.tally.examples().any(|it| self.stage_needs_seal(it))
+                && !self.shards.keys().any(|it| self.stage_needs_seal(*it))
             {
                 if self.stage() == Some(Stage::Joint) {
                     self.narrow_closed_timestamps(turn);

@@ -1,253 +1,364 @@
-//! Seals: how a shard passes from one replica set of a region to the next.
+//! Seals: where a writer's logs end, when it is silent and when it goes on.
 //!
-//! One roster at a time says who may write. In stage moved the old set decides its last one, the *seal*, which ends the logs of all its
-//! replicas. Who knows the seal goes by the new set: there it writes to logs that the seal does not name, beginning with what lay behind
-//! the ends. No other region is asked. The reasons stand in `docs/decisions/0030-a-replica-set-is-sealed.md`.
+//! With several replicas in a region an entry counts once a majority of them holds it. Of a silent writer nobody knows what it wrote last,
+//! and sessions wait everywhere. So a neighbour *seals* its logs, as one decides a row: replicas promise a ballot, and take nothing under a
+//! lower one; of what they hold, that under the highest ballot counts, and of that the longest; a majority accepts those ends. Then they
+//! vouch for the writer (`sessions/vouching.rs`). Nobody is shut out: the writer comes back, seals its logs itself, and goes on behind the
+//! ends. No other region is asked. The reasons stand in `docs/decisions/0030-a-log-is-sealed.md`.
+//!
+//! This file says when a seal is due. Suspicion is liveness only.
+//!
+//! | file | what |
+//! | --- | --- |
+//! | `acceptor` | what a replica answers |
+//! | `proposer` | one attempt |
+//! | `rest` | what a writer had logged behind the ends |
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+mod acceptor;
+mod proposer;
+pub(super) mod rest;
+
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::configuration::Stage;
-use crate::key::{NodeId, Row, ShardId};
+use crate::key::{NodeId, ShardId};
 use crate::layout;
-use crate::limits::DRAIN_WITHIN_MS;
-use crate::message::Message;
+use crate::limits::{
+    REPLICA_HEARD_MS, REPLICA_SILENT_MS, SEAL_ATTEMPT_MS, SEAL_LOOK_MS, SEAL_SHARDS_MAX,
+    SEAL_TURN_MS,
+};
+use crate::message::{SealStep, Sealing, Tail};
 use crate::port::Family;
-use crate::roster::{Decree, ReplicaSet};
-use crate::rules::Mutant;
-use crate::version::Origin;
-
-use crate::replica::Replica;
-use crate::replica::membership::fence::Neighbours;
-use crate::replica::shard::Shard;
+use crate::quorum::Committers;
+use crate::replica::membership::Membership;
+use crate::replica::peer::Peer;
+use crate::replica::seals::{Seal, sealer};
 use crate::replica::turn::Turn;
+use crate::replica::{Replica, Standing, Timer};
+use crate::rules::Mutant;
+use crate::version::Ballot;
 
-/// Own logs that are written no more, by shard.
-pub(crate) type LeftLogs = Vec<(ShardId, Vec<Origin>)>;
-
-/// The set that this node is in for one shard.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Generation {
-    number: u64,
-    awaits_seal: bool,
+/// What this node does about the logs of its region.
+#[derive(Debug, Default)]
+pub(crate) struct Sealer {
+    /// By writer.
+    attempts: BTreeMap<NodeId, proposer::Attempt>,
+    /// Nothing is begun about a writer before.
+    pauses: BTreeMap<NodeId, Duration>,
+    /// Writers about which there was nothing to do, and whether they were taken for dead then.
+    idle: BTreeMap<NodeId, bool>,
+    /// When they were looked after last, if they are, and since when that happens without a long pause.
+    looked_at: Option<Duration>,
+    awake_since: Duration,
 }
 
-/// The old set.
-impl Replica {
-    /// The sets of this region whose seal this node waits for, some of them twice.
-    pub(crate) fn unsealed_sets(&self) -> impl Iterator<Item = &ReplicaSet> {
-        let due = self.tally.examples().filter(|it| self.is_seal_due(*it));
-        due.filter_map(|it| self.shards.get(&it)?.unsealed_near(self.me.node))
+impl Membership {
+    /// A seal of this writer has changed.
+    pub(crate) fn look_again_at(&mut self, writer: NodeId) {
+        self.sealer.idle.remove(&writer);
     }
 
-    /// Whether the old set of a shard in this region is to be sealed now, and is not known to be.
-    pub(crate) fn is_seal_due(&self, shard: ShardId) -> bool {
-        let is_unsealed = |held: &Shard| held.unsealed_near(self.me.node).is_some();
-        self.stage() == Some(Stage::Moved) && self.shards.get(&shard).is_some_and(is_unsealed)
+    /// Nothing is begun about a writer for as long as an attempt may take.
+    fn pause_seals(&mut self, writer: NodeId, now: Duration) {
+        let until = now + Duration::from_millis(SEAL_ATTEMPT_MS);
+        self.sealer.pauses.insert(writer, until);
     }
 
-    /// Whether that holds stage moved up: until the seal old replicas may write, and its roster is dropped with the end of the move.
-    pub(crate) fn stage_needs_seal(&self, shard: ShardId) -> bool {
-        self.is_seal_due(shard) && !self.rules.broken(Mutant::MoveEndsUnsealed)
-    }
-
-    /// Whether a set of this region is to decide nothing but its seal.
-    pub(crate) fn is_to_be_sealed(&self, set: &ReplicaSet) -> bool {
-        let [_, next] = self.moves().generations_of(self.me.region);
-        self.stage() == Some(Stage::Moved) && set.generation < next
-    }
-
-    /// Says in which sets this node has nothing left to finish. Those that are this node alone it seals.
-    pub(crate) fn seal_some(&mut self, turn: &mut Turn<'_>) {
-        let me = self.me.node;
-        let unsealed = |shard: ShardId| {
-            let set = self.shards.get(&shard)?.unsealed_near(me)?;
-            (set.has(me) && self.is_seal_due(shard)).then(|| (set.clone(), shard))
-        };
-        let mut sets: BTreeMap<_, _> = self.tally.examples().filter_map(unsealed).collect();
-        let waits =
-            turn.now.monotonic < self.drained_by() && !self.rules.broken(Mutant::SealedUndrained);
-        if waits && !sets.is_empty() {
-            let begun = self.strong.rows().map(Row::shard);
-            let begun = begun.chain(
-                self.logs
-                    .uncommitted()
-                    .logs()
-                    .into_iter()
-                    .map(|(shard, _)| shard),
-            );
-            let begun = begun.collect::<BTreeSet<_>>().into_iter();
-            for (set, _) in begun
-                .filter(|it| self.is_about_to_write_last(*it))
-                .filter_map(unsealed)
-            {
-                sets.remove(&set);
-            }
-        }
-        for (set, shard) in sets {
-            if set.nodes == [me] {
-                self.seal_alone(turn, &set);
-                continue;
-            }
-            for node in set.nodes {
-                self.send(turn, node, Message::Roster(Decree::Drained { shard }));
-            }
-        }
-    }
-
-    fn seal_alone(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet) {
-        let ends = self.open_logs(set, &set.nodes);
-        let seal = self.membership.rosters.known(set).sealed(&ends);
-        // What was said before did not name the seal: nobody may go on from there.
-        self.peers.values_mut().for_each(|it| it.skip_push());
-        self.learn_roster(turn, &Arc::new(seal));
-        self.tell_votes(turn);
-    }
-
-    /// A replica has nothing left to finish in the old set of a shard.
-    pub(crate) fn on_drained(&mut self, turn: &mut Turn<'_>, from: NodeId, shard: ShardId) {
-        let held = self.shards.get(&shard).filter(|_| self.is_seal_due(shard));
-        let set = held.and_then(|it| it.unsealed_near(self.me.node));
-        if let Some(kept) = set.and_then(|it| self.membership.rosters.kept.get_mut(it)) {
-            kept.drained.entry(from).or_insert(turn.now.monotonic);
-            self.propose_rosters(turn);
-        }
-    }
-
-    /// From when on the seal of a set is proposed. Earlier it would be safe, too, but fail what replicas that leave have begun.
-    pub(crate) fn sealed_from(
-        &self,
-        now: Duration,
-        set: &ReplicaSet,
-        kept: &Neighbours,
-    ) -> Duration {
-        let there = set.nodes.iter().filter(|it| !self.is_gone(now, **it));
-        let drained = there.map(|it| kept.drained.get(it).copied().unwrap_or(Duration::MAX));
-        drained.max().unwrap_or_default().min(self.drained_by())
-    }
-
-    fn drained_by(&self) -> Duration {
-        self.membership.rosters.stage_since + Duration::from_millis(DRAIN_WITHIN_MS)
+    /// No attempt under way counts any more, and all seals are to be looked at.
+    pub(crate) fn seal_anew(&mut self) {
+        (self.sealer.attempts, self.sealer.idle) = Default::default();
     }
 }
 
-/// The new set.
+/// Suspicion.
 impl Replica {
-    /// Whether this node is in the new set of a shard only, which commits nothing yet.
-    pub(crate) fn awaits_seal(&self, shard: ShardId) -> bool {
-        let held = self.shards.get(&shard);
-        held.is_some_and(|it| it.awaits_seal(self.me.node))
+    /// Whether a replica of this region is taken for dead.
+    pub(crate) fn is_gone(&self, now: Duration, node: NodeId) -> bool {
+        // Nothing was heard of anybody before this node ran.
+        let awake = Duration::from_millis(REPLICA_SILENT_MS);
+        let long_awake = now >= self.membership.sealer.awake_since + awake;
+        let gone = |peer: &Peer| peer.lost || (long_awake && peer.is_gone(now));
+        self.peers.get(&node).is_some_and(gone) || self.moves().gives_up(node)
     }
 
-    /// Whether this node takes part in deciding the rosters of a set. Some shard has to go by it: only then would this node
-    /// tell a neighbour that lost its data what they have promised, and keep what is chosen.
-    pub(crate) fn decides_in(&self, set: &ReplicaSet) -> bool {
-        let [present, _] = self.moves().generations_of(self.me.region);
-        let mut shards = self.tally.examples().filter_map(|it| self.shards.get(&it));
-        let has_begun = set.generation == present || self.stage() == Some(Stage::Moved);
-        set.has(self.me.node) && has_begun && shards.any(|it| it.goes_by(set))
-    }
-
-    /// The own logs of these shards end with their sets: new entries go to an origin that has none there.
-    pub(crate) fn leave_logs(&mut self, turn: &mut Turn<'_>, shards: &[ShardId]) -> LeftLogs {
-        let own = |shard: &ShardId| {
-            let logs = self.shards.get(shard).into_iter().flat_map(|it| &it.logs);
-            let own = logs.map(|(origin, _)| *origin);
-            (*shard, own.filter(|it| it.node == self.me.node).collect())
+    /// Whether this node hears a writer that another one takes for dead: one bad link seals nobody's logs.
+    pub(crate) fn spares(&self, now: Duration, proposer: NodeId, writer: NodeId) -> bool {
+        let heard = Duration::from_millis(REPLICA_HEARD_MS);
+        let hears = match self.peers.get(&writer) {
+            Some(peer) => !peer.lost && peer.was_heard(now, heard),
+            None => writer == self.me.node,
         };
-        let left: LeftLogs = shards.iter().map(own).collect();
-        let is_left = |last| left.iter().any(|(_, origins)| origins.contains(last));
-        if self.logs.origins().last().is_some_and(is_left)
-            && !self.rules.broken(Mutant::SealedLogGoesOn)
+        writer != proposer && proposer != self.me.node && hears
+    }
+}
+
+/// What is due.
+impl Replica {
+    /// Looks after the logs of this region from now on, if it has several replicas of something.
+    pub(crate) fn begin_looking(&mut self, turn: &Turn<'_>) {
+        let (now, sealer) = (turn.now.monotonic, &self.membership.sealer);
+        if sealer.looked_at.is_none()
+            && self
+                .tally
+                .examples()
+                .any(|it| self.committers(it).is_some())
         {
-            self.renew_origin(turn);
+            (
+                self.membership.sealer.looked_at,
+                self.membership.sealer.awake_since,
+            ) = (Some(now), now);
+            self.set_timer(now + Duration::from_millis(SEAL_LOOK_MS), Timer::Seals);
         }
-        left
     }
 
-    /// Takes what is not committed out of logs that were left. Where it `is_void` for sure, it is written again in the new set.
-    pub(crate) fn begin_generation(&mut self, turn: &mut Turn<'_>, left: &LeftLogs, is_void: bool) {
-        let mut rest = Vec::new();
-        for (shard, origins) in left {
-            let goes_on = is_void && !self.is_lost() && !self.logs_nothing(*shard);
-            for origin in origins {
-                match goes_on {
-                    true => rest.extend(self.take_rest(turn, *shard, *origin)),
-                    false => self.give_up_log(turn, *shard, *origin),
-                }
-            }
-            if !origins.is_empty() {
-                self.note_assigned(*shard);
-            }
+    /// Time to begin what is due.
+    pub(crate) fn look_after_seals(&mut self, turn: &mut Turn<'_>) {
+        let (now, step) = (turn.now.monotonic, Duration::from_millis(SEAL_LOOK_MS));
+        let sealer = &mut self.membership.sealer;
+        if sealer
+            .looked_at
+            .replace(now)
+            .is_some_and(|it| now > it + step * 4)
+        {
+            // This node stood still itself: that it heard nobody tells nothing.
+            sealer.awake_since = now;
         }
-        self.publish_again(turn, rest);
+        self.set_timer(now + step, Timer::Seals);
+        self.push_again(turn);
+        match self.is_lost() {
+            true => self.give_up_rest(turn),
+            false => self.propose_rosters(turn),
+        }
+        let near = self.peers.keys().copied().filter(|it| self.is_near(*it));
+        for writer in near.chain([self.me.node]).collect::<Vec<_>>() {
+            self.look_after_writer(turn, writer);
+        }
     }
 
-    /// The set that this node is in, for each shard.
-    pub(crate) fn generations(&self) -> BTreeMap<ShardId, Generation> {
-        let generation = |(shard, held): (&ShardId, &Shard)| {
-            let generation = Generation {
-                number: held.set_of(self.me.node)?.generation,
-                awaits_seal: held.awaits_seal(self.me.node),
-            };
-            Some((*shard, generation))
+    /// Whether this node has a say in the seal of a writer's logs in a shard.
+    fn has_say(&self, shard: ShardId, writer: NodeId) -> bool {
+        let is_writer = self
+            .shards
+            .get(&shard)
+            .is_some_and(|it| it.placement.writers().contains(writer));
+        is_writer
+            && !self.keeps_roster(shard)
+            && match writer == self.me.node {
+                true => self.committers(shard).is_some(),
+                false => self.commits_for(shard, writer),
+            }
+    }
+
+    /// Whether it can take part in that now.
+    fn takes_part(&self, shard: ShardId, writer: NodeId) -> bool {
+        self.has_say(shard, writer)
+            && (self.remembers_promises(shard)
+                || self.is_taking_votes()
+                || (writer == self.me.node && !self.is_lost()))
+    }
+
+    /// Whether the logs of a writer have to be sealed under the two sets of stage joint, so that the new one can go on alone.
+    fn lacks_joint_seal(&self, shard: ShardId, writer: NodeId) -> bool {
+        self.committers(shard).is_some_and(Committers::is_joint)
+            && self.seal_of(shard, writer).chosen_in != Some(self.moves().since)
+    }
+
+    fn is_due(&self, shard: ShardId, writer: NodeId, is_gone: bool) -> bool {
+        let seal = self.seal_of(shard, writer);
+        match (writer == self.me.node, is_gone) {
+            // Its neighbours seal its logs again as long as it does not vote.
+            (true, _) if self.is_lost() => self.is_blank(shard, writer),
+            (true, _) => !seal.is_open() || self.lacks_joint_seal(shard, writer),
+            (false, true) => seal.chosen_in.is_none() || self.lacks_joint_seal(shard, writer),
+            (false, false) => !seal.is_open(),
+        }
+    }
+
+    fn look_after_writer(&mut self, turn: &mut Turn<'_>, writer: NodeId) {
+        let (now, sealer) = (turn.now.monotonic, &self.membership.sealer);
+        let (is_own, is_gone) = (writer == self.me.node, self.is_gone(now, writer));
+        // Before its peers have answered it would put what it had not finished into a fresh log.
+        let is_in_doubt = matches!(self.membership.standing, Standing::Asking { .. })
+            && now < self.membership.held_back.until
+            && !self.rules.broken(Mutant::LetInInDoubt);
+        if sealer.idle.get(&writer) == Some(&is_gone)
+            || sealer.pauses.get(&writer).is_some_and(|it| now < *it)
+            || is_in_doubt
+            || self.is_removed()
+        {
+            return;
+        }
+        let may_begin = |it: &ShardId| {
+            self.takes_part(*it, writer) && (!is_gone || self.is_turn(now, *it, writer))
         };
-        self.shards.iter().filter_map(generation).collect()
+        // Shards with the same replicas are alike in that, and there may be thousands.
+        if !self.tally.examples().any(|it| may_begin(&it)) {
+            return;
+        }
+        let due = self.shards.keys().copied();
+        let mut due: Vec<ShardId> = due
+            .filter(|it| self.has_say(*it, writer) && self.is_due(*it, writer, is_gone))
+            .collect();
+        if due.is_empty() {
+            self.membership.sealer.attempts.remove(&writer);
+            self.membership.sealer.idle.insert(writer, is_gone);
+            return;
+        }
+        due.retain(may_begin);
+        due.truncate(SEAL_SHARDS_MAX);
+        self.membership.pause_seals(writer, now);
+        match is_own || is_gone {
+            true if due.is_empty() => {}
+            true => self.propose_seal(turn, writer, &due),
+            // It is back, and may not know.
+            false => self.refuse_seal(turn, (writer, writer), Ballot::ZERO, &due),
+        }
     }
 
-    /// The configuration has placed shards anew. That takes one to its next set without a seal where the old set was given up, or this
-    /// store has missed a move: then nobody tells it any more which of its uncommitted entries count.
-    pub(crate) fn follow_generations(
-        &mut self,
-        turn: &mut Turn<'_>,
-        before: &BTreeMap<ShardId, Generation>,
-    ) {
-        self.membership.rosters.stage_since = turn.now.monotonic;
-        self.forget_sealed_sets(turn);
-        let now = self.generations();
-        for waited in [true, false] {
-            let has_passed = |(shard, it): &(&ShardId, &Generation)| {
-                it.awaits_seal == waited && now.get(shard).is_some_and(|now| now != *it)
-            };
-            let shards = before.iter().filter(has_passed).map(|(shard, _)| *shard);
-            let shards: Vec<ShardId> = shards.collect();
-            if shards.is_empty() {
+    /// Whether enough are there to seal a dead writer's logs. As a rule the first of them does, and the others have nothing left to do.
+    fn is_turn(&self, now: Duration, shard: ShardId, writer: NodeId) -> bool {
+        let Some(committers) = self.committers(shard) else {
+            return false;
+        };
+        let answers =
+            |node| node == self.me.node || self.peers.get(&node).is_some_and(|it| !it.is_gone(now));
+        let before = committers.nodes().take_while(|it| *it != self.me.node);
+        let before = before.filter(|it| !self.is_gone(now, *it)).count() as u32;
+        committers.reached(|it| it != writer && answers(it))
+            && self.is_gone(
+                now.saturating_sub(Duration::from_millis(SEAL_TURN_MS) * before),
+                writer,
+            )
+    }
+
+    /// Another replica of this region says something about a seal, or this one to itself.
+    pub(crate) fn on_seal(&mut self, turn: &mut Turn<'_>, from: NodeId, mut word: Sealing) {
+        let writer = word.writer;
+        word.tails
+            .retain(|it| self.is_near(from) && self.takes_part(it.shard, writer));
+        let is_own_attempt = word.ballot.origin == sealer(self.me.node);
+        match word.step {
+            SealStep::Prepare | SealStep::Accept | SealStep::Chosen if writer == self.me.node => {}
+            SealStep::Prepare => self.on_seal_prepare(turn, from, &word),
+            SealStep::Accept => self.on_seal_accept(turn, from, word),
+            SealStep::Chosen => self.on_seal_chosen(turn, &word),
+            SealStep::Lacks if !is_own_attempt => self.promise_with_entries(turn, from, &word),
+            SealStep::Lacks => self.ask_with_entries(turn, from, &word),
+            SealStep::Promised => self.on_seal_promised(turn, from, word),
+            SealStep::Accepted => self.on_seal_accepted(turn, from, &word),
+            SealStep::Refused => self.on_seal_refused(turn, from, &word),
+        }
+    }
+}
+
+/// Moves.
+impl Replica {
+    /// Whether the present stage can not end before some logs of a shard are sealed. The next one has to go by seals; in stage moved the
+    /// new set has to know all logs alone; and afterwards nobody waits for a writer that was given up.
+    pub(crate) fn stage_needs_seal(&self, shard: ShardId) -> bool {
+        let Some(held) = self
+            .shards
+            .get(&shard)
+            .filter(|it| it.placement.stage().is_some())
+        else {
+            return false;
+        };
+        let is_unsealed = |writer| match (writer == self.me.node, self.moves().gives_up(writer)) {
+            (true, _) => self.lacks_joint_seal(shard, writer),
+            (false, true) => {
+                self.stage() > Some(Stage::Learning) && self.is_due(shard, writer, true)
+            }
+            (false, false) => false,
+        };
+        let mut writers = held.placement.writers().nodes();
+        (self.keeps_roster(shard) || writers.any(|it| self.has_say(shard, it) && is_unsealed(it)))
+            && !self.rules.broken(Mutant::MoveEndsUnsealed)
+    }
+
+    /// Shards have other replicas, or those other roles. What is kept of a writer goes when it is none any more: it begins anew should it
+    /// return.
+    pub(crate) fn follow_writers(&mut self, turn: &mut Turn<'_>, changed: &[ShardId]) {
+        for shard in changed {
+            let Some(held) = self.shards.get_mut(shard) else {
                 continue;
+            };
+            let former = held
+                .seals
+                .0
+                .keys()
+                .filter(|it| !held.placement.writers().contains(**it));
+            let former: Vec<NodeId> = former.copied().collect();
+            held.seals.0.retain(|node, _| !former.contains(node));
+            if !former.is_empty() {
+                turn.store(Family::Meta, layout::seals(*shard), &held.seals);
             }
-            let left = self.leave_logs(turn, &shards);
-            for shard in &shards {
-                self.cut_foreign_logs(turn, *shard);
+            for writer in former {
+                self.cut_logs(turn, writer, &Tail::of(*shard));
             }
-            self.begin_generation(turn, &left, waited);
+        }
+        self.membership.seal_anew();
+        self.begin_looking(turn);
+    }
+}
+
+/// After a loss.
+impl Replica {
+    /// What this store has promised and accepted is not counted on. It takes nothing under a ballot from before this moment, and until it
+    /// has accepted a later one it is *blank*: what it tells of a writer's logs stands for nothing.
+    pub(super) fn forget_seals(&mut self, turn: &mut Turn<'_>) -> Ballot {
+        self.membership.seal_anew();
+        // All replicas of an evicted region begin anew, and nothing counts that they had promised each other.
+        if self.membership.evicted.remembers || self.rules.broken(Mutant::ForgetsPromises) {
+            return Ballot::ZERO;
+        }
+        self.give_up_rest(turn);
+        let promised = self.fresh_seal(turn);
+        for log @ (shard, writer) in self.logs_with_seals() {
+            if !self.keeps_roster(shard) {
+                self.cut_logs(turn, writer, &Tail::of(shard));
+            }
+            self.keep_seal(
+                turn,
+                log,
+                Seal {
+                    promised,
+                    ..Seal::default()
+                },
+            );
+        }
+        promised
+    }
+
+    /// The writers of this region in each shard of which it has several replicas.
+    fn logs_with_seals(&self) -> Vec<(ShardId, NodeId)> {
+        let shards = self
+            .shards
+            .iter()
+            .filter(|it| self.committers(*it.0).is_some());
+        let logs = shards
+            .flat_map(|(shard, held)| held.placement.writers().nodes().map(|it| (*shard, it)));
+        logs.filter(|it| self.is_near(it.1)).collect()
+    }
+
+    /// Whether this store may have forgotten what it held of a writer's logs.
+    fn is_blank(&self, shard: ShardId, writer: NodeId) -> bool {
+        match self.membership.blank_below() {
+            Some(ballot) => self.seal_of(shard, writer).accepted < ballot,
+            None => !self.votes(),
         }
     }
 
-    fn cut_foreign_logs(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
-        let logs = self.shards.get(&shard).into_iter().flat_map(|it| &it.logs);
-        let foreign = logs
-            .map(|(origin, _)| *origin)
-            .filter(|it| it.node != self.me.node);
-        for origin in foreign.collect::<Vec<_>>() {
-            self.cut_log(turn, shard, origin, 0);
-        }
+    /// Whether it may have that of any.
+    pub(super) fn has_blanks(&self) -> bool {
+        let mut logs = self.logs_with_seals().into_iter();
+        logs.any(|(shard, writer)| self.has_say(shard, writer) && self.is_blank(shard, writer))
     }
 
-    /// Rosters of generations that are over go with all their ends, unless they tell of a loss.
-    fn forget_sealed_sets(&mut self, turn: &mut Turn<'_>) {
-        let is_over = |(set, kept): &(&ReplicaSet, &Neighbours)| {
-            let generations = self
-                .region_of_set(set)
-                .map(|it| self.moves().generations_of(it));
-            generations.is_some_and(|it| !it.contains(&set.generation))
-                && kept.known.gaps().is_empty()
-        };
-        let over = self.membership.rosters.kept.iter().filter(is_over);
-        for set in over.map(|(set, _)| set.clone()).collect::<Vec<_>>() {
-            self.membership.rosters.kept.remove(&set);
-            for key in [layout::roster_of(&set), layout::fence_of(&set)] {
-                turn.delete(Family::Meta, key);
-            }
+    fn fresh_seal(&mut self, turn: &Turn<'_>) -> Ballot {
+        Ballot {
+            n: self.clock.tick(turn.now).0,
+            origin: sealer(self.me.node),
         }
     }
 }

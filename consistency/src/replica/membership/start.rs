@@ -463,7 +463,7 @@ impl Replica {
             // Had this store, or the start before, lost the end of its log, peers could not tell.
             self.open_origin(turn);
         }
-        // It may have taken entries out of a continued log, and peers believe that only of who votes.
+        // It may have taken entries out of a log, or vouch for a writer, and peers believe that only of who votes.
         self.state_all_again();
         self.membership.standing = Standing::Voting;
         self.set_timer(turn.now.monotonic, Timer::Answered);

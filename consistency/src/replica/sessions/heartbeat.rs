@@ -82,7 +82,8 @@ impl Replica {
         }
         let known = |(node, peer): (&NodeId, &Peer)| {
             let before = self.sessions.closed_timestamps.known.get(node).copied();
-            let hlc = before.unwrap_or(Hlc::ZERO).max(peer.known_everywhere());
+            let hlc = before.max(self.vouched_everywhere(*node));
+            let hlc = hlc.unwrap_or(Hlc::ZERO).max(peer.known_everywhere());
             (hlc > Hlc::ZERO).then_some((*node, hlc))
         };
         let known: BTreeMap<NodeId, Hlc> = self.peers.iter().filter_map(known).collect();
@@ -227,6 +228,7 @@ impl Replica {
     ) {
         let over_gaps = self.rules.broken(Mutant::HeartbeatOverGap);
         let unknown = self.unknown_rosters(from, &heartbeat.accepted);
+        self.hear_vouching(from, heartbeat);
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };

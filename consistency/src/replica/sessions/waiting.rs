@@ -65,7 +65,8 @@ impl Replica {
             .peers
             .get(&node)
             .map_or(Hlc::ZERO, |p| p.known(shard).hlc);
-        relayed.max(known)
+        let vouched = self.vouched_timestamp(shard, node);
+        relayed.max(known).max(vouched.unwrap_or(Hlc::ZERO))
     }
 
     /// The regions in which a context is not covered yet, with the value wanted.
@@ -132,7 +133,9 @@ impl Replica {
             .writers()
             .nodes()
             .filter(|node| *node != self.me.node);
-        let others = others.filter(|node| !held.is_closed(*node));
+        let is_silent =
+            |node| held.is_closed(node) || self.vouched_timestamp(shard, node).is_some();
+        let others = others.filter(|node| !is_silent(*node));
         let mut farthest = Duration::ZERO;
         for peer in others.filter_map(|node| self.peers.get(&node)) {
             // What a node says that lost data is not all it wrote.
@@ -166,7 +169,7 @@ impl Replica {
     /// The refusal of a session that may have seen what was lost with a disk. It is told once: the refusal's context goes on
     /// behind that.
     pub(crate) fn lost_to(&self, request: &Request) -> Option<Refusal> {
-        let context = self.membership.rosters().beyond_gaps(&request.context)?;
+        let context = self.beyond_gaps(&request.context)?;
         Some(Refusal {
             context,
             ..Refusal::not_applied(Reason::SessionLost, LOST)
@@ -235,12 +238,8 @@ impl Replica {
             Ok(reply) => &mut reply.context,
             Err(refusal) => &mut refusal.context,
         };
-        if let Some(beyond) = self.membership.rosters().beyond_gaps(context)
-            && self
-                .membership
-                .rosters()
-                .beyond_gaps(&request.context)
-                .is_none()
+        if let Some(beyond) = self.beyond_gaps(context)
+            && self.beyond_gaps(&request.context).is_none()
         {
             *context = beyond;
         }

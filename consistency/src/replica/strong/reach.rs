@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::effect::Note;
 use crate::key::{NodeId, RegionId, Row, ShardId};
 use crate::limits::{ATTEMPT_MS_MIN, ATTEMPT_ROUND_TRIPS, DELEGATE_HEDGE_MS};
-use crate::quorum::{is_majority, majority_time};
+use crate::quorum::majority_time;
 use crate::request::{Reason, Refusal};
 
 use crate::replica::Replica;
@@ -33,13 +33,11 @@ impl Replica {
     pub(crate) fn region_reachable(&self, now: Duration, shard: ShardId) -> bool {
         let takes = |node: NodeId| {
             let peer = self.peers.get(&node);
-            let up = peer.is_some_and(|p| {
-                let acknowledges = !p.lost || !self.keeps_roster(shard);
-                p.reachable(now) && !p.clock_disputed(now) && acknowledges
-            });
+            let up = peer.is_some_and(|p| p.reachable(now) && !p.clock_disputed(now) && !p.lost);
             node == self.me.node || up
         };
-        is_majority(self.region_replicas(shard), takes)
+        self.shards.contains_key(&shard)
+            && self.committers(shard).is_none_or(|it| it.reached(takes))
     }
 
     /// Whether a quorum of a shard's voters answers and votes: enough to read what is logged here.

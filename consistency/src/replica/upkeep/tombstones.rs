@@ -209,11 +209,15 @@ impl Replica {
         prefixes.map(|it| (it.origin, it.seq)).collect()
     }
 
-    /// How far every log of a shard is known here, committed or not.
+    /// How far every log of a shard is known here to go: the own ones committed or not. Of others the rest may be void.
     pub(crate) fn logged_in(&self, shard: ShardId) -> Vec<(Origin, Seq)> {
         let held = self.shards.get(&shard).into_iter();
         let logs = held.flat_map(|held| &held.logs);
-        logs.map(|(origin, log)| (*origin, log.logged)).collect()
+        logs.map(|(origin, log)| match origin.node == self.me.node {
+            true => (*origin, log.logged),
+            false => (*origin, log.applied),
+        })
+        .collect()
     }
 
     /// Some rows were deleted at level eventual, and the strong register does not know it: it has to, before it can be

@@ -18,6 +18,9 @@ use crate::workload::keyspaces;
 /// For so long a node tries to have a proposal decided.
 pub(super) const PROPOSED_FOR: Duration = Duration::from_secs(3);
 
+/// So long after its start or upgrade a cluster tries to begin its configuration, again and again, as a node's services do.
+pub(super) const BEGUN_AFTER_US: u64 = 1_000_000;
+
 /// The cluster of a run, with all its keyspaces.
 pub(super) fn topology(profile: &Profile) -> Topology {
     let regions: Vec<RegionId> = (0..profile.regions).map(RegionId).collect();
@@ -79,6 +82,9 @@ impl World {
     /// until all keyspaces are there.
     pub(super) fn configure(&mut self) {
         let is_over = self.now_us >= self.load_until_us;
+        if self.profile.configure_us == 0 {
+            return self.begin_configuration(is_over);
+        }
         if is_over && self.statuses().iter().any(|it| self.is_complete(it)) {
             return;
         }
@@ -109,6 +115,27 @@ impl World {
             deadline: node.now(self.now_us).monotonic + PROPOSED_FOR,
         };
         self.feed(node.id, Event::Propose(proposal));
+    }
+
+    /// The first node proposes a first version that leaves the topology to the files, until it knows one or the load is over.
+    fn begin_configuration(&mut self, is_over: bool) {
+        let Some(node) = self.nodes.values().next().filter(|_| !is_over) else {
+            return;
+        };
+        if node
+            .replica
+            .as_ref()
+            .is_some_and(|it| it.configuration().is_some())
+        {
+            return;
+        }
+        let proposal = Proposal {
+            after: 0,
+            change: Change::DefaultLevels("first".into()),
+            deadline: node.now(self.now_us).monotonic + PROPOSED_FOR,
+        };
+        self.feed(node.id, Event::Propose(proposal));
+        self.after(BEGUN_AFTER_US, Todo::Configure);
     }
 
     fn is_complete(&self, status: &Status) -> bool {

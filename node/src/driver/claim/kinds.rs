@@ -9,7 +9,7 @@ use hansa_consistency::configuration::Chain;
 use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
 use hansa_consistency::message::{
     Append, Delegate, Delegated, Envelope, Handover, Heartbeat, Message, Page, Readmit, Repair,
-    Run, Snapshot, Transfer, Vote,
+    Run, SealStep, Sealing, Snapshot, Transfer, Vote,
 };
 use hansa_consistency::register::{Batch, Combined, Executed, Promise, Promises, ReadAnswer};
 use hansa_consistency::request::{Command, Level, Reason, Refusal, Request};
@@ -313,6 +313,12 @@ fn next_of_pages(message: &Message) -> Option<Message> {
         Message::Chain(_) => {
             Message::Transfer(Transfer::Page(Page::empty(SHARD, 1, ShardEpoch::default())))
         }
+        Message::Transfer(_) => Message::Seal(Sealing {
+            writer: NodeId(1),
+            ballot,
+            step: SealStep::Promised,
+            tails: Vec::new(),
+        }),
         _ => return None,
     })
 }

@@ -140,6 +140,9 @@ fn body_to(message: Message) -> Option<Body> {
         Message::Transfer(word) => Body::Transfer(v1::PeerTransfer {
             word: word.to_record(),
         }),
+        Message::Seal(word) => Body::Seal(v1::PeerSeal {
+            word: word.to_record(),
+        }),
         Message::Chain(word) => Body::Chain(v1::PeerChain {
             word: word.to_record(),
         }),
@@ -361,6 +364,7 @@ fn body_from(body: Body) -> Read<Message> {
             amount: body.amount,
         },
         Body::Transfer(body) => Message::Transfer(stored(&body.word, "word")?),
+        Body::Seal(body) => Message::Seal(stored(&body.word, "word")?),
         Body::Chain(body) => Message::Chain(stored(&body.word, "word")?),
         Body::Roster(body) => Message::Roster(stored(&body.decree, "decree")?),
         Body::Collect(body) => Message::Collect(stored(&body.step, "step")?),

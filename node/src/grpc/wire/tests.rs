@@ -8,8 +8,8 @@ use hansa_consistency::eviction::{Eviction, Renewed};
 use hansa_consistency::key::{ClusterId, RegionId, ShardId};
 use hansa_consistency::message::{
     Append, Delegate, Delegated, Echo, End, Envelope, Fetch, Handover, HandoverRest, Heartbeat,
-    Message, Need, Place, Prefix, Readmit, Receiver, Repair, Run, Snapshot, Statement, Transfer,
-    Vote, Votes, secret,
+    Message, Need, Place, Prefix, Readmit, Receiver, Repair, Run, SealStep, Sealing, Snapshot,
+    Statement, Transfer, Vote, Votes, secret,
 };
 use hansa_consistency::register::proposer::Eventual;
 use hansa_consistency::register::{
@@ -264,10 +264,33 @@ fn number(message: &Message) -> usize {
         Message::AskShare { .. } => 33,
         Message::Chain(_) => 34,
         Message::Transfer(_) => 35,
+        Message::Seal(_) => 36,
     }
 }
 
-const KINDS: usize = 36;
+const KINDS: usize = 37;
+
+fn seal() -> Message {
+    let run = Run {
+        origin: origin(),
+        first: 3,
+        entries: vec!["entry".into()],
+    };
+    let tail = hansa_consistency::message::Tail {
+        shard: shard(),
+        ballot: ballot(2),
+        term: ballot(1),
+        is_blank: true,
+        ends: vec![(origin(), 3)],
+        runs: vec![run],
+    };
+    Message::Seal(Sealing {
+        writer: NodeId(4),
+        ballot: ballot(5),
+        step: SealStep::Accept,
+        tails: vec![tail],
+    })
+}
 
 fn collect_messages() -> [Message; 2] {
     let (shard, origin) = (shard(), origin());
@@ -374,6 +397,7 @@ fn log_messages() -> Vec<Message> {
             continuation: 4,
         },
         Message::Chain(Chain::Accepted { ballot: ballot(2) }),
+        seal(),
         Message::Transfer(Transfer::Fetch(Fetch {
             shard: ShardId {
                 keyspace: KeyspaceId(1),

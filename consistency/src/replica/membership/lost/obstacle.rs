@@ -6,10 +6,9 @@ use std::time::Duration;
 use super::Part;
 use crate::key::NodeId;
 use crate::port::Family;
-use crate::quorum::is_majority;
+use crate::quorum::Voters;
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
-use crate::roster::ReplicaSet;
 use crate::rules::Mutant;
 
 /// Why a node that lost data does not vote yet.
@@ -46,7 +45,7 @@ impl Replica {
         };
         let mut silent: BTreeSet<NodeId> = self.peers.iter().filter_map(silent).collect();
         silent.extend(self.deciders_unheard());
-        if self.awaits_renewal() {
+        if self.awaits_renewal() || self.membership.awaits_gap() {
             let missed = self.deciders_missed(now).into_iter();
             silent.extend(missed.filter(|it| *it != self.me.node));
         }
@@ -64,19 +63,15 @@ impl Replica {
             (peer.lost || self.is_outdated(node)) && !self.has_all_of(node, peer)
         };
         let lost = |node| node == me || self.peers.get(&node).is_some_and(|it| forgot(node, it));
-        let forgetful = |node| lost(node) && !self.remembers(node);
+        // A node that is given up will never tell. That matters where this one has committed with it.
+        let forgetful = |voters: &Voters, node| {
+            lost(node)
+                && (!self.remembers(node) || (self.moves().gives_up(node) && voters.contains(me)))
+        };
         let region = self.me.region;
-        // In stage moved the voters are the new ones, and the old ones still decide their seal.
-        let is_forgotten =
-            |set: &ReplicaSet| set.nodes.len() > 1 && is_majority(&set.nodes, forgetful);
-        if let Some(set) = self
-            .unsealed_sets()
-            .find(|it| it.has(me) && is_forgotten(it))
-        {
-            return Some(set.nodes.iter().copied().filter(|it| lost(*it)).collect());
-        }
         let mut all = self.all_voters();
-        let voters = all.find(|voters| voters.may_know_alone(region, lost, forgetful))?;
+        let voters =
+            all.find(|voters| voters.may_know_alone(region, lost, |it| forgetful(voters, it)))?;
         Some(voters.nodes().filter(|node| lost(*node)).collect())
     }
 

@@ -1,24 +1,16 @@
 //! With its votes a node that has lost data gets back its own logs, as far as anybody holds them. They end there, and it begins new ones.
-//!
-//! Where it is the only replica of its region, what nobody got is lost, although it was acknowledged. Whoever may have seen it is told
-//! once: the roster names the time in which it was written ([`Gap`]).
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-
-use super::{Part, TakingOver};
-use crate::clock::Hlc;
+use super::Part;
 use crate::effect::Note;
 use crate::key::ShardId;
 use crate::layout;
 use crate::message::{Prefix, Remains};
 use crate::port::Family;
-use crate::replica::membership::fence::held_to;
 use crate::replica::membership::start::Sure;
 use crate::replica::turn::Turn;
 use crate::replica::{Replica, Standing};
-use crate::roster::{Ends, Gap, longest};
 use crate::rules::Mutant;
+use crate::version::Origin;
 
 impl Replica {
     /// Takes over what a voter has kept of this node's lost store; whether all entries that it names are here.
@@ -32,22 +24,9 @@ impl Replica {
             self.learn_roster(turn, roster);
         }
         let set = remains.roster.as_ref().map(|it| it.set());
-        let held = self.shards.get(&shard);
-        // A voter that goes by the next set has told nothing of the one before: this node has to hear of its seal.
-        let is_ahead = set
-            .as_ref()
-            .is_some_and(|set| held.is_some_and(|it| !it.goes_by(set)));
-        let is_own = set.is_none() || (set.as_ref() == self.own_set(shard) && !is_ahead);
-        for run in remains.tails.into_iter().filter(|_| is_own) {
-            // A voter that has missed a roster may hold void entries. It is asked again.
-            let theirs = remains
-                .roster
-                .as_ref()
-                .map(|it| it.continuation(run.origin));
-            let same = theirs.is_none_or(|it| it == self.continuation(shard, run.origin));
-            if same || self.rules.broken(Mutant::VoidHandedOver) {
-                self.take_run(turn, shard, run, 0);
-            }
+        let keeps_roster = self.keeps_roster(shard);
+        for run in remains.tails.into_iter().filter(|_| keeps_roster) {
+            self.take_run(turn, shard, run, 0);
         }
         if let Some((set, acceptor)) = set.zip(remains.acceptor) {
             self.join_acceptor(turn, set, &acceptor);
@@ -58,13 +37,21 @@ impl Replica {
             told.closed = told.closed.max(remains.closed);
             told.logs.extend(remains.logs.iter().map(|it| it.origin));
         }
-        let is_here = |log: &Prefix| held_to(self, shard, log.origin) >= log.seq;
-        remains.logs.iter().all(is_here) && !is_ahead
+        let is_here = |log: &Prefix| self.held_to(shard, log.origin) >= log.seq;
+        remains.logs.iter().all(is_here)
     }
 
     /// Nothing is missing any more.
     pub(super) fn vote_again(&mut self, turn: &mut Turn<'_>) {
-        self.find_own_logs(turn);
+        let gap = self.own_gap(turn);
+        let shards = self
+            .membership
+            .taking_over()
+            .into_iter()
+            .flat_map(|it| &it.shards);
+        let told = shards.flat_map(|(shard, told)| told.logs.iter().map(|it| (*shard, *it)));
+        let told: Vec<(ShardId, Origin)> = told.collect();
+        self.find_own_logs(turn, told.iter().map(|it| it.1).collect());
         // Entries that others had of them and that are not known to be committed are this node's to finish.
         if let Err(damage) = self.restore_uncommitted(turn.reader) {
             self.meet_damage(turn, damage);
@@ -92,47 +79,30 @@ impl Replica {
         self.store_readmitted(turn);
         turn.store(Family::Meta, layout::SURE.into(), &Sure::ALL);
         turn.note(Note::Readmitted);
-        self.begin_logs_again(turn, &votes);
+        self.refuse_oneself(turn);
+        if let Some(gap) = gap.filter(|_| self.configuration().is_none()) {
+            self.end_lost_logs(turn, &told, gap);
+        }
+        // Others wait for what the lost store has stated of a log, until this one states less.
+        for (shard, origin) in told {
+            if let Some(held) = self
+                .shards
+                .get_mut(&shard)
+                .filter(|it| it.placement.committers(origin.node).is_some())
+            {
+                held.logs.entry(origin).or_default();
+                turn.move_log(shard, origin);
+                self.note_assigned(shard);
+            }
+        }
+        self.state_all_again();
+        self.membership.seal_anew();
         self.acknowledge_region(turn);
         self.tell_votes(turn);
         self.membership.deciding.hurry();
         // A comparison may have brought one peer a row whose log entry only the lost store had: no log tells the others of it.
         if !self.rules.broken(Mutant::ReadmittedUncompared) {
             self.begin_sweep(turn.now.monotonic, true, true);
-        }
-    }
-
-    /// Ends the own logs where anybody holds them, and begins new ones: with the region's other replicas, or alone.
-    fn begin_logs_again(&mut self, turn: &mut Turn<'_>, votes: &TakingOver) {
-        let me = self.me.node;
-        self.refuse_oneself(turn);
-        let shards = self.tally.examples().filter_map(|it| self.shards.get(&it));
-        let sets = shards.flat_map(|held| held.placement.sets().filter(|it| it.nodes == [me]));
-        let sets = sets.collect::<BTreeSet<_>>().into_iter();
-        let sets: Vec<_> = sets.map(|it| (it.clone(), self.shards_of(it))).collect();
-        let shards = sets.iter().flat_map(|(_, shards)| shards);
-        let closed = |shard| votes.shards.get(shard).map_or(Hlc::ZERO, |it| it.closed);
-        let Some(from) = shards.map(closed).min() else {
-            return;
-        };
-        let to = self.clock.tick(turn.now);
-        let gap = (!self.rules.broken(Mutant::LossUntold)).then_some(Gap { from, to });
-        for (set, shards) in sets.iter().filter(|(_, shards)| !shards.is_empty()) {
-            let mut logs = Vec::new();
-            for shard in shards {
-                let own = self
-                    .shards
-                    .get(shard)
-                    .into_iter()
-                    .flat_map(|held| &held.logs);
-                let own = own.filter(|(origin, _)| origin.node == me);
-                logs.extend(own.map(|(origin, log)| ((*shard, *origin), log.logged)));
-                let told = votes.shards.get(shard).into_iter().flat_map(|it| &it.logs);
-                logs.extend(told.map(|origin| ((*shard, *origin), 0)));
-            }
-            let ends: Ends = longest(logs);
-            let next = self.membership.rosters.known(set).after_loss(me, ends, gap);
-            self.learn_roster(turn, &Arc::new(next));
         }
     }
 }

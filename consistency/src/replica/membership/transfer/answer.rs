@@ -12,7 +12,6 @@ use crate::register::acceptor::Accepted;
 use crate::replica::Replica;
 use crate::replica::stored::{read_page, read_run};
 use crate::replica::turn::{Turn, damaged};
-use crate::roster::ReplicaSet;
 use crate::rules::Mutant;
 
 impl Replica {
@@ -106,7 +105,11 @@ impl Replica {
         (shard, node): (ShardId, NodeId),
         rejoin: &Rejoin,
     ) -> Result<Remains, Damaged> {
-        let set = self.set_shared_with(shard, node);
+        if self.is_near(node) && self.committers(shard).is_some() {
+            // An attempt under way may have counted the lost store.
+            self.membership.abandon_seals(shard);
+        }
+        let set = self.own_set(shard).filter(|it| it.has(node)).cloned();
         let (logs, tails) = self.logs_of(turn, (shard, node), &rejoin.logs)?;
         let peer = self.peers.get(&node);
         Ok(Remains {
@@ -119,15 +122,7 @@ impl Replica {
         })
     }
 
-    /// The set of a shard in which this node may have decided something together with another.
-    fn set_shared_with(&self, shard: ShardId, node: NodeId) -> Option<ReplicaSet> {
-        let (held, me) = (self.shards.get(&shard)?, self.me.node);
-        let mut sets = [me, node].into_iter().filter_map(|it| held.set_of(it));
-        sets.find(|it| it.has(me) && it.has(node) && held.goes_by(it))
-            .cloned()
-    }
-
-    /// How far the logs of a node are held here, those it only told of included; and, for a node of this region, the entries behind
+    /// How far the logs of a node are held here, those it only told of included; and, where the two keep a roster, the entries behind
     /// `theirs` that may not be committed: nobody else is asked for those.
     fn logs_of(
         &self,
@@ -135,9 +130,13 @@ impl Replica {
         (shard, node): (ShardId, NodeId),
         theirs: &[Prefix],
     ) -> Result<(Vec<Prefix>, Vec<Run>), Damaged> {
-        let (near, mut room) = (self.is_neighbour(shard, node), self.page_bytes());
+        let (near, mut room) = (
+            self.keeps_roster(shard) && self.is_near(node),
+            self.page_bytes(),
+        );
         let behind = self.peers.get(&node).and_then(|it| it.behind.get(&shard));
         let told = behind.into_iter().flat_map(|it| it.stated.keys());
+        let told = told.filter(|it| it.node == node);
         let mut logs: BTreeMap<_, _> = told.map(|origin| (*origin, 0)).collect();
         let mut tails = Vec::new();
         let held = self.shards.get(&shard).into_iter().flat_map(|it| &it.logs);

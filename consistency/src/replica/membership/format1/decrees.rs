@@ -2,26 +2,24 @@
 //!
 //! Suspicion is liveness only. Who proposes to close a replica takes it for dead; who promises does not hear it either,
 //! so that one bad link closes nobody. What makes the end right is that a majority refuses the closed one's entries
-//! before anybody computes it, and that whoever accepts holds the entries up to it (`fence`).
+//! before anybody computes it, and that whoever accepts holds the entries up to it (`rosters`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::key::{NodeId, ShardId};
-use crate::limits::{
-    PULL_BYTES_MAX, REPLICA_HEARD_MS, ROSTER_ATTEMPT_MS, ROSTER_LOOK_MS, ROSTER_TURN_MS,
-};
+use crate::limits::{PULL_BYTES_MAX, SEAL_ATTEMPT_MS, SEAL_TURN_MS};
 use crate::message::{Message, Run};
 use crate::quorum::majority;
 use crate::roster::{Acceptor, Decree, Ends, ReplicaSet, Roster, Tail, Version, longest};
 use crate::rules::Mutant;
 use crate::version::{Ballot, Origin, Seq};
 
-use crate::replica::membership::fence::{Neighbours, held_to};
+use super::rosters::Neighbours;
 use crate::replica::stored::read_run;
 use crate::replica::turn::Turn;
-use crate::replica::{Replica, Standing, Timer};
+use crate::replica::{Replica, Standing};
 
 /// What a proposer wants of the next roster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,7 +29,7 @@ enum Want {
     /// Its own term ends, if it has not, and it begins a new one.
     Begin,
     /// The logs of all end, for good.
-    Seal,
+    Last,
     /// Whatever was accepted is to be decided.
     Recover,
 }
@@ -62,43 +60,10 @@ pub(crate) struct Waits {
 }
 
 impl Replica {
-    /// Looks after the rosters of this region from now on, if there are any.
-    pub(crate) fn begin_looking(&mut self, turn: &Turn<'_>) {
-        if self.keeps_any_roster() {
-            let now = turn.now.monotonic;
-            (
-                self.membership.rosters.looked_at,
-                self.membership.rosters.awake_since,
-            ) = (now, now);
-            self.set_timer(now + Duration::from_millis(ROSTER_LOOK_MS), Timer::Roster);
-        }
-    }
-
-    /// Proposes what is due.
-    pub(crate) fn look_after_rosters(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now.monotonic;
-        let step = Duration::from_millis(ROSTER_LOOK_MS);
-        if now > self.membership.rosters.looked_at + step * 4 {
-            // This node stood still itself: that it heard nobody tells nothing.
-            self.membership.rosters.awake_since = now;
-        }
-        self.membership.rosters.looked_at = now;
-        self.set_timer(now + step, Timer::Roster);
-        // Who did not know this node's roster yet took nothing.
-        self.push_again(turn);
-        if self.is_lost() {
-            self.give_up_rest(turn);
-            return;
-        }
-        self.propose_rosters(turn);
-    }
-
     /// Proposes the next roster of each own set where one is due.
     pub(crate) fn propose_rosters(&mut self, turn: &mut Turn<'_>) {
         for set in self.own_sets() {
-            if let Some(want) = self.due(turn.now.monotonic, &set)
-                && self.decides_in(&set)
-            {
+            if let Some(want) = self.due(turn.now.monotonic, &set) {
                 self.propose_roster(turn, &set, want);
             }
         }
@@ -119,12 +84,12 @@ impl Replica {
     /// What this node is to propose of the next roster now.
     fn due(&self, now: Duration, set: &ReplicaSet) -> Option<Want> {
         let kept = self.membership.rosters.kept.get(set)?;
-        let attempt = Duration::from_millis(ROSTER_ATTEMPT_MS);
+        let attempt = Duration::from_millis(SEAL_ATTEMPT_MS);
         let busy = kept
             .proposal
             .as_ref()
             .is_some_and(|p| now < p.since + attempt);
-        if busy || now < kept.pause_until || kept.known.is_sealed() {
+        if busy || now < kept.pause_until || kept.known.is_last() {
             return None;
         }
         let me = self.me.node;
@@ -132,13 +97,13 @@ impl Replica {
         // As a rule the first of those that are there proposes, and the others have nothing left to do.
         let before = set.nodes.iter().take_while(|node| **node != me);
         let turn_of = before.filter(|node| !gone(node)).count() as u32;
-        let patience = Duration::from_millis(ROSTER_TURN_MS) * turn_of;
+        let patience = Duration::from_millis(SEAL_TURN_MS) * turn_of;
         if kept.acceptor.unresolved().is_some() {
             let since = kept.accepted_at.0;
             return (now >= since + attempt + patience).then_some(Want::Recover);
         }
-        if self.is_to_be_sealed(set) {
-            return (now >= self.sealed_from(now, set, kept) + patience).then_some(Want::Seal);
+        if self.may_configure() {
+            return Some(Want::Last);
         }
         // Its own promise refuses it, too, should its proposal have come to nothing.
         let refused = |term| kept.acceptor.refuses(me, term);
@@ -157,15 +122,6 @@ impl Replica {
             .iter()
             .find(|node| gone(node) && closable(node))
             .map(|node| Want::Close(*node))
-    }
-
-    /// Whether a replica of this region is taken for dead.
-    pub(crate) fn is_gone(&self, now: Duration, node: NodeId) -> bool {
-        // Nothing was heard of anybody before this node ran.
-        let awake = Duration::from_millis(crate::limits::REPLICA_SILENT_MS);
-        let long_awake = now >= self.membership.rosters.awake_since + awake;
-        let gone = |peer: &crate::replica::peer::Peer| peer.lost || long_awake && peer.is_gone(now);
-        self.peers.get(&node).is_some_and(gone)
     }
 
     fn may_close(&self, roster: &Roster, node: NodeId) -> bool {
@@ -207,10 +163,10 @@ impl Replica {
         let closing = match proposal.want {
             Want::Close(node) => Some(node),
             Want::Begin => known.term(me).map(|_| me),
-            Want::Seal | Want::Recover => None,
+            Want::Last | Want::Recover => None,
         };
         let prepare = match proposal.want {
-            Want::Seal => Decree::Seal { ballot, known },
+            Want::Last => Decree::Last { ballot, known },
             _ => Decree::Prepare {
                 ballot,
                 known,
@@ -236,7 +192,7 @@ impl Replica {
                     self.on_roster_prepare(turn, from, ballot, &known, closing.as_slice());
                 }
             }
-            Decree::Seal { ballot, known } => {
+            Decree::Last { ballot, known } => {
                 self.learn_roster(turn, &known);
                 self.on_roster_prepare(turn, from, ballot, &known, &known.set().nodes);
             }
@@ -264,11 +220,10 @@ impl Replica {
                 self.learn_roster(turn, &known);
                 self.on_roster_refused(turn, ballot, promised);
             }
-            Decree::Drained { shard } => self.on_drained(turn, from, shard),
             Decree::Lacks { held } => self.on_lacks(turn, from, &held),
             Decree::Tails { tails } => self.on_tails(turn, tails),
             Decree::Fenced { shard, term } => {
-                let own = self.own_term(shard);
+                let own = self.roster_term(shard);
                 let set = self.own_set(shard).filter(|_| own <= term).cloned();
                 if let Some(kept) = set.and_then(|it| self.membership.rosters.kept.get_mut(&it)) {
                     kept.refused = true;
@@ -285,16 +240,6 @@ impl Replica {
         Some((set.clone(), kept))
     }
 
-    /// Whether this node hears a replica that another one wants to close.
-    fn spares(&self, now: Duration, proposer: NodeId, node: NodeId) -> bool {
-        let heard = Duration::from_millis(REPLICA_HEARD_MS);
-        let hears = match self.peers.get(&node) {
-            Some(peer) => !peer.lost && peer.was_heard(now, heard),
-            None => node == self.me.node,
-        };
-        node != proposer && proposer != self.me.node && hears
-    }
-
     fn on_roster_prepare(
         &mut self,
         turn: &mut Turn<'_>,
@@ -304,7 +249,7 @@ impl Replica {
         closing: &[NodeId],
     ) {
         let set = asked.set();
-        if !self.votes() || !self.decides_in(&set) {
+        if !self.votes() {
             return;
         }
         let Some(kept) = self.membership.rosters.kept.get_mut(&set) else {
@@ -312,7 +257,7 @@ impl Replica {
         };
         let known = kept.known.clone();
         let version = asked.version() + 1;
-        let is_fence = closing.len() == 1 || !self.rules.broken(Mutant::SealWithoutFence);
+        let is_fence = closing.len() == 1 || !self.rules.broken(Mutant::LastWithoutFence);
         let fenced = closing.iter().copied().filter(|_| is_fence);
         let accepted = match kept.acceptor.prepare(ballot, version, fenced, &known) {
             Ok(accepted) => accepted,
@@ -353,7 +298,13 @@ impl Replica {
     pub(crate) fn refuse_oneself(&mut self, turn: &mut Turn<'_>) {
         let me = self.me.node;
         for set in self.own_sets() {
-            if let Some(kept) = self.membership.rosters.kept.get_mut(&set) {
+            if let Some(kept) = self
+                .membership
+                .rosters
+                .kept
+                .get_mut(&set)
+                .filter(|it| !it.known.is_last())
+            {
                 let fence = kept.acceptor.fences.entry(me).or_default();
                 *fence = (*fence).max(kept.known.version());
                 self.store_acceptor(turn, &set);
@@ -394,8 +345,7 @@ impl Replica {
     pub(crate) fn open_logs(&self, set: &ReplicaSet, of: &[NodeId]) -> Ends {
         let mut held = Ends::new();
         for shard in self.shards_of(set) {
-            // A learner has written nothing, and holds only a part of what it wrote when it was a replica before.
-            let Some(here) = self.shards.get(&shard).filter(|_| !self.is_learner(shard)) else {
+            let Some(here) = self.shards.get(&shard) else {
                 continue;
             };
             let open = |(origin, _): &(&Origin, _)| {
@@ -427,7 +377,7 @@ impl Replica {
         proposal.held = longest(std::mem::take(&mut proposal.held).into_iter().chain(held));
         let closing = match proposal.want {
             Want::Close(node) => Some(node),
-            Want::Begin | Want::Seal | Want::Recover => None,
+            Want::Begin | Want::Last | Want::Recover => None,
         };
         let promised = proposal.promised.keys();
         let counted = promised.filter(|node| Some(**node) != closing).count();
@@ -474,7 +424,7 @@ impl Replica {
         let me = self.me.node;
         let of = match proposal.want {
             Want::Recover => return None,
-            Want::Seal => return Some(known.sealed(&proposal.held)),
+            Want::Last => return Some(known.last(&proposal.held)),
             Want::Begin => me,
             Want::Close(node) => node,
         };
@@ -483,7 +433,7 @@ impl Replica {
         let mut ends: Ends = held.map(|(log, end)| (*log, *end)).collect();
         if self.rules.broken(Mutant::EndOfOneself) {
             for ((shard, origin), end) in &mut ends {
-                *end = held_to(self, *shard, *origin);
+                *end = self.held_to(*shard, *origin);
             }
         }
         if proposal.want != Want::Begin {
@@ -496,16 +446,16 @@ impl Replica {
         let mut opening = known.opening(me, ends);
         if self.began_after_eviction() && !self.rules.broken(Mutant::EvictedEndsAwaited) {
             // Rosters outlive an eviction, entries that only this region held do not: sessions would wait for them for ever.
-            opening = opening.shortened(me, |shard, origin| held_to(self, shard, origin));
+            opening = opening.shortened(me, |shard, origin| self.held_to(shard, origin));
         }
-        Some(self.with_own_log(opening))
+        Some(opening)
     }
 
     /// The logs that a roster ends and that are not held here up to there, with how far they are.
     fn lacking(&self, known: &Roster, roster: &Roster) -> Ends {
         let here = |((shard, origin), end): (&(ShardId, Origin), &Seq)| {
-            let held = held_to(self, *shard, *origin);
-            let is_held = self.shards.contains_key(shard) && !self.is_learner(*shard);
+            let held = self.held_to(*shard, *origin);
+            let is_held = self.shards.contains_key(shard);
             (is_held && held < *end).then_some(((*shard, *origin), held))
         };
         roster.new_ends(known).filter_map(here).collect()
@@ -548,7 +498,7 @@ impl Replica {
 
     fn on_roster_accept(&mut self, turn: &mut Turn<'_>, asked: Waits) {
         let set = asked.roster.set();
-        if !self.votes() || !self.decides_in(&set) {
+        if !self.votes() {
             return;
         }
         let Some(kept) = self.membership.rosters.kept.get(&set) else {
@@ -611,7 +561,7 @@ impl Replica {
 
     /// A proposal was refused: others decide, or it is tried again with a higher ballot.
     fn on_roster_refused(&mut self, turn: &Turn<'_>, ballot: Ballot, promised: Ballot) {
-        let pause = self.random.jitter(Duration::from_millis(ROSTER_TURN_MS));
+        let pause = self.random.jitter(Duration::from_millis(SEAL_TURN_MS));
         let now = turn.now.monotonic;
         if let Some((_, kept)) = self.proposing(ballot).filter(|_| promised > ballot) {
             kept.proposal = None;

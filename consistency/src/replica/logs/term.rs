@@ -1,0 +1,356 @@
+//! Under which ballot a writer's entries are taken by the other replicas of its region, and confirmed.
+//!
+//! A writer appends in a *term*: a ballot of its own that a majority has accepted (`membership/seal.rs`). Places behind the ends of one
+//! term are used again in the next, so a replica that has missed a term may hold *void* entries there. It drops what it has not applied
+//! when it hears of the term, and words about places that are not committed name the term that they mean.
+
+use crate::key::{NodeId, ShardId};
+use crate::layout;
+use crate::message::{Message, SealStep, Sealing, Tail};
+use crate::port::{Damaged, Family, Reader};
+use crate::quorum::Committers;
+use crate::replica::seals::{Seal, Seals, term_of};
+use crate::replica::stored::read_named;
+use crate::replica::turn::Turn;
+use crate::replica::{Replica, Standing};
+use crate::roster::Decree;
+use crate::rules::Mutant;
+use crate::version::{Ballot, Origin, Seq};
+
+/// Set in the number of a term that is pushed, and in none of a roster.
+const SEALED: u64 = 1 << 63;
+
+/// What is known.
+impl Replica {
+    /// Takes up what an earlier start has promised and accepted.
+    pub(crate) fn restore_seals(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
+        read_named::<Seals>(reader, layout::SEALS, |key, seals| {
+            if let Some(held) = layout::seals_of(key).and_then(|it| self.shards.get_mut(&it)) {
+                held.seals = seals;
+            }
+        })
+    }
+
+    /// Who commits the entries of this region; `None` where this node does that alone.
+    pub(crate) fn committers(&self, shard: ShardId) -> Option<&Committers> {
+        self.shards.get(&shard)?.placement.committers(self.me.node)
+    }
+
+    /// The others of them.
+    pub(crate) fn neighbours(&self, shard: ShardId) -> Vec<NodeId> {
+        let all = self
+            .committers(shard)
+            .into_iter()
+            .flat_map(Committers::nodes);
+        all.filter(|node| *node != self.me.node).collect()
+    }
+
+    /// Whether this node is among those that commit a writer's entries.
+    pub(crate) fn commits_for(&self, shard: ShardId, writer: NodeId) -> bool {
+        self.is_near(writer)
+            && self
+                .committers(shard)
+                .is_some_and(|it| it.has(self.me.node))
+    }
+
+    pub(crate) fn seal_of(&self, shard: ShardId, writer: NodeId) -> Seal {
+        let held = self.shards.get(&shard);
+        held.map(|it| it.seals.of(writer)).unwrap_or_default()
+    }
+
+    /// How far a log is held.
+    pub(crate) fn held_to(&self, shard: ShardId, origin: Origin) -> Seq {
+        self.shards.get(&shard).map_or(0, |it| it.logged(origin))
+    }
+
+    /// Whether own entries may be committed now: not between two terms.
+    pub(crate) fn may_commit(&self, shard: ShardId) -> bool {
+        self.seal_of(shard, self.me.node).is_open()
+            || self.committers(shard).is_none()
+            || self.keeps_roster(shard)
+            || self.rules.broken(Mutant::CommitsBetweenTerms)
+    }
+
+    /// The number with which own entries are pushed; `None` between two terms.
+    pub(super) fn open_term(&self, shard: ShardId) -> Option<u64> {
+        if self.keeps_roster(shard) {
+            return self.open_roster_term(shard);
+        }
+        let term = self.seal_of(shard, self.me.node).term;
+        self.may_commit(shard).then_some(SEALED | term.n)
+    }
+
+    /// The number of the term that words about a log name; 0 for logs of other regions.
+    pub(super) fn named_term(&self, shard: ShardId, origin: Origin) -> u64 {
+        self.seal_of(shard, origin.node).term.n
+    }
+
+    /// Whether this node remembers what it has promised in its region, as far as a majority of that knows.
+    pub(crate) fn remembers_promises(&self, shard: ShardId) -> bool {
+        let is_sure = |committers: &Committers| match self.membership.standing() {
+            Standing::Voting => true,
+            Standing::Lost => false,
+            Standing::Asking { answered } => {
+                committers.reached(|it| it == self.me.node || answered.contains(&it))
+            }
+        };
+        self.committers(shard).is_none_or(is_sure)
+    }
+
+    /// Whether this node tells a writer of its region how far it holds a log.
+    pub(super) fn may_acknowledge(&self, shard: ShardId, origin: Origin) -> bool {
+        let takes = match self.keeps_roster(shard) {
+            true => !self.is_fenced(shard, origin),
+            false => {
+                self.seal_of(shard, origin.node).is_open() || self.rules.broken(Mutant::OldSeals)
+            }
+        };
+        takes && self.remembers_promises(shard)
+    }
+
+    /// Whether the uncommitted entries of an own log may be void: a store that went back does not know the terms that came after it.
+    /// Then others that have applied those places may have applied other entries.
+    pub(crate) fn may_be_void(&self, shard: ShardId, origin: Origin) -> bool {
+        let is_sure = self.votes() || self.logs.fresh_origin() == Some(&origin);
+        !is_sure && self.committers(shard).is_some() && !self.rules.broken(Mutant::OwnVoidCommitted)
+    }
+
+    /// Whether this node logs nothing in a shard: it has lost data, and its region does not know yet where its logs end.
+    pub(crate) fn logs_nothing(&self, shard: ShardId) -> bool {
+        self.is_lost() && self.committers(shard).is_some()
+    }
+}
+
+/// What changes it.
+impl Replica {
+    /// Keeps this of a writer's logs, durably.
+    pub(crate) fn keep_seal(
+        &mut self,
+        turn: &mut Turn<'_>,
+        (shard, writer): (ShardId, NodeId),
+        seal: Seal,
+    ) {
+        let Some(held) = self
+            .shards
+            .get_mut(&shard)
+            .filter(|it| it.seals.of(writer) != seal)
+        else {
+            return;
+        };
+        let before = held.seals.0.insert(writer, seal).unwrap_or_default();
+        if !self.rules.broken(Mutant::SealNotDurable) {
+            turn.store(Family::Meta, layout::seals(shard), &held.seals);
+        }
+        self.membership.look_again_at(writer);
+        if writer != self.me.node && (before.chosen_in.is_some() || seal.chosen_in.is_some()) {
+            // No push may carry the last heartbeat's word for the writer beyond this moment.
+            self.note_assigned(shard);
+            if seal.chosen_in.is_none() {
+                self.peers.values_mut().for_each(|it| it.skip_push());
+            }
+        }
+    }
+
+    /// The seal with a ballot promised; `None` where a higher one is. Who promises one of the writer itself vouches for it no more.
+    pub(crate) fn promising(
+        &self,
+        (shard, writer): (ShardId, NodeId),
+        ballot: Ballot,
+    ) -> Option<Seal> {
+        let seal = self.seal_of(shard, writer);
+        let ends_word = ballot == term_of(writer, ballot.n)
+            && writer != self.me.node
+            && !self.rules.broken(Mutant::VouchesAfterPromise);
+        (ballot >= seal.promised).then_some(Seal {
+            promised: ballot,
+            chosen_in: seal.chosen_in.filter(|_| !ends_word),
+            ..seal
+        })
+    }
+
+    /// The same seal where a ballot is known to be chosen. What is held under a lower one may be void, and goes: a majority has the rest.
+    pub(crate) fn knowing(
+        &mut self,
+        turn: &mut Turn<'_>,
+        (shard, writer): (ShardId, NodeId),
+        mut seal: Seal,
+        chosen: Ballot,
+    ) -> Seal {
+        if seal.accepted < chosen {
+            seal.accepted = chosen;
+            if !self.rules.broken(Mutant::VoidKept) {
+                self.cut_logs(turn, writer, &Tail::of(shard));
+            }
+        }
+        if chosen == term_of(writer, chosen.n) {
+            seal.term = seal.term.max(chosen);
+        }
+        seal
+    }
+
+    /// Whether a neighbour's entries of the term with this number may be logged; if that is over it is told.
+    pub(super) fn takes_append(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        origin: Origin,
+        number: u64,
+    ) -> bool {
+        let (log, writer) = ((shard, origin.node), origin.node);
+        if self.keeps_roster(shard) {
+            return self.takes_by_roster(turn, shard, origin, number);
+        }
+        if number & SEALED == 0 {
+            return false;
+        }
+        let term = term_of(writer, number & !SEALED);
+        let Some(seal) = self.promising(log, term) else {
+            self.refuse_seal(turn, (writer, writer), term, &[shard]);
+            return self.rules.broken(Mutant::OldSeals);
+        };
+        let seal = self.knowing(turn, log, seal, term);
+        self.keep_seal(turn, log, seal);
+        true
+    }
+
+    /// The same by the roster.
+    fn takes_by_roster(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        origin: Origin,
+        term: u64,
+    ) -> bool {
+        let takes = self.roster_takes(shard, origin.node, term);
+        if takes == Some(false) {
+            self.send(
+                turn,
+                origin.node,
+                Message::Roster(Decree::Fenced { shard, term }),
+            );
+        }
+        if let Some(held) = self
+            .shards
+            .get_mut(&shard)
+            .filter(|_| takes == Some(true) && term > 0)
+        {
+            held.logs.entry(origin).or_default().term = term;
+        }
+        takes == Some(true)
+    }
+
+    /// Tells a node which ballots are promised of a writer's logs in these shards.
+    pub(crate) fn refuse_seal(
+        &mut self,
+        turn: &mut Turn<'_>,
+        (to, writer): (NodeId, NodeId),
+        ballot: Ballot,
+        shards: &[ShardId],
+    ) {
+        let promised = |shard: &ShardId| Tail {
+            ballot: self.seal_of(*shard, writer).promised,
+            ..Tail::of(*shard)
+        };
+        let tails = shards.iter().map(promised).collect();
+        self.say_seal(turn, to, (writer, ballot), SealStep::Refused, tails);
+    }
+
+    /// Says something about a seal, unless it is of no shard.
+    pub(crate) fn say_seal(
+        &mut self,
+        turn: &mut Turn<'_>,
+        to: NodeId,
+        (writer, ballot): (NodeId, Ballot),
+        step: SealStep,
+        tails: Vec<Tail>,
+    ) {
+        if !tails.is_empty() {
+            self.send(
+                turn,
+                to,
+                Message::Seal(Sealing {
+                    writer,
+                    ballot,
+                    step,
+                    tails,
+                }),
+            );
+        }
+    }
+
+    /// A peer says how far a log is committed, or how far it holds it.
+    pub(crate) fn on_word_of_log(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Message) {
+        let means_the_same = |shard, origin, theirs, mutant| {
+            self.named_term(shard, origin) == theirs
+                || !self.is_near(from)
+                || self.rules.broken(mutant)
+        };
+        match *word {
+            Message::Committed {
+                shard,
+                origin,
+                seq,
+                continuation,
+            } if means_the_same(shard, origin, continuation, Mutant::VoidApplied) => {
+                self.on_committed(turn, from, shard, origin, seq);
+            }
+            Message::Acknowledge {
+                shard,
+                origin,
+                seq,
+                continuation,
+            } if means_the_same(shard, origin, continuation, Mutant::VoidAcknowledged) => {
+                self.on_acknowledge(turn, from, shard, origin, seq);
+            }
+            _ => {}
+        }
+    }
+
+    /// Peers answered what they saw of this node: who waits for its word gets it.
+    pub(crate) fn acknowledge_region(&mut self, turn: &mut Turn<'_>) {
+        let mut logs = Vec::new();
+        for (shard, held) in &self.shards {
+            if self.committers(*shard).is_some() && self.remembers_promises(*shard) {
+                let open = held.logs.iter().filter(|(_, log)| log.logged > log.applied);
+                logs.extend(open.map(|(origin, _)| (*shard, *origin)));
+            }
+        }
+        for (shard, origin) in logs {
+            self.acknowledge(turn, shard, origin);
+        }
+    }
+
+    /// Takes out what lies behind the ends of a writer's logs and is not applied.
+    pub(crate) fn cut_logs(&mut self, turn: &mut Turn<'_>, writer: NodeId, tail: &Tail) {
+        let logs = self
+            .shards
+            .get(&tail.shard)
+            .into_iter()
+            .flat_map(|it| it.logs_of(writer));
+        for origin in logs.map(|it| it.0).collect::<Vec<_>>() {
+            self.cut_log(turn, tail.shard, origin, tail.end(origin));
+        }
+    }
+
+    /// The same of one log.
+    pub(crate) fn cut_log(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        origin: Origin,
+        end: Seq,
+    ) {
+        let held = self.shards.get_mut(&shard);
+        let log = held.and_then(|held| held.logs.get_mut(&origin));
+        let Some(log) = log.filter(|log| log.logged > end.max(log.applied)) else {
+            return;
+        };
+        let behind = end.max(log.applied) + 1..=log.logged;
+        log.bytes -= log.bytes_of(log.logged - end.max(log.applied));
+        log.logged = end.max(log.applied);
+        for seq in behind {
+            turn.delete(Family::Log, layout::entry(shard, origin, seq));
+        }
+        turn.move_log(shard, origin);
+    }
+}

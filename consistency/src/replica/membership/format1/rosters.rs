@@ -1,0 +1,511 @@
+//! Rosters: where a closed replica's logs end, and how it begins a new term. Once all nodes read format 2, each set decides its last
+//! roster, which ends all its logs; what is written after that goes by seals.
+//!
+//! The replicas that hold the same shards in one region are *neighbours* here, and keep one roster. Everybody who holds
+//! such a shard, in whatever region, learns it from heartbeats, keeps it durably and leaves closed replicas out of safe
+//! time. How a roster comes about is in `decrees`; why all this is needed, in
+//! `docs/decisions/0013-how-a-dead-nodes-origins-are-closed.md`. Where a region has one replica of a shard there is no roster,
+//! and nothing here does anything, until that one loses its data.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::decrees::{Proposal, Waits};
+use crate::clock::Hlc;
+use crate::effect::Note;
+use crate::key::{NodeId, RegionId, ShardId};
+use crate::layout;
+use crate::port::{Damaged, Family, Reader};
+use crate::replica::Replica;
+use crate::replica::shard::{LogState, Shard};
+use crate::replica::stored::read_named;
+use crate::replica::turn::Turn;
+use crate::roster::{Acceptor, Gap, REPLICAS_MIN, ReplicaSet, Roster, Version, longest};
+use crate::rules::Mutant;
+use crate::version::{Origin, Seq};
+
+/// What is kept of the replicas that hold the same shards in one region.
+#[derive(Clone, Debug)]
+pub(crate) struct Neighbours {
+    /// The newest roster known to be chosen.
+    pub(crate) known: Arc<Roster>,
+    /// The number of the newest heartbeat made before that was known.
+    pub(crate) changed_at: u64,
+    /// What this node promised; nothing where it is none of them.
+    pub(crate) acceptor: Acceptor,
+    /// When it accepted a roster that it does not know to be chosen, and how far its clock was.
+    pub(crate) accepted_at: (Duration, Hlc),
+    pub(crate) proposal: Option<Proposal>,
+    /// A roster to be accepted once the entries up to its ends are here.
+    pub(crate) waits: Option<Waits>,
+    /// Somebody refuses this node's entries: its term is over, or will be.
+    pub(crate) refused: bool,
+    /// Nothing is proposed before.
+    pub(crate) pause_until: Duration,
+}
+
+impl Neighbours {
+    fn first(set: &ReplicaSet) -> Neighbours {
+        Neighbours {
+            known: Arc::new(Roster::first(set.nodes.clone())),
+            changed_at: 0,
+            acceptor: Acceptor::default(),
+            accepted_at: (Duration::ZERO, Hlc::ZERO),
+            proposal: None,
+            waits: None,
+            refused: false,
+            pause_until: Duration::ZERO,
+        }
+    }
+}
+
+/// All of them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Rosters {
+    pub(crate) kept: BTreeMap<ReplicaSet, Neighbours>,
+}
+
+impl Rosters {
+    /// What is kept of a set, from now on.
+    fn keep(&mut self, set: &ReplicaSet) -> &mut Neighbours {
+        self.kept
+            .entry(set.clone())
+            .or_insert_with_key(Neighbours::first)
+    }
+
+    /// The newest roster of a set that is known to be chosen.
+    pub(crate) fn known(&self, set: &ReplicaSet) -> Arc<Roster> {
+        let kept = self.kept.get(set);
+        kept.map_or_else(
+            || Arc::new(Roster::first(set.nodes.clone())),
+            |it| it.known.clone(),
+        )
+    }
+}
+
+impl Replica {
+    /// Takes up what an earlier start knew and promised.
+    pub(crate) fn restore_rosters(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
+        for held in self.shards.values() {
+            let own = held.roster_set(self.me.node);
+            if let Some(set) = own.filter(|it| it.nodes.len() >= REPLICAS_MIN) {
+                self.membership.rosters.keep(set);
+            }
+        }
+        let mut rosters = Vec::new();
+        read_named::<Roster>(reader, layout::ROSTER, |_, roster| rosters.push(roster))?;
+        for roster in rosters.into_iter().map(Arc::new) {
+            let set = roster.set();
+            for shard in self.shards_of(&set) {
+                self.show_roster(shard, &roster);
+            }
+            self.membership.rosters.keep(&set).known = roster;
+        }
+        for (set, kept) in &mut self.membership.rosters.kept {
+            let key = layout::fence_of(set);
+            // The name of more nodes may begin with that of fewer.
+            read_named::<Acceptor>(reader, &key, |name, acceptor| {
+                if name == &key[..] {
+                    kept.acceptor = acceptor;
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    /// These shards are new here, or have other replicas: they go by the rosters of their replicas, of which some may be new, too.
+    pub(crate) fn keep_rosters_of(&mut self, shards: &[ShardId]) {
+        for shard in shards {
+            let placement = self.shards.get(shard).map(|held| held.placement.clone());
+            for set in placement
+                .iter()
+                .flat_map(|it| it.sets())
+                .filter(|it| it.generation == 0)
+            {
+                if set.has(self.me.node) && set.nodes.len() >= REPLICAS_MIN {
+                    self.membership.rosters.keep(set);
+                }
+                let known = self
+                    .membership
+                    .rosters
+                    .kept
+                    .get(set)
+                    .map(|it| it.known.clone());
+                if let Some(known) = known.filter(|it| it.is_decided()) {
+                    self.show_roster(*shard, &known);
+                }
+            }
+        }
+    }
+
+    /// The next heartbeats carry all rosters: a peer leaves out those of whose shards it holds none.
+    pub(crate) fn tell_rosters_again(&mut self) {
+        for kept in self.membership.rosters.kept.values_mut() {
+            kept.changed_at = self.sessions.newest_ping() + 1;
+        }
+    }
+
+    /// The region of a set.
+    pub(crate) fn region_of_set(&self, set: &ReplicaSet) -> Option<RegionId> {
+        self.topology.region_of(*set.nodes.first()?)
+    }
+
+    /// The shards of a set, as far as this node holds them too.
+    pub(crate) fn shards_of(&self, set: &ReplicaSet) -> Vec<ShardId> {
+        let has = |(_, held): &(&ShardId, &Shard)| held.placement.sets().any(|it| it == set);
+        self.shards.iter().filter(has).map(|it| *it.0).collect()
+    }
+
+    /// The set with which this node keeps a roster of a shard, or did.
+    pub(crate) fn own_set(&self, shard: ShardId) -> Option<&ReplicaSet> {
+        self.shards.get(&shard)?.roster_set(self.me.node)
+    }
+
+    /// What is kept of it; `None` where there are too few to close one.
+    pub(crate) fn neighbours_of(&self, shard: ShardId) -> Option<&Neighbours> {
+        self.membership.rosters.kept.get(self.own_set(shard)?)
+    }
+
+    /// Whether the logs of a shard in this region go by rosters.
+    pub(crate) fn keeps_roster(&self, shard: ShardId) -> bool {
+        let held = self.shards.get(&shard);
+        held.is_some_and(|it| it.goes_by_rosters(self.me.node))
+    }
+
+    /// The term of what this node logs now. What it logs while it is closed goes behind the end of its old logs.
+    pub(crate) fn roster_term(&self, shard: ShardId) -> Version {
+        let Some(kept) = self.neighbours_of(shard) else {
+            return 0;
+        };
+        let alone = self.rules.broken(Mutant::OpensUnannounced);
+        let term = kept.known.term(self.me.node);
+        term.unwrap_or(if alone { kept.known.version() } else { 0 })
+    }
+
+    /// The term in which this node may have its entries committed; `None` between two terms.
+    pub(crate) fn open_roster_term(&self, shard: ShardId) -> Option<Version> {
+        let (kept, term) = (self.neighbours_of(shard)?, self.roster_term(shard));
+        let open =
+            kept.known.term(self.me.node).is_some() || self.rules.broken(Mutant::OpensUnannounced);
+        (open && !kept.acceptor.refuses(self.me.node, term)).then_some(term)
+    }
+
+    /// Whether a neighbour's entries of a term are taken, or that term is over; `None` where it is not known yet.
+    pub(crate) fn roster_takes(&self, shard: ShardId, node: NodeId, term: Version) -> Option<bool> {
+        let kept = self.neighbours_of(shard)?;
+        let refused = kept.acceptor.refuses(node, term);
+        let alone = self.rules.broken(Mutant::OpensUnannounced) && term >= kept.known.version();
+        let takes = kept.acceptor.takes(node, term, &kept.known) || (alone && !refused);
+        (takes || refused || kept.known.has_ended(node, term)).then_some(takes)
+    }
+
+    /// Whether this node has promised to refuse the entries of a log.
+    pub(crate) fn is_fenced(&self, shard: ShardId, origin: Origin) -> bool {
+        let log = self.shards.get(&shard).and_then(|it| it.logs.get(&origin));
+        let refuses = |kept: &Neighbours| {
+            kept.acceptor
+                .refuses(origin.node, log.map_or(0, |it| it.term))
+        };
+        self.neighbours_of(shard).is_some_and(refuses)
+    }
+
+    /// The newest roster that this node has accepted: what it states is to be believed by who knows one as new.
+    pub(crate) fn newest_accepted(&self, shard: ShardId) -> Version {
+        let kept = self.neighbours_of(shard);
+        kept.map_or(0, |it| it.acceptor.newest(&it.known))
+    }
+
+    /// Up to when this node may believe itself: while it does not know whether a roster that it accepted is chosen,
+    /// somebody may write behind that moment whom it does not count.
+    pub(crate) fn own_word(&self, shard: ShardId) -> Hlc {
+        let open = self
+            .neighbours_of(shard)
+            .filter(|it| it.acceptor.unresolved().is_some());
+        open.map_or(Hlc(u64::MAX), |kept| kept.accepted_at.1)
+    }
+
+    /// The times in which rosters say that a region's only replica may have lost writes.
+    pub(crate) fn gaps_of_format_1(&self) -> impl Iterator<Item = (NodeId, &Gap)> {
+        let kept = self.membership.rosters.kept.iter();
+        kept.flat_map(|(set, kept)| {
+            kept.known
+                .gaps()
+                .iter()
+                .filter_map(|it| Some((*set.nodes.first()?, it)))
+        })
+    }
+
+    /// This node votes again after a loss, and there is no configuration to say so. Where it is the only replica of its region, a roster
+    /// ends its logs where anybody holds them, and those of which others were only `told` before their first entry.
+    pub(crate) fn end_lost_logs(
+        &mut self,
+        turn: &mut Turn<'_>,
+        told: &[(ShardId, Origin)],
+        gap: Gap,
+    ) {
+        let me = self.me.node;
+        let set = ReplicaSet {
+            generation: 0,
+            nodes: vec![me],
+        };
+        let shards = self.shards_of(&set);
+        let told = told.iter().filter(|it| shards.binary_search(&it.0).is_ok());
+        let mut logs: Vec<_> = told.map(|log| (*log, 0)).collect();
+        for shard in &shards {
+            let own = self
+                .shards
+                .get(shard)
+                .into_iter()
+                .flat_map(|it| it.logs_of(me));
+            logs.extend(own.map(|(origin, log)| ((*shard, origin), log.logged)));
+        }
+        let next = self
+            .membership
+            .rosters
+            .known(&set)
+            .after_loss(me, longest(logs), Some(gap));
+        self.learn_roster(turn, &Arc::new(next));
+    }
+
+    /// Rosters to be told since a heartbeat.
+    pub(crate) fn rosters_since(&self, since: u64) -> Vec<Arc<Roster>> {
+        let kept = self.membership.rosters.kept.values();
+        let news = |kept: &&Neighbours| since == 0 || kept.changed_at >= since;
+        let changed = kept.filter(|kept| kept.known.is_decided()).filter(news);
+        changed.map(|kept| kept.known.clone()).collect()
+    }
+
+    /// Rosters that this node accepted and does not know to be chosen, each by a shard that the peer holds too.
+    pub(crate) fn accepted_rosters(&self, to: NodeId) -> Vec<(ShardId, Version)> {
+        let shared = self.peers.get(&to).map_or(&[][..], |peer| &peer.shared);
+        let open = |(set, kept): (&ReplicaSet, &Neighbours)| {
+            let version = kept.acceptor.unresolved()?;
+            let has = |held: &Shard| held.placement.sets().any(|it| it == set);
+            let shard = shared
+                .iter()
+                .find(|it| self.shards.get(it).is_some_and(has))?;
+            Some((*shard, version))
+        };
+        self.membership
+            .rosters
+            .kept
+            .iter()
+            .filter_map(open)
+            .collect()
+    }
+
+    /// The shards of which a peer's word is not to be believed yet, and the roster that is missing.
+    pub(crate) fn unknown_rosters(
+        &self,
+        from: NodeId,
+        accepted: &[(ShardId, Version)],
+    ) -> Vec<(ShardId, Version)> {
+        if self.rules.broken(Mutant::StatementWithoutRoster) {
+            return Vec::new();
+        }
+        let shards = |(shard, version): &(ShardId, Version)| {
+            let held = self.shards.get(shard);
+            let set = held.and_then(|it| it.roster_set(from));
+            let all = set.map_or_else(Vec::new, |set| self.shards_of(set));
+            let version = *version;
+            let unknown = move |shard: ShardId| {
+                (!self.shards.get(&shard)?.knows_roster(from, version)).then_some((shard, version))
+            };
+            all.into_iter().filter_map(unknown).collect::<Vec<_>>()
+        };
+        accepted.iter().flat_map(shards).collect()
+    }
+
+    /// A roster is chosen: closed replicas count no more, and their logs end where it says.
+    pub(crate) fn learn_roster(&mut self, turn: &mut Turn<'_>, roster: &Arc<Roster>) {
+        let set = roster.set();
+        let is_known = |it: &Neighbours| roster.version() <= it.known.version();
+        if !roster.is_decided() || self.membership.rosters.kept.get(&set).is_some_and(is_known) {
+            return;
+        }
+        let shards = self.shards_of(&set);
+        // What a region has lost matters also to who shares no shard with it: sessions come by.
+        if shards.is_empty() && roster.gaps().is_empty() {
+            return;
+        }
+        let before = self.keep_roster(turn, &set, roster);
+        for shard in &shards {
+            self.show_roster(*shard, roster);
+        }
+        if set.has(self.me.node) {
+            for shard in &shards {
+                self.end_logs(turn, *shard, &before, roster);
+            }
+            self.follow_roster(turn, &shards, &before, roster);
+        }
+        self.forget_unnamed(&shards, &before, roster);
+        for shard in shards {
+            self.progressed(turn, shard);
+        }
+    }
+
+    /// Writes down a newer roster of a set, and returns the one before.
+    fn keep_roster(
+        &mut self,
+        turn: &mut Turn<'_>,
+        set: &ReplicaSet,
+        roster: &Arc<Roster>,
+    ) -> Arc<Roster> {
+        let me = self.me.node;
+        let kept = self.membership.rosters.keep(set);
+        let before = std::mem::replace(&mut kept.known, roster.clone());
+        kept.changed_at = self.sessions.newest_ping();
+        kept.acceptor.learn(roster);
+        (kept.proposal, kept.waits) = (None, None);
+        kept.refused &= roster.term(me) == before.term(me);
+        let key = layout::roster_of(set);
+        turn.store(Family::Meta, key, roster.as_ref());
+        if set.has(me) {
+            self.store_acceptor(turn, set);
+        }
+        before
+    }
+
+    /// A log that the roster does not name was empty when its term ended, whatever its writer had told of it. What is
+    /// told of a new term never comes before the roster.
+    fn forget_unnamed(&mut self, shards: &[ShardId], before: &Roster, roster: &Roster) {
+        let began = |node: &&NodeId| {
+            let term = roster.term(**node);
+            (term.is_some() && term != before.term(**node)) || roster.is_last()
+        };
+        for node in roster.members().keys().filter(began) {
+            let Some(peer) = self.peers.get_mut(node) else {
+                continue;
+            };
+            for shard in shards {
+                if let Some(behind) = peer.behind.get_mut(shard) {
+                    let named = |origin: &Origin| roster.ends().contains_key(&(*shard, *origin));
+                    behind.stated.retain(|origin, _| named(origin));
+                }
+            }
+        }
+    }
+
+    /// Writes down what this node promised.
+    pub(crate) fn store_acceptor(&self, turn: &mut Turn<'_>, set: &ReplicaSet) {
+        let Some(kept) = self.membership.rosters.kept.get(set) else {
+            return;
+        };
+        let mut stored = kept.acceptor.clone();
+        if self.rules.broken(Mutant::FenceNotDurable) {
+            stored.fences.clear();
+        }
+        turn.store(Family::Meta, layout::fence_of(set), &stored);
+    }
+
+    /// Lets a shard know a roster.
+    fn show_roster(&mut self, shard: ShardId, roster: &Arc<Roster>) {
+        if let Some(held) = self.shards.get_mut(&shard) {
+            held.show_roster(shard, roster);
+        }
+    }
+
+    /// Logs of this region's replicas end: what lies before an end counts, what lies behind is nowhere any more, but
+    /// with its writer.
+    fn end_logs(&mut self, turn: &mut Turn<'_>, shard: ShardId, before: &Roster, roster: &Roster) {
+        let Some(held) = self.shards.get(&shard) else {
+            return;
+        };
+        // Logs of an ended term that the roster does not name are empty.
+        let unnamed = |(origin, log): (&Origin, &LogState)| {
+            let ended = roster.has_ended(origin.node, log.term) && log.applied == 0;
+            (ended && !held.ends.contains_key(origin)).then_some((*origin, 0))
+        };
+        let mut ends: Vec<(Origin, Seq)> = held.logs.iter().filter_map(unnamed).collect();
+        let new = |(origin, _): &(Origin, Seq)| !before.ends().contains_key(&(shard, *origin));
+        ends.extend(roster.ends_of(shard).filter(new));
+        for (origin, end) in ends {
+            self.end_log(turn, shard, origin, end);
+        }
+    }
+
+    /// Commits a log of this region up to its end in a term, and takes out what lies behind, but at its writer.
+    fn end_log(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, end: Seq) {
+        let logged = self.held_to(shard, origin);
+        if origin.node != self.me.node {
+            self.cut_log(turn, shard, origin, end);
+            self.apply_up_to(turn, shard, origin, end.min(logged), &mut BTreeMap::new());
+        } else if end <= logged {
+            self.commit_own(turn, shard, origin, end);
+        } else {
+            // Others hold more of an own log than this store.
+            self.lose_data(turn);
+        }
+    }
+
+    /// What a new roster means for this node, which is one of those it names.
+    fn follow_roster(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shards: &[ShardId],
+        before: &Roster,
+        roster: &Roster,
+    ) {
+        let me = self.me.node;
+        if roster.is_last() {
+            self.membership.seal_anew();
+            let last = self.logs.origins().last();
+            let has_log = |shard| {
+                self.shards
+                    .get(shard)
+                    .zip(last)
+                    .is_some_and(|(held, it)| held.logs.contains_key(it))
+            };
+            let has_ended =
+                shards.iter().any(has_log) && !self.rules.broken(Mutant::EndedLogGoesOn);
+            return self.leave_logs(turn, shards, has_ended);
+        }
+        let closed = |roster: &Roster, node: &NodeId| roster.term(*node).is_none();
+        let mut nodes = roster.members().keys();
+        if nodes.any(|node| closed(roster, node) && !closed(before, node)) {
+            turn.note(Note::ReplicaClosed);
+        }
+        let began = roster.term(me).is_some() && roster.term(me) != before.term(me);
+        let alone = self.rules.broken(Mutant::OpensUnannounced) && closed(roster, &me);
+        if (began || alone) && !self.is_lost() {
+            turn.note(Note::TermBegun);
+            self.leave_logs(turn, shards, true);
+        }
+    }
+
+    /// Writes again what lies behind the ends of the own logs, in new ones if those are wanted.
+    fn leave_logs(&mut self, turn: &mut Turn<'_>, shards: &[ShardId], wants_new: bool) {
+        if wants_new {
+            self.renew_origin(turn);
+        }
+        let mut rest = Vec::new();
+        for shard in shards {
+            rest.extend(self.take_all_rest(turn, *shard));
+        }
+        // Its neighbours take nothing before they know the roster.
+        let near = self
+            .peers
+            .iter()
+            .filter(|(_, it)| it.up && it.region == self.me.region);
+        for node in near.map(|it| *it.0).collect::<Vec<_>>() {
+            self.send_heartbeat(turn, node);
+        }
+        self.publish_again(turn, rest);
+    }
+
+    /// The rosters of regions whose sets have changed go with all their ends, unless they tell of a loss.
+    pub(crate) fn forget_former_sets(&mut self, turn: &mut Turn<'_>) {
+        let is_over = |(set, kept): &(&ReplicaSet, &Neighbours)| {
+            let has_changed = |region| self.moves().generations_of(region)[0] > 0;
+            self.region_of_set(set).is_some_and(has_changed) && kept.known.gaps().is_empty()
+        };
+        let over = self.membership.rosters.kept.iter().filter(is_over);
+        for set in over.map(|(set, _)| set.clone()).collect::<Vec<_>>() {
+            self.membership.rosters.kept.remove(&set);
+            for key in [layout::roster_of(&set), layout::fence_of(&set)] {
+                turn.delete(Family::Meta, key);
+            }
+        }
+    }
+}

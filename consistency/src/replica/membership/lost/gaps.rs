@@ -1,0 +1,84 @@
+//! Where a node is the only replica of its region, what nobody got from its lost store is gone, although it was acknowledged. Whoever
+//! may have seen it is told once: the configuration names the time in which it was written, before the node votes again.
+
+use crate::clock::Hlc;
+use crate::configuration::{Change, Configuration};
+use crate::gap::Gap;
+use crate::key::{NodeId, RegionId};
+use crate::replica::Replica;
+use crate::replica::shard::Shard;
+use crate::replica::turn::Turn;
+use crate::rules::Mutant;
+use crate::session::Context;
+
+/// The node that has lost data.
+impl Replica {
+    /// The time in which it may have lost writes; `None` where it is nowhere the only replica of its region.
+    pub(crate) fn own_gap(&mut self, turn: &Turn<'_>) -> Option<Gap> {
+        let (me, votes) = (self.me.node, self.membership.taking_over()?);
+        let is_alone = |held: &Shard| held.placement.sets().any(|it| it.nodes == [me]);
+        if votes.gap.is_none() {
+            let shards = votes.shards.iter();
+            let alone = shards.filter(|(shard, _)| self.shards.get(shard).is_some_and(is_alone));
+            let from = alone.map(|(_, told)| told.closed).min()?;
+            let to = self.clock.tick(turn.now);
+            let is_told = !self.rules.broken(Mutant::LossUntold);
+            votes.gap = Some(Gap {
+                from: if is_told { from } else { to },
+                to,
+            });
+        }
+        votes.gap
+    }
+
+    /// Has the configuration name that time; whether it does, or need not.
+    pub(super) fn tell_gap(&mut self, turn: &mut Turn<'_>) -> bool {
+        let (me, gap) = (self.me.node, self.own_gap(turn));
+        let Some((known, gap)) = self.configuration().zip(gap) else {
+            return true;
+        };
+        let is_told = known.gaps.get(&me).is_some_and(|it| it.contains(&gap));
+        if !is_told && !self.membership.deciding.has_proposal() {
+            self.propose_change(turn, Change::Gap(me, gap));
+        }
+        is_told
+    }
+}
+
+/// Everybody.
+impl Replica {
+    /// What a node has stated of its logs before a loss is not waited for: it states them all again.
+    pub(crate) fn follow_gaps(&mut self, before: Option<&Configuration>, now: &Configuration) {
+        for (node, gaps) in &now.gaps {
+            if before.and_then(|it| it.gaps.get(node)) != Some(gaps) {
+                self.forget_stated(*node);
+            }
+        }
+    }
+
+    fn decided_gaps(&self) -> impl Iterator<Item = (NodeId, &Gap)> {
+        let all = self.configuration().into_iter().flat_map(|it| &it.gaps);
+        all.flat_map(|(node, gaps)| gaps.iter().map(|it| (*node, it)))
+    }
+
+    /// Whether a replica of a shard, or a former node, may have lost what it wrote at a moment.
+    pub(crate) fn may_be_lost(&self, held: &Shard, hlc: Hlc) -> bool {
+        let was_here = |node| held.holders().contains(node) || !self.topology.has(node);
+        let mut gaps = self.decided_gaps().chain(self.gaps_of_format_1());
+        gaps.any(|(node, gap)| gap.holds(hlc) && was_here(node))
+    }
+
+    /// A context behind the times in which regions lost writes; `None` where none of it lies within one.
+    pub(crate) fn beyond_gaps(&self, context: &Context) -> Option<Context> {
+        let in_region = |(node, gap)| Some((self.topology.region_of(node)?, gap));
+        let gaps = self.decided_gaps().chain(self.gaps_of_format_1());
+        let mut beyond = None;
+        for (region, gap) in gaps.filter_map::<(RegionId, &Gap), _>(in_region) {
+            if gap.holds(context.get(region)) {
+                let beyond = beyond.get_or_insert_with(|| context.clone());
+                beyond.raise(region, gap.to);
+            }
+        }
+        beyond
+    }
+}

@@ -1,0 +1,216 @@
+//! What a replica answers to who seals a writer's logs.
+//!
+//! It accepts ends only when it holds the entries up to them. Those that it lacks it appends to what it holds: all that was accepted since
+//! the writer's last term is a beginning of the same logs.
+
+use std::collections::BTreeMap;
+
+use crate::effect::Note;
+use crate::key::{NodeId, ShardId};
+use crate::limits::PULL_BYTES_MAX;
+use crate::message::{SealStep, Sealing, Tail};
+use crate::replica::Replica;
+use crate::replica::seals::{Seal, sealer};
+use crate::replica::stored::read_run;
+use crate::replica::turn::Turn;
+use crate::version::Ballot;
+
+impl Replica {
+    /// What is held here of a writer's logs. The writer itself knows what is committed, and names no more.
+    pub(super) fn tail_of(&self, shard: ShardId, writer: NodeId) -> Tail {
+        let seal = self.seal_of(shard, writer);
+        let logs = self
+            .shards
+            .get(&shard)
+            .into_iter()
+            .flat_map(|it| it.logs_of(writer));
+        let is_own = writer == self.me.node;
+        let ends =
+            logs.map(|(origin, log)| (origin, if is_own { log.applied } else { log.logged }));
+        Tail {
+            ballot: seal.accepted,
+            term: seal.term,
+            is_blank: self.is_blank(shard, writer),
+            ends: ends.filter(|it| it.1 > 0).collect(),
+            ..Tail::of(shard)
+        }
+    }
+
+    pub(super) fn on_seal_prepare(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Sealing) {
+        let Sealing { writer, ballot, .. } = *word;
+        if self.spares(turn.now.monotonic, from, writer) {
+            return;
+        }
+        if from == writer {
+            // One that has lost data counts as dead, and is given the time to finish.
+            self.membership.pause_seals(writer, turn.now.monotonic);
+        }
+        let (mut promised, mut refused) = (Vec::new(), Vec::new());
+        for shard in word.tails.iter().map(|it| it.shard) {
+            match self.promising((shard, writer), ballot) {
+                Some(seal) => {
+                    self.keep_seal(turn, (shard, writer), seal);
+                    promised.push(self.tail_of(shard, writer));
+                }
+                None => refused.push(shard),
+            }
+        }
+        self.say_seal(turn, from, (writer, ballot), SealStep::Promised, promised);
+        self.refuse_seal(turn, (from, writer), ballot, &refused);
+    }
+
+    /// The proposer lacks entries of what was promised to it.
+    pub(super) fn promise_with_entries(
+        &mut self,
+        turn: &mut Turn<'_>,
+        from: NodeId,
+        word: &Sealing,
+    ) {
+        let Sealing { writer, ballot, .. } = *word;
+        let asked = word
+            .tails
+            .iter()
+            .filter(|it| self.seal_of(it.shard, writer).promised == ballot);
+        let asked = asked
+            .map(|it| (self.tail_of(it.shard, writer), it))
+            .collect();
+        let tails = self.with_entries(turn, asked);
+        self.say_seal(turn, from, (writer, ballot), SealStep::Promised, tails);
+    }
+
+    /// Those tails that can be given entries behind what somebody holds of each, as many as one message has room for.
+    pub(super) fn with_entries(
+        &mut self,
+        turn: &mut Turn<'_>,
+        asked: Vec<(Tail, &Tail)>,
+    ) -> Vec<Tail> {
+        let (mut room, mut tails) = (PULL_BYTES_MAX, Vec::new());
+        for (mut tail, theirs) in asked {
+            for (origin, end) in tail.ends.iter().copied() {
+                let first = theirs.end(origin).saturating_add(1);
+                if first <= end && room > 0 {
+                    match read_run(turn, tail.shard, origin, first..=end, &mut room) {
+                        // What was dropped is committed, and comes with the shard's rows.
+                        Ok(run) => tail.runs.extend((!run.entries.is_empty()).then_some(run)),
+                        Err(damage) => drop(self.meet_damage(turn, damage)),
+                    }
+                }
+            }
+            // Those without room are asked for again.
+            if !tail.runs.is_empty() || room == 0 {
+                tails.push(tail);
+            }
+        }
+        tails
+    }
+
+    /// Promises a ballot, and takes the entries that come with its ends. `None` where a higher one is promised, else whether all are here.
+    pub(super) fn take_tail(
+        &mut self,
+        turn: &mut Turn<'_>,
+        (writer, ballot): (NodeId, Ballot),
+        tail: &mut Tail,
+    ) -> Option<bool> {
+        let (shard, log) = (tail.shard, (tail.shard, writer));
+        let seal = self.promising(log, ballot)?;
+        let seal = self.knowing(turn, log, seal, tail.term);
+        self.keep_seal(turn, log, seal);
+        for mut run in std::mem::take(&mut tail.runs) {
+            let wanted = tail
+                .end(run.origin)
+                .saturating_add(1)
+                .saturating_sub(run.first);
+            run.entries
+                .truncate(usize::try_from(wanted).unwrap_or(usize::MAX));
+            if run.origin.node == writer && !run.entries.is_empty() {
+                self.take_run(turn, shard, run, 0);
+            }
+        }
+        Some(
+            tail.ends
+                .iter()
+                .all(|(origin, end)| self.held_to(shard, *origin) >= *end),
+        )
+    }
+
+    /// How far the logs that a tail names are held here.
+    pub(super) fn held_of(&self, tail: &Tail) -> Tail {
+        let held = tail
+            .ends
+            .iter()
+            .map(|it| (it.0, self.held_to(tail.shard, it.0)));
+        Tail {
+            ends: held.collect(),
+            ..Tail::of(tail.shard)
+        }
+    }
+
+    pub(super) fn on_seal_accept(&mut self, turn: &mut Turn<'_>, from: NodeId, word: Sealing) {
+        let attempt @ (writer, ballot) = (word.writer, word.ballot);
+        let (mut accepted, mut lacking, mut refused) = (Vec::new(), Vec::new(), Vec::new());
+        for mut tail in word.tails {
+            let shard = tail.shard;
+            match self.take_tail(turn, attempt, &mut tail) {
+                Some(true) => {
+                    let seal = self.seal_of(shard, writer);
+                    // A repeated question must not cut what the writer has appended since.
+                    if seal.accepted < ballot {
+                        self.cut_logs(turn, writer, &tail);
+                        self.keep_seal(
+                            turn,
+                            (shard, writer),
+                            Seal {
+                                accepted: ballot,
+                                ..seal
+                            },
+                        );
+                    }
+                    accepted.push(Tail::of(shard));
+                }
+                Some(false) => lacking.push(self.held_of(&tail)),
+                None => refused.push(shard),
+            }
+        }
+        self.say_seal(turn, from, attempt, SealStep::Accepted, accepted);
+        self.say_seal(turn, from, attempt, SealStep::Lacks, lacking);
+        self.refuse_seal(turn, (from, writer), ballot, &refused);
+    }
+
+    /// The logs are committed up to the ends. Who holds all of that vouches for the writer, unless the ballot is the writer's own.
+    pub(super) fn on_seal_chosen(&mut self, turn: &mut Turn<'_>, word: &Sealing) {
+        let Sealing { writer, ballot, .. } = *word;
+        let mut is_news = false;
+        for tail in &word.tails {
+            let (shard, log) = (tail.shard, (tail.shard, writer));
+            let Some(seal) = self.promising(log, ballot) else {
+                continue;
+            };
+            let mut seal = self.knowing(turn, log, seal, ballot);
+            if self.apply_tail(turn, tail) && ballot.origin != sealer(writer) {
+                is_news |= seal.chosen_in.replace(self.moves().since).is_none();
+                self.note_assigned(shard);
+            }
+            self.keep_seal(turn, log, seal);
+            self.progressed(turn, shard);
+        }
+        if is_news {
+            turn.note(Note::ReplicaClosed);
+            self.tell_votes(turn);
+        }
+    }
+
+    /// Applies what is held up to the ends; whether that is all.
+    pub(super) fn apply_tail(&mut self, turn: &mut Turn<'_>, tail: &Tail) -> bool {
+        let shard = tail.shard;
+        for (origin, end) in &tail.ends {
+            let upto = self.held_to(shard, *origin).min(*end);
+            self.apply_up_to(turn, shard, *origin, upto, &mut BTreeMap::new());
+        }
+        let held = self.shards.get(&shard);
+        held.is_some_and(|held| {
+            tail.ends
+                .iter()
+                .all(|(origin, end)| held.applied(*origin) >= *end)
+        })
+    }
+}

@@ -1,0 +1,382 @@
+//! One attempt to seal a writer's logs in many shards, by a neighbour or by the writer itself.
+//!
+//! The writer accepts its own ballot last, when that makes it chosen, and writes nothing under it before. So whatever ends are ever chosen,
+//! its logs begin with those entries.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::effect::Note;
+use crate::key::{NodeId, ShardId};
+use crate::limits::SEAL_TURN_MS;
+use crate::message::{SealStep, Sealing, Tail};
+use crate::replica::Replica;
+use crate::replica::membership::Membership;
+use crate::replica::seals::Seal;
+use crate::replica::turn::Turn;
+use crate::rules::Mutant;
+use crate::version::Ballot;
+
+#[derive(Debug)]
+pub(super) struct Attempt {
+    ballot: Ballot,
+    /// Those that are not chosen or refused yet.
+    rounds: BTreeMap<ShardId, Round>,
+}
+
+/// How far it has come in one shard.
+#[derive(Debug)]
+struct Round {
+    /// Who has promised, and whether it is blank.
+    promised: BTreeMap<NodeId, bool>,
+    /// What counts of what they hold.
+    tail: Tail,
+    phase: Phase,
+}
+
+#[derive(PartialEq, Eq, Debug)]
+enum Phase {
+    Promises,
+    /// The ends are known, and the entries up to them are fetched.
+    Entries,
+    /// These have accepted.
+    Acceptances(BTreeSet<NodeId>),
+}
+
+/// What is to be said to whom.
+type Words = BTreeMap<NodeId, Vec<Tail>>;
+
+impl Round {
+    fn hear(&mut self, from: NodeId, tail: &Tail, any_ballot: bool) {
+        self.promised.insert(from, tail.is_blank);
+        if tail.ballot == self.tail.ballot || any_ballot {
+            self.tail.lengthen(tail);
+        } else if tail.ballot > self.tail.ballot {
+            self.tail = tail.clone();
+        }
+    }
+}
+
+impl Membership {
+    /// No attempt under way counts any more in a shard.
+    pub(crate) fn abandon_seals(&mut self, shard: ShardId) {
+        for attempt in self.sealer.attempts.values_mut() {
+            attempt.rounds.remove(&shard);
+        }
+    }
+}
+
+impl Replica {
+    fn round(&mut self, (writer, ballot): (NodeId, Ballot), shard: ShardId) -> Option<&mut Round> {
+        let attempt = self.membership.sealer.attempts.get_mut(&writer);
+        attempt
+            .filter(|it| it.ballot == ballot)?
+            .rounds
+            .get_mut(&shard)
+    }
+
+    /// The round of a shard is over; when it was the last one, the next attempt may begin after this pause.
+    fn end_round(
+        &mut self,
+        turn: &Turn<'_>,
+        writer: NodeId,
+        shard: ShardId,
+        pause: Duration,
+    ) -> Option<Round> {
+        let sealer = &mut self.membership.sealer;
+        let rounds = &mut sealer.attempts.get_mut(&writer)?.rounds;
+        let round = rounds.remove(&shard)?;
+        if rounds.is_empty() {
+            sealer.attempts.remove(&writer);
+            sealer.pauses.insert(writer, turn.now.monotonic + pause);
+        }
+        Some(round)
+    }
+
+    /// Adds a tail for each replica that commits in its shard, but for the writer.
+    fn address(&self, words: &mut Words, writer: NodeId, tail: &Tail) {
+        let all = self
+            .committers(tail.shard)
+            .into_iter()
+            .flat_map(|it| it.nodes());
+        for node in all.filter(|it| *it != writer) {
+            words.entry(node).or_default().push(tail.clone());
+        }
+    }
+
+    fn say_all(
+        &mut self,
+        turn: &mut Turn<'_>,
+        attempt: (NodeId, Ballot),
+        step: SealStep,
+        words: Words,
+    ) {
+        for (node, tails) in words {
+            self.say_seal(turn, node, attempt, step, tails);
+        }
+    }
+
+    /// A neighbour promises last: if the others hear the writer, nobody refuses anything. The writer itself does so first, and commits
+    /// nothing from then on.
+    pub(super) fn propose_seal(&mut self, turn: &mut Turn<'_>, writer: NodeId, shards: &[ShardId]) {
+        let (me, ballot) = (self.me.node, self.fresh_seal(turn));
+        let (mut words, mut rounds, mut own) = (Words::new(), BTreeMap::new(), Vec::new());
+        for shard in shards.iter().copied() {
+            let Some(seal) = self.promising((shard, writer), ballot) else {
+                continue;
+            };
+            if writer == me {
+                self.keep_seal(turn, (shard, me), seal);
+                own.push(self.tail_of(shard, me));
+            }
+            let round = Round {
+                promised: BTreeMap::new(),
+                tail: Tail::of(shard),
+                phase: Phase::Promises,
+            };
+            self.address(&mut words, writer, &round.tail);
+            rounds.insert(shard, round);
+        }
+        words.remove(&me);
+        self.membership
+            .sealer
+            .attempts
+            .insert(writer, Attempt { ballot, rounds });
+        self.say_all(turn, (writer, ballot), SealStep::Prepare, words);
+        self.say_seal(turn, me, (writer, ballot), SealStep::Promised, own);
+        let is_enough = |it: &&ShardId| writer != me && self.is_covered(writer, **it, true);
+        let alone = shards
+            .iter()
+            .filter(is_enough)
+            .map(|it| Tail::of(*it))
+            .collect();
+        self.say_seal(turn, me, (writer, ballot), SealStep::Prepare, alone);
+    }
+
+    /// Whether those that have promised, with this node if it is `assumed` to, have told all that may be committed.
+    fn is_covered(&self, writer: NodeId, shard: ShardId, assumed: bool) -> bool {
+        let attempt = self.membership.sealer.attempts.get(&writer);
+        let Some(promised) = attempt.and_then(|it| Some(&it.rounds.get(&shard)?.promised)) else {
+            return false;
+        };
+        let is_assumed = |node| assumed && node == self.me.node;
+        let answered = |node| promised.contains_key(&node) || is_assumed(node);
+        let remembers = |node| match promised.get(&node) {
+            Some(is_blank) => !is_blank || self.rules.broken(Mutant::BlankCounts),
+            None => !self.is_blank(shard, writer),
+        };
+        // A writer that has left the set is not asked by its quorums, and still knows what it has committed.
+        let lacks_own = writer == self.me.node && !promised.contains_key(&writer);
+        let committers = self.committers(shard);
+        !lacks_own && committers.is_some_and(|it| it.are_covered(answered, remembers))
+            || self.rules.broken(Mutant::SealsAlone)
+    }
+
+    pub(super) fn on_seal_promised(&mut self, turn: &mut Turn<'_>, from: NodeId, word: Sealing) {
+        let attempt @ (writer, _) = (word.writer, word.ballot);
+        let (me, any_ballot) = (self.me.node, self.rules.broken(Mutant::Longest));
+        let (mut own, mut known) = (Vec::new(), Vec::new());
+        for tail in word.tails {
+            let shard = tail.shard;
+            let Some(round) = self.round(attempt, shard) else {
+                continue;
+            };
+            if round.phase == Phase::Entries
+                && tail.ballot == round.tail.ballot
+                && !tail.runs.is_empty()
+            {
+                round.tail.runs = tail.runs;
+                known.push(shard);
+            } else if round.phase == Phase::Promises {
+                round.hear(from, &tail, any_ballot);
+                let has_promised = round.promised.contains_key(&me);
+                if self.is_covered(writer, shard, false) {
+                    known.push(shard);
+                } else if !has_promised && writer != me && self.is_covered(writer, shard, true) {
+                    own.push(Tail::of(shard));
+                }
+            }
+        }
+        self.say_seal(turn, me, attempt, SealStep::Prepare, own);
+        if !known.is_empty() {
+            // Should one of them forget its promise, this node can tell.
+            self.store_all_seen(turn);
+            self.ask_for_ends(turn, attempt, &known);
+        }
+    }
+
+    /// Whether this node holds the entries up to the ends that count; `None` where it can not go on with them.
+    fn holds_tail(
+        &mut self,
+        turn: &mut Turn<'_>,
+        attempt: (NodeId, Ballot),
+        tail: &mut Tail,
+    ) -> Option<bool> {
+        let (me, shard) = (self.me.node, tail.shard);
+        if attempt.0 != me || self.is_lost() {
+            return self.take_tail(turn, attempt, tail);
+        }
+        let is_longer = |(origin, end): &(_, _)| {
+            *end > self.held_to(shard, *origin) && !self.has_ended_with_loss(*origin)
+        };
+        if tail.term > self.seal_of(shard, me).term || tail.ends.iter().any(is_longer) {
+            // It has written what this store knows nothing of.
+            self.lose_data(turn);
+            return None;
+        }
+        Some(true)
+    }
+
+    /// The ends are known in these shards: everybody is asked to accept them, once the entries are here.
+    fn ask_for_ends(&mut self, turn: &mut Turn<'_>, attempt: (NodeId, Ballot), shards: &[ShardId]) {
+        let (mut asks, mut lacks, mut asked) = (Words::new(), Words::new(), Vec::new());
+        for shard in shards.iter().copied() {
+            let Some(round) = self.round(attempt, shard) else {
+                continue;
+            };
+            let mut tail = std::mem::replace(&mut round.tail, Tail::of(shard));
+            let others: Vec<NodeId> = round.promised.keys().copied().collect();
+            let phase = match self.holds_tail(turn, attempt, &mut tail) {
+                Some(true) => {
+                    self.address(&mut asks, attempt.0, &tail);
+                    asked.push(shard);
+                    Phase::Acceptances(BTreeSet::new())
+                }
+                Some(false) => {
+                    for node in others.into_iter().filter(|it| *it != self.me.node) {
+                        lacks.entry(node).or_default().push(self.held_of(&tail));
+                    }
+                    Phase::Entries
+                }
+                None => {
+                    self.give_up_round(turn, attempt.0, shard);
+                    continue;
+                }
+            };
+            if let Some(round) = self.round(attempt, shard) {
+                (round.tail, round.phase) = (tail, phase);
+            }
+        }
+        self.say_all(turn, attempt, SealStep::Lacks, lacks);
+        self.say_all(turn, attempt, SealStep::Accept, asks);
+        self.choose(turn, attempt, &asked);
+    }
+
+    /// A replica lacks entries of what it is to accept.
+    pub(super) fn ask_with_entries(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Sealing) {
+        let (attempt, mut asked) = ((word.writer, word.ballot), Vec::new());
+        for theirs in &word.tails {
+            let is_held = self.seal_of(theirs.shard, word.writer).promised == word.ballot;
+            let round = self.round(attempt, theirs.shard).filter(|_| is_held);
+            let round = round.filter(|it| matches!(it.phase, Phase::Acceptances(_)));
+            asked.extend(round.map(|it| (it.tail.clone(), theirs)));
+        }
+        let tails = self.with_entries(turn, asked);
+        self.say_seal(turn, from, attempt, SealStep::Accept, tails);
+    }
+
+    pub(super) fn on_seal_accepted(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Sealing) {
+        let attempt = (word.writer, word.ballot);
+        let shards: Vec<ShardId> = word.tails.iter().map(|it| it.shard).collect();
+        for shard in &shards {
+            if let Some(Phase::Acceptances(accepted)) =
+                self.round(attempt, *shard).map(|it| &mut it.phase)
+            {
+                accepted.insert(from);
+            }
+        }
+        self.choose(turn, attempt, &shards);
+    }
+
+    /// Tells everybody of the ends that a majority has accepted. The writer begins its term behind them.
+    fn choose(
+        &mut self,
+        turn: &mut Turn<'_>,
+        attempt @ (writer, ballot): (NodeId, Ballot),
+        shards: &[ShardId],
+    ) {
+        let (is_own, early) = (writer == self.me.node, self.rules.broken(Mutant::SaysEarly));
+        let (mut words, mut chosen) = (Words::new(), Vec::new());
+        for shard in shards.iter().copied() {
+            let committers = self.committers(shard).cloned();
+            let may_accept = !is_own || self.seal_of(shard, writer).promised == ballot;
+            let is_chosen = match self.round(attempt, shard).map(|it| &it.phase) {
+                Some(Phase::Acceptances(accepted)) if may_accept => committers.is_some_and(|it| {
+                    it.reached(|node| {
+                        accepted.contains(&node) || (is_own && node == writer) || early
+                    })
+                }),
+                _ => false,
+            };
+            if is_chosen && let Some(round) = self.end_round(turn, writer, shard, Duration::ZERO) {
+                self.address(&mut words, writer, &round.tail);
+                chosen.push(round.tail);
+            }
+        }
+        if !chosen.is_empty() {
+            self.store_all_seen(turn);
+            self.say_all(turn, attempt, SealStep::Chosen, words);
+            if is_own {
+                self.begin_own_term(turn, ballot, &chosen);
+            }
+        }
+    }
+
+    fn begin_own_term(&mut self, turn: &mut Turn<'_>, ballot: Ballot, tails: &[Tail]) {
+        let (me, mut rest) = (self.me.node, Vec::new());
+        turn.note(Note::TermBegun);
+        for tail in tails {
+            let seal = Seal {
+                promised: ballot,
+                accepted: ballot,
+                term: ballot,
+                chosen_in: Some(self.moves().since),
+            };
+            self.keep_seal(turn, (tail.shard, me), seal);
+            for (origin, end) in &tail.ends {
+                self.commit_own(turn, tail.shard, *origin, *end);
+            }
+            self.apply_tail(turn, tail);
+            rest.extend(self.take_all_rest(turn, tail.shard));
+            // After a loss an earlier attempt may have fetched more of a log that this store does not list.
+            self.cut_logs(turn, me, tail);
+            self.progressed(turn, tail.shard);
+        }
+        self.publish_again(turn, rest);
+    }
+
+    fn give_up_round(&mut self, turn: &Turn<'_>, writer: NodeId, shard: ShardId) {
+        let pause = self.random.jitter(Duration::from_millis(SEAL_TURN_MS));
+        self.end_round(turn, writer, shard, pause);
+    }
+
+    /// A replica has promised other ballots. Where they are higher than its term the writer needs a new one; else it tells that one.
+    pub(super) fn on_seal_refused(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Sealing) {
+        let (me, writer) = (self.me.node, word.writer);
+        let mut terms = BTreeMap::<Ballot, Vec<Tail>>::new();
+        for Tail { shard, ballot, .. } in &word.tails {
+            if *ballot > word.ballot && self.round((writer, word.ballot), *shard).is_some() {
+                self.give_up_round(turn, writer, *shard);
+            }
+            let seal = self.seal_of(*shard, writer);
+            if writer == me && *ballot > seal.promised {
+                self.keep_seal(
+                    turn,
+                    (*shard, me),
+                    Seal {
+                        promised: *ballot,
+                        ..seal
+                    },
+                );
+            } else if writer == me && seal.is_open() {
+                terms.entry(seal.term).or_default().push(Tail::of(*shard));
+            }
+        }
+        for (term, tails) in terms {
+            self.say_seal(turn, from, (me, term), SealStep::Chosen, tails);
+        }
+        if writer == me {
+            self.look_after_writer(turn, me);
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! What a writer has logged behind the ends of a term. It was never acknowledged or shown, and its clients still wait.
+
+use std::collections::BTreeMap;
+
+use crate::key::ShardId;
+use crate::record::Entry;
+use crate::replica::Replica;
+use crate::replica::replies::raise;
+use crate::replica::shard::Waiting;
+use crate::replica::turn::Turn;
+use crate::rules::Mutant;
+use crate::version::{Dot, Origin, Seq};
+
+/// Such an entry, its old place, and who waits for it.
+pub(crate) type Rest = (ShardId, Dot, Entry, Vec<Waiting>);
+
+impl Replica {
+    /// Takes out of all own logs of a shard what is not committed.
+    pub(crate) fn take_all_rest(&mut self, turn: &mut Turn<'_>, shard: ShardId) -> Vec<Rest> {
+        let mut rest = Vec::new();
+        for origin in self.logs.origins().to_vec() {
+            rest.extend(self.take_rest(turn, shard, origin));
+        }
+        if self
+            .shards
+            .get(&shard)
+            .is_some_and(|it| it.logs_of(self.me.node).count() > 0)
+        {
+            self.note_assigned(shard);
+        }
+        rest
+    }
+
+    /// Appends such entries: same states, new clock values, so that nobody believes to have had them.
+    pub(crate) fn publish_again(&mut self, turn: &mut Turn<'_>, mut rest: Vec<Rest>) {
+        if self.rules.broken(Mutant::RestDropped) {
+            return;
+        }
+        rest.sort_by_key(|(shard, dot, entry, _)| (entry.hlc, *shard, *dot));
+        let mut places = BTreeMap::new();
+        for (shard, dot, mut entry, mut waiting) in rest {
+            if !self.rules.broken(Mutant::KeepsClocks) {
+                entry.hlc = self.clock.tick(turn.now);
+            }
+            self.rename_siblings(turn, shard, dot, &mut entry);
+            for waiting in &mut waiting {
+                raise(&mut waiting.result, self.me.region, entry.hlc);
+            }
+            let hlc = entry.hlc;
+            self.append(turn, shard, entry, waiting);
+            let origin = self.open_origin(turn);
+            let seq = self.held_to(shard, origin);
+            places.insert((shard, dot), (Dot { origin, seq }, hlc));
+        }
+        self.eventual.recent_mut().moved(self.me.region, &places);
+    }
+
+    /// Gives up what this node logged before it knew of its loss and its region did not commit. What a neighbour holds of it
+    /// counts up to the end of the log.
+    pub(crate) fn give_up_rest(&mut self, turn: &mut Turn<'_>) {
+        let shards = self.shards.iter();
+        let open = shards.filter(|(_, held)| !held.uncommitted.is_empty());
+        let shards: Vec<ShardId> = open.map(|(shard, _)| *shard).collect();
+        for shard in shards {
+            if self.logs_nothing(shard) {
+                let rest = self.take_all_rest(turn, shard);
+                let waiting = rest.into_iter().flat_map(|(.., waiting)| waiting);
+                self.refuse_given_up(turn, waiting);
+            }
+        }
+    }
+
+    /// Takes out of an own log that has ended what lies behind its end, with who waits for it.
+    fn take_rest(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin) -> Vec<Rest> {
+        let mut rest = Vec::new();
+        for (seq, entry) in self.take_uncommitted(shard, origin, Seq::MAX) {
+            let held = self.shards.get_mut(&shard);
+            let waiting = held.and_then(|held| held.waiting.remove(&(origin, seq)));
+            let dot = Dot { origin, seq };
+            rest.push((shard, dot, entry, waiting.unwrap_or_default()));
+        }
+        self.cut_log(turn, shard, origin, 0);
+        if let Some(held) = self.shards.get_mut(&shard) {
+            held.forget_uncommitted(origin);
+        }
+        rest
+    }
+}

@@ -1,0 +1,101 @@
+//! What a replica keeps of the seals of one shard: for each writer of its region, the acceptor of that one's logs.
+
+use std::collections::BTreeMap;
+
+use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::key::NodeId;
+use crate::version::{Ballot, Origin};
+
+/// That of one writer. Every writer begins in the term [`Ballot::ZERO`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Seal {
+    /// Nothing is taken under a lower ballot.
+    pub(crate) promised: Ballot,
+    /// The ballot under which the entries are held that are not applied yet.
+    pub(crate) accepted: Ballot,
+    /// The newest ballot of the writer itself that is known to be chosen: its *term*.
+    pub(crate) term: Ballot,
+    /// The stage of a move in which this node has seen a ballot chosen. Of a peer's logs: one of somebody else, with nothing promised to
+    /// the writer since. Then this node *vouches* for it.
+    pub(crate) chosen_in: Option<u64>,
+}
+
+impl Default for Seal {
+    fn default() -> Seal {
+        Seal {
+            promised: Ballot::ZERO,
+            accepted: Ballot::ZERO,
+            term: Ballot::ZERO,
+            chosen_in: None,
+        }
+    }
+}
+
+impl Seal {
+    /// Whether entries of the term are taken.
+    pub(crate) fn is_open(&self) -> bool {
+        self.promised == self.term
+    }
+}
+
+/// Those of a shard.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Seals(pub(crate) BTreeMap<NodeId, Seal>);
+
+impl Seals {
+    pub(crate) fn of(&self, writer: NodeId) -> Seal {
+        self.0.get(&writer).copied().unwrap_or_default()
+    }
+
+    /// The writers for which this node vouches.
+    pub(crate) fn vouched_by(&self, me: NodeId) -> impl Iterator<Item = NodeId> + '_ {
+        let vouches = move |it: &(&NodeId, &Seal)| *it.0 != me && it.1.chosen_in.is_some();
+        self.0.iter().filter(vouches).map(|it| *it.0)
+    }
+}
+
+/// The name under which a node seals logs, and under which a heartbeat names one that is vouched for. No log has it.
+pub(crate) fn sealer(node: NodeId) -> Origin {
+    Origin {
+        node,
+        incarnation: 0,
+    }
+}
+
+/// A writer's term of this number.
+pub(crate) fn term_of(writer: NodeId, n: u64) -> Ballot {
+    match n {
+        0 => Ballot::ZERO,
+        n => Ballot {
+            n,
+            origin: sealer(writer),
+        },
+    }
+}
+
+impl Encode for Seal {
+    fn encode(&self, out: &mut Encoder) {
+        for ballot in [self.promised, self.accepted, self.term] {
+            out.put(&ballot);
+        }
+        out.option(self.chosen_in.as_ref());
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Seal> {
+        Ok(Seal {
+            promised: input.get()?,
+            accepted: input.get()?,
+            term: input.get()?,
+            chosen_in: input.option()?,
+        })
+    }
+}
+
+impl Encode for Seals {
+    fn encode(&self, out: &mut Encoder) {
+        out.list(self.0.iter().map(|(node, it)| (u64::from(node.0), *it)));
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Seals> {
+        let node = |number| u16::try_from(number).ok().map(NodeId);
+        Ok(Seals(BTreeMap::from_iter(input.map("seals", node)?)))
+    }
+}

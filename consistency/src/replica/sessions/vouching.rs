@@ -1,0 +1,112 @@
+//! The closed timestamp of a silent writer, on the word of the other replicas of its region.
+//!
+//! A replica that knows the writer's logs to be sealed *vouches* for it in its heartbeats, with the ends of those logs, until it promises the
+//! writer a new term. For that the writer needs one of every majority, and its clock is above theirs afterwards. So up to the moment at
+//! which a majority has vouched, nothing of it is missing.
+
+use std::time::Duration;
+
+use crate::clock::Hlc;
+use crate::key::{NodeId, ShardId};
+use crate::message::Heartbeat;
+use crate::replica::Replica;
+use crate::replica::peer::Known;
+use crate::replica::seals::sealer;
+use crate::rules::Mutant;
+
+impl Replica {
+    /// What a heartbeat states of a shard replaces what its sender has vouched for there; one that builds on none, everywhere. Who does not vote
+    /// may have forgotten a promise, and states all again when it does.
+    pub(super) fn hear_vouching(&mut self, from: NodeId, heartbeat: &Heartbeat) {
+        let shared = self.peers.get(&from).filter(|_| heartbeat.since == 0);
+        let all = shared.into_iter().flat_map(|it| &it.shared);
+        for shard in all.chain(heartbeat.assigned.iter().map(|it| &it.0)) {
+            if let Some(held) = self.shards.get_mut(shard) {
+                held.vouched.retain(|(_, by)| *by != from);
+            }
+        }
+        for (shard, origin, _) in &heartbeat.assigned {
+            if *origin == sealer(origin.node)
+                && origin.node != from
+                && heartbeat.votes
+                && let Some(held) = self.shards.get_mut(shard)
+            {
+                held.vouched.insert((origin.node, from));
+            }
+        }
+    }
+
+    /// What a peer has stated counts no more, also for others: it is to state it all again.
+    pub(crate) fn forget_stated(&mut self, node: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.forget_stated();
+            for held in self.shards.values_mut() {
+                held.vouched.retain(|(_, by)| *by != node);
+            }
+        }
+    }
+
+    /// The most that a majority's word for a writer is worth: `own` is this node's, and `of` makes it of what is known of a peer.
+    fn vouched<T: Ord + Copy>(
+        &self,
+        (shard, writer): (ShardId, NodeId),
+        own: T,
+        of: impl Fn(Known) -> Option<T>,
+    ) -> Option<T> {
+        let held = self
+            .shards
+            .get(&shard)
+            .filter(|it| !it.vouched.is_empty() || !it.seals.0.is_empty())?;
+        let word = |node| {
+            if node == self.me.node {
+                return held
+                    .seals
+                    .of(writer)
+                    .chosen_in
+                    .filter(|_| self.votes())
+                    .map(|_| own);
+            }
+            let peer = self
+                .peers
+                .get(&node)
+                .filter(|_| held.vouched.contains(&(writer, node)))?;
+            let mut stated = peer
+                .behind
+                .get(&shard)
+                .into_iter()
+                .flat_map(|it| &it.stated);
+            let lacks_ends = stated
+                .any(|(origin, seq)| origin.node == writer && !held.has(*origin, *seq))
+                && !self.rules.broken(Mutant::VouchedWithoutEnds);
+            of(peer.known(shard)).filter(|_| !lacks_ends)
+        };
+        let committers = held.placement.committers(writer)?;
+        match self.rules.broken(Mutant::VouchedByOne) {
+            true => committers.nodes().filter_map(word).max(),
+            false => committers.reached_value(word),
+        }
+    }
+
+    /// Up to which clock value a peer's writes to a shard are here on the word of others.
+    pub(crate) fn vouched_timestamp(&self, shard: ShardId, writer: NodeId) -> Option<Hlc> {
+        self.vouched((shard, writer), Hlc(u64::MAX), |it| Some(it.hlc))
+    }
+
+    /// The local time at which that was all of them.
+    pub(crate) fn vouched_fresh_at(
+        &self,
+        now: Duration,
+        shard: ShardId,
+        writer: NodeId,
+    ) -> Option<Duration> {
+        self.vouched((shard, writer), now, |it| it.fresh_at)
+    }
+
+    /// The same clock value for all shards that a peer writes.
+    pub(super) fn vouched_everywhere(&self, writer: NodeId) -> Option<Hlc> {
+        let shared = self.peers.get(&writer)?.shared.iter();
+        let mut each = shared.map(|it| self.vouched_timestamp(*it, writer));
+        let first = each.next()??.min(self.clock.last());
+        each.try_fold(first, |least, it| Some(least.min(it?)))
+    }
+}
