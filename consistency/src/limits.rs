@@ -228,18 +228,26 @@ pub const COPY_MADE_UP_MS: u64 = 500;
 
 /// Shards of which a node asks the other replicas at once.
 pub const TRANSFER_SHARDS_MAX: usize = 64;
+#[doc(hidden)]
+pub use TRANSFER_SHARDS_MAX as HANDOVERS_PER_PEER_MAX;
 
 /// A page of their votes, bytes, about at most (the record that crosses the bound is still in it).
 pub const TRANSFER_PAGE_BYTES: usize = 64 << 10;
+#[doc(hidden)]
+pub use TRANSFER_PAGE_BYTES as HANDOVER_BYTES_MAX;
 
 /// Such a page is asked for again after this time, milliseconds.
 pub const TRANSFER_AGAIN_MS: u64 = 2000;
 
 /// The same after a loss, when all votes come: longer than what is under way takes over a slow link.
 pub const LOST_VOTES_AGAIN_MS: u64 = 10_000;
+#[doc(hidden)]
+pub use LOST_VOTES_AGAIN_MS as HANDOVER_AGAIN_MS;
 
 /// The same where a node's own entries have to come back first.
 pub const OWN_LOGS_AGAIN_MS: u64 = 500;
+#[doc(hidden)]
+pub use OWN_LOGS_AGAIN_MS as HANDOVER_PAUSE_MS;
 
 /// Rows that a node proposes anew at once, since it could not take over their votes.
 pub const TRANSFER_PROPOSED_MAX: usize = 64;
@@ -395,6 +403,8 @@ pub const REGIONS_MAX: usize = 16;
 
 /// How often a node looks after the seals of its region, milliseconds: a part of the times below.
 pub const SEAL_LOOK_MS: u64 = 100;
+#[doc(hidden)]
+pub use SEAL_LOOK_MS as ROSTER_LOOK_MS;
 
 /// A replica of the region whose link is down for this long is taken for dead, milliseconds. Longer than a restart of
 /// the link alone.
@@ -409,9 +419,13 @@ pub const REPLICA_HEARD_MS: u64 = HEARTBEAT_IDLE_MS;
 /// Each further replica of a region waits so much longer before it proposes a roster, milliseconds: so that as a rule one
 /// does.
 pub const SEAL_TURN_MS: u64 = 200;
+#[doc(hidden)]
+pub use SEAL_TURN_MS as ROSTER_TURN_MS;
 
 /// A proposal of a seal that is not decided by then is made anew, milliseconds. Entries that came by meanwhile stay.
 pub const SEAL_ATTEMPT_MS: u64 = 500;
+#[doc(hidden)]
+pub use SEAL_ATTEMPT_MS as ROSTER_ATTEMPT_MS;
 
 /// Shards of which one attempt seals a writer's logs, at most: its messages name them all.
 pub const SEAL_SHARDS_MAX: usize = 2048;
