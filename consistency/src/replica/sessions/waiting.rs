@@ -25,6 +25,9 @@ use crate::replica::replies::{OTHER_LEVEL, unknown};
 use crate::replica::turn::Turn;
 use crate::replica::{Replica, Standing, Timer};
 
+const TAKER_AWAY: &str = "another node took the first attempt, or told the clock value that the request names, and does not answer: \
+                          read, then decide; a new request names this node's clock";
+
 const LOST: &str = "a region lost its disk and with it what it had acknowledged last, which this session may have seen: \
      read again what matters; this is said once, and the session goes on";
 
@@ -452,10 +455,7 @@ impl Replica {
             let request = job.request.clone();
             return self.hand_over(turn, id, request, node);
         } else {
-            unknown(
-                "another node took the first attempt, or told the clock value that the request names, and does not answer: read, \
-                 then decide; a new request names this node's clock",
-            )
+            unknown(TAKER_AWAY)
         };
         self.finish(turn, id, Err(refusal));
     }
@@ -487,21 +487,21 @@ impl Replica {
     }
 
     /// Reads forwarded to a node that is not reachable any more are looked after here again: they wait
-    /// for their entries, or go to another node. A write may have been served there: nobody can tell.
+    /// for their entries, or go to another node. A write may have been served there: nobody can tell,
+    /// and a retry is told so as if it had come now.
     pub(crate) fn take_back_forwarded(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         let gone = |node: &NodeId| !self.peers.get(node).is_some_and(|p| p.reachable(now));
-        let is_read = |id: &JobId| {
-            let job = self.jobs.get(id);
-            job.is_some_and(|job| job.request.command.is_read())
+        let unanswered = |is_meant: &dyn Fn(&Request) -> bool| -> Vec<JobId> {
+            let forwarded = self.sessions.forwarded.iter();
+            let ids = forwarded.filter(|(_, node)| gone(node)).map(|(id, _)| *id);
+            ids.filter(|id| self.jobs.get(id).is_some_and(|job| is_meant(&job.request)))
+                .collect()
         };
-        let back: Vec<JobId> = self
-            .sessions
-            .forwarded
-            .iter()
-            .filter(|(id, node)| gone(node) && is_read(id))
-            .map(|(id, _)| *id)
-            .collect();
+        let back = unanswered(&|request| request.command.is_read());
+        for id in unanswered(&|request| self.first_taken_by(request).is_some()) {
+            self.finish(turn, id, Err(unknown(TAKER_AWAY)));
+        }
         for id in back {
             self.sessions.forwarded.remove(&id);
             if let Some(job) = self.jobs.get_mut(&id) {
