@@ -612,8 +612,14 @@ fn lines_about_one_row_are_imported_one_after_the_other_and_others_meanwhile() {
     world.refuse("QUORUM_UNREACHABLE", Applied::No);
     let stopped = world.fed(&["kv", "import", "-"], lines[..3].concat().as_bytes());
     assert_eq!(code(&stopped), 3, "{}", err(&stopped));
-    let told = "0 applied, 3 not applied (line 1, 2, 3), read up to line 3";
-    assert!(err(&stopped).contains(told), "{}", err(&stopped));
+    // The refusal may come before all lines are read.
+    let is_told = |(read, lines): (usize, &str)| {
+        let told = format!("0 applied, {read} not applied (line {lines}), read up to line {read}");
+        err(&stopped).contains(&told)
+    };
+    let mut outcomes = (1..).zip(["1", "1, 2", "1, 2, 3"]);
+    assert!(outcomes.any(is_told), "{}", err(&stopped));
+    assert_eq!(world.cluster.seen().len(), seen.len() + 2, "a get, one put");
 }
 
 #[test]
