@@ -3,7 +3,7 @@
 //! ```text
 //! meta   clock | agreed | format | sequence | sure | lost | readmitted | remembers | late | origins | safe | seen/<node u16> | epoch/<shard> | logs/<shards><origin>
 //!        snapshot/<shard> | forgotten/<shard> | evicted/<region u8> | renewed/<node u16>
-//!        seals/<shard> | roster/<set> | fence/<set> | configuration | chain | stage | leaving/<shard>
+//!        vouched | seals/<shard> | roster/<set> | fence/<set> | configuration | chain | stage | leaving/<shard>
 //! data   <row>
 //! slot   <row> p (promised)        <row> a (accepted)
 //! log    <shard><origin><seq u64>
@@ -46,6 +46,8 @@ pub const READMITTED: &[u8] = b"readmitted";
 pub const ORIGINS: &[u8] = b"origins";
 /// Under which stands up to when each peer's writes are applied.
 pub const SAFE: &[u8] = b"safe";
+/// Under which stands the same on the word of their neighbours.
+pub const VOUCHED: &[u8] = b"vouched";
 /// First byte string of the keys of seen peers.
 pub const SEEN: &[u8] = b"seen/";
 /// First byte string of the keys of shard epochs.

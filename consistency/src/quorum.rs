@@ -198,15 +198,16 @@ impl Committers {
         self.0.iter().all(|set| is_majority(set, &has))
     }
 
-    /// Whether no majority of any set is without one that has `answered` and `remembers`. Nobody can remember for a set of one.
+    /// Whether no majority of any set is without one that has `answered` and `remembers`; or all of it have answered, so that nobody
+    /// knows more.
     pub fn are_covered(
         &self,
         answered: impl Fn(NodeId) -> bool,
         remembers: impl Fn(NodeId) -> bool,
     ) -> bool {
         self.0.iter().all(|set| {
-            let counts = |node| answered(node) && (remembers(node) || set.len() == 1);
-            !is_majority(set, |node| !counts(node))
+            let counts = |node| answered(node) && remembers(node);
+            !is_majority(set, |node| !counts(node)) || set.iter().copied().all(&answered)
         })
     }
 

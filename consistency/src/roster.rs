@@ -60,6 +60,9 @@ pub enum Member {
     Closed,
 }
 
+/// Set in the version of a stored roster of format 2 that lists logs which went on behind their ends. Those that still do have not ended.
+const HAS_CONTINUED: u64 = 1 << 63;
+
 /// One roster.
 #[derive(Clone, PartialEq, Eq, Debug, Hash)]
 pub struct Roster {
@@ -419,11 +422,17 @@ impl Encode for Roster {
         let version = input.number("roster version")?;
         let node = |number| u16::try_from(number).ok().map(NodeId);
         let members = BTreeMap::from_iter(input.map("roster members", node)?);
+        let (mut ends, gaps) = (ends_from(input)?, input.list("gaps")?);
+        if version & HAS_CONTINUED != 0 {
+            for (origin, (_, is_open)) in input.list::<(Origin, (u64, u64))>("continued logs")? {
+                ends.retain(|(_, log), _| *log != origin || is_open == 0);
+            }
+        }
         Ok(Roster {
-            version,
+            version: version & !HAS_CONTINUED,
             members,
-            ends: ends_from(input)?,
-            gaps: input.list("gaps")?,
+            ends,
+            gaps,
         })
     }
 }

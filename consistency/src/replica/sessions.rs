@@ -27,6 +27,7 @@ pub(super) struct Sessions {
     /// Requests forwarded, and to whom: our number for it is the job's.
     forwarded: BTreeMap<JobId, NodeId>,
     closed_timestamps: heartbeat::ClosedTimestamps,
+    vouched: vouching::Vouched,
     next_ping: u64,
     /// When the heartbeat timer is set for.
     heartbeat_due: Duration,

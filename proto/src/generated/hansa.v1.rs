@@ -2114,7 +2114,7 @@ pub struct PeerSeal {
     #[prost(bytes = "bytes", tag = "1")]
     pub word: ::prost::bytes::Bytes,
 }
-/// A word between the replicas of a shard that moves.
+/// A word between a replica that is new to a shard, or has lost it, and one that holds it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerTransfer {
     /// In its stored form.
@@ -2386,7 +2386,7 @@ pub struct PeerCommitted {
     pub shard: ::core::option::Option<Shard>,
     #[prost(message, optional, tag = "2")]
     pub end: ::core::option::Option<Prefix>,
-    /// The term that continues the log, as the sender knows it; 0 for a log of one term, and between regions.
+    /// The number of the writer's term, as the sender knows it; 0 for its first, and between regions.
     #[prost(uint64, tag = "3")]
     pub continuation: u64,
 }
@@ -2397,7 +2397,7 @@ pub struct PeerAcknowledge {
     pub shard: ::core::option::Option<Shard>,
     #[prost(message, optional, tag = "2")]
     pub end: ::core::option::Option<Prefix>,
-    /// The term that continues the log, as the sender knows it; 0 for a log of one term, and between regions.
+    /// The number of the writer's term, as the sender knows it; 0 for its first, and between regions.
     #[prost(uint64, tag = "3")]
     pub continuation: u64,
 }

@@ -154,7 +154,7 @@ impl Recent {
         }
     }
 
-    /// Entries went to another log, under new clock values: who repeats their requests waits for those.
+    /// Entries went to other places, under new clock values: who repeats their requests waits for those.
     pub(crate) fn moved(
         &mut self,
         region: RegionId,

@@ -45,7 +45,7 @@ impl Replica {
     }
 
     /// An own entry goes to the log that is open now. Nobody has applied it, so its values take the names of their new place: under
-    /// the old ones a reader might seem to have seen what stands before them in the old log.
+    /// the old ones a reader might seem to have seen what stands before them at their old places.
     pub(crate) fn rename_siblings(
         &mut self,
         turn: &mut Turn<'_>,

@@ -166,7 +166,7 @@ impl Replica {
         nodes
     }
 
-    /// A seal of which this node never hears may have ended logs before what was stated of them: all is stated anew.
+    /// Writers that have left may have ended logs before what was stated of them: all is stated anew.
     pub(crate) fn forget_what_was_stated(&mut self) {
         let far = self.peers.keys().copied().filter(|it| !self.is_near(*it));
         for node in far.collect::<Vec<_>>() {

@@ -325,6 +325,7 @@ impl Replica {
         let is_covered = self
             .deciders()
             .covers(|it| attempt.promised.contains_key(&it))
+            || self.nobody_knows_more(turn.now.monotonic, attempt)
             || self.rules.broken(Mutant::DeciderTakesFromOne);
         if !attempt.names_store || self.membership.deciding.votes.are_taken_over || !is_covered {
             return;
@@ -346,6 +347,18 @@ impl Replica {
         self.membership.deciding.keep(turn, votes);
         // Should one of them forget its promise, this node can tell.
         self.store_all_seen(turn);
+    }
+
+    /// Where a quorum of deciders has lost its disks: whether all the others have promised, and no node has a later version. What the lost
+    /// ones had chosen alone then is gone with them, and nobody has acted on it.
+    fn nobody_knows_more(&self, now: Duration, attempt: &Attempt) -> bool {
+        let deciders = self.deciders();
+        self.peers.iter().all(|(node, peer)| {
+            let is_heard =
+                peer.reachable(now) && peer.last_ping.is_some() && !self.is_outdated(*node);
+            is_heard
+                && (peer.lost || !deciders.contains(*node) || attempt.promised.contains_key(node))
+        })
     }
 
     fn on_chain_promised(

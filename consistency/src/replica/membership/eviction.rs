@@ -5,8 +5,8 @@
 //! nothing from it: what it holds may have been deleted since, and what it accepted may be forgotten.
 //!
 //! When it is back it hears of that from the first heartbeat. Each of its nodes then puts its store aside and begins anew with an
-//! empty one, as if its disk were lost: see `lost`. It takes over from the old store only what its region had
-//! decided about its logs ([`outliving`]), which nobody else might remember. What clients wrote there in the meantime is
+//! empty one, as if its disk were lost: see `lost`. It takes over from the old store only evictions and rosters
+//! ([`outliving`]), which nobody else might remember; seals begin anew with the whole region. What clients wrote there in the meantime is
 //! merged in again from the old store, row by row, by who runs the node (`merge`).
 //!
 //! The configuration says which regions are evicted, and which of their nodes have begun anew: a node tells that of itself, and a decider
@@ -57,13 +57,13 @@ enum Late {
 pub(crate) struct Evicted {
     /// What the configuration says, and what is still to be proposed for it. It outlives the store.
     pub(super) known: Evictions,
-    /// Whether this store began after a loss and remembers what its region decided about logs.
+    /// Whether this store began after an eviction, in the place of a whole one: it has forgotten nothing that its region counts on.
     pub(crate) remembers: bool,
     late: Late,
 }
 
-/// The records of family `meta` with which a node's new store begins after an eviction. Those of the old one are what the replicas
-/// of its region promised each other and decided, and which evictions there were.
+/// The records of family `meta` with which a node's new store begins after an eviction. Those of the old one are the rosters
+/// of its region, and which evictions there were.
 ///
 /// # Errors
 /// [`Damaged`] when the old store is.
@@ -211,7 +211,7 @@ impl Replica {
         nodes.filter(|node| self.is_outdated(*node)).collect()
     }
 
-    /// Whether a node that lost data remembers all the same what its region decided about logs, or will.
+    /// Whether a node that lost data has all the same forgotten nothing that its region counts on, or will not have.
     pub(crate) fn remembers(&self, node: NodeId) -> bool {
         let peer = self.peers.get(&node);
         match node == self.me.node {
@@ -298,6 +298,10 @@ impl Replica {
     }
 
     pub(super) fn set_renewed(&mut self, turn: &mut Turn<'_>, node: NodeId, at: Hlc) {
+        if self.renewed(node) < at {
+            // Its outdated store may have vouched with entries that nobody has any more.
+            self.forget_stated(node);
+        }
         self.membership.evicted.known.renewed.insert(node, at);
         turn.store(Family::Meta, layout::renewed(node), &at);
     }

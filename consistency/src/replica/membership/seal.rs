@@ -293,6 +293,10 @@ impl Replica {
             if !former.is_empty() {
                 turn.store(Family::Meta, layout::seals(*shard), &held.seals);
             }
+            if former.contains(&self.me.node) {
+                // A move that was taken back: nobody waits for what it has logged as a new replica.
+                self.take_all_rest(turn, *shard);
+            }
             for writer in former {
                 self.cut_logs(turn, writer, &Tail::of(*shard));
             }

@@ -54,6 +54,7 @@ impl Encode for ClosedTimestamps {
 impl Replica {
     /// Takes up what an earlier start knew; not where the store may have lost what that rests on.
     pub(crate) fn restore_closed_timestamps(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
+        self.restore_vouched(reader)?;
         let stored = reader.get(Family::Meta, layout::SAFE)?;
         let Some(stored) = stored.filter(|_| !self.is_lost()) else {
             return Ok(());
@@ -80,10 +81,10 @@ impl Replica {
         if !self.rules.broken(Mutant::WitnessForgets) {
             self.store_all_seen(turn);
         }
+        self.store_vouched(turn);
         let known = |(node, peer): (&NodeId, &Peer)| {
             let before = self.sessions.closed_timestamps.known.get(node).copied();
-            let hlc = before.max(self.vouched_everywhere(*node));
-            let hlc = hlc.unwrap_or(Hlc::ZERO).max(peer.known_everywhere());
+            let hlc = before.unwrap_or(Hlc::ZERO).max(peer.known_everywhere());
             (hlc > Hlc::ZERO).then_some((*node, hlc))
         };
         let known: BTreeMap<NodeId, Hlc> = self.peers.iter().filter_map(known).collect();

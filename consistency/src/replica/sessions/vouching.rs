@@ -4,14 +4,20 @@
 //! writer a new term. For that the writer needs one of every majority, and its clock is above theirs afterwards. So up to the moment at
 //! which a majority has vouched, nothing of it is missing.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::clock::Hlc;
+use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{NodeId, ShardId};
+use crate::layout;
 use crate::message::Heartbeat;
+use crate::port::{Damaged, Family, Reader};
 use crate::replica::Replica;
 use crate::replica::peer::Known;
 use crate::replica::seals::sealer;
+use crate::replica::stored::read_meta;
+use crate::replica::turn::Turn;
 use crate::rules::Mutant;
 
 impl Replica {
@@ -103,10 +109,72 @@ impl Replica {
     }
 
     /// The same clock value for all shards that a peer writes.
-    pub(super) fn vouched_everywhere(&self, writer: NodeId) -> Option<Hlc> {
+    fn vouched_everywhere(&self, writer: NodeId) -> Option<Hlc> {
         let shared = self.peers.get(&writer)?.shared.iter();
         let mut each = shared.map(|it| self.vouched_timestamp(*it, writer));
         let first = each.next()??.min(self.clock.last());
         each.try_fold(first, |least, it| Some(least.min(it?)))
+    }
+
+    /// Writes those down: after a restart a region that is away could not tell them again.
+    pub(super) fn store_vouched(&mut self, turn: &mut Turn<'_>) {
+        let (before, of) = (&self.sessions.vouched, self.shards_held());
+        let each = self.peers.keys().filter_map(|node| {
+            let earlier = before
+                .writers
+                .get(node)
+                .copied()
+                .filter(|_| before.of == of);
+            Some((*node, earlier.max(self.vouched_everywhere(*node))?))
+        });
+        let writers: BTreeMap<NodeId, Hlc> = each.collect();
+        if writers != before.writers || (of != before.of && !writers.is_empty()) {
+            self.sessions.vouched = Vouched { of, writers };
+            turn.store(Family::Meta, layout::VOUCHED.into(), &self.sessions.vouched);
+        }
+    }
+
+    /// Takes them up, if the same shards are held, and nothing was lost.
+    pub(super) fn restore_vouched(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
+        let stored: Vouched = read_meta(reader, layout::VOUCHED)?.unwrap_or_default();
+        if stored.of == self.shards_held() && !self.is_lost() {
+            for held in self.shards.values_mut() {
+                let writes = |it: &(&NodeId, &Hlc)| held.placement.writers().contains(*it.0);
+                held.relayed.extend(stored.writers.iter().filter(writes));
+            }
+            self.sessions.vouched = stored;
+        }
+        Ok(())
+    }
+
+    /// What tells these shards from later ones, in which a writer may have needed other neighbours.
+    fn shards_held(&self) -> (u64, u64) {
+        (self.moves().since, self.topology.keyspaces.len() as u64)
+    }
+}
+
+/// The closed timestamps that were vouched for in all shards.
+#[derive(Debug, Default)]
+pub(super) struct Vouched {
+    /// Which shards those were: the stage of a move, and the number of keyspaces.
+    of: (u64, u64),
+    writers: BTreeMap<NodeId, Hlc>,
+}
+
+impl Encode for Vouched {
+    fn encode(&self, out: &mut Encoder) {
+        out.put(&self.of);
+        out.list(
+            self.writers
+                .iter()
+                .map(|(node, hlc)| (u64::from(node.0), *hlc)),
+        );
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Vouched> {
+        let node = |number| u16::try_from(number).ok().map(NodeId);
+        Ok(Vouched {
+            of: input.get()?,
+            writers: BTreeMap::from_iter(input.map("vouched writers", node)?),
+        })
     }
 }

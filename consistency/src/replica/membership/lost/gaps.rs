@@ -16,7 +16,10 @@ impl Replica {
     /// The time in which it may have lost writes; `None` where it is nowhere the only replica of its region.
     pub(crate) fn own_gap(&mut self, turn: &Turn<'_>) -> Option<Gap> {
         let (me, votes) = (self.me.node, self.membership.taking_over()?);
-        let is_alone = |held: &Shard| held.placement.sets().any(|it| it.nodes == [me]);
+        let is_alone = |held: &Shard| {
+            held.placement.writers().contains(me)
+                && held.placement.sets().any(|it| it.nodes == [me])
+        };
         if votes.gap.is_none() {
             let shards = votes.shards.iter();
             let alone = shards.filter(|(shard, _)| self.shards.get(shard).is_some_and(is_alone));

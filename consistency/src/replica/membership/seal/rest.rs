@@ -70,7 +70,7 @@ impl Replica {
         }
     }
 
-    /// Takes out of an own log that has ended what lies behind its end, with who waits for it.
+    /// Takes out of one of them what lies behind its end, with who waits for it.
     fn take_rest(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin) -> Vec<Rest> {
         let mut rest = Vec::new();
         for (seq, entry) in self.take_uncommitted(shard, origin, Seq::MAX) {
