@@ -22,6 +22,7 @@ pub mod cut;
 pub mod document;
 mod figures;
 pub mod gaps;
+pub mod grow;
 pub mod keys;
 mod load;
 mod machine;
@@ -36,6 +37,8 @@ pub mod sweep;
 pub mod table;
 #[cfg(test)]
 pub(crate) mod testing;
+pub mod turns;
+pub mod versions;
 
 pub use figures::Row;
 pub use load::{CLIENTS_MAX, Load, VALUE_BYTES_MAX};

@@ -25,6 +25,7 @@ use crate::sim::{self, Run};
 pub mod age;
 pub mod bench;
 pub mod cut;
+pub mod grow;
 pub mod matrix;
 #[cfg(feature = "mutants")]
 pub mod mutants;
@@ -33,6 +34,7 @@ pub mod repair;
 pub mod run;
 pub mod security;
 pub mod space;
+pub mod versions;
 
 /// Which runs of the simulator to do.
 #[derive(Clone, Debug)]

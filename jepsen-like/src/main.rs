@@ -198,6 +198,10 @@ enum Part {
     Age(commands::age::AgeArgs),
     /// What certificates, access rules and encryption cost, beside a cluster without; exits with 1 where a bar is missed.
     Security(commands::security::SecurityArgs),
+    /// What it costs that regions get more nodes and give them up, and how fast a new replica copies; exits with 1 where a bar is missed.
+    Grow(commands::grow::GrowArgs),
+    /// The throughput at each level beside that of an earlier `hansa`; exits with 1 where a bar is missed.
+    Versions(commands::versions::VersionsArgs),
 }
 
 fn main() -> ExitCode {
@@ -259,6 +263,8 @@ fn run(args: Args) -> anyhow::Result<bool> {
             Some(Part::Cut(args)) => commands::cut::cut(&args),
             Some(Part::Space(args)) => commands::space::space(&args),
             Some(Part::Security(args)) => commands::security::security(&args),
+            Some(Part::Grow(args)) => commands::grow::grow(&args),
+            Some(Part::Versions(args)) => commands::versions::versions(&args),
             Some(Part::Age(args)) => commands::age::age(&args),
             None => commands::bench::bench(&args),
         },

@@ -93,6 +93,11 @@ impl HansaTarget {
         &self.cluster
     }
 
+    /// The same, to be changed.
+    pub(crate) fn cluster_mut(&mut self) -> &mut Cluster {
+        &mut self.cluster
+    }
+
     /// A client for each node, that asks nobody else.
     pub(crate) fn clients(&self) -> impl Iterator<Item = &Client> {
         self.seats.iter().map(|seat| &seat.client)

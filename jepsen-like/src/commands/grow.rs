@@ -1,0 +1,60 @@
+//! `hansa-jepsen bench grow`: what it costs that a cluster changes its shape.
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::Args;
+
+use super::bench::{bytes, command, run_measurement, say, three_regions};
+use crate::bench::Database;
+use crate::bench::document::Facts;
+use crate::bench::grow::{self, Grow};
+use crate::bench::keys::KEYS_MAX;
+
+/// Nodes that each region gets, and gives up again.
+const MORE: usize = 2;
+
+/// The cluster, and what is copied.
+#[derive(Args, Clone, Debug)]
+pub struct GrowArgs {
+    /// Nodes of each of three regions; each gets two more, and gives them up again.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=14))]
+    nodes: u8,
+    /// Seconds of strong writes before that.
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    time: u64,
+    /// Rows that a new replica copies.
+    #[arg(long, default_value_t = 400_000, value_parser = clap::value_parser!(u64).range(1..=KEYS_MAX))]
+    keys: u64,
+    /// The length of their values.
+    #[arg(long, default_value_t = 1000, value_parser = |text: &str| bytes(text))]
+    value_bytes: usize,
+    /// How often they are copied.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100))]
+    rounds: u64,
+    /// The `hansa` to start; else the one beside this program.
+    #[arg(long)]
+    bin: Option<PathBuf>,
+    /// One JSON object on standard output.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Measures, prints, and says whether no bar was missed.
+///
+/// # Errors
+/// When a cluster can not be started, refuses a change, or a move does not end.
+pub fn grow(args: &GrowArgs) -> Result<bool> {
+    let setup = three_regions(args.bin.clone());
+    let facts = Facts::gather(command(), &[Database::Hansa], &setup);
+    let nodes = usize::from(args.nodes);
+    let grow = Grow {
+        nodes: [nodes, nodes + MORE],
+        seconds: args.time,
+        keys: args.keys,
+        value_bytes: args.value_bytes,
+        rounds: args.rounds,
+    };
+    let document = run_measurement(|_| grow::grow(&setup, facts, grow))?;
+    say(args.json, &document, &document.text(), &document.bars)
+}
