@@ -17,7 +17,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 
 use crate::key::{KeyspaceId, NodeId, RegionId, Row, ShardId};
-use crate::roster::ReplicaSet;
+use crate::quorum::ReplicaSet;
 use crate::version::{Origin, Seq};
 
 /// Under which the clock's reserved bound stands.
@@ -52,7 +52,7 @@ pub const VOUCHED: &[u8] = b"vouched";
 pub const SEEN: &[u8] = b"seen/";
 /// First byte string of the keys of shard epochs.
 pub const EPOCH: &[u8] = b"epoch/";
-/// First byte string of the keys of snapshots under way.
+/// First byte string of the keys under which stands how far a shard's rows are copied.
 pub const SNAPSHOT: &[u8] = b"snapshot/";
 /// First byte string of the keys of what stands in for forgotten rows.
 pub const FORGOTTEN: &[u8] = b"forgotten/";
@@ -107,7 +107,7 @@ pub fn seals_of(key: &[u8]) -> Option<ShardId> {
     shard_of(key.strip_prefix(SEALS)?)
 }
 
-/// Where stands how far a snapshot of a shard came.
+/// Where stands how far the copy of a shard's rows has come.
 pub fn snapshot(shard: ShardId) -> Bytes {
     named(&[SNAPSHOT, &shard.prefix()])
 }

@@ -162,8 +162,10 @@ pub const COLLECT_ROUND_MS: u64 = 30_000;
 /// Who holds a part of a quota and did not give it is asked again after this long, milliseconds.
 pub const SHARES_AGAIN_MS: u64 = 1000;
 
-/// How long a peer that sends a snapshot may take for a page before others are asked for the next one, milliseconds.
-pub const SNAPSHOT_PAGE_MS: u64 = 10_000;
+/// How long a peer that sends a shard's rows may take for a page before others are asked for the next one, milliseconds.
+pub const TRANSFER_ROWS_MS: u64 = 10_000;
+#[doc(hidden)]
+pub use TRANSFER_ROWS_MS as SNAPSHOT_PAGE_MS;
 
 /// Slots that are dropped in one step before votes are taken over, at most.
 pub const SLOTS_DROPPED_AT_ONCE: usize = 8192;
@@ -262,8 +264,8 @@ pub const DELETED_AT_ONCE: usize = 1024;
 /// Ended logs that all rosters together may name: a heartbeat carries them whole, and has to fit into one message of 4 MiB.
 pub const ENDED_LOGS_MAX: usize = 200_000;
 
-/// Who takes a page of a snapshot looks at one own row more than the page has for so many bytes that a page may have.
-pub const SNAPSHOT_ROW_BYTES: usize = 128;
+/// Who takes a page of rows looks at one own row more than the page has for so many bytes that a page may have.
+pub const TRANSFER_ROW_BYTES: usize = 128;
 
 /// Heartbeat interval while nobody waits, milliseconds.
 pub const HEARTBEAT_IDLE_MS: u64 = 1000;

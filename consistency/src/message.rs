@@ -116,7 +116,7 @@ pub struct End {
     pub hlc: Hlc,
 }
 
-/// A page of a shard's rows.
+/// A page of a shard's rows: see `replica/membership/transfer/rows.rs`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Snapshot {
     /// Which shard.

@@ -265,6 +265,23 @@ impl FromIterator<NodeId> for Tally {
     }
 }
 
+/// The replicas of a shard in one region.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct ReplicaSet {
+    /// The version of the configuration that began the last move which changed a set of several in the region. Only generation 0 has
+    /// rosters.
+    pub generation: u64,
+    /// In order.
+    pub nodes: Vec<NodeId>,
+}
+
+impl ReplicaSet {
+    /// Whether a node is one of them.
+    pub fn has(&self, node: NodeId) -> bool {
+        self.nodes.contains(&node)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

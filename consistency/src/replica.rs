@@ -73,10 +73,10 @@ use crate::version::{Ballot, Origin};
 
 use jobs::{Job, JobId};
 pub use logs::truncation::Retention;
-pub use membership::eviction::outliving;
 pub use membership::lost::obstacle::Obstacle;
 pub use membership::moving::MoveStatus;
 pub use membership::start::{Standing, next_start};
+pub use membership::stores::outliving;
 use membership::{configured, moving, start};
 use peer::{Peer, first_number};
 use random::Random;

@@ -18,6 +18,7 @@ use crate::version::{Ballot, Origin, Seq};
 mod decree;
 
 pub use crate::gap::Gap;
+pub use crate::quorum::ReplicaSet;
 pub use decree::{Decree, Tail};
 
 /// Replicas of which a region keeps a roster from the beginning. One alone has a roster only once it lost its data.
@@ -26,22 +27,7 @@ pub const REPLICAS_MIN: usize = 2;
 /// A roster's number. The version of the roster that let a node in is the *term* of its logs.
 pub type Version = u64;
 
-/// The replicas of a shard in one region.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct ReplicaSet {
-    /// The version of the configuration that began the last move which changed a set of several in the region. Only generation 0 has
-    /// rosters.
-    pub generation: u64,
-    /// In order.
-    pub nodes: Vec<NodeId>,
-}
-
 impl ReplicaSet {
-    /// Whether a node is one of them.
-    pub fn has(&self, node: NodeId) -> bool {
-        self.nodes.contains(&node)
-    }
-
     /// Whether a roster is one of its own.
     pub fn keeps(&self, roster: &Roster) -> bool {
         self.generation == 0 && roster.members.keys().eq(&self.nodes)

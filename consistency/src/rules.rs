@@ -232,7 +232,7 @@ rules! {
     KeptWithoutView: Model, Simulator;
     /// An acceptor claims a promise of the next ballot that it did not give.
     AlongNotPromised: Model;
-    /// A snapshot counts for what its last page contains.
+    /// A copy of rows counts for what its last page contains.
     SnapshotEndsLate: Simulator;
     /// A relay's answer counts for all whom it hands the value.
     RelayCountsForAll: Simulator;
@@ -258,7 +258,7 @@ rules! {
     HealedWithoutRest: Script("a_damaged_row_is_what_it_had_been");
     /// Of another region's atomic write only the first row is changed.
     AtomicHalved: Simulator, Script("an_atomic_write_is_shown_whole_or_not_at_all"), Stories("atomic");
-    /// A page of a snapshot ends between the rows of one partition key.
+    /// A page of rows ends between the rows of one partition key.
     SnapshotCutsKeys: Script("who_gets_the_rows_is_shown_no_part_of_an_atomic_write"), Stories("atomic");
     /// A put to siblings replaces what its client has not read.
     PutReplacesUnread: Simulator, Script("who_has_read_nothing_replaces_nothing"), Stories("unread");
@@ -306,7 +306,7 @@ rules! {
     LogEachStart: Simulator;
     /// A start does not look for accepted values that nobody finished.
     AcceptedForgotten: Script("an_accepted_value_is_settled_by_who_was_restarted");
-    /// A node that lost its data gives up a snapshot that alone tells what was retired.
+    /// A node that lost its data gives up a copy of rows that alone tells what was retired.
     RetiredNotAwaited: Script("a_lost_node_learns_what_only_one_peer_has_retired");
     /// A start waits for the word of a peer that lost its data, and waits for this node.
     LostPeerAwaited: Script("of_two_homes_one_restarts_and_the_other_loses_its_disk"), Script("a_new_node_votes_though_one_of_two_homes_has_lost_data");

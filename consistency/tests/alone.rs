@@ -18,7 +18,7 @@ mod alone {
     use hansa_consistency::limits::{
         COLLECT_BYTES_SEEN, COLLECT_LOOK_MS, COLLECT_ROW_BYTES, RECOVERY_ROWS_PER_TICK,
         RECOVERY_SLOTS_LOOKED, RECOVERY_SLOTS_MS, ROW_QUEUE_MAX, SCAN_VISITED_MAX,
-        SNAPSHOT_ROW_BYTES,
+        TRANSFER_ROW_BYTES,
     };
     use hansa_consistency::message::{Envelope, Message, Snapshot, Vote};
     use hansa_consistency::port::{Damaged, Family, Reader};
@@ -445,7 +445,7 @@ mod alone {
     #[test]
     fn rows_that_a_snapshot_has_forgotten_are_deleted_page_by_page() {
         let mut alone = Alone::new();
-        let most = Retention::default().page_bytes / SNAPSHOT_ROW_BYTES;
+        let most = Retention::default().page_bytes / TRANSFER_ROW_BYTES;
         let rows = deleted(&mut alone, WIDE_REGISTERS, most + 1);
         for (after, left) in [(Bytes::new(), 1), (rows[most - 1].as_bytes().clone(), 0)] {
             assert!(!alone.notes.contains(&Note::SnapshotTaken));

@@ -49,7 +49,7 @@ use crate::identity::{Identity, IdentityError, fresh_incarnation};
 use crate::mutant::{DiskMutant, DiskRules, core_rules};
 use crate::provider::Provider;
 use crate::settings::{Names, Protections};
-use crate::store::directory::make_durable;
+use crate::store::directory::{make_durable, sync_names};
 use crate::store::keyring::{self, Keyring, Rotation};
 use crate::store::overlay::{Overlay, Pending};
 use crate::store::sequence::{SequenceError, SequenceFile};
@@ -535,7 +535,10 @@ fn prepare(
 ) -> Result<Found, OpenError> {
     let path = plan.identity_path();
     identity.write(&path)?;
-    put_aside(plan, identity.start)?;
+    put_aside(
+        plan,
+        &plan.dir.join(format!("quarantine-{}", identity.start)),
+    )?;
     let sequence = SequenceFile::create(&plan.sequence_path(), 0)?;
     if let Some(keys) = keys {
         keys.complete(false)?;
@@ -559,21 +562,21 @@ fn prepare(
     Ok((store, sequence, replica))
 }
 
-fn put_aside(plan: Plan<'_>, start: u64) -> Result<(), OpenError> {
-    let aside = plan.dir.join(format!("quarantine-{start}"));
+/// Moves the store and its sequence file into a directory. The store goes last: where it lies there, this was done.
+fn put_aside(plan: Plan<'_>, aside: &Path) -> Result<(), OpenError> {
     for (name, path) in [
-        ("store", plan.store_path()),
         ("sequence", plan.sequence_path()),
+        ("store", plan.store_path()),
     ] {
         // Beside a store in memory the sequence file alone is nothing worth keeping.
         if !exists(&path)? || plan.engine == Engine::Memory {
             continue;
         }
-        fs::create_dir_all(&aside).map_err(io_error("making the quarantine", &aside))?;
+        fs::create_dir_all(aside).map_err(io_error("making a directory", aside))?;
         fs::rename(&path, aside.join(name)).map_err(io_error("putting aside", &path))?;
+        sync_names(aside).map_err(io_error("syncing", aside))?;
     }
-    let dir = File::open(plan.dir).and_then(|dir| dir.sync_all());
-    dir.map_err(io_error("syncing", plan.dir))
+    sync_names(plan.dir).map_err(io_error("syncing", plan.dir))
 }
 
 #[cfg(test)]

@@ -15,8 +15,7 @@
 
 use super::{Moves, Stage};
 use crate::key::{NodeId, RegionId, ShardId};
-use crate::quorum::{Committers, Voters};
-use crate::roster::ReplicaSet;
+use crate::quorum::{Committers, ReplicaSet, Voters};
 use crate::topology::Topology;
 
 /// The replicas of a shard.

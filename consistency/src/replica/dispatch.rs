@@ -31,7 +31,7 @@ impl Replica {
         self.restore_seals(reader)?;
         self.restore_format(reader)?;
         self.restore_uncommitted(reader)?;
-        self.restore_snapshots(reader)?;
+        self.restore_copies(reader)?;
         self.restore_watermarks(reader)?;
         self.restore_tally();
         self.restore_closed_timestamps(reader)?;
@@ -203,7 +203,7 @@ impl Replica {
                 seen_start,
                 lost,
             } => self.on_start_answer(turn, from, seen, seen_start, lost),
-            Message::Snapshot(page) => self.on_snapshot(turn, from, page),
+            Message::Snapshot(page) => self.on_page_of_rows(turn, from, page),
             Message::Repair(what) => self.on_repair(turn, from, what),
             Message::Collect(ask) => self.on_collect(turn, from, ask),
             Message::Collected(answer) => self.on_collected(turn, from, answer),
@@ -267,7 +267,11 @@ impl Replica {
                     self.begin_stage(turn);
                     self.refuse_unreachable(turn);
                 }
-                News::Fetched(from, shard) => self.on_pulled_whole(turn, from, shard),
+                News::Fetched(from, shard) => {
+                    self.end_needless_copy(turn, shard);
+                    self.on_pulled_whole(turn, from, shard);
+                }
+                News::StillCopied(shard) => self.end_needless_copy(turn, shard),
                 News::Committed(shard) => self.wake_sessions(turn, shard),
                 News::Progressed(shard) => {
                     self.wake_sessions(turn, shard);

@@ -8,7 +8,6 @@
 //! | `origin` | under which origin this node writes |
 //! | `relay` | one message to a region of several replicas instead of one to each |
 //! | `shipping` | committed own entries on their way to other regions |
-//! | `snapshot` | rows, for who lacks what logs do not hold any more |
 //! | `term` | under which ballot a writer's entries are taken in its region |
 //! | `truncation` | what logs need not hold any more |
 
@@ -18,7 +17,6 @@ mod apply;
 mod origin;
 pub(super) mod relay;
 pub(super) mod shipping;
-mod snapshot;
 mod term;
 pub(super) mod truncation;
 

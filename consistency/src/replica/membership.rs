@@ -5,23 +5,23 @@
 //! | `absence` | how a move does without nodes that do not answer, and how those catch up |
 //! | `chain` | how the next configuration is decided |
 //! | `configured` | what a replica does with a new configuration, and how that spreads |
-//! | `eviction` | regions that will not be back soon |
 //! | `format1` | what nodes of the first format need |
 //! | `lost` | how a node comes back that has lost data |
 //! | `moving` | a node's part in a move: its roles, its reports, deleting what it holds no more |
 //! | `seal` | where a writer's logs end, when it is silent and when it goes on |
 //! | `start` | may this start vote? |
+//! | `stores` | which store of a node counts, after its region was evicted |
 //! | `transfer` | how a node gets what the other replicas of a shard hold |
 
 pub(super) mod absence;
 pub(super) mod chain;
 pub(super) mod configured;
-pub(super) mod eviction;
 mod format1;
 pub(super) mod lost;
 pub(super) mod moving;
 pub(super) mod seal;
 pub(super) mod start;
+pub(super) mod stores;
 pub(super) mod transfer;
 
 use std::sync::Arc;
@@ -61,7 +61,7 @@ pub(super) struct Membership {
     held_back: start::HeldBack,
     /// How far it has come back, if it has lost data.
     loss: Option<lost::Loss>,
-    evicted: eviction::Evicted,
+    evicted: stores::Evicted,
     hearsay: format1::evictions::Hearsay,
     rosters: format1::rosters::Rosters,
 }
@@ -90,7 +90,7 @@ impl Membership {
             opened_newest: stored.newest.min(stored.sure.newest),
             held_back: start::HeldBack::default(),
             loss: None,
-            evicted: eviction::Evicted::default(),
+            evicted: stores::Evicted::default(),
             hearsay: format1::evictions::Hearsay::default(),
             rosters: format1::rosters::Rosters::default(),
         })
@@ -118,7 +118,7 @@ impl Membership {
         &self.deciding
     }
 
-    pub(super) fn evicted(&self) -> &eviction::Evicted {
+    pub(super) fn evicted(&self) -> &stores::Evicted {
         &self.evicted
     }
 

@@ -12,6 +12,8 @@ pub(crate) enum News {
     VoteLost,
     /// A peer has sent all that it holds of a shard.
     Fetched(NodeId, ShardId),
+    /// A shard's rows are being copied, though entries may have brought all of them meanwhile. Comparisons and collections wait for the end.
+    StillCopied(ShardId),
     /// Own entries of a shard count from now on.
     Committed(ShardId),
     /// More is here of what others have written to a shard.

@@ -1,4 +1,4 @@
-//! Rows of the eventual view, and what is kept track of when one changes: by an entry, a snapshot or a repair.
+//! Rows of the eventual view, and what is kept track of when one changes: by an entry, a transfer or a repair.
 
 use crate::clock::Hlc;
 use crate::conflict::Conflict;
@@ -16,6 +16,53 @@ impl Replica {
     /// The row of the eventual view.
     pub(crate) fn record(&self, turn: &Turn<'_>, row: &Row) -> Result<Option<Record>, Damaged> {
         turn.load(Family::Data, row.as_bytes())
+    }
+
+    /// Joins another replica's row to the own one; `true` when that changed its state. What its sender had applied before it
+    /// retired rows, `retired`, it knows better: the own row may be what it has forgotten since.
+    pub(crate) fn join_row(
+        &mut self,
+        turn: &mut Turn<'_>,
+        row: &Row,
+        theirs: Record,
+        retired: Hlc,
+    ) -> Result<bool, Damaged> {
+        let before = self.record(turn, row)?;
+        Ok(self.join_to(turn, row, before, theirs, retired))
+    }
+
+    /// The same, where the own row was read already.
+    pub(crate) fn join_to(
+        &mut self,
+        turn: &mut Turn<'_>,
+        row: &Row,
+        before: Option<Record>,
+        theirs: Record,
+        retired: Hlc,
+    ) -> bool {
+        let chosen = theirs.chosen;
+        let joined = match before.clone() {
+            // Whatever was written since wins over what is about to be forgotten.
+            Some(mine) if theirs.retired && mine.touched.newest() > retired => mine,
+            // Who writes on top of what is retired here has a later clock. This is the same deletion, which its sender has not
+            // retired yet, or what a disk lost the deletion of.
+            Some(mine) if mine.retired && theirs.touched.newest() <= mine.touched.newest() => mine,
+            Some(mine) if !mine.retired && mine.touched.newest() > retired => {
+                self.keep_loser(turn, row, &mine.state, &theirs.state);
+                let mut joined = mine;
+                joined.join(theirs);
+                joined
+            }
+            _ => theirs,
+        };
+        self.strong.note_chosen(row, chosen);
+        if let Some(since) = joined.ends() {
+            self.note_deleted(row.shard(), since);
+        }
+        if before.as_ref() != Some(&joined) {
+            turn.store(Family::Data, row.as_bytes().clone(), &joined);
+        }
+        before.is_none_or(|before| before.state != joined.state)
     }
 
     /// Two states of a row meet here: if they are register writes that had not seen each other, the value that loses is kept.

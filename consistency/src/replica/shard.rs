@@ -13,11 +13,12 @@ use crate::configuration::{Placement, RegionSets};
 use crate::key::{NodeId, ShardId};
 use crate::limits::{UNCOMMITTED_BYTES_MAX, UNCOMMITTED_ENTRIES_MAX};
 use crate::message::{End, Prefix};
+use crate::quorum::ReplicaSet;
 use crate::quorum::Voters;
 use crate::record::Entry;
 use crate::register::Watermark;
 use crate::request::{Refusal, Reply};
-use crate::roster::{Member, ReplicaSet, Roster, Version};
+use crate::roster::{Member, Roster, Version};
 use crate::version::{Dot, Origin, Seq, ShardEpoch};
 
 use super::jobs::JobId;
@@ -144,9 +145,9 @@ pub(crate) struct Watermarks {
     pub(crate) gone: Hlc,
 }
 
-/// How far a snapshot of a shard came.
+/// How far the copy of a shard's rows has come.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Progress {
+pub(crate) struct RowCopy {
     /// Who sent the last page, and when it came; not known after a restart.
     pub(crate) from: Option<(NodeId, Duration)>,
     /// The key of the last row that is here.
@@ -176,8 +177,8 @@ pub(crate) struct Shard {
     pub(crate) changed_at: u64,
     /// What it counts for in the sums over all shards.
     pub(crate) count: Count,
-    /// How far a snapshot came, while one is fetched.
-    pub(crate) snapshot: Option<Progress>,
+    /// How far its rows are here, while they are copied.
+    pub(crate) copy: Option<RowCopy>,
     /// Closed timestamps learned from relays, per node.
     pub(crate) relayed: BTreeMap<NodeId, Hlc>,
     /// What is kept of the seals of this region's writers.
@@ -206,7 +207,7 @@ impl Shard {
             waiting: BTreeMap::new(),
             changed_at: 0,
             count: Count::default(),
-            snapshot: None,
+            copy: None,
             relayed: BTreeMap::new(),
             seals: Seals::default(),
             vouched: BTreeSet::new(),
@@ -468,7 +469,7 @@ impl Encode for Watermarks {
     }
 }
 
-impl Encode for Progress {
+impl Encode for RowCopy {
     fn encode(&self, out: &mut Encoder) {
         out.bytes(&self.after);
         out.put(&self.retired);
@@ -478,13 +479,13 @@ impl Encode for Progress {
             out.put(hlc);
         }
     }
-    fn decode(input: &mut Decoder) -> Decoded<Progress> {
+    fn decode(input: &mut Decoder) -> Decoded<RowCopy> {
         let (after, retired) = (input.bytes("row")?, input.get()?);
         let mut ends = BTreeMap::new();
         while !input.is_empty() {
             ends.insert(input.get()?, (input.number("seq")?, input.get()?));
         }
-        Ok(Progress {
+        Ok(RowCopy {
             from: None,
             after,
             ends,

@@ -50,7 +50,7 @@ pub(crate) struct Tally {
     applied: Seq,
     /// The shards with logs of this node, in the order in which they are stated to peers.
     stated: BTreeSet<Mark>,
-    /// The shards whose logs hold entries, or of which a snapshot is fetched: those to look after.
+    /// The shards whose logs hold entries, or whose rows are being copied: those to look after.
     held: BTreeSet<ShardId>,
     /// One shard of each set of voters: many have the same.
     examples: Vec<ShardId>,
@@ -118,8 +118,7 @@ impl Replica {
 
     /// Takes up what the store holds.
     pub(crate) fn restore_tally(&mut self) {
-        let written =
-            |(_, held): &(&ShardId, &Shard)| !held.logs.is_empty() || held.snapshot.is_some();
+        let written = |(_, held): &(&ShardId, &Shard)| !held.logs.is_empty() || held.copy.is_some();
         let written: Vec<ShardId> = self.shards.iter().filter(written).map(|it| *it.0).collect();
         for shard in &written {
             // Whether something was deleted there shows when its rows are looked at.
@@ -199,7 +198,7 @@ impl Replica {
         let now = count(shard, held, self.rules);
         let before = std::mem::replace(&mut held.count, now);
         let holds = held.logs.values().any(|log| log.held() > 0);
-        match holds || held.snapshot.is_some() {
+        match holds || held.copy.is_some() {
             true => self.tally.held.insert(shard),
             false => self.tally.held.remove(&shard),
         };

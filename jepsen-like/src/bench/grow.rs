@@ -130,10 +130,6 @@ impl Elastic {
     async fn start(spec: Spec) -> Result<Elastic> {
         let target = HansaTarget::start(spec).await?;
         let admin = Admin::connect_with(&target.cluster().url(0), None, PATIENCE).await?;
-        let began = Instant::now();
-        while admin.topology().await?.configuration_version == 0 {
-            wait(began, "the cluster has no configuration").await?;
-        }
         Ok(Elastic { target, admin })
     }
 

@@ -19,10 +19,10 @@ use hansa_consistency::port::{Family, Write};
 use hansa_consistency::replica::outliving;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{OpenError, Plan, exists, io_error};
+use super::{OpenError, Plan, exists, io_error, put_aside};
+use crate::store::Store;
 use crate::store::directory::{replace_file, sync_names};
 use crate::store::overlay::{Overlay, Pending};
-use crate::store::{Engine, Store};
 
 const FILE: &str = "renewal";
 
@@ -92,22 +92,11 @@ impl Renewal {
 
     /// Moves the old store away, unless that was done. What lies there then is half of the new one.
     pub(super) fn put_aside(&self, plan: Plan<'_>) -> Result<(), OpenError> {
-        let (aside, old) = (self.aside(plan), plan.store_path());
-        if plan.engine == Engine::Memory || exists(&aside.join("store"))? || !exists(&old)? {
-            return Ok(());
+        let aside = self.aside(plan);
+        match exists(&aside.join("store"))? || !exists(&plan.store_path())? {
+            true => Ok(()),
+            false => put_aside(plan, &aside),
         }
-        fs::create_dir_all(&aside).map_err(io_error("making a directory", &aside))?;
-        let sequence = plan.sequence_path();
-        // The store last: it says that this was done.
-        for (old, name) in [(&sequence, "sequence"), (&old, "store")] {
-            if exists(old)? {
-                fs::rename(old, aside.join(name)).map_err(io_error("putting aside", old))?;
-            }
-        }
-        for dir in [plan.dir, &aside] {
-            sync_names(dir).map_err(io_error("syncing", dir))?;
-        }
-        Ok(())
     }
 
     /// The new store stands: the next start takes it as it is.

@@ -91,7 +91,7 @@ impl Replica {
 
     /// What a row of this cluster merges in. Where deletions were forgotten since, it must not bring back what they had seen, and what
     /// they had not seen is a write of its own: its version has to be above theirs, and below all newer ones. What comes from
-    /// an outdated store (`eviction`) is named by the entry that merges it: nobody will ever apply the old one.
+    /// an outdated store (`membership/stores`) is named by the entry that merges it: nobody will ever apply the old one.
     pub(crate) fn merged_at_home(
         &self,
         row: &Row,

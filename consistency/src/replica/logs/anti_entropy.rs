@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, ShardId};
 use crate::limits::{
@@ -28,7 +27,6 @@ use crate::version::{Origin, Seq};
 use crate::replica::Replica;
 use crate::replica::news::News;
 use crate::replica::peer::{Behind, Purpose};
-use crate::replica::shard::LogState;
 use crate::replica::stored::read_run;
 use crate::replica::tally::group_of;
 use crate::replica::turn::Turn;
@@ -210,44 +208,30 @@ impl Replica {
         self.send(turn, from, pull);
     }
 
-    /// A peer asks for entries.
-    pub(crate) fn on_pull(
+    /// The stored entries that follow these prefixes, and whether there are more than one answer holds.
+    pub(crate) fn entries_beyond(
+        &self,
+        turn: &Turn<'_>,
+        shard: ShardId,
+        have: &BTreeMap<Origin, Seq>,
+    ) -> Result<(Vec<Run>, bool), Damaged> {
+        let logs = self.shards.get(&shard).into_iter().flat_map(|it| &it.logs);
+        let missing = logs.filter_map(|(origin, log)| {
+            let first = have.get(origin).copied().unwrap_or(0).checked_add(1)?;
+            let held = log.dropped < first && first <= log.applied;
+            held.then_some((*origin, first..=log.applied))
+        });
+        read_runs(turn, shard, missing)
+    }
+
+    /// Answers a pull with those.
+    pub(crate) fn send_entries(
         &mut self,
         turn: &mut Turn<'_>,
         from: NodeId,
         shard: ShardId,
-        (have, retired): (&[Prefix], Option<Hlc>),
-        after: Option<Bytes>,
+        (runs, more): (Vec<Run>, bool),
     ) {
-        let Some(held) = self.shards.get(&shard) else {
-            return;
-        };
-        let have: BTreeMap<Origin, Seq> = have.iter().map(|p| (p.origin, p.seq)).collect();
-        if let Some(after) = &after
-            && (self.lacks_dropped(shard, &have)
-                || retired.is_some_and(|it| it < held.watermarks.retired))
-        {
-            return self.send_snapshot(turn, from, shard, after.clone());
-        }
-        let logs: Vec<(Origin, LogState)> = held.logs.iter().map(|(o, l)| (*o, *l)).collect();
-        let missing = logs.into_iter().filter_map(|(origin, log)| {
-            let first = have.get(&origin).copied().unwrap_or(0).checked_add(1)?;
-            let held = log.dropped < first && first <= log.applied;
-            held.then_some((origin, first..=log.applied))
-        });
-        let (runs, more) = match read_runs(turn, shard, missing) {
-            Ok(found) => found,
-            Err(damage) => {
-                self.meet_damage(turn, damage);
-                return;
-            }
-        };
-        if let Some(after) = after
-            && runs.iter().any(|run| run.entries.is_empty())
-        {
-            // A store that came back shorter has forgotten what it had dropped.
-            return self.send_snapshot(turn, from, shard, after);
-        }
         let statements = self.statements(turn, shard);
         self.send(
             turn,
@@ -318,7 +302,6 @@ impl Replica {
             self.pull(turn, from, shard, pull.unwrap_or(Purpose::Repair));
         } else if whole && pull.is_some() {
             // An answer that was asked for in this start, and no gap before what it brought.
-            self.end_needless_snapshot(turn, shard);
             turn.tell(News::Fetched(from, shard));
         }
         self.catch_up(turn, from, None);
@@ -328,7 +311,7 @@ impl Replica {
     }
 
     /// So many bytes of a shard have come: they count where it is copied at a rate.
-    pub(super) fn note_copied(&mut self, now: Duration, shard: ShardId, bytes: usize) {
+    pub(crate) fn note_copied(&mut self, now: Duration, shard: ShardId, bytes: usize) {
         if let Some(rate) = self.copy_rate(shard) {
             self.membership.note_copied(now, bytes, rate);
         }

@@ -1,5 +1,5 @@
-//! Logging the entries of others, and applying everybody's. The eventual view changes here, and where a snapshot brings what dropped
-//! entries did (`snapshot.rs`).
+//! Logging the entries of others, and applying everybody's. The eventual view changes here, and where a transfer brings what dropped
+//! entries did (`membership/transfer/rows`).
 
 use std::collections::BTreeMap;
 

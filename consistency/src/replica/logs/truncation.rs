@@ -2,7 +2,7 @@
 //!
 //! An entry is there to reach the other replicas. It is dropped when all of them hold it; or, so that one that is away
 //! fills nobody's disk, when logs have grown too large or it has grown too old. Who lacks it then gets the shard's rows
-//! (`snapshot`). What no other replica has of the own logs is never dropped: if that alone is too large, the node takes
+//! (`membership/transfer/rows`). What no other replica has of the own logs is never dropped: if that alone is too large, the node takes
 //! no more eventual writes.
 
 use std::ops::Bound;
@@ -20,6 +20,7 @@ use crate::record::Entry;
 use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
+use crate::replica::news::News;
 use crate::replica::shard::{LogState, Shard};
 use crate::replica::turn::Turn;
 
@@ -35,7 +36,7 @@ pub struct Retention {
     pub bytes: u64,
     /// For so long for replicas that lack them.
     pub age: Duration,
-    /// A page of a snapshot has about so many bytes, and up to twice as many to end with all rows of a partition key.
+    /// A page of rows has about so many bytes, and up to twice as many to end with all rows of a partition key.
     pub page_bytes: usize,
     /// For so long at least a deletion is remembered.
     pub deleted: Duration,
@@ -90,8 +91,9 @@ impl Replica {
         let shards: Vec<ShardId> = self.tally.held_in(behind).take(LOGS_LOOKED_AT).collect();
         self.logs.weight.looked_at = shards.last().copied();
         for shard in shards {
-            // Entries may have brought the last of it while nobody looked: comparisons and collections wait for its end.
-            self.end_needless_snapshot(turn, shard);
+            if self.shards.get(&shard).is_some_and(|it| it.copy.is_some()) {
+                turn.tell(News::StillCopied(shard));
+            }
             for (origin, upto) in self.dispensable(turn, shard) {
                 self.drop_entries(turn, shard, origin, upto);
             }

@@ -219,7 +219,7 @@ impl Replica {
         let stays = |it: &Shard| {
             it.placement.stage().is_none() || self.rules.broken(Mutant::CollectedInMove)
         };
-        held.is_some_and(|it| it.snapshot.is_none() && stays(it)) && !self.lacks_missed(shard)
+        held.is_some_and(|it| it.copy.is_none() && stays(it)) && !self.lacks_missed(shard)
     }
 
     /// Whether this node is none of the cluster any more, or was given up.

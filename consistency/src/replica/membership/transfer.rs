@@ -7,10 +7,12 @@
 //! | file | what |
 //! | --- | --- |
 //! | `answer` | what a holder answers, and when |
+//! | `rows` | the pages of rows with which a pull is answered where logs have dropped the entries |
 //! | `stage` | whom a move wants asked; after a loss it is `../lost` that says so |
 //! | `votes` | how votes are taken over |
 
 mod answer;
+mod rows;
 pub(super) mod stage;
 mod votes;
 

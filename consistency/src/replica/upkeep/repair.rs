@@ -748,7 +748,7 @@ impl Replica {
             }
             return;
         }
-        // The sender's row may be the one that a disk lost something of. So it only wins as a whole, as one of a snapshot does,
+        // The sender's row may be the one that a disk lost something of. So it only wins as a whole, as one of a transfer does,
         // where it is newer and the own one may really be what the sender has forgotten.
         let behind = watermarks.retired < retired;
         let outdated = self.record(turn, &row).is_ok_and(|mine| {

@@ -15,7 +15,7 @@
 //! what is retired or forgotten at some replicas is found again by another one. Two may lead at once.
 //!
 //! What was forgotten comes back in no other way either. Log entries up to what all had applied are dropped, so that nobody who lost
-//! data applies them alone; and rows that come from another replica (`snapshot`) say up to which clock value it has
+//! data applies them alone; and rows that come from another replica (`membership/transfer/rows`) say up to which clock value it has
 //! retired rows: what is older there and missing was deleted.
 //!
 //! The rules about slots are those of "GC of tombstones" in the `CASPaxos` paper (Rystsov 2018), with one watermark instead of a number for

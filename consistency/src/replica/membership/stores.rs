@@ -1,16 +1,17 @@
-//! Regions that will not be back soon.
+//! Which store of a node counts. The configuration names, for each node, the eviction after which that one began. An older one is
+//! *outdated*: what it holds may have been deleted since, and what it accepted may be forgotten. Nothing is taken from it, nobody waits
+//! for it, and only replicas that agree on that forget rows together.
 //!
-//! Deleted rows are forgotten when all replicas of a shard agree (`tombstones`), so a region that is away for weeks fills
-//! everybody's disk with its deletions. An operator may *evict* it. From then on the others forget without it, and take
-//! nothing from it: what it holds may have been deleted since, and what it accepted may be forgotten.
+//! A node that hears that its store is outdated puts it aside, and comes back on an empty one [as after any loss](super::lost). It votes
+//! when the configuration names the new one.
 //!
-//! When it is back it hears of that from the first heartbeat. Each of its nodes then puts its store aside and begins anew with an
-//! empty one, as if its disk were lost: see `lost`. It takes over from the old store only evictions and rosters
-//! ([`outliving`]), which nobody else might remember; seals begin anew with the whole region. What clients wrote there in the meantime is
-//! merged in again from the old store, row by row, by who runs the node (`merge`).
-//!
-//! The configuration says which regions are evicted, and which of their nodes have begun anew: a node tells that of itself, and a decider
-//! proposes it. Only replicas that agree on whose stores are outdated forget rows together.
+//! | file | what |
+//! | --- | --- |
+//! | `eviction` | how the stores of a region become outdated |
+//! | `late` | what only an outdated store had |
+
+mod eviction;
+mod late;
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -19,17 +20,15 @@ use bytes::Bytes;
 
 use crate::clock::Hlc;
 use crate::codec::Encode;
-use crate::configuration::{Chain, Change, Configuration};
-use crate::effect::{Effect, Note};
+use crate::configuration::{Chain, Configuration};
+use crate::effect::Effect;
 use crate::eviction::{Eviction, Evictions, Renewed};
-use crate::key::{NodeId, RegionId, ShardId, prefix_end};
+use crate::key::{NodeId, ShardId, prefix_end};
 use crate::layout;
 use crate::limits::PEER_SILENT_MS;
 use crate::message::{Heartbeat, Message};
 use crate::port::{Damaged, Family, Reader};
 use crate::rules::Mutant;
-use crate::value::State;
-use crate::version::{Dot, Tag};
 
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
@@ -136,19 +135,6 @@ impl Replica {
         (evicted, renewed)
     }
 
-    /// Whether the configuration has an eviction.
-    pub(super) fn is_decided(&self, eviction: &Eviction) -> bool {
-        let known = self.configuration();
-        known.is_some_and(|it| it.evictions.has(eviction))
-    }
-
-    /// What the next version is to say of evictions, where this node knows more than the present one.
-    pub(super) fn evictions_due(&self) -> Option<Evictions> {
-        let decided = &self.configuration()?.evictions;
-        let next = decided.clone().joined(&self.membership.evicted.known);
-        (next != *decided && !self.is_outdated(self.me.node)).then_some(next)
-    }
-
     /// Whether this store began after an eviction, and the configuration does not say so yet. Until then it takes over no votes: a node
     /// that has nothing but the configuration to go by would not ask it for them.
     pub(super) fn awaits_renewal(&self) -> bool {
@@ -156,20 +142,6 @@ impl Replica {
         let lacks = |it: &Evictions| it.renewed(me) < self.renewed(me);
         self.configuration().is_some_and(|it| lacks(&it.evictions))
             && !self.rules.broken(Mutant::RenewalUndecided)
-    }
-
-    /// A version says this of evictions.
-    pub(super) fn follow_evictions(&mut self, turn: &mut Turn<'_>, decided: &Evictions) {
-        for (node, at) in &decided.renewed {
-            self.raise_renewed(turn, *node, *at);
-        }
-        for eviction in decided.regions.values() {
-            match self.membership.evicted.known.has(eviction) {
-                true => self.raise_known(turn, *eviction),
-                false => self.learn_eviction(turn, *eviction),
-            }
-        }
-        self.yield_to_decided(turn, decided);
     }
 
     /// Somebody else says that a peer's store began after an eviction.
@@ -229,54 +201,6 @@ impl Replica {
         !harmless && self.is_outdated(from) && !self.rules.broken(Mutant::OutdatedHeard)
     }
 
-    /// Whether a node counts once a region is evicted.
-    pub(super) fn stays_without(&self, region: RegionId, node: NodeId) -> bool {
-        !self.is_outdated(node) && self.topology.region_of(node) != Some(region)
-    }
-
-    /// Whether a region is silent, and leaves a quorum of every shard that others hold, too.
-    fn may_evict(&self, now: Duration, region: RegionId) -> bool {
-        let nodes = || self.peers.iter().filter(|(_, peer)| peer.region == region);
-        let is_of_it = |node| self.topology.region_of(node) == Some(region);
-        let goes_on = |shard| {
-            let placement = self.placement_of(shard);
-            placement.holders().nodes().all(is_of_it)
-                || placement
-                    .voters()
-                    .reached(|it| self.stays_without(region, it))
-        };
-        // A region without peers is the own one, or none.
-        !nodes().all(|(node, _)| self.is_outdated(*node))
-            && !nodes().any(|(_, peer)| peer.reachable(now))
-            && self.votes()
-            && !self.is_outdated(self.me.node)
-            && self.stage().is_none()
-            && self.shards.keys().all(|it| self.quorum_reachable(now, *it))
-            && self.topology.shards().all(goes_on)
-    }
-
-    /// An operator gives a region up.
-    pub(crate) fn on_evict(&mut self, turn: &mut Turn<'_>, region: RegionId) {
-        if !self.may_evict(turn.now.monotonic, region) {
-            return;
-        }
-        let nodes = self.peers.values().filter(|peer| peer.region == region);
-        let earlier = self.membership.evicted.known.regions.get(&region);
-        let known = nodes.map(Peer::known_everywhere);
-        let eviction = Eviction {
-            region,
-            known: known
-                .chain(earlier.map(|it| it.known))
-                .min()
-                .unwrap_or_default(),
-            at: self.clock.tick(turn.now),
-        };
-        if self.configuration().is_none() {
-            return self.evict_in_format_1(turn, eviction);
-        }
-        self.propose_change(turn, Change::Evict(eviction));
-    }
-
     /// A peer tells after which eviction its store began; whether that may be listened to. Its word counts above what was decided: it
     /// may have got an older store back.
     pub(crate) fn hear_evictions(
@@ -304,63 +228,6 @@ impl Replica {
         }
         self.membership.evicted.known.renewed.insert(node, at);
         turn.store(Family::Meta, layout::renewed(node), &at);
-    }
-
-    /// Remembers this of a region, and nothing else.
-    pub(super) fn keep_eviction(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
-        let region = eviction.region;
-        self.membership
-            .evicted
-            .known
-            .regions
-            .insert(region, eviction);
-        turn.store(Family::Meta, layout::evicted(region), &eviction);
-    }
-
-    pub(super) fn learn_eviction(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
-        let region = eviction.region;
-        self.keep_eviction(turn, eviction);
-        turn.note(Note::RegionEvicted);
-        // The eviction may be long past. Who has begun anew since may have votes that this node needs.
-        let (known, all) = (
-            &self.membership.evicted.known,
-            self.rules.broken(Mutant::RenewedTakenForLost),
-        );
-        for (node, peer) in self.peers.iter_mut().filter(|it| it.1.region == region) {
-            if known.renewed(*node) < eviction.at || all {
-                (peer.votes, peer.lost) = (false, true);
-            }
-        }
-    }
-
-    /// Once all nodes of an evicted region began anew and have merged in what was written there late, the others know all that it
-    /// ever wrote. An old copy of one of its stores that is put back has nothing to add then: what is missing was deleted.
-    pub(crate) fn end_lateness(&mut self, turn: &mut Turn<'_>, from: NodeId) {
-        let Some(eviction) = self.eviction_of(from).filter(|it| it.known < it.at) else {
-            return;
-        };
-        let nodes = || {
-            self.peers
-                .iter()
-                .filter(|(_, peer)| peer.region == eviction.region)
-        };
-        let whole = |(node, peer): (&NodeId, &Peer)| {
-            peer.merged && peer.behind.is_empty() && self.renewed(*node) == eviction.at
-        };
-        let known = nodes().map(|(_, peer)| peer.known.hlc).min();
-        let broken = self.rules.broken(Mutant::MergedStaysLate);
-        if let Some(known) = known.filter(|_| nodes().all(whole) && !broken) {
-            self.raise_known(turn, Eviction { known, ..eviction });
-        }
-    }
-
-    /// More of what an evicted region wrote is known to others.
-    pub(super) fn raise_known(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
-        let held = self.membership.evicted.known.regions.get(&eviction.region);
-        let more = held.is_some_and(|it| it.at == eviction.at && it.known < eviction.known);
-        if more && eviction.known > eviction.at {
-            self.keep_eviction(turn, eviction);
-        }
     }
 
     /// If this node's own store is outdated, whoever runs it is asked for another one. Not before a quorum of others
@@ -396,38 +263,5 @@ impl Replica {
         if self.all_voters().all(|voters| voters.reached(votes)) {
             turn.say(Effect::Outdated(eviction));
         }
-    }
-
-    /// What clients had written in an outdated store is merged in.
-    pub(crate) fn on_late_merged(&mut self, turn: &mut Turn<'_>) {
-        if self.awaits_late_writes() {
-            self.membership.evicted.late = Late::Merged;
-            turn.store(Family::Meta, layout::LATE.into(), &MERGED);
-        }
-    }
-
-    /// Whether something may be missing here that this node had acknowledged before its region was evicted.
-    pub(crate) fn awaits_late_writes(&self) -> bool {
-        self.membership.evicted.late == Late::Awaited
-    }
-
-    /// Whether a register's write was made in a region that was evicted then, and came here in no other way than from an old store.
-    pub(crate) fn is_late(&self, shard: ShardId, state: &State) -> bool {
-        let State::Register(register) = state else {
-            return false;
-        };
-        let Tag::Entry(dot) = register.marker.tag else {
-            return false;
-        };
-        let eviction = self.eviction_of(dot.origin.node);
-        let since = eviction.is_some_and(|it| register.marker.hlc > it.known);
-        since && self.came_late(shard, dot)
-    }
-
-    /// Whether an entry was made in a region that was evicted once, and never came here as one.
-    pub(crate) fn came_late(&self, shard: ShardId, Dot { origin, seq }: Dot) -> bool {
-        let evicted = self.eviction_of(origin.node).is_some();
-        let held = self.shards.get(&shard);
-        evicted && held.is_none_or(|held| held.applied(origin) < seq)
     }
 }

@@ -1,4 +1,4 @@
-//! A shard's rows as they are, for a replica that lacks entries which the logs do not hold any more.
+//! How a shard's rows are copied: by a new replica, by one that lost data, and by any that lacks entries which logs have dropped.
 //!
 //! A log's entries are dropped when every replica holds them, or when too many are kept for one that does not.
 //! What they did is in the rows, and rows are joins. So a replica that asks for dropped entries gets all rows, page by
@@ -25,8 +25,8 @@ use crate::codec::Encode;
 use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::layout;
-use crate::limits::{SNAPSHOT_PAGE_MS, SNAPSHOT_ROW_BYTES};
-use crate::message::{End, Message, Snapshot};
+use crate::limits::{TRANSFER_ROW_BYTES, TRANSFER_ROWS_MS};
+use crate::message::{End, Message, Prefix, Snapshot};
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
 use crate::rules::Mutant;
@@ -34,12 +34,11 @@ use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
 use crate::replica::peer::Purpose;
-use crate::replica::shard::Progress;
-use crate::replica::shard::{LogState, Shard};
+use crate::replica::shard::{LogState, RowCopy, Shard};
 use crate::replica::stored::{range_behind, read_named, read_page};
 use crate::replica::turn::Turn;
 
-impl Progress {
+impl RowCopy {
     /// Keeps of each log what this sender has applied, too.
     fn meet(&mut self, ends: &[End]) {
         let theirs = ends_of(ends);
@@ -59,25 +58,61 @@ fn ends_of(ends: &[End]) -> BTreeMap<Origin, (Seq, Hlc)> {
     ends.map(|end| (end.origin, (end.seq, end.hlc))).collect()
 }
 
-/// Snapshots are sent.
+/// Whether no row is here from the first one of a page to its last, and it names none twice.
+fn holds_none(turn: &Turn<'_>, page: &Snapshot) -> bool {
+    let (Some((first, _)), Some((last, _))) = (page.rows.first(), page.rows.last()) else {
+        return true;
+    };
+    let Some((behind, _)) = range_behind(page.shard, last.as_bytes()) else {
+        return false;
+    };
+    let mut is_empty = true;
+    let scanned = turn.scan(Family::Data, (first.as_bytes(), &behind), &mut |_, _| {
+        is_empty = false;
+        ControlFlow::Break(())
+    });
+    scanned.is_ok()
+        && is_empty
+        && page
+            .rows
+            .is_sorted_by(|a, b| a.0.as_bytes() < b.0.as_bytes())
+}
+
+/// Rows are sent.
 impl Replica {
-    /// Whether a peer lacks entries of a shard that its log does not hold any more.
-    pub(crate) fn lacks_dropped(&self, shard: ShardId, have: &BTreeMap<Origin, Seq>) -> bool {
-        let held = self.shards.get(&shard);
+    /// A peer asks for what it lacks of a shard. It gets entries where the logs still hold all that, and else the rows behind `after`.
+    pub(crate) fn on_pull(
+        &mut self,
+        turn: &mut Turn<'_>,
+        from: NodeId,
+        shard: ShardId,
+        (have, retired): (&[Prefix], Option<Hlc>),
+        after: Option<Bytes>,
+    ) {
+        let Some(held) = self.shards.get(&shard) else {
+            return;
+        };
+        let have: BTreeMap<Origin, Seq> = have.iter().map(|p| (p.origin, p.seq)).collect();
         let lacks = |(origin, log): (&Origin, &LogState)| {
             have.get(origin).copied().unwrap_or(0) < log.dropped
         };
-        held.is_some_and(|held| held.logs.iter().any(lacks))
+        let needs_rows =
+            held.logs.iter().any(lacks) || retired.is_some_and(|it| it < held.watermarks.retired);
+        if let Some(after) = after.clone().filter(|_| needs_rows) {
+            return self.send_page_of_rows(turn, from, shard, after);
+        }
+        match (self.entries_beyond(turn, shard, &have), after) {
+            (Err(damage), _) => drop(self.meet_damage(turn, damage)),
+            // A store that came back shorter has forgotten what it had dropped.
+            (Ok((runs, _)), Some(after)) if runs.iter().any(|it| it.entries.is_empty()) => {
+                self.send_page_of_rows(turn, from, shard, after)
+            }
+            (Ok(found), _) => self.send_entries(turn, from, shard, found),
+        }
     }
 
     /// Sends a page of a shard's rows: those behind `after`.
-    pub(crate) fn send_snapshot(
-        &mut self,
-        turn: &mut Turn<'_>,
-        to: NodeId,
-        shard: ShardId,
-        after: Bytes,
-    ) {
+    fn send_page_of_rows(&mut self, turn: &mut Turn<'_>, to: NodeId, shard: ShardId, after: Bytes) {
         let room = self.retention.page_bytes;
         let whole = !self.rules.broken(Mutant::SnapshotCutsKeys);
         let (records, more) = match read_page(turn, Family::Data, shard, &after, room, whole) {
@@ -104,14 +139,14 @@ impl Replica {
     }
 }
 
-/// Snapshots are received.
+/// Rows are received.
 impl Replica {
-    /// Takes up how far snapshots came in an earlier start.
-    pub(crate) fn restore_snapshots(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
-        read_named::<Progress>(reader, layout::SNAPSHOT, |key, progress| {
+    /// Takes up how far copies came in an earlier start.
+    pub(crate) fn restore_copies(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
+        read_named::<RowCopy>(reader, layout::SNAPSHOT, |key, progress| {
             let held = layout::snapshot_of(key).and_then(|shard| self.shards.get_mut(&shard));
             if let Some(held) = held {
-                held.snapshot = Some(progress);
+                held.copy = Some(progress);
             }
         })
     }
@@ -123,15 +158,12 @@ impl Replica {
         shard: ShardId,
         peer: NodeId,
     ) -> Option<Bytes> {
-        let progress = self
-            .shards
-            .get(&shard)
-            .and_then(|held| held.snapshot.as_ref());
+        let progress = self.shards.get(&shard).and_then(|held| held.copy.as_ref());
         let Some(progress) = progress else {
             return Some(Bytes::new());
         };
         let now = turn.now.monotonic;
-        let patience = Duration::from_millis(SNAPSHOT_PAGE_MS);
+        let patience = Duration::from_millis(TRANSFER_ROWS_MS);
         let other = progress.from.filter(|(from, at)| {
             let answers = self.peers.get(from).is_some_and(|peer| peer.reachable(now));
             *from != peer && answers && now < *at + patience
@@ -140,7 +172,7 @@ impl Replica {
     }
 
     /// A page of rows.
-    pub(crate) fn on_snapshot(&mut self, turn: &mut Turn<'_>, from: NodeId, page: Snapshot) {
+    pub(crate) fn on_page_of_rows(&mut self, turn: &mut Turn<'_>, from: NodeId, page: Snapshot) {
         let shard = page.shard;
         let asked = self
             .peers
@@ -154,17 +186,17 @@ impl Replica {
         let Some(held) = self.shards.get(&shard) else {
             return;
         };
-        let expected = held.snapshot.as_ref().map(|progress| &progress.after);
+        let expected = held.copy.as_ref().map(|progress| &progress.after);
         if expected.unwrap_or(&Bytes::new()) != &page.after || page.retired < held.watermarks.gone {
             // Somebody else's page was there first, or this one was read when its sender still held what is forgotten here.
             return;
         }
         let news = page.retired > held.watermarks.retired;
-        let mut progress = match held.snapshot.clone() {
+        let mut progress = match held.copy.clone() {
             Some(progress) => progress,
             None => {
                 turn.note(Note::SnapshotBegun);
-                Progress {
+                RowCopy {
                     from: None,
                     after: Bytes::new(),
                     ends: ends_of(&page.ends),
@@ -179,17 +211,12 @@ impl Replica {
         progress.from = Some((from, turn.now.monotonic));
         progress.retired = progress.retired.min(page.retired);
         let unfinished = news.then(|| self.delete_forgotten(turn, &page)).flatten();
-        for (row, record) in page.rows {
-            let Ok(record) = Record::from_record(&record) else {
-                // A newer format, or damage on the way: what follows can not be counted on either.
-                turn.note(Note::DamageMet);
-                return;
-            };
-            if let Err(damage) = self.join_row(turn, &row, record, page.retired) {
-                // The own row. It is refilled another way.
-                self.meet_damage(turn, damage);
-            }
-            progress.after = row.as_bytes().clone();
+        if !self.join_page(turn, &page) {
+            // A newer format, or damage on the way: what follows can not be counted on either.
+            return turn.note(Note::DamageMet);
+        }
+        if let Some((last, _)) = page.rows.last() {
+            progress.after = last.as_bytes().clone();
         }
         if page.more || unfinished.is_some() {
             // Rows behind an unfinished deletion come once more, and a join does no harm twice.
@@ -199,7 +226,7 @@ impl Replica {
             return self.pull(turn, from, shard, purpose);
         }
         turn.note(Note::SnapshotTaken);
-        self.forget_snapshot(turn, shard);
+        self.forget_copy(turn, shard);
         self.take_retired(turn, shard, progress.retired);
         let before = self.applied_in(shard);
         self.reach_ends(turn, shard, &progress.ends);
@@ -211,70 +238,53 @@ impl Replica {
         }
     }
 
-    /// Entries came. If they brought all that a snapshot under way was to bring, the rest of it is not needed.
-    pub(crate) fn end_needless_snapshot(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+    /// Joins the rows of a page to the own ones; whether all of them could be read.
+    fn join_page(&mut self, turn: &mut Turn<'_>, page: &Snapshot) -> bool {
+        // A new replica holds none of them, which one search tells in place of one for each row.
+        let is_new = holds_none(turn, page);
+        for (row, record) in &page.rows {
+            let Ok(record) = Record::from_record(record) else {
+                return false;
+            };
+            if is_new {
+                self.join_to(turn, row, None, record, page.retired);
+            } else if let Err(damage) = self.join_row(turn, row, record, page.retired) {
+                // The own row. `upkeep/repair` gets it back.
+                self.meet_damage(turn, damage);
+            }
+        }
+        true
+    }
+
+    /// Entries came. If they brought all that a copy under way was to bring, the rest of it is not needed.
+    pub(crate) fn end_needless_copy(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         // A node that lost data or is new also has to learn what the sender has retired, which no entry tells: else it never votes.
         let awaits_pages = (self.is_lost() || self.is_learner(shard))
             && !self.rules.broken(Mutant::RetiredNotAwaited)
             && self.page_wanted(turn, shard, self.me.node).is_none();
         let needless = self.shards.get(&shard).is_some_and(|held| {
             let reached = |(origin, (seq, _)): (&Origin, &(Seq, Hlc))| held.has(*origin, *seq);
-            held.snapshot.as_ref().is_some_and(|it| {
+            held.copy.as_ref().is_some_and(|it| {
                 it.ends.iter().all(reached)
                     && !(awaits_pages && it.retired > held.watermarks.retired)
             })
         });
         if needless {
-            self.forget_snapshot(turn, shard);
+            self.forget_copy(turn, shard);
         }
     }
 
-    fn forget_snapshot(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+    fn forget_copy(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let held = self.shards.get_mut(&shard);
-        if held.and_then(|held| held.snapshot.take()).is_some() {
+        if held.and_then(|held| held.copy.take()).is_some() {
             turn.delete(Family::Meta, layout::snapshot(shard));
         }
     }
 
-    fn keep_progress(&mut self, shard: ShardId, progress: Progress) {
+    fn keep_progress(&mut self, shard: ShardId, progress: RowCopy) {
         if let Some(held) = self.shards.get_mut(&shard) {
-            held.snapshot = Some(progress);
+            held.copy = Some(progress);
         }
-    }
-
-    /// Joins another replica's row to the own one; `true` when that changed its state. What its sender had applied before it
-    /// retired rows, `retired`, it knows better: the own row may be what it has forgotten since.
-    pub(crate) fn join_row(
-        &mut self,
-        turn: &mut Turn<'_>,
-        row: &Row,
-        theirs: Record,
-        retired: Hlc,
-    ) -> Result<bool, Damaged> {
-        let chosen = theirs.chosen;
-        let before = self.record(turn, row)?;
-        let joined = match before.clone() {
-            // Whatever was written since wins over what is about to be forgotten.
-            Some(mine) if theirs.retired && mine.touched.newest() > retired => mine,
-            // Who writes on top of what is retired here has a later clock. This is the same deletion, which its sender has not
-            // retired yet, or what a disk lost the deletion of.
-            Some(mine) if mine.retired && theirs.touched.newest() <= mine.touched.newest() => mine,
-            Some(mine) if !mine.retired && mine.touched.newest() > retired => {
-                self.keep_loser(turn, row, &mine.state, &theirs.state);
-                let mut joined = mine;
-                joined.join(theirs);
-                joined
-            }
-            _ => theirs,
-        };
-        self.strong.note_chosen(row, chosen);
-        if let Some(since) = joined.ends() {
-            self.note_deleted(row.shard(), since);
-        }
-        if before.as_ref() != Some(&joined) {
-            turn.store(Family::Data, row.as_bytes().clone(), &joined);
-        }
-        Ok(before.is_none_or(|before| before.state != joined.state))
     }
 
     /// Deletes own rows that a page would hold if its sender had not forgotten them. There may be millions between two of its rows:
@@ -288,7 +298,7 @@ impl Replica {
             + self
                 .retention
                 .page_bytes
-                .div_ceil(SNAPSHOT_ROW_BYTES)
+                .div_ceil(TRANSFER_ROW_BYTES)
                 .max(1);
         let (mut forgotten, mut looked_at, mut is_unfinished) = (Vec::new(), None, false);
         let scanned = turn.scan(Family::Data, (&from, &to), &mut |key, value| {

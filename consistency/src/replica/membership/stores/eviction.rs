@@ -1,0 +1,121 @@
+//! An operator gives up a region that will not be back soon.
+//!
+//! Deleted rows are forgotten when all replicas of a shard agree (`upkeep/tombstones`), so a region that is away for weeks fills
+//! everybody's disk with its deletions. Once the configuration says that it is *evicted*, the others forget without it.
+
+use std::time::Duration;
+
+use crate::configuration::Change;
+use crate::effect::Note;
+use crate::eviction::{Eviction, Evictions};
+use crate::key::{NodeId, RegionId};
+use crate::layout;
+use crate::port::Family;
+use crate::replica::Replica;
+use crate::replica::peer::Peer;
+use crate::replica::turn::Turn;
+use crate::rules::Mutant;
+
+impl Replica {
+    /// Whether a region is silent, and leaves a quorum of every shard that others hold, too.
+    fn may_evict(&self, now: Duration, region: RegionId) -> bool {
+        let nodes = || self.peers.iter().filter(|(_, peer)| peer.region == region);
+        let is_of_it = |node| self.topology.region_of(node) == Some(region);
+        let goes_on = |shard| {
+            let placement = self.placement_of(shard);
+            placement.holders().nodes().all(is_of_it)
+                || placement
+                    .voters()
+                    .reached(|it| self.stays_without(region, it))
+        };
+        // A region without peers is the own one, or none.
+        !nodes().all(|(node, _)| self.is_outdated(*node))
+            && !nodes().any(|(_, peer)| peer.reachable(now))
+            && self.votes()
+            && !self.is_outdated(self.me.node)
+            && self.stage().is_none()
+            && self.shards.keys().all(|it| self.quorum_reachable(now, *it))
+            && self.topology.shards().all(goes_on)
+    }
+
+    /// An operator gives a region up.
+    pub(crate) fn on_evict(&mut self, turn: &mut Turn<'_>, region: RegionId) {
+        if !self.may_evict(turn.now.monotonic, region) {
+            return;
+        }
+        let nodes = self.peers.values().filter(|peer| peer.region == region);
+        let earlier = self.membership.evicted.known.regions.get(&region);
+        let known = nodes.map(Peer::known_everywhere);
+        let eviction = Eviction {
+            region,
+            known: known
+                .chain(earlier.map(|it| it.known))
+                .min()
+                .unwrap_or_default(),
+            at: self.clock.tick(turn.now),
+        };
+        if self.configuration().is_none() {
+            return self.evict_in_format_1(turn, eviction);
+        }
+        self.propose_change(turn, Change::Evict(eviction));
+    }
+
+    /// Whether a node counts once a region is evicted.
+    pub(crate) fn stays_without(&self, region: RegionId, node: NodeId) -> bool {
+        !self.is_outdated(node) && self.topology.region_of(node) != Some(region)
+    }
+
+    /// Whether the configuration has an eviction.
+    pub(crate) fn is_decided(&self, eviction: &Eviction) -> bool {
+        let known = self.configuration();
+        known.is_some_and(|it| it.evictions.has(eviction))
+    }
+
+    /// What the next version is to say of evictions, where this node knows more than the present one.
+    pub(crate) fn evictions_due(&self) -> Option<Evictions> {
+        let decided = &self.configuration()?.evictions;
+        let next = decided.clone().joined(&self.membership.evicted.known);
+        (next != *decided && !self.is_outdated(self.me.node)).then_some(next)
+    }
+
+    /// A version says this of evictions.
+    pub(crate) fn follow_evictions(&mut self, turn: &mut Turn<'_>, decided: &Evictions) {
+        for (node, at) in &decided.renewed {
+            self.raise_renewed(turn, *node, *at);
+        }
+        for eviction in decided.regions.values() {
+            match self.membership.evicted.known.has(eviction) {
+                true => self.raise_known(turn, *eviction),
+                false => self.learn_eviction(turn, *eviction),
+            }
+        }
+        self.yield_to_decided(turn, decided);
+    }
+
+    /// Remembers this of a region, and nothing else.
+    pub(crate) fn keep_eviction(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
+        let region = eviction.region;
+        self.membership
+            .evicted
+            .known
+            .regions
+            .insert(region, eviction);
+        turn.store(Family::Meta, layout::evicted(region), &eviction);
+    }
+
+    pub(crate) fn learn_eviction(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
+        let region = eviction.region;
+        self.keep_eviction(turn, eviction);
+        turn.note(Note::RegionEvicted);
+        // The eviction may be long past. Who has begun anew since may have votes that this node needs.
+        let (known, all) = (
+            &self.membership.evicted.known,
+            self.rules.broken(Mutant::RenewedTakenForLost),
+        );
+        for (node, peer) in self.peers.iter_mut().filter(|it| it.1.region == region) {
+            if known.renewed(*node) < eviction.at || all {
+                (peer.votes, peer.lost) = (false, true);
+            }
+        }
+    }
+}
