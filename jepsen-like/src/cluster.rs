@@ -7,7 +7,7 @@
 //! Every action is total and leaves the same state when it is repeated: killing a dead node, or resuming one that
 //! runs, does nothing. What this machine has no means for is refused by name ([`Refused::NotHere`]).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,18 +16,14 @@ use anyhow::{Context as _, Result};
 use hansa_client::Certs;
 
 use crate::disk::{self, Disk};
-use crate::nemesis::{
-    self, Action, Clock, Data, Effect, Layout, NodeIndex, Program, Refused, Wire,
-};
+use crate::nemesis::{self, Action, Clock, Data, Effect, Layout, NodeIndex, Program, Refused};
+use crate::network::{self, Network, ports};
 use crate::random::Random;
 
 mod clock;
 mod copies;
 pub(crate) mod data;
 mod files;
-mod links;
-mod network;
-mod ports;
 pub(crate) mod process;
 mod spec;
 
@@ -37,7 +33,6 @@ pub use spec::{NODES_MAX, Spec, Wires};
 use clock::Clocks;
 use copies::Copies;
 use files::Files;
-use network::Network;
 use process::{Ended, Launch, Process};
 
 /// How long a node may take to stop by itself; longer than it gives its own open requests.
@@ -103,8 +98,6 @@ pub struct Cluster {
     program: PathBuf,
     ports: Ports,
     network: Network,
-    /// Directions that are not open.
-    wires: BTreeMap<(NodeIndex, NodeIndex), Wire>,
     clocks: Option<Clocks>,
     copies: Copies,
     nodes: Vec<Node>,
@@ -128,7 +121,7 @@ impl Cluster {
         spec.check()?;
         let program = spec.binary()?;
         let files = Files::new(&spec)?;
-        let (network, ports) = Network::start(&spec).await?;
+        let (network, ports) = start_network(&spec).await?;
         files.write(&spec, &ports, &network)?;
         if spec.secure {
             files.make_certs(&program)?;
@@ -140,7 +133,6 @@ impl Cluster {
             program,
             ports,
             network,
-            wires: BTreeMap::new(),
             clocks: clocks.transpose()?,
             copies: Copies::default(),
             nodes: nodes.take(spec.layout.nodes()).collect(),
@@ -243,8 +235,8 @@ impl Cluster {
         }
         self.look()?;
         match action {
-            Action::Wire(from, to, wire) => self.set_wire(from, to, wire),
-            Action::HealWires => self.heal_wires(),
+            Action::Wire(from, to, wire) => self.network.set(from, to, wire),
+            Action::HealWires => self.network.heal(),
             Action::Kill(node) => self.kill(node).await,
             Action::Stop(node) => self.stop_node(node).await,
             Action::Start(node) => self.start_node(node).await,
@@ -293,7 +285,7 @@ impl Cluster {
     /// # Errors
     /// When a process can not be started or signalled.
     pub async fn heal(&mut self) -> Result<()> {
-        self.heal_wires()?;
+        self.network.heal()?;
         self.look()?;
         for node in 0..self.nodes.len() {
             if self.copies.end(node).await {
@@ -391,9 +383,7 @@ impl Cluster {
         }
         self.look_for_panics();
         wrong.append(&mut self.deaths);
-        if let Err(error) = self.network.shutdown().await {
-            wrong.push(format!("{error:#}"));
-        }
+        wrong.extend(self.network.stop().await);
         wrong
     }
 
@@ -480,21 +470,6 @@ impl Cluster {
         }
         self.files.renew_certs(&self.program).map_err(failed)?;
         Ok(Effect::Changed)
-    }
-
-    fn set_wire(&mut self, from: NodeIndex, to: NodeIndex, wire: Wire) -> Result<Effect, Refused> {
-        self.network.set(from, to, wire)?;
-        let before = match wire {
-            Wire::Open => self.wires.remove(&(from, to)),
-            _ => self.wires.insert((from, to), wire),
-        };
-        Ok(Effect::if_changed(before.unwrap_or(Wire::Open) != wire))
-    }
-
-    fn heal_wires(&mut self) -> Result<Effect, Refused> {
-        self.network.heal()?;
-        let healed = std::mem::take(&mut self.wires);
-        Ok(Effect::if_changed(!healed.is_empty()))
     }
 
     async fn kill(&mut self, node: NodeIndex) -> Result<Effect, Refused> {
@@ -673,6 +648,18 @@ fn subject(action: Action) -> Option<NodeIndex> {
         | Action::Topology(node, _)
         | Action::Clone(node) => Some(node),
     }
+}
+
+/// The network that a specification asks for, and where its nodes listen.
+async fn start_network(spec: &Spec) -> Result<(Network, Ports)> {
+    let layout = spec.layout;
+    let round_trip = |a, b| spec.round_trip(layout.region_of(a), layout.region_of(b));
+    if spec.wires == Wires::Hosts {
+        return Network::hosts(layout, round_trip, spec.seed);
+    }
+    let ports = Ports::take(layout.nodes())?;
+    let peers: Vec<_> = (0..layout.nodes()).map(|it| ports.of(it).peer).collect();
+    Ok((Network::proxies(&peers, round_trip).await?, ports))
 }
 
 /// The disks of all nodes, mounted where their data goes; none unless they are asked for.

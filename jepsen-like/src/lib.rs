@@ -18,6 +18,7 @@ pub mod history;
 pub mod matrix;
 pub mod model;
 pub mod nemesis;
+pub mod network;
 pub mod parallel;
 pub mod random;
 pub mod report;

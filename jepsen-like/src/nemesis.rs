@@ -17,9 +17,11 @@ mod plan;
 mod situation;
 #[cfg(test)]
 mod tests;
+mod wiring;
 
 pub use plan::{Plan, Planned};
 pub use situation::{RECOVERS_WITHIN, Situation, Standing};
+pub use wiring::Wiring;
 
 /// A node by its position: region after region, in the order of the topology.
 pub type NodeIndex = usize;

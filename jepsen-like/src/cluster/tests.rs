@@ -2,6 +2,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use super::*;
+use crate::nemesis::Wire;
 
 /// Longer than a script takes to begin, on any machine.
 const SOON: Duration = Duration::from_secs(30);

@@ -11,11 +11,11 @@ use crate::cluster::{Spec, Wires};
 use crate::disk;
 use crate::history::Level;
 use crate::nemesis::{Layout, Nemesis, Refused};
+use crate::network::hosts;
 use crate::report;
 use crate::run::{self, Options, Outcome, Round, progress};
 use crate::target::etcd::{self, EtcdOptions, Reads};
 use crate::target::hansa::{HansaTarget, RemoteTarget, leave_out};
-use crate::wan;
 use crate::workload::name_of;
 
 /// Longest run that can be asked for: a month.
@@ -196,7 +196,7 @@ async fn hansa(mut spec: Spec) -> anyhow::Result<HansaTarget> {
         println!("not possible here: {why}");
         if spec.disks && disk::possible().is_err() {
             spec.disks = false;
-        } else if spec.wires == Wires::Hosts && wan::possible().is_err() {
+        } else if spec.wires == Wires::Hosts && hosts::possible().is_err() {
             spec.wires = Wires::Proxies;
         } else if spec.clocks {
             spec.clocks = false;

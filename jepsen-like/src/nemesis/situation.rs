@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Action, Clock, Disk, Layout, Nemesis, NodeIndex, Planned, Wire};
+use super::{Action, Clock, Disk, Layout, Nemesis, NodeIndex, Planned, Wire, Wiring};
 use crate::history::events::{FaultEvent, Phase};
 
 /// What is promised to a region while the present faults last.
@@ -35,7 +35,7 @@ enum Cause {
 #[derive(Clone, Debug)]
 pub struct Situation {
     layout: Layout,
-    wires: BTreeMap<(NodeIndex, NodeIndex), Wire>,
+    wires: Wiring,
     /// What ails nodes, each cause by itself: one may end while another lasts.
     ailing: BTreeMap<NodeIndex, BTreeSet<Cause>>,
     /// When nodes were started or their disks mended: they are not whole at once.
@@ -50,7 +50,7 @@ impl Situation {
     pub fn new(layout: Layout) -> Situation {
         Situation {
             layout,
-            wires: BTreeMap::new(),
+            wires: Wiring::default(),
             ailing: BTreeMap::new(),
             mended: BTreeMap::new(),
             spoilt: BTreeSet::new(),
@@ -61,13 +61,10 @@ impl Situation {
     pub fn apply(&mut self, action: &Action, at: Duration) {
         self.mended.retain(|_, since| *since + RECOVERS_WITHIN > at);
         match *action {
-            Action::Wire(from, to, Wire::Open) => {
-                self.wires.remove(&(from, to));
-            }
             Action::Wire(from, to, wire) => {
-                self.wires.insert((from, to), wire);
+                self.wires.set(from, to, wire);
             }
-            Action::HealWires => self.wires.clear(),
+            Action::HealWires => self.wires = Wiring::default(),
             Action::Start(node) => {
                 // A process that was paused and ended is not paused any more.
                 self.ends(node, Cause::Paused);
@@ -117,7 +114,7 @@ impl Situation {
 
     /// Forgets everything but what disks lost.
     pub fn heal(&mut self) {
-        self.wires.clear();
+        self.wires = Wiring::default();
         self.ailing.clear();
         self.mended.clear();
     }
@@ -187,8 +184,8 @@ impl Situation {
             !ails && !self.spoilt.contains(&node)
         };
         let mut nodes = self.layout.nodes_of(region);
-        let inside = self.wires.keys().any(|(from, to)| {
-            self.layout.region_of(*from) == region && self.layout.region_of(*to) == region
+        let inside = self.wires.faulty().any(|(from, to)| {
+            self.layout.region_of(from) == region && self.layout.region_of(to) == region
         });
         !inside && nodes.all(well)
     }
@@ -200,7 +197,7 @@ impl Situation {
             let pairs = layout
                 .nodes_of(a)
                 .flat_map(move |from| layout.nodes_of(b).map(move |to| (from, to)));
-            pairs.map(|pair| wires.get(&pair).copied().unwrap_or(Wire::Open))
+            pairs.map(|(from, to)| wires.get(from, to))
         };
         let mut all = one_way(a, b).chain(one_way(b, a));
         let first = all.next()?;

@@ -2,14 +2,15 @@
 //! own on top of that.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use hansa_consistency::key::{NodeId, RegionId};
+use hansa_linkproxy::Cut;
 
-use crate::nemesis::Wire;
+use crate::nemesis::{Wire, Wiring};
+use crate::network::{round_trip, state_for};
 use crate::random::Random;
 
-/// One-way delays between regions, microseconds: half of 90, 150 and 220 ms.
-const DELAYS_US: [(u8, u8, u64); 3] = [(0, 1, 45_000), (0, 2, 75_000), (1, 2, 110_000)];
 /// One-way delay inside a region, microseconds.
 const NEAR_US: u64 = 300;
 /// What waits longer than this for its turn on a slow wire is lost, microseconds: buffers end somewhere.
@@ -33,8 +34,7 @@ pub struct Weather {
 #[derive(Debug)]
 pub struct Network {
     weather: Weather,
-    /// The wires that are not [`Wire::Open`].
-    wires: BTreeMap<(NodeId, NodeId), Wire>,
+    wires: Wiring<NodeId>,
     /// Until when slow wires are busy, microseconds of the run.
     busy_until_us: BTreeMap<(NodeId, NodeId), u64>,
 }
@@ -56,7 +56,7 @@ impl Network {
     pub fn new(weather: Weather) -> Network {
         Network {
             weather,
-            wires: BTreeMap::new(),
+            wires: Wiring::default(),
             busy_until_us: BTreeMap::new(),
         }
     }
@@ -64,23 +64,19 @@ impl Network {
     /// What one direction does.
     #[must_use]
     pub fn wire(&self, from: NodeId, to: NodeId) -> Wire {
-        self.wires.get(&(from, to)).copied().unwrap_or(Wire::Open)
+        self.wires.get(from, to)
     }
 
     /// Changes what one direction does. Returns what it did before.
     pub fn set_wire(&mut self, from: NodeId, to: NodeId, wire: Wire) -> Wire {
         self.busy_until_us.remove(&(from, to));
-        let before = match wire {
-            Wire::Open => self.wires.remove(&(from, to)),
-            wire => self.wires.insert((from, to), wire),
-        };
-        before.unwrap_or(Wire::Open)
+        self.wires.set(from, to, wire)
     }
 
     /// The directions whose wire is not open.
     #[must_use]
     pub fn bent(&self) -> Vec<(NodeId, NodeId)> {
-        self.wires.keys().copied().collect()
+        self.wires.faulty().collect()
     }
 
     /// Whether a new connection between two nodes comes about.
@@ -109,60 +105,53 @@ impl Network {
         if random.chance(self.weather.reordering) {
             arrivals[0] += random.below(base * 3 + 20_000);
         }
-        if !self.wires.is_empty() {
-            self.pass_wire(random, now_us, parcel, &mut arrivals);
-        }
-        arrivals
+        self.pass_wire(random, now_us, parcel, arrivals)
     }
 
-    /// What the wire does to a message that would arrive so.
+    /// What the wire does to a message that would arrive so. Chance is drawn only for a fault that is in force: any other draw would
+    /// change the run of every seed.
     fn pass_wire(
         &mut self,
         random: &mut Random,
         now_us: u64,
         parcel: Parcel,
-        arrivals: &mut Vec<u64>,
-    ) {
-        let direction = (parcel.from.0, parcel.to.0);
-        match self.wire(direction.0, direction.1) {
-            Wire::Open => {}
-            Wire::Blackhole | Wire::Reset | Wire::HalfOpen => arrivals.clear(),
-            Wire::Delay(ms) => arrivals.iter_mut().for_each(|at| *at += ms * 1000),
-            Wire::Jitter(ms) => {
-                for at in arrivals {
-                    *at += random.below(ms * 1000 + 1);
-                }
-            }
-            Wire::Loss(permille) if random.chance(permille) => arrivals.clear(),
-            Wire::Duplication(permille) if random.chance(permille) => {
-                let first = arrivals[0];
-                arrivals.push(first + random.below(first + 1000));
-            }
-            Wire::Loss(_) | Wire::Duplication(_) => {}
-            Wire::Bandwidth(bytes_per_second) => {
-                let busy = self.busy_until_us.entry(direction).or_default();
-                let begins = now_us.max(*busy);
-                if begins - now_us > WIRE_QUEUE_MAX_US {
-                    arrivals.clear();
-                    return;
-                }
-                *busy = begins + parcel.bytes * 1_000_000 / bytes_per_second.max(1);
-                let waits = *busy - now_us;
-                arrivals.iter_mut().for_each(|at| *at += waits);
-            }
+        mut arrivals: Vec<u64>,
+    ) -> Vec<u64> {
+        let (from, to) = (parcel.from.0, parcel.to.0);
+        let state = state_for(self.wire(from, to), Duration::ZERO);
+        if state.cut != Cut::Open || state.loss > 0 && random.chance(state.loss) {
+            return Vec::new();
         }
+        if state.duplication > 0 && random.chance(state.duplication) {
+            arrivals.push(arrivals[0] + random.below(arrivals[0] + 1000));
+        }
+        let mut waits = state.delay.as_micros() as u64;
+        if let Some(bytes_per_second) = state.bandwidth {
+            let busy = self.busy_until_us.entry((from, to)).or_default();
+            let begins = now_us.max(*busy);
+            if begins - now_us > WIRE_QUEUE_MAX_US {
+                return Vec::new();
+            }
+            *busy = begins + parcel.bytes * 1_000_000 / bytes_per_second;
+            waits += *busy - now_us;
+        }
+        for at in &mut arrivals {
+            *at += match state.jitter.as_micros() as u64 {
+                0 => waits,
+                most => waits + random.below(most + 1),
+            };
+        }
+        arrivals
     }
 }
 
 /// The one-way delay between two regions.
 #[must_use]
 pub fn delay_us(a: RegionId, b: RegionId) -> u64 {
-    let pair = (a.0.min(b.0), a.0.max(b.0));
-    if a == b {
-        return NEAR_US;
+    match a == b {
+        true => NEAR_US,
+        false => round_trip(a.0.into(), b.0.into()).as_micros() as u64 / 2,
     }
-    let known = DELAYS_US.iter().find(|(x, y, _)| (*x, *y) == pair);
-    known.map_or(60_000, |(_, _, delay)| *delay)
 }
 
 #[cfg(test)]

@@ -5,12 +5,11 @@
 //! first a run is clean, with the second the checker `linearizable` has to object.
 //!
 //! The harness starts Debian's `etcd` (package `etcd-server`) as child processes on loopback, one member per region,
-//! with a link proxy for every ordered pair of members. No root is needed.
+//! joined by the link proxies of a [`Network`]. No root is needed.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -22,6 +21,8 @@ use crate::history::Record;
 use crate::nemesis::{
     Action, Clock, Data, Disk, Effect, Layout, Nemesis, NodeIndex, Program, Refused, Wire,
 };
+use crate::network::ports::Ports;
+use crate::network::{self, Network};
 use crate::target::{RunClock, Target, Usage};
 use crate::workload::{Levels, Workload};
 
@@ -33,16 +34,16 @@ pub mod api {
 
 mod ask;
 mod client;
+mod doors;
 mod member;
 mod replace;
 mod state;
-mod wires;
 
 pub use client::EtcdClient;
 
 use api::cluster_client::ClusterClient;
+use doors::Door;
 use member::{Launch, Member};
-use wires::Wires;
 
 /// A connection to one member, made when first used and again when it broke.
 type Api = api::kv_client::KvClient<Channel>;
@@ -87,7 +88,7 @@ impl Default for EtcdOptions {
         EtcdOptions {
             members: 3,
             reads: Reads::Linearizable,
-            round_trips: [90, 150, 220].map(Duration::from_millis).to_vec(),
+            round_trips: pairs(3).map(|(a, b)| network::round_trip(a, b)).collect(),
         }
     }
 }
@@ -139,7 +140,10 @@ pub struct EtcdTarget {
     /// For what the harness itself asks.
     apis: Vec<Api>,
     members: Vec<Member>,
-    wires: Wires,
+    doors: Vec<Door>,
+    network: Network,
+    /// Held, so that nobody takes those of a member that does not run.
+    _ports: Ports,
     /// Last, so that no process is left that writes into it.
     folder: TempDir,
 }
@@ -158,46 +162,64 @@ pub async fn start(options: EtcdOptions) -> anyhow::Result<EtcdTarget> {
         "{count} members: etcd needs an odd number of them, 3 to {MEMBERS_MAX}"
     );
     let (heartbeat, election) = pace(&options.round_trips);
-    let clients = free_addresses(2 * count)?;
-    let (clients, peers) = clients.split_at(count);
-    let wires = Wires::start(peers, &options.round_trips).await?;
+    let ports = Ports::take(count)?;
+    let listen = (0..count).map(|member| (ports.of(member).client, ports.of(member).peer));
+    let (clients, peers): (Vec<_>, Vec<_>) = listen.unzip();
+    let between = |a, b| round_trip(count, &options.round_trips, a, b);
+    let network = Network::proxies(&peers, between).await?;
     let folder = tempfile::Builder::new().prefix("hansa-etcd-").tempdir()?;
     let names = (0..count).map(|member| {
         format!(
             "{}=https://{}",
             node_name(member),
-            wires::advertised(member)
+            doors::advertised(member)
         )
     });
     let cluster = names.collect::<Vec<_>>().join(",");
-    let mut members = Vec::new();
+    let (mut members, mut doors) = (Vec::new(), Vec::new());
     for member in 0..count {
         let name = node_name(member);
         let own = folder.path().join(&name);
         std::fs::create_dir(&own)?;
+        let door = Door::open(&network, member, count).await?;
         let mut member = Member::new(Launch {
             program: program.clone(),
             name,
             folder: own,
             clients: clients[member],
             peers: peers[member],
-            advertised: wires::advertised(member),
-            door: wires.door(member),
+            advertised: doors::advertised(member),
+            door: door.address,
             cluster: cluster.clone(),
             heartbeat,
             election,
         });
         member.start()?;
         members.push(member);
+        doors.push(door);
     }
     Ok(EtcdTarget {
         reads: options.reads,
-        apis: apis(clients)?,
-        addresses: clients.to_vec(),
+        apis: apis(&clients)?,
+        addresses: clients,
         members,
-        wires,
+        doors,
+        network,
+        _ports: ports,
         folder,
     })
+}
+
+/// The pairs of members, in the order of [`EtcdOptions::round_trips`].
+fn pairs(members: usize) -> impl Iterator<Item = (NodeIndex, NodeIndex)> {
+    (0..members).flat_map(move |a| (a + 1..members).map(move |b| (a, b)))
+}
+
+/// Which of the round trips is that between two members.
+fn round_trip(members: usize, round_trips: &[Duration], a: NodeIndex, b: NodeIndex) -> Duration {
+    let mut all = pairs(members).zip(round_trips.iter().cycle());
+    let found = all.find(|(pair, _)| *pair == (a.min(b), a.max(b)));
+    found.map_or(Duration::ZERO, |(_, time)| *time)
 }
 
 /// Time between heartbeats, and time without one until an election.
@@ -206,21 +228,6 @@ fn pace(round_trips: &[Duration]) -> (Duration, Duration) {
     let most = ELECTION_MAX / ELECTION_HEARTBEATS;
     let heartbeat = longest.clamp(HEARTBEAT_MIN, most);
     (heartbeat, heartbeat * ELECTION_HEARTBEATS)
-}
-
-/// Addresses that are free now and stay so while a member does not run: they are on a loopback address of this cluster's
-/// own, where neither other clusters nor outgoing connections take ports.
-fn free_addresses(count: usize) -> anyhow::Result<Vec<SocketAddr>> {
-    static CLUSTERS: AtomicU8 = AtomicU8::new(0);
-    let [_, _, high, low] = std::process::id().to_be_bytes();
-    // 0 and 255 are networks and broadcasts elsewhere, and 127.0.0.1 is everybody's.
-    let own = 2 + CLUSTERS.fetch_add(1, Ordering::Relaxed) % 250;
-    let host = Ipv4Addr::new(127, high, low, own);
-    let held: Result<Vec<TcpListener>, _> =
-        (0..count).map(|_| TcpListener::bind((host, 0))).collect();
-    let held = held.with_context(|| format!("no port can be had on {host}"))?;
-    let addresses = held.iter().map(|it| Ok(it.local_addr()?));
-    addresses.collect()
 }
 
 fn channel_to(address: SocketAddr) -> anyhow::Result<Channel> {
@@ -275,7 +282,7 @@ impl EtcdTarget {
         if !self.members[node].is_lost() {
             return self.members[node].start();
         }
-        let url = format!("https://{}", wires::advertised(node));
+        let url = format!("https://{}", doors::advertised(node));
         let through = ClusterClient::new(channel_to(self.addresses[(node + 1) % count])?);
         let replaced = replace::replace(&through, &url, within).await;
         let name = node_name(node);
@@ -295,7 +302,7 @@ impl EtcdTarget {
         }
         let others = self.members.iter_mut().enumerate();
         let mut others = others.filter(|(other, _)| *other != node);
-        if others.all(|(_, member)| member.runs()) && !self.wires.are_faulty() {
+        if others.all(|(_, member)| member.runs()) && !self.network.is_faulty() {
             // What fails now is done after the faults, and fails there for good.
             let _ = self.start_member(node, REPLACE_WITHIN).await;
         }
@@ -344,7 +351,10 @@ pub fn suffers(nemesis: Nemesis) -> Result<(), String> {
         Nemesis::Upgrade => not_here(&Action::Program(0, Program::Next)),
         Nemesis::Topology => not_here(&Action::Topology(0, 0)),
         Nemesis::Certificates => not_here(&Action::RenewCerts),
-        Nemesis::Duplication => return wires::can(Wire::Duplication(0)),
+        Nemesis::Duplication => {
+            let carried = network::settings_for(Wire::Duplication(1), Duration::ZERO);
+            return carried.map(drop).map_err(|refused| refused.to_string());
+        }
         _ => return Ok(()),
     };
     Err(refused.to_string())
@@ -379,8 +389,8 @@ impl Target for EtcdTarget {
 
     async fn act(&mut self, action: Action) -> Result<Effect, Refused> {
         match action {
-            Action::Wire(from, to, wire) => return self.wires.set(from, to, wire),
-            Action::HealWires => return Ok(Effect::if_changed(self.wires.heal())),
+            Action::Wire(from, to, wire) => return self.network.set(from, to, wire),
+            Action::HealWires => return self.network.heal(),
             Action::Start(node) => self.restart(node).await?,
             Action::Kill(node) | Action::Stop(node) | Action::Pause(node) => {
                 let member = self.member(node)?;
@@ -418,7 +428,7 @@ impl Target for EtcdTarget {
     }
 
     async fn heal(&mut self) -> anyhow::Result<()> {
-        self.wires.heal();
+        self.network.heal()?;
         for member in &mut self.members {
             member.resume().await?;
         }
@@ -476,12 +486,15 @@ impl Target for EtcdTarget {
     }
 
     async fn stop(mut self) -> Vec<String> {
-        let wrong = self.deaths();
+        let mut wrong = self.deaths();
         for member in &mut self.members {
             // One that can not be waited for has ended; nothing of a run depends on its last words.
             let _ = member.kill().await;
         }
-        self.wires.stop().await;
+        for door in self.doors {
+            door.close().await;
+        }
+        wrong.extend(self.network.stop().await);
         // What can not be removed from the directory for temporary files is the system's to remove.
         let _ = self.folder.close();
         wrong
@@ -512,6 +525,15 @@ mod tests {
     }
 
     #[test]
+    fn every_pair_has_its_round_trip_and_they_begin_anew() {
+        let all = EtcdOptions::default().round_trips;
+        let ms = |members, of, a, b| round_trip(members, of, a, b).as_millis();
+        let three = [(0, 1), (2, 0), (2, 1)].map(|(a, b)| ms(3, &all, a, b));
+        assert_eq!(three, [90, 150, 220]);
+        assert!(pairs(5).all(|(a, b)| ms(5, &all[..1], a, b) == 90 && ms(5, &[], a, b) == 0));
+    }
+
+    #[test]
     fn an_election_takes_ten_round_trips_within_what_etcd_accepts() {
         let ms = Duration::from_millis;
         assert_eq!(
@@ -529,7 +551,7 @@ mod tests {
             nodes_per_region: 1,
         };
         let refused = |action: &Action| match *action {
-            Action::Wire(_, _, wire) => wires::can(wire).is_err(),
+            Action::Wire(_, _, wire) => network::settings_for(wire, Duration::ZERO).is_err(),
             Action::Data(_, data) => data != Data::Wipe,
             Action::Processor(..)
             | Action::Clock(..)
@@ -546,15 +568,6 @@ mod tests {
             let possible = !plan.planned().iter().any(|it| refused(&it.action));
             assert_eq!(suffers(*nemesis).is_ok(), possible, "{nemesis:?}");
         }
-    }
-
-    #[test]
-    fn addresses_are_free_and_of_one_cluster() {
-        let one = free_addresses(6).unwrap();
-        let other = free_addresses(6).unwrap();
-        assert_eq!(one.len(), 6);
-        assert!(one.iter().all(|it| it.ip() == one[0].ip()));
-        assert_ne!(one[0].ip(), other[0].ip());
     }
 
     #[tokio::test]

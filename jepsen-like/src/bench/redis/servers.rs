@@ -1,11 +1,10 @@
 //! The processes of Redis, and the links between them: a primary, and replicas that follow it through their links.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use hansa_linkproxy::{DirectionSettings, Link, LinkSettings};
 use tokio::time::sleep;
 
 use super::commands;
@@ -14,6 +13,7 @@ use super::resp::Reply;
 use crate::bench::Setup;
 use crate::cluster::process::{Ended, Process, in_path, mortal, used};
 use crate::cluster::{Ports, data};
+use crate::network::Network;
 use crate::target::Usage;
 
 /// The region of the primary.
@@ -43,8 +43,7 @@ pub(in crate::bench) struct Servers {
     /// Below it each has its data.
     folder: PathBuf,
     ports: Ports,
-    /// The way of each region to the primary; that of its own region has no link.
-    links: Vec<Option<Link>>,
+    network: Network,
 }
 
 impl Servers {
@@ -61,25 +60,15 @@ impl Servers {
         let regions = setup.layout.regions;
         let spec = setup.spec();
         let ports = Ports::take(regions)?;
-        let primary = ports.of(PRIMARY).client;
+        let listen: Vec<_> = (0..regions).map(|it| ports.of(it).client).collect();
         let mut servers = Servers {
             processes: Vec::new(),
             names: (0..regions).map(|it| spec.region_name(it)).collect(),
             folder: folder.to_owned(),
             ports,
-            links: Vec::new(),
+            network: Network::proxies(&listen, |a, b| spec.round_trip(a, b)).await?,
         };
         for region in 0..regions {
-            let link = match region {
-                PRIMARY => None,
-                _ => {
-                    let one_way = DirectionSettings::delayed(spec.round_trip(PRIMARY, region) / 2);
-                    let settings = LinkSettings::symmetric(one_way);
-                    let any = (Ipv4Addr::LOCALHOST, 0).into();
-                    Some(Link::start(any, primary, settings).await?)
-                }
-            };
-            servers.links.push(link);
             servers.spawn(&program, region)?;
         }
         match servers.settle(within).await {
@@ -102,8 +91,7 @@ impl Servers {
         let mut command = mortal(program);
         command.current_dir(&own).env_clear();
         command.args(arguments(self.ports.of(region).client, &own));
-        if let Some(link) = &self.links[region] {
-            let through = link.local_addr();
+        if let Some(through) = self.network.dial(region, PRIMARY) {
             let address = format!("{} {}", through.ip(), through.port());
             command.args(["--replicaof", &address]);
         }
@@ -116,8 +104,7 @@ impl Servers {
     /// Where a region's own server listens, and where it finds the primary.
     pub(in crate::bench) fn addresses(&self, region: usize) -> (SocketAddr, SocketAddr) {
         let own = self.ports.of(region).client;
-        let through = self.links[region].as_ref().map(Link::local_addr);
-        (own, through.unwrap_or(own))
+        (own, self.network.dial(region, PRIMARY).unwrap_or(own))
     }
 
     /// The process ids of all servers.
@@ -204,9 +191,7 @@ impl Servers {
                 wrong.push(format!("the redis of {name} did not end and was killed"));
             }
         }
-        for link in self.links.into_iter().flatten() {
-            link.shutdown().await;
-        }
+        wrong.extend(self.network.stop().await);
         wrong
     }
 }

@@ -1,43 +1,29 @@
-//! What a direction between two nodes does, in the terms of the two things that can do it: a link proxy and the WAN.
+//! What a direction between two nodes does, without faults and under each fault of a plan. Every carrier and the simulator go by it.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use hansa_linkproxy::{Cut, DirectionSettings};
+use hansa_linkproxy::Cut;
 
-use crate::nemesis::{Refused, Wire};
+use crate::nemesis::Wire;
 
-/// [`Wire`] counts chances in thousandths.
-const PERMILLE: u64 = 1000;
-
-/// What the WAN does with the packets of one direction. The default is a direction without delay or fault.
-///
-/// [`Cut`] in terms of packets: in a black hole they are dropped, and TCP sends them again after the heal. In a
-/// reset every TCP packet is answered with a reset to both ends, so that a connection ends when it is next used, and
-/// a new one is refused. A half-open direction drops, and goes on to drop the packets of every connection that it
-/// dropped one of, healed or not.
+/// What one direction does with what it carries: packets, the reads of a stream, or simulated messages. The default is a direction
+/// without delay or fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WireState {
-    /// Whether packets are carried.
+    /// Whether anything is carried.
     pub cut: Cut,
-    /// One-way delay, at most [`DELAY_MAX`].
+    /// One-way delay.
     pub delay: Duration,
-    /// Upper bound of an extra delay, drawn uniformly and for each packet by itself: packets overtake each other.
-    /// At most [`DELAY_MAX`].
+    /// Upper bound of an extra delay, drawn uniformly for each packet: packets overtake each other.
     pub jitter: Duration,
     /// Chance of a packet to be lost, in thousandths.
     pub loss: u64,
     /// Chance of a packet to arrive twice, in thousandths; each copy has a delay of its own.
     pub duplication: u64,
-    /// Bytes per second, with the headers of IP; `None` for no limit. Packets wait in a queue of [`QUEUE_MAX`]
-    /// bytes; those that find it full are lost.
-    ///
-    /// [`QUEUE_MAX`]: super::QUEUE_MAX
+    /// Bytes per second; `None` for no limit.
     pub bandwidth: Option<NonZeroU64>,
 }
-
-/// Longest delay and longest jitter of the WAN: longer ones count as this one.
-pub const DELAY_MAX: Duration = Duration::from_secs(60);
 
 impl WireState {
     /// A direction without faults.
@@ -50,7 +36,19 @@ impl WireState {
     }
 }
 
-/// What the WAN has to do for a wire, over a path that takes `base_delay` without faults. It can do all of them.
+/// The round trip between two regions, by their positions, where nobody asks for another; zero inside one.
+#[must_use]
+pub fn round_trip(a: usize, b: usize) -> Duration {
+    Duration::from_millis(match (a.min(b), a.max(b)) {
+        _ if a == b => 0,
+        (0, 1) => 90,
+        (0, 2) => 150,
+        (1, 2) => 220,
+        _ => 120,
+    })
+}
+
+/// What a wire does to a direction that takes `base_delay` without faults.
 #[must_use]
 pub fn state_for(wire: Wire, base_delay: Duration) -> WireState {
     let mut state = WireState::delayed(base_delay);
@@ -68,41 +66,9 @@ pub fn state_for(wire: Wire, base_delay: Duration) -> WireState {
     state
 }
 
-/// What a link proxy has to do for a wire, over a path that takes `base_delay` without faults.
-///
-/// A proxy carries streams. What it loses, it loses with the connection, and a connection of which every read were
-/// lost with the full chance of [`Wire::Loss`] would not outlive its handshake: the chance of a read is a tenth of
-/// it, rounded up. Loss of everything is a black hole.
-///
-/// # Errors
-/// [`Refused::NotHere`] for [`Wire::Duplication`].
-pub fn settings_for(wire: Wire, base_delay: Duration) -> Result<DirectionSettings, Refused> {
-    let mut settings = DirectionSettings::delayed(base_delay);
-    match wire {
-        Wire::Open => {}
-        Wire::Blackhole | Wire::Bandwidth(0) | Wire::Loss(PERMILLE..) => {
-            settings.cut = Cut::Blackhole;
-        }
-        Wire::Reset => settings.cut = Cut::Reset,
-        Wire::HalfOpen => settings.cut = Cut::HalfOpen,
-        Wire::Delay(ms) => settings.delay += Duration::from_millis(ms),
-        Wire::Jitter(ms) => settings.jitter = Duration::from_millis(ms),
-        // Less than a hundred.
-        Wire::Loss(permille) => settings.loss = permille.div_ceil(10) as u16,
-        Wire::Bandwidth(bytes) => settings.bandwidth = NonZeroU64::new(bytes),
-        Wire::Duplication(_) => {
-            return Err(Refused::NotHere(
-                "a proxied connection has no packets that could arrive twice; duplication needs the WAN of network \
-                 namespaces (root, /dev/net/tun, iproute2)"
-                    .to_owned(),
-            ));
-        }
-    }
-    Ok(settings)
-}
-
 #[cfg(test)]
 mod tests {
+    use super::super::settings_for;
     use super::*;
 
     const BASE: Duration = Duration::from_millis(40);

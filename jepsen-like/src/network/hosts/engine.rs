@@ -3,6 +3,10 @@
 //! A packet of a direction passes its cut, its chances, its bandwidth and its delay, in this order. What is to come
 //! is a heap of events by time; whoever drives the engine brings packets in ([`Engine::admit`]) and takes out what
 //! is due ([`Engine::due`]).
+//!
+//! [`Cut`] in terms of packets: in a black hole they are dropped, and TCP sends them again after the heal. In a reset every TCP
+//! packet is answered with a reset to both ends, so that a connection ends when it is next used, and a new one is refused. A
+//! half-open direction drops, and goes on to drop the packets of every connection that it dropped one of, healed or not.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashMap, VecDeque};
@@ -12,10 +16,13 @@ use std::time::{Duration, Instant};
 use hansa_linkproxy::Cut;
 
 use super::packet::{Flow, Segment, addresses};
-use super::wire::{DELAY_MAX, WireState};
+use crate::network::WireState;
 use crate::random::Random;
 
-/// Bytes that wait for the bandwidth of one direction, as in a small router: 64 KiB.
+/// Longest delay and longest jitter of the WAN: longer ones count as this one.
+pub const DELAY_MAX: Duration = Duration::from_secs(60);
+
+/// Bytes that wait for the bandwidth of one direction, with the headers of IP, as in a small router: 64 KiB. More are lost.
 pub const QUEUE_MAX: usize = 64 << 10;
 
 /// Bytes under way in the whole WAN: 128 MiB. What would be more is lost.

@@ -147,7 +147,12 @@ pub(super) mod tests {
     use super::*;
 
     /// A TCP packet with these bytes more.
-    pub(in crate::wan) fn tcp(flow: Flow, sequence: u32, flags: u8, bytes: usize) -> Vec<u8> {
+    pub(in crate::network::hosts) fn tcp(
+        flow: Flow,
+        sequence: u32,
+        flags: u8,
+        bytes: usize,
+    ) -> Vec<u8> {
         let mut packet = tcp_packet(flow, (sequence, 900, flags));
         packet.resize(packet.len() + bytes, 7);
         let total = packet.len() as u16;
@@ -155,8 +160,8 @@ pub(super) mod tests {
         packet
     }
 
-    pub(in crate::wan) const SYN_FLAG: u8 = SYN;
-    pub(in crate::wan) const ACK_FLAG: u8 = ACK;
+    pub(in crate::network::hosts) const SYN_FLAG: u8 = SYN;
+    pub(in crate::network::hosts) const ACK_FLAG: u8 = ACK;
 
     fn flow() -> Flow {
         Flow {

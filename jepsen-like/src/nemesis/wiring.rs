@@ -1,0 +1,37 @@
+//! Which fault of a plan is in force on which direction between two nodes.
+
+use std::collections::BTreeMap;
+
+use super::{NodeIndex, Wire};
+
+/// The wire of every direction; at first all are open.
+#[derive(Clone, Debug)]
+pub struct Wiring<Node = NodeIndex>(BTreeMap<(Node, Node), Wire>);
+
+impl<Node> Default for Wiring<Node> {
+    fn default() -> Self {
+        Wiring(BTreeMap::new())
+    }
+}
+
+impl<Node: Copy + Ord> Wiring<Node> {
+    /// What one direction does.
+    #[must_use]
+    pub fn get(&self, from: Node, to: Node) -> Wire {
+        self.0.get(&(from, to)).copied().unwrap_or(Wire::Open)
+    }
+
+    /// Changes what one direction does. Returns what it did before.
+    pub fn set(&mut self, from: Node, to: Node, wire: Wire) -> Wire {
+        let before = match wire {
+            Wire::Open => self.0.remove(&(from, to)),
+            _ => self.0.insert((from, to), wire),
+        };
+        before.unwrap_or(Wire::Open)
+    }
+
+    /// The directions that are not open, in order.
+    pub fn faulty(&self) -> impl Iterator<Item = (Node, Node)> {
+        self.0.keys().copied()
+    }
+}
