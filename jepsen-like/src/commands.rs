@@ -16,7 +16,6 @@ use hansa_consistency::rules::Rules;
 use crate::checker::{self, Verdict};
 use crate::history::{History, Level, Status};
 use crate::matrix::is_led_to;
-use crate::model::fence::{self, FenceOptions};
 use crate::model::{self, ModelOptions};
 use crate::parallel;
 use crate::sim::profile::Shape;
@@ -316,7 +315,7 @@ impl Totals {
     }
 }
 
-/// Runs the strong register alone, then a region's logs and rosters alone, each under so many random schedules;
+/// Runs the strong register alone, then a region's logs and their seals alone, each under so many random schedules;
 /// `true` when nothing was violated.
 #[must_use]
 pub fn model(schedules: u64, seed: u64) -> bool {
@@ -329,12 +328,8 @@ pub fn model(schedules: u64, seed: u64) -> bool {
     println!("{report}");
     println!("{:.1} s", begun.elapsed().as_secs_f64());
     let begun = Instant::now();
-    let fence = fence::run(FenceOptions {
-        schedules,
-        seed,
-        broken: None,
-    });
-    println!("{fence}");
+    let seals = model::seal::run(schedules, seed, None);
+    println!("{seals}");
     println!("{:.1} s", begun.elapsed().as_secs_f64());
-    report.violations.is_empty() && fence.violation.is_none()
+    report.violations.is_empty() && seals.violation.is_none()
 }

@@ -171,7 +171,7 @@ enum Command {
     /// Breaks the protocol's rules on purpose, one at a time, and reports which checker caught it.
     #[cfg(feature = "mutants")]
     Mutants {
-        /// Runs per mutant at most, and 20 times as many schedules of the register model.
+        /// Runs per mutant at most, and 20 times as many schedules of a model.
         #[arg(long, default_value_t = 3000)]
         budget: u64,
         /// Only mutants whose name contains this.

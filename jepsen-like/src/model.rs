@@ -24,7 +24,6 @@ mod client;
 mod combining;
 mod delegation;
 mod epochs;
-pub mod fence;
 mod kept;
 mod ledger;
 mod linear;
@@ -35,6 +34,7 @@ mod reading;
 mod schedule;
 #[cfg(any(test, feature = "mutants"))]
 mod script;
+pub mod seal;
 #[cfg(test)]
 mod tests;
 mod trace;

@@ -10,7 +10,6 @@ use serde::Serialize;
 
 use super::invocation;
 use crate::model;
-use crate::model::fence::Broken;
 use crate::sim::mutants::Candidate;
 use crate::sim::quiet_panics;
 
@@ -18,7 +17,7 @@ mod processes;
 
 pub use processes::{ProcessArgs, on_processes};
 
-/// Schedules of the register model that one run of the simulator is worth.
+/// Schedules of a model that one run of the simulator is worth.
 const SCHEDULES_PER_RUN: u64 = 20;
 
 /// The broken rule of this name.
@@ -45,7 +44,7 @@ struct Verdict {
     caught: bool,
     /// Runs or schedules until then; all that were allowed when it was not noticed.
     runs: u64,
-    /// The checker that noticed; of the register model what went wrong.
+    /// The checker that noticed; of a model what went wrong.
     checker: Option<String>,
     /// What else the same run violated.
     also: Vec<String>,
@@ -91,7 +90,7 @@ impl Verdict {
 struct Row {
     /// The rule.
     rule: String,
-    /// The register model; `None` where it does not know the rule.
+    /// The model of the register or that of seals; `None` where neither knows the rule.
     model: Option<Verdict>,
     /// The simulator; `None` where it was not asked.
     simulator: Option<Verdict>,
@@ -103,13 +102,11 @@ impl Row {
     fn made(candidate: &Candidate, budget: u64) -> Row {
         let rule = candidate.name.clone();
         let known = model::mutants();
-        let modelled = known.iter().find(|(m, _)| format!("{m:?}") == rule);
-        let of_rosters = Broken::ALL.iter().find(|(b, _)| format!("{b:?}") == rule);
-        let model = match (modelled, of_rosters) {
-            (Some((mutant, _)), _) => Some(ask_model(*mutant, budget)),
-            (None, Some((broken, _))) => Some(ask_fence_model(*broken, budget)),
-            (None, None) => None,
-        };
+        let is_named = |it: &Mutant| format!("{it:?}") == rule;
+        let of_register = known.iter().map(|it| it.0).find(is_named);
+        let of_seals = model::seal::MUTANTS.iter().copied().find(is_named);
+        let model = of_register.map(|it| ask_model(it, budget));
+        let model = model.or_else(|| of_seals.map(|it| ask_seal_model(it, budget)));
         Row {
             model,
             simulator: (!candidate.is_scripted()).then(|| ask_simulator(candidate, budget)),
@@ -157,7 +154,7 @@ impl Row {
     }
 }
 
-/// Breaks one rule after the other and asks the register model, where it knows the rule, and the simulator;
+/// Breaks one rule after the other and asks the model that knows the rule, if one does, and the simulator;
 /// `true` when each was noticed by at least one of them. The table is printed, and written to `json`.
 ///
 /// # Errors
@@ -173,7 +170,7 @@ pub fn mutants(budget: u64, only: Option<&str>, json: Option<File>) -> anyhow::R
             only.unwrap_or_default()
         );
     }
-    println!("{:<34} {:<44} simulator", "broken rule", "register model");
+    println!("{:<34} {:<44} simulator", "broken rule", "model");
     let mut rows = Vec::new();
     for candidate in &candidates {
         let row = Row::made(candidate, budget);
@@ -270,9 +267,10 @@ fn ask_model(mutant: Mutant, budget: u64) -> Verdict {
 }
 
 /// Asks the model of a region's logs.
-fn ask_fence_model(broken: Broken, budget: u64) -> Verdict {
+fn ask_seal_model(mutant: Mutant, budget: u64) -> Verdict {
     let begun = Instant::now();
-    let found = model::fence::catch(broken, budget * SCHEDULES_PER_RUN);
+    let report = model::seal::run(budget * SCHEDULES_PER_RUN, 1, Some(mutant));
+    let found = report.violation.map(|it| (report.schedules, it.what));
     of_model(begun, budget, found)
 }
 

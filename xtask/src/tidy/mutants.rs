@@ -16,7 +16,12 @@ const BEGIN: &str = "## Rules of the core\n";
 /// Where rules are declared: the enum and its file.
 const CORE: (&str, &str) = ("Mutant", "consistency/src/rules.rs");
 const DISK: (&str, &str) = ("DiskMutant", "node/src/mutant.rs");
-const LOGS: (&str, &str) = ("Broken", "jepsen-like/src/model/fence/broken.rs");
+
+/// Where the models list the rules that they can leave out.
+const MODELS: [&str; 2] = [
+    "jepsen-like/src/model/mutants.rs",
+    "jepsen-like/src/model/seal/mutants.rs",
+];
 
 /// Rounds of real processes.
 const ROUNDS: &str = "jepsen-like/src/run/mutants/list.rs";
@@ -63,7 +68,9 @@ fn tables(tree: &Tree) -> Option<(&str, String)> {
     };
     let mut now = table(BEGIN);
     for Rule { name, what, by } in rules(tree, CORE)? {
-        let found = by.split(", ").map(|it| finder(tree, it));
+        let model = is_modelled(tree, name)?.then(|| "model".to_owned());
+        let others = by.split(", ").filter(|it| *it != "Model");
+        let found = model.into_iter().chain(others.map(|it| finder(tree, it)));
         let found = found.collect::<Vec<_>>().join("; ");
         now += &format!("| `{name}` | {what} | {found} |\n");
     }
@@ -72,24 +79,6 @@ fn tables(tree: &Tree) -> Option<(&str, String)> {
         let found = finders_of_disks(tree, name)?.join("; ");
         now += &format!("| `{name}` | {what} | {found} |\n");
     }
-    now += "\n## Rules of closing a silent node's logs\n\n| its model finds | mutant | what is broken |\n| --- | --- | --- |\n";
-    let (_, seen) = text(tree, LOGS.1)?.split_once("pub const ALL")?;
-    let mut by_sight: Vec<(&str, String)> = Vec::new();
-    for Rule { name, what, .. } in rules(tree, LOGS)? {
-        let (_, behind) = named(seen, "Broken::").find(|(it, _)| *it == name)?;
-        let seen = behind.split('"').nth(1)?;
-        let row = format!("| `{name}` | {what} |\n");
-        match by_sight.iter_mut().find(|(known, _)| *known == seen) {
-            // An empty cell stands for the one above.
-            Some((_, rows)) => *rows += &format!("| {row}"),
-            None => by_sight.push((seen, row)),
-        }
-    }
-    now.extend(
-        by_sight
-            .iter()
-            .map(|(seen, rows)| format!("| {seen} {rows}")),
-    );
     Some((written, now))
 }
 
@@ -126,7 +115,13 @@ fn rules<'a>(tree: &'a Tree, (name, path): (&str, &str)) -> Option<Vec<Rule<'a>>
     Some(found)
 }
 
-/// `Model`, `Script("a_claim")` or `Stories("atomic")`, as the page has it.
+/// Whether a model lists a rule of the core: its tests then show that it notices.
+fn is_modelled(tree: &Tree, mutant: &str) -> Option<bool> {
+    let lists = |path| Some(named(text(tree, path)?, "Mutant::").any(|(it, _)| it == mutant));
+    Some(lists(MODELS[0])? | lists(MODELS[1])?)
+}
+
+/// `Simulator`, `Script("a_claim")` or `Stories("atomic")`, as the page has it.
 fn finder(tree: &Tree, declared: &str) -> String {
     let folder = "consistency/tests";
     match declared.trim_end_matches("\")").split_once("(\"") {

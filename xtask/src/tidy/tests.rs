@@ -724,7 +724,7 @@ fn tables_of_mutants_are_renewed_from_the_code() {
         ),
         (
             "consistency/src/rules.rs",
-            "//! R.\nrules! {\n    /// A rule\n    /// goes.\n    One: Model, Processes;\n    /// Another.\n    Two: Script(\"a_claim\"), Stories(\"drawn\");\n}\n",
+            "//! R.\nrules! {\n    /// A rule\n    /// goes.\n    One: Model, Processes;\n    /// Another.\n    Two: Script(\"a_claim\"), Stories(\"drawn\");\n    /// A seal.\n    Sealed: Simulator;\n    /// No model has it.\n    Unlisted: Model, Simulator;\n}\n",
         ),
         ("consistency/tests/scripts/a_claim.txt", "# A claim\n"),
         (
@@ -732,9 +732,12 @@ fn tables_of_mutants_are_renewed_from_the_code() {
             "//! M.\npub enum DiskMutant {\n    /// A sync.\n    Sync,\n}\n",
         ),
         (
-            "jepsen-like/src/model/fence/broken.rs",
-            "//! B.\npub enum Broken {\n    /// A log.\n    Log,\n    /// No log.\n    None,\n    /// Two.\n    Two,\n}\n\
-             pub const ALL: A = (Broken::Log, \"a gap\"), (Broken::None, \"none\"), (Broken::Two, \"a gap\");\n",
+            "jepsen-like/src/model/mutants.rs",
+            "//! R.\nconst MUTANTS: A = [(Mutant::One, \"a gap\")];\n",
+        ),
+        (
+            "jepsen-like/src/model/seal/mutants.rs",
+            "//! S.\nconst MUTANTS: A = [Mutant::Sealed];\n",
         ),
         (
             "jepsen-like/src/run/mutants/list.rs",
@@ -752,7 +755,8 @@ fn tables_of_mutants_are_renewed_from_the_code() {
         "| `One` | A rule goes. | model; processes |",
         "| `Two` | Another. | [script](../consistency/tests/scripts/a_claim.txt); [stories](../consistency/tests/drawn/mod.rs) |",
         "| `Sync` | A sync. | processes |",
-        "| a gap | `Log` | A log. |\n| | `Two` | Two. |\n| none | `None` | No log. |",
+        "| `Sealed` | A seal. | model; simulator |",
+        "| `Unlisted` | No model has it. | simulator |",
     ] {
         assert!(page.contains(row), "{row} is not in {page}");
     }

@@ -1,0 +1,105 @@
+//! What has been shown and believed anywhere, and the invariants on it. A violation begins with the name of one:
+//!
+//! * `replaced`: every place of a log shows one entry, everywhere and for ever. `twice`: a write is shown in one place.
+//! * `minority`: when an entry is first shown a majority holds it, but for those that have lost their disks.
+//! * `closed`: nothing is ever committed up to a closed timestamp that its believer had not applied.
+//! * `session`: a read shows all that its session has written or seen.
+//! * `quiet`: in the end every live node votes, has all that anybody was shown, has answered its clients, and serves every session.
+
+use std::collections::BTreeMap;
+
+use hansa_consistency::quorum::is_majority;
+
+use super::logs::{Entry, Log};
+use super::world::{At, Each, World, place};
+
+/// How many sessions write and read.
+pub(super) const SESSIONS: usize = 3;
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    /// Each writer's log, as far as anybody has shown it.
+    pub(super) committed: Each<Vec<Entry>>,
+    /// The highest closed timestamp that anybody has believed of each writer.
+    closed: Each<u64>,
+    /// The token of each session, and how far it has seen each log.
+    sessions: [(u64, Each<usize>); SESSIONS],
+    /// How often each path was taken, to see that schedules get there.
+    pub(super) paths: BTreeMap<&'static str, u64>,
+    /// The first one.
+    pub(super) violation: Option<String>,
+}
+
+impl Ledger {
+    pub(super) fn count(&mut self, path: &'static str) {
+        *self.paths.entry(path).or_default() += 1;
+    }
+
+    pub(super) fn violated(&mut self, what: String) {
+        self.violation.get_or_insert(what);
+    }
+
+    /// A node applies an entry behind `seq` others.
+    pub(super) fn shown(&mut self, (me, writer): At, seq: usize, entry: Entry) {
+        let (log, closed) = (&mut self.committed[writer], self.closed[writer]);
+        let is_same = |it: &Entry| it.write == entry.write;
+        let what = match log.get(seq) {
+            Some(first) if *first == entry => return,
+            Some(first) => format!("replaced: {first:?} was shown"),
+            None if log.iter().any(is_same) => "twice: the write was shown".to_owned(),
+            None if entry.clock <= closed => format!("closed: {closed} was believed"),
+            None => return log.push(entry),
+        };
+        let what = format!("{what}; node {me} has {entry:?} at {seq} of log {writer}");
+        self.violated(what);
+    }
+
+    /// A node that has applied so many entries of a log believes that they are all up to `closed`.
+    pub(super) fn closed(&mut self, (me, writer): At, applied: usize, closed: u64) {
+        self.closed[writer] = self.closed[writer].max(closed);
+        let mut lacking = self.committed[writer].iter().skip(applied);
+        if let Some(entry) = lacking.find(|it| it.clock <= closed) {
+            let what = format!("closed: node {me} believes {closed} of log {writer}");
+            self.violated(format!("{what}, and lacks {entry:?}"));
+        }
+    }
+
+    /// The write that a log ends with is acknowledged to its session.
+    pub(super) fn answered(&mut self, writer: usize, end: usize, entry: Entry) {
+        let (token, seen) = &mut self.sessions[entry.write % SESSIONS];
+        (*token, seen[writer]) = (entry.clock.max(*token), end.max(seen[writer]));
+        self.count("writes answered");
+    }
+
+    pub(super) fn token(&self, session: usize) -> u64 {
+        self.sessions[session].0
+    }
+
+    /// A session is shown what a node has applied.
+    pub(super) fn read(&mut self, me: usize, session: usize, logs: &Each<Log>) {
+        let (token, seen) = &mut self.sessions[session];
+        let goes_back = logs.iter().zip(*seen).any(|(log, end)| log.applied < end);
+        let shown = logs.iter().flat_map(|it| &it.entries[..it.applied]);
+        *token = shown.fold(*token, |most, it| most.max(it.clock));
+        *seen = logs.each_ref().map(|it| it.applied);
+        self.count("session reads served");
+        if goes_back {
+            self.violated(format!("session: {session} goes back at node {me}"));
+        }
+    }
+}
+
+impl World {
+    /// A node is about to show a log up to `end`: what nobody has shown yet has to outlast the loss of any minority.
+    pub(super) fn judge_holders(&mut self, (me, writer): At, end: usize) {
+        let entry = |node: usize, seq| self.nodes[node].logs[writer].entries.get(seq);
+        let is_held = |seq: &usize| {
+            let holds = |it| entry(place(it), *seq) == entry(me, *seq) || !self.votes(place(it));
+            entry(me, *seq).is_none() || self.sets.iter().any(|set| is_majority(set, holds))
+        };
+        if let Some(seq) = (self.ledger.committed[writer].len()..end).find(|it| !is_held(it)) {
+            let what = format!("minority: node {me} shows place {seq} of log {writer}");
+            self.ledger.violated(what);
+        }
+    }
+}
