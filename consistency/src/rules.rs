@@ -113,7 +113,7 @@ rules! {
     /// A heartbeat lists what changed since the last one sent, not echoed.
     HeartbeatSinceSent: Simulator;
     /// A heartbeat raises the closed timestamp over missing entries.
-    HeartbeatOverGap: Simulator;
+    HeartbeatOverGap: Model, Simulator;
     /// A heartbeat about a part of its sender's logs raises the closed timestamp.
     PartBelieved: Simulator;
     /// A push raises the closed timestamp over missing pushes.
@@ -121,7 +121,7 @@ rules! {
     /// A push claims to be complete though older own entries are uncommitted.
     PushesHideUncommitted: Simulator;
     /// A node is believed before it knows what it lost.
-    TrustsWhoeverStarts: Simulator;
+    TrustsWhoeverStarts: Model, Simulator;
     /// A vote leaves before its store sequence is synced.
     VoteBeforeSequence: Simulator;
     /// A node that lost data goes on under its old incarnation.
@@ -211,19 +211,19 @@ rules! {
     /// A node that is not sure where its log ended goes on with it.
     LogResumedInDoubt: Simulator;
     /// A crash makes a replica forget whose entries it refuses.
-    FenceNotDurable: Model, Script("a_refusal_outlives_a_restart");
+    FenceNotDurable: Script("a_refusal_outlives_a_restart");
     /// Who closes a replica ends its logs where it holds them itself.
-    EndOfOneself: Model, Script("a_dead_nodes_log_ends_where_the_longest_prefix_does");
+    EndOfOneself: Script("a_dead_nodes_log_ends_where_the_longest_prefix_does");
     /// One replica's refusal is enough to close another.
-    ClosesAlone: Model, Script("one_refusal_ends_no_log");
+    ClosesAlone: Script("one_refusal_ends_no_log");
     /// A closed replica begins new logs by itself.
-    OpensUnannounced: Model, Script("a_closed_node_writes_when_it_was_let_in");
+    OpensUnannounced: Script("a_closed_node_writes_when_it_was_let_in");
     /// A node is believed by who does not know its roster.
-    StatementWithoutRoster: Model, Script("who_let_a_node_in_is_believed_by_who_knows_of_it");
+    StatementWithoutRoster: Script("who_let_a_node_in_is_believed_by_who_knows_of_it");
     /// What a closed replica had not finished is dropped, not published again.
     RestDropped: Model, Script("a_closed_node_publishes_what_it_had_not_finished");
     /// Replicas are closed until a minority writes.
-    MajorityClosed: Model, Script("a_majority_of_a_region_stays_open");
+    MajorityClosed: Script("a_majority_of_a_region_stays_open");
     /// A kept ballot's group is applied to the own value, not the promised one.
     KeptOnOldValue: Model;
     /// A kept ballot that was refused or not answered serves again.
@@ -331,37 +331,37 @@ rules! {
     /// A roster goes on naming entries that were lost with an evicted region's stores.
     EvictedEndsAwaited: Script("an_evicted_node_that_was_closed_comes_back");
     /// A neighbour applies void entries when it hears that their places are committed.
-    VoidApplied: Script("who_missed_a_term_applies_no_void_entry");
+    VoidApplied: Model, Script("who_missed_a_term_applies_no_void_entry");
     /// A neighbour that holds void entries counts as holding those that replaced them.
-    VoidAcknowledged: Script("who_missed_a_term_confirms_no_entry");
+    VoidAcknowledged: Model, Script("who_missed_a_term_confirms_no_entry");
     /// Who has promised a seal takes entries under an older one.
-    OldSeals: Script("who_promises_a_seal_takes_no_more_entries");
+    OldSeals: Model, Script("who_promises_a_seal_takes_no_more_entries");
     /// Of several tails the longest counts, whatever their seals.
-    Longest: Script("of_two_tails_the_one_under_the_higher_seal_counts");
+    Longest: Model, Script("of_two_tails_the_one_under_the_higher_seal_counts");
     /// A seal counts before a majority holds its entries.
-    SaysEarly: Script("a_seal_counts_when_a_majority_holds_its_entries");
+    SaysEarly: Model, Script("a_seal_counts_when_a_majority_holds_its_entries");
     /// A log is sealed at what the first to answer holds.
-    SealsAlone: Script("a_seal_asks_one_of_every_majority");
+    SealsAlone: Model, Script("a_seal_asks_one_of_every_majority");
     /// What lay behind a seal is written again with its old clock values.
-    KeepsClocks: Script("what_lay_behind_a_seal_is_written_again");
+    KeepsClocks: Model, Script("what_lay_behind_a_seal_is_written_again");
     /// A writer goes on committing while it asks for a new term.
-    CommitsBetweenTerms: Script("a_writer_commits_nothing_between_two_terms");
+    CommitsBetweenTerms: Model, Script("a_writer_commits_nothing_between_two_terms");
     /// The promise of a seal is forgotten at a restart.
-    SealNotDurable: Script("who_promises_a_seal_takes_no_more_entries");
+    SealNotDurable: Model, Script("who_promises_a_seal_takes_no_more_entries");
     /// A replica vouches for a writer after it has promised that one a term.
-    VouchesAfterPromise: Script("who_has_promised_a_term_vouches_no_more");
+    VouchesAfterPromise: Model, Script("who_has_promised_a_term_vouches_no_more");
     /// One replica's word for a silent writer is believed.
-    VouchedByOne: Script("it_takes_a_majority_to_vouch_for_a_writer");
+    VouchedByOne: Model, Script("it_takes_a_majority_to_vouch_for_a_writer");
     /// The word for a silent writer is believed without its entries.
-    VouchedWithoutEnds: Script("a_word_for_a_writer_counts_with_its_entries");
+    VouchedWithoutEnds: Model, Script("a_word_for_a_writer_counts_with_its_entries");
     /// A replica that lost its disk votes again before its neighbours' logs are sealed anew.
-    ForgetsPromises: Script("a_replica_that_lost_its_disk_has_logs_sealed_anew");
+    ForgetsPromises: Model, Script("a_replica_that_lost_its_disk_has_logs_sealed_anew");
     /// What a replica that lost its disk holds of a log counts for a seal.
-    BlankCounts: Script("a_blank_replica_tells_nothing_of_a_log");
+    BlankCounts: Model, Script("a_blank_replica_tells_nothing_of_a_log");
     /// In stage joint the new replicas of a region commit alone.
-    CommittedByNew: Script("in_stage_joint_both_sets_commit");
+    CommittedByNew: Model, Script("in_stage_joint_both_sets_commit");
     /// A neighbour that hears of a new term keeps what it had not applied.
-    VoidKept: Script("who_hears_of_a_term_drops_what_it_had_not_applied");
+    VoidKept: Model, Script("who_hears_of_a_term_drops_what_it_had_not_applied");
     /// A store that went back commits its void entries when others have applied their places.
     OwnVoidCommitted: Script("an_old_disk_commits_no_void_entry");
     /// Who proposes a configuration passes over one that was accepted.
@@ -445,7 +445,7 @@ rules! {
     /// Each replica of a new region copies its shards over the border.
     EachLearnerCopies: Script("a_new_region_copies_a_shard_over_the_border_once");
     /// A move goes on before the logs are sealed with the new replicas.
-    MoveEndsUnsealed: Script("a_move_ends_when_its_logs_are_sealed");
+    MoveEndsUnsealed: Model, Script("a_move_ends_when_its_logs_are_sealed");
     /// Who promises the last roster goes on taking entries.
     LastWithoutFence: Script("who_promises_the_last_roster_takes_no_more_entries");
     /// A log that the last roster has ended is written further.
@@ -454,6 +454,10 @@ rules! {
     PushTakenForCommitted: Script("a_replica_that_has_left_shows_no_uncommitted_entry");
     /// Who takes from the share of a former replica does not write down that it is its own now.
     InheritedUnbooked: Script("shares_of_former_replicas_are_taken_once");
+    /// Pushes show no gap where an own entry came back from a peer, and was never pushed.
+    PushesHideUnshipped: Script("a_push_leaves_out_no_entry_that_came_back_by_a_pull");
+    /// What an overtaken heartbeat states counts at the clock of a newer one.
+    OvertakenBelieved: Model, Script("a_late_heartbeat_shortens_no_log"), Script("a_late_heartbeat_vouches_for_nobody");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

@@ -17,7 +17,7 @@ use hansa_client::Certs;
 
 use crate::disk::{self, Disk};
 use crate::nemesis::{self, Action, Clock, Data, Effect, Layout, NodeIndex, Program, Refused};
-use crate::network::{self, Network, ports};
+use crate::network::{Network, ports};
 use crate::random::Random;
 
 mod clock;

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)] // helpers of tests are not marked as tests
 
+use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::time::Duration;
 
@@ -312,18 +313,40 @@ fn what_can_not_be_measured_is_refused_before_anything_is_started() {
     }
 }
 
+/// What a part of `bench` prints with `--json`. Its exit code also tells of times, which decide no test.
+fn json_of(words: &str, more: &[PathBuf]) -> Value {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_hansa-jepsen"));
+    command
+        .args(words.split(' '))
+        .args(more)
+        .args(["--json", "--bin"]);
+    let output = command.arg(support::program()).output().unwrap();
+    serde_json::from_slice(&output.stdout)
+        .unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr)))
+}
+
+#[test]
+fn growing_and_copying_are_measured() {
+    let json = json_of("bench grow --nodes 1 --time 1 --keys 2000 --rounds 1", &[]);
+    assert!(json["steady"]["during"]["per_second"].as_f64().unwrap() > 0.0);
+    assert!(json["copies"][0]["copy_seconds"].as_f64().unwrap() > 0.0);
+    assert_eq!(json["bars"].as_array().unwrap().len(), 5);
+}
+
+#[test]
+fn versions_are_compared_at_each_level() {
+    let json = json_of("bench versions --rounds 1 --time 1", &[support::program()]);
+    let bars = json["bars"].as_array().unwrap();
+    assert_eq!(bars.len(), 6);
+    assert!(bars.iter().all(|it| it["measured"].as_f64().unwrap() > 0.0));
+}
+
 #[test]
 fn after_restarts_and_deletions_heartbeats_and_etags_are_as_on_the_first_day() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_hansa-jepsen"));
-    command.args("bench age --json --shards 16 --restarts 12 --deletions 300 --rest 1".split(' '));
-    let output = command
-        .arg("--bin")
-        .arg(support::program())
-        .output()
-        .unwrap();
-    // Its exit code also tells of times, which decide no test.
-    let json: Value = serde_json::from_slice(&output.stdout)
-        .unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr)));
+    let json = json_of(
+        "bench age --shards 16 --restarts 12 --deletions 300 --rest 1",
+        &[],
+    );
     assert_eq!(json["old"]["etag_bytes"], json["new"]["etag_bytes"]);
     let sent = |cluster: &str| json[cluster]["idle_bytes"].as_f64().unwrap();
     assert!(sent("old") < 1.5 * sent("new"), "{json}");

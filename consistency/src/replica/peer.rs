@@ -401,6 +401,17 @@ impl Peer {
         }
     }
 
+    /// Its writes to no shard are known beyond this.
+    pub(crate) fn know_at_most(&mut self, hlc: Hlc) {
+        let behind = self.behind.values_mut().map(|it| &mut it.known);
+        for known in behind.chain([&mut self.known]).filter(|it| it.hlc > hlc) {
+            *known = Known {
+                hlc,
+                fresh_at: None,
+            };
+        }
+    }
+
     /// What it has stated of its logs counts no more: it is to state them all again.
     pub(crate) fn forget_stated(&mut self) {
         self.know_only(self.known_everywhere());

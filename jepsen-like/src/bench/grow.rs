@@ -23,7 +23,7 @@ use super::document::{Facts, VERSION};
 use super::figures::median;
 use super::peer::Setup;
 use crate::cluster::Spec;
-use crate::nemesis::NodeIndex;
+use crate::nemesis::{Action, NodeIndex};
 use crate::target::Target as _;
 use crate::target::hansa::HansaTarget;
 use crate::workload::keyspaces;
@@ -38,6 +38,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 pub struct Grow {
     /// Nodes of each region before and afterwards, and in between.
     pub nodes: [usize; 2],
+    /// Clients of each region.
+    pub clients: usize,
     /// Seconds of writes before the first move.
     pub seconds: u64,
     /// Rows that are copied.
@@ -173,8 +175,14 @@ impl Elastic {
     async fn shrink(&mut self, nodes: usize) -> Result<()> {
         self.finish(self.begin(nodes, 1).await?).await?;
         self.target.cluster_mut().join_from_now_on();
-        for node in self.beyond(nodes) {
-            self.target.cluster_mut().begin_anew(node).await?;
+        let (left, cluster) = (self.beyond(nodes), self.target.cluster_mut());
+        // All end before one starts: it would take the topology of another that has not heard of the move's end.
+        for node in &left {
+            cluster.act(Action::Kill(*node)).await?;
+        }
+        for node in left {
+            cluster.begin_anew(node).await?;
+            cluster.act(Action::Start(node)).await?;
         }
         Ok(())
     }

@@ -13,10 +13,10 @@ use anyhow::{Context as _, Result, bail, ensure};
 use tempfile::TempDir;
 
 use super::data;
-use super::network::Network;
-use super::ports::{Addresses, Ports};
 use super::spec::Spec;
 use crate::nemesis::NodeIndex;
+use crate::network::Network;
+use crate::network::ports::{Addresses, Ports};
 use crate::workload::keyspaces;
 
 /// Lines of a log that an error shows.

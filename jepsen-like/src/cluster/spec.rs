@@ -9,18 +9,13 @@ use clap::ValueEnum;
 use hansa_consistency::limits::REGIONS_MAX;
 
 use crate::nemesis::{Layout, NodeIndex};
+use crate::network;
 
 /// Most nodes of a cluster. Each pair has two proxies with up to four open files each, all in this process.
 pub const NODES_MAX: usize = 48;
 
 /// The names of the first regions; later ones are numbered.
 const REGIONS: [&str; 3] = ["us-east", "eu-central", "ap-northeast"];
-
-/// Round trips between the first three regions, milliseconds: smaller position first.
-const ROUND_TRIPS_MS: [(usize, usize, u64); 3] = [(0, 1, 90), (0, 2, 150), (1, 2, 220)];
-
-/// Round trip between any other two regions.
-const ROUND_TRIP: Duration = Duration::from_millis(120);
 
 /// What the nodes are connected by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -123,9 +118,7 @@ impl Spec {
         if a == b {
             return Duration::ZERO;
         }
-        let known = |(first, second, _): &&(usize, usize, u64)| (*first, *second) == pair;
-        let default = ROUND_TRIPS_MS.iter().find(known);
-        let default = default.map_or(ROUND_TRIP, |(_, _, ms)| Duration::from_millis(*ms));
+        let default = network::round_trip(a, b);
         self.round_trips.get(&pair).copied().unwrap_or(default)
     }
 

@@ -20,7 +20,10 @@ pub struct GrowArgs {
     /// Nodes of each of three regions; each gets two more, and gives them up again.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=14))]
     nodes: u8,
-    /// Seconds of strong writes before that.
+    /// Clients of each region; each makes one strong write after the other.
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=4096))]
+    clients: u16,
+    /// Seconds of those before the first move.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3600))]
     time: u64,
     /// Rows that a new replica copies.
@@ -50,6 +53,7 @@ pub fn grow(args: &GrowArgs) -> Result<bool> {
     let nodes = usize::from(args.nodes);
     let grow = Grow {
         nodes: [nodes, nodes + MORE],
+        clients: args.clients.into(),
         seconds: args.time,
         keys: args.keys,
         value_bytes: args.value_bytes,

@@ -8,7 +8,6 @@
 //!
 //! * Several shards, several logs of one writer, and heartbeats that state only what has changed.
 //! * Pieces: a tail comes whole, and a replica that lacks entries need not ask for them.
-//! * A heartbeat that is read after a newer one of the same sender.
 //! * A store that went back and does not know it: a lost disk is empty, and known to be.
 //! * The chain of configurations and the transfer of rows: stages follow each other by decree, and no move is taken back.
 

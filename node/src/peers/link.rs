@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::stream;
 use hansa_consistency::key::NodeId;
@@ -121,8 +121,11 @@ impl Link {
                 .as_ref()
                 .filter(|_| !by_file)
                 .unwrap_or(&self.address);
-            let mut stood = false;
-            let why = self.keep(address, &mut stood).await.to_string();
+            let (mut stood, began) = (false, Instant::now());
+            let broken = self.keep(address, &mut stood).await;
+            // A node that was removed greets who has its name in the topology again, and hangs up: that is a refusal, too.
+            stood &= !matches!(broken, Broken::Ended) || began.elapsed() > RECONNECT_PAUSE_MAX;
+            let why = broken.to_string();
             // A peer that is away for hours says so once.
             let said = &mut said[usize::from(by_file)];
             if stood || why != *said {

@@ -96,6 +96,31 @@ fn a_node_takes_the_place_of_another_under_load() {
 }
 
 #[test]
+fn a_removed_node_whose_name_is_added_again_is_not_dialled_without_end() {
+    let mut bank = Bank::plain("again");
+    bank.until("topology apply topology.toml", 0, "nothing to change");
+    with_node(&bank, &bank.read("topology.toml"), ("fr", "fr-2"), 5);
+    bank.join("fr-2", 5);
+    bank.ok("topology apply next.toml --wait 1m");
+    bank.ok("topology apply topology.toml --wait 1m");
+    let at_new = format!("HANSA_ENDPOINTS={} HANSA_TIMEOUT=1s", bank.endpoint(5));
+    bank.until(&format!("kv get stock apples {at_new}"), 3, "removed");
+
+    let count = |what: &str| {
+        let log = bank.read("de.log");
+        let of_it = log.lines().filter(|it| it.contains("peer=\"fr-2\""));
+        of_it.filter(|it| it.contains(what)).count()
+    };
+    let (stood, ended) = (count("the link stands"), count("ended the stream"));
+    bank.ok("topology apply next.toml");
+    wait_until(|| match count("the link stands") - stood {
+        ..4 => Err("it is not dialled".to_owned()),
+        _ => Ok(()),
+    });
+    assert_eq!(count("ended the stream") - ended, 1);
+}
+
+#[test]
 fn a_region_is_added_taken_back_and_added_and_a_dead_one_given_up() {
     let mut bank = Bank::plain("regions");
     bank.ok("kv put profiles ada before --level strong");

@@ -247,8 +247,22 @@ impl Replica {
         turn.tell(News::Committed(shard));
     }
 
-    /// Own entries up to `upto` count as uncommitted no longer.
-    pub(crate) fn take_uncommitted(
+    /// Own entries up to `upto` count as uncommitted no longer, and are not shipped: they are void, or have come back from a peer. No
+    /// later push may say that nothing older is missing.
+    pub(crate) fn drop_uncommitted(
+        &mut self,
+        shard: ShardId,
+        origin: Origin,
+        upto: Seq,
+    ) -> BTreeMap<Seq, Entry> {
+        let dropped = self.take_uncommitted(shard, origin, upto);
+        if !dropped.is_empty() && !self.rules.broken(Mutant::PushesHideUnshipped) {
+            self.peers.values_mut().for_each(|it| it.skip_push());
+        }
+        dropped
+    }
+
+    fn take_uncommitted(
         &mut self,
         shard: ShardId,
         origin: Origin,

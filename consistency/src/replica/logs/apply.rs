@@ -85,7 +85,7 @@ impl Replica {
             }
             // Others hold more of an own log than was known here: it is committed.
             let applied = self.shards.get(&shard).map_or(0, |s| s.applied(origin));
-            self.take_uncommitted(shard, origin, applied);
+            self.drop_uncommitted(shard, origin, applied);
             self.release(turn, shard, origin, 0..=applied);
         }
         true

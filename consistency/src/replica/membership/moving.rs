@@ -379,7 +379,7 @@ impl Replica {
     fn release_shard(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         self.forget_deleted(shard);
         for origin in self.logs.origins().to_vec() {
-            self.take_uncommitted(shard, origin, u64::MAX);
+            self.drop_uncommitted(shard, origin, u64::MAX);
         }
         let Some(held) = self.shards.remove(&shard) else {
             return;

@@ -234,6 +234,10 @@ impl Replica {
             return;
         };
         peer.believe(heartbeat.ping, !heartbeat.more, turn.now.monotonic);
+        // A heartbeat may be read after newer ones, when a link stands anew. Its ends, and its word for silent writers, hold at its own clock only.
+        if heartbeat.votes && !self.rules.broken(Mutant::OvertakenBelieved) {
+            peer.know_at_most(hlc);
+        }
         let before = peer.known;
         let mut ended = false;
         for (shard, origin, seq) in &heartbeat.assigned {

@@ -16,8 +16,7 @@ use crate::nemesis::Layout;
 use crate::target::Target as _;
 use crate::workload::REGISTERS;
 
-/// Clients of each region, and the keys of each client.
-const CLIENTS: usize = 8;
+/// The keys of each client.
 const KEYS: usize = 16;
 /// Until every client has written all its keys nothing counts.
 const WARM_UP: Duration = Duration::from_secs(5);
@@ -96,7 +95,7 @@ async fn grow_and_shrink(cluster: &mut Elastic, grow: Grow) -> Result<Steady> {
         .target
         .clients()
         .step_by(cluster.target.layout().nodes_per_region);
-    let clients = firsts.flat_map(|it| std::iter::repeat_n(it.clone(), CLIENTS));
+    let clients = firsts.flat_map(|it| std::iter::repeat_n(it.clone(), grow.clients));
     let writers = clients
         .enumerate()
         .map(|it| tokio::spawn(write(it, stopped.clone())));

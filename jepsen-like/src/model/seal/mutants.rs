@@ -23,6 +23,7 @@ pub const MUTANTS: &[Mutant] = &[
     Mutant::ForgetsPromises,
     Mutant::TrustsWhoeverStarts,
     Mutant::HeartbeatOverGap,
+    Mutant::OvertakenBelieved,
     Mutant::CommittedByNew,
     Mutant::MoveEndsUnsealed,
 ];

@@ -15,7 +15,7 @@ pub(super) struct Heartbeat {
 /// What a node has of one peer's heartbeats.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Peer {
-    /// The clock of the newest one. It counts when the stated ends are applied, and until then `before` does.
+    /// The clock of the one read last. It counts when the stated ends are applied, and until then `before` does.
     newest: u64,
     before: u64,
     stated: Each<usize>,
@@ -59,15 +59,16 @@ impl World {
     pub(super) fn on_heartbeat(&mut self, me: usize, from: usize, clock: u64, beat: &Heartbeat) {
         let trusted = beat.votes || self.breaks(Mutant::TrustsWhoeverStarts);
         let over_gaps = self.breaks(Mutant::HeartbeatOverGap);
+        let overtaken_believed = self.breaks(Mutant::OvertakenBelieved);
         let Replica { logs, peers, .. } = &mut self.nodes[me];
         let peer = &mut peers[from];
-        // A heartbeat that was overtaken is not read: its ends and its word for others would pass for those of the newer clock.
-        if clock < peer.newest {
-            return;
-        }
         peer.before = peer.known(logs);
+        // The ends of a heartbeat that was overtaken, and its word for others, hold at its own clock only.
+        if beat.votes && !overtaken_believed {
+            (peer.before, peer.newest) = (peer.before.min(clock), clock);
+        }
         if trusted {
-            peer.newest = clock;
+            peer.newest = peer.newest.max(clock);
         }
         for (writer, end) in beat.ends.into_iter().enumerate() {
             peer.vouches_for[writer] = end.is_some() && writer != from && beat.votes;

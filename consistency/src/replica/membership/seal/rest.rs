@@ -73,7 +73,7 @@ impl Replica {
     /// Takes out of one of them what lies behind its end, with who waits for it.
     fn take_rest(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin) -> Vec<Rest> {
         let mut rest = Vec::new();
-        for (seq, entry) in self.take_uncommitted(shard, origin, Seq::MAX) {
+        for (seq, entry) in self.drop_uncommitted(shard, origin, Seq::MAX) {
             let held = self.shards.get_mut(&shard);
             let waiting = held.and_then(|held| held.waiting.remove(&(origin, seq)));
             let dot = Dot { origin, seq };

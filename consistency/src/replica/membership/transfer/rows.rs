@@ -353,7 +353,7 @@ impl Replica {
                 }
                 // Others hold more of an own log than was known here: it is committed.
                 match self.may_be_void(shard, *origin) {
-                    true => drop(self.take_uncommitted(shard, *origin, *seq)),
+                    true => drop(self.drop_uncommitted(shard, *origin, *seq)),
                     false => self.commit_own(turn, shard, *origin, (*seq).min(log.logged)),
                 }
             }
