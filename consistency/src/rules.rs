@@ -458,6 +458,8 @@ rules! {
     PushesHideUnshipped: Script("a_push_leaves_out_no_entry_that_came_back_by_a_pull");
     /// What an overtaken heartbeat states counts at the clock of a newer one.
     OvertakenBelieved: Model, Script("a_late_heartbeat_shortens_no_log"), Script("a_late_heartbeat_vouches_for_nobody");
+    /// A replica that a move has left alone in its region does not commit what it had logged before it voted again.
+    AloneUncommitted: Script("a_replica_that_is_left_alone_commits_after_a_restart"), Script("a_replica_that_is_left_alone_commits_after_a_loss");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

@@ -474,6 +474,16 @@ impl Replica {
         }
     }
 
+    /// This node votes again, so its uncommitted entries are not void. Where a move has left it to commit alone meanwhile, no
+    /// acknowledgement will come for them.
+    pub(crate) fn commit_what_waited(&mut self, turn: &mut Turn<'_>) {
+        if !self.rules.broken(Mutant::AloneUncommitted) {
+            for (shard, origin) in self.logs.uncommitted.logs() {
+                self.commit_held(turn, shard, origin);
+            }
+        }
+    }
+
     /// Tells an origin how far its log is held durably here.
     pub(crate) fn acknowledge(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin) {
         let held = self.shards.get(&shard);

@@ -469,6 +469,7 @@ impl Replica {
         self.set_timer(turn.now.monotonic, Timer::Answered);
         turn.store(Family::Meta, layout::SURE.to_vec().into(), &Sure::ALL);
         turn.note(Note::VotesAgain);
+        self.commit_what_waited(turn);
         self.tell_votes(turn);
     }
 

@@ -96,6 +96,7 @@ impl Replica {
             }
         }
         self.state_all_again();
+        self.commit_what_waited(turn);
         self.membership.seal_anew();
         self.acknowledge_region(turn);
         self.tell_votes(turn);
