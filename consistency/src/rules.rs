@@ -460,6 +460,8 @@ rules! {
     OvertakenBelieved: Model, Script("a_late_heartbeat_shortens_no_log"), Script("a_late_heartbeat_vouches_for_nobody");
     /// A replica that a move has left alone in its region does not commit what it had logged before it voted again.
     AloneUncommitted: Script("a_replica_that_is_left_alone_commits_after_a_restart"), Script("a_replica_that_is_left_alone_commits_after_a_loss");
+    /// An absent node vouches for a silent writer up to the closed timestamp that others tell of it.
+    AbsentVouchesOn: Script("an_absent_node_vouches_only_as_far_as_it_was_heard");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

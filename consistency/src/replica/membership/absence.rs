@@ -117,8 +117,10 @@ impl Replica {
             let Some(peer) = self.peers.get(&node) else {
                 continue;
             };
-            let (mut known, mut has_new) = (Vec::new(), false);
+            let (mut known, mut has_new, mut vouches) = (Vec::new(), false, false);
+            let heard = peer.known_everywhere();
             for (shard, held) in &mut self.shards {
+                vouches |= held.vouched.iter().any(|(_, by)| *by == node);
                 if held.placement.writers().contains(node) {
                     let relayed = held.relayed.entry(node).or_default();
                     match held.placement.is_learner(me) {
@@ -132,6 +134,13 @@ impl Replica {
                 && !self.rules.broken(Mutant::AbsentBelievedEverywhere)
             {
                 self.set_closed_timestamp(turn, node, least);
+                // Other holders tell what the absent node wrote, not how long it vouched for a silent writer. `relayed` keeps what they told.
+                if let Some(peer) = self.peers.get_mut(&node)
+                    && vouches
+                    && !self.rules.broken(Mutant::AbsentVouchesOn)
+                {
+                    peer.know_at_most(heard);
+                }
             }
         }
     }
