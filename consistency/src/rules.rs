@@ -462,6 +462,8 @@ rules! {
     AloneUncommitted: Script("a_replica_that_is_left_alone_commits_after_a_restart"), Script("a_replica_that_is_left_alone_commits_after_a_loss");
     /// An absent node vouches for a silent writer up to the closed timestamp that others tell of it.
     AbsentVouchesOn: Script("an_absent_node_vouches_only_as_far_as_it_was_heard");
+    /// A vouch from a move that was taken back counts in the next move.
+    FormerVouches: Script("a_vouch_of_a_move_that_was_taken_back_counts_no_more");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.
