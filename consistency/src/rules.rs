@@ -464,6 +464,8 @@ rules! {
     AbsentVouchesOn: Script("an_absent_node_vouches_only_as_far_as_it_was_heard");
     /// A vouch from a move that was taken back counts in the next move.
     FormerVouches: Script("a_vouch_of_a_move_that_was_taken_back_counts_no_more");
+    /// Entries that were stated during a move are waited for after it was taken back.
+    StatedOutlivesMove: Script("no_void_entry_is_awaited_after_a_move_was_taken_back");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

@@ -83,6 +83,10 @@ impl Replica {
         if theirs < self.moves().done && is_heartbeat {
             return self.rules.broken(Mutant::OldHeartbeatBelieved);
         }
+        // It may be of a move that was taken back, and state entries that a seal has made void since.
+        if theirs < self.moves().since && is_heartbeat && self.stage().is_none() {
+            return self.rules.broken(Mutant::StatedOutlivesMove);
+        }
         if theirs < self.moves().since && message.is_bound_to_roles() {
             return self.rules.broken(Mutant::OldStageVotes);
         }

@@ -273,6 +273,7 @@ impl Replica {
             for shard in learned.collect::<Vec<_>>() {
                 self.release_shard(turn, shard);
             }
+            self.forget_stated_in_move(before);
         }
         self.meet_peers();
         let clocks = established(&self.topology, self.membership.configuration.as_ref());
@@ -287,6 +288,23 @@ impl Replica {
         self.begin_stage(turn);
         self.restart_strong(turn);
         self.wake_all_sessions(turn);
+    }
+
+    /// A move was taken back in which seals may have shortened logs. A region's only replica can not take back what it has stated of
+    /// those, so where some of that is missing here it is to state all again.
+    fn forget_stated_in_move(&mut self, before: &Moves) {
+        let taken_back = before
+            .under_way
+            .as_ref()
+            .filter(|it| it.stage < Stage::Moved && !self.rules.broken(Mutant::StatedOutlivesMove));
+        let is_due = |peer: &Peer| {
+            taken_back.is_some_and(|it| it.sealing.contains(&peer.region))
+                && !peer.behind.is_empty()
+        };
+        let due = self.peers.iter().filter(|(_, peer)| is_due(peer));
+        for node in due.map(|(node, _)| *node).collect::<Vec<_>>() {
+            self.forget_stated(node);
+        }
     }
 
     /// Stages may have ended that this store has not done: since the node was absent, or since another store of it did them.
