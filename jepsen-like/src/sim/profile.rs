@@ -37,6 +37,8 @@ pub struct Profile {
     pub mix: Mix,
     /// Messages.
     pub weather: Weather,
+    /// Messages that arrive once more seconds later, as from a stream that has broken since, permille.
+    pub stragglers: u64,
     /// Wall clocks are off by at most this, milliseconds.
     pub skew_ms: u64,
     /// Mean time between faults, microseconds.
@@ -112,6 +114,9 @@ impl Profile {
     /// The profile of a seed's run, bent by this shape instead of the one that it stands for.
     #[must_use]
     pub fn of(seed: u64, shape: Option<Shape>) -> Profile {
+        if shape == Some(Shape::Late) {
+            return Profile::late(seed);
+        }
         let mut profile = Profile::drawn(&mut Random::new(seed ^ 0x5eed));
         let mut bent = shape.or_else(|| Shape::drawn(seed));
         if shape == Some(Shape::Types) {
@@ -153,6 +158,15 @@ impl Profile {
         profile
     }
 
+    fn late(seed: u64) -> Profile {
+        let shapes = [Shape::Neighbours, Shape::Sealing, Shape::Moving];
+        let mut profile = Profile::of(seed, Some(shapes[seed as usize % shapes.len()]));
+        profile.stragglers = 100;
+        profile.faults.drop += 12;
+        profile.hop = profile.hop.max(500);
+        profile
+    }
+
     /// The shape a seed stands for.
     #[must_use]
     pub fn drawn(random: &mut Random) -> Profile {
@@ -174,6 +188,7 @@ impl Profile {
                 duplication: if rough { random.between(0, 40) } else { 0 },
                 reordering: if rough { random.between(0, 300) } else { 20 },
             },
+            stragglers: 0,
             skew_ms: random.between(0, SKEW_MS_MAX),
             fault_every_us: random.between(400, 3000) * 1000,
             faults: Faults {
@@ -213,7 +228,7 @@ impl Profile {
     }
 }
 
-/// In two of three runs logs keep little, so that whoever was away gets snapshots, of several pages.
+/// In two of three runs logs keep little, so that whoever was away gets rows, in several pages.
 fn retention(seed: u64) -> Retention {
     let mut random = Random::new(seed);
     match random.below(3) {
@@ -280,6 +295,8 @@ pub enum Shape {
     ReadOnly,
     /// As `moving`, `sealing` or `read-only`, while a region or a node is away for so long that moves do without it.
     Absent,
+    /// As `neighbours`, `sealing` or `moving`, while links break often, and messages arrive once more seconds later.
+    Late,
 }
 
 /// Seeds draw among so many shapes, the first ones. One that comes later is only asked for, so that a seed goes on to stand for
@@ -550,7 +567,7 @@ impl Shape {
             Shape::Pairs => Shape::pair(profile),
             Shape::Astray => Shape::stray(profile),
             // The seed says the rest: see `Profile::of`.
-            Shape::Types | Shape::Configured => {}
+            Shape::Types | Shape::Configured | Shape::Late => {}
             Shape::Moving | Shape::Sealing | Shape::ReadOnly | Shape::Absent => {}
             Shape::Old => Shape::age(profile),
             Shape::OldNeighbours => Shape::age_neighbours(profile),

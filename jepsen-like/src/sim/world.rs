@@ -80,6 +80,8 @@ pub enum Todo {
     Move,
 }
 
+/// How late a straggler arrives at most, microseconds.
+const STRAGGLER_US_MAX: u64 = 3_000_000;
 /// Time between a client and a node of its region, microseconds.
 pub const CLIENT_US: u64 = 200;
 /// How long a client waits, microseconds.
@@ -488,7 +490,13 @@ impl World {
             bytes: size(&envelope.message),
         };
         let now = self.now_us;
-        for delay in self.network.arrivals(&mut self.random, now, parcel) {
+        let mut arrivals = self.network.arrivals(&mut self.random, now, parcel);
+        // No chance is drawn in other shapes: their seeds go on to stand for the runs that they were.
+        let stragglers = self.profile.stragglers;
+        if stragglers > 0 && !arrivals.is_empty() && self.random.chance(stragglers) {
+            arrivals.push(self.random.below(STRAGGLER_US_MAX));
+        }
+        for delay in arrivals {
             self.after(delay, Todo::Arrive(to, Box::new(envelope.clone())));
         }
         if self.network.wire(from, to) == Wire::Blackhole {
