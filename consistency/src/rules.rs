@@ -466,6 +466,8 @@ rules! {
     FormerVouches: Script("a_vouch_of_a_move_that_was_taken_back_counts_no_more");
     /// Entries that were stated during a move are waited for after it was taken back.
     StatedOutlivesMove: Script("no_void_entry_is_awaited_after_a_move_was_taken_back");
+    /// A replica that misses the end of a move keeps its rows and votes if the next move brings the shard back.
+    LeaverKeepsShard: Script("who_missed_the_end_of_a_move_brings_no_deleted_row_back");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

@@ -264,15 +264,7 @@ impl Replica {
         let begun = |moves: &Moves| moves.under_way.as_ref().map(|it| it.begun);
         if begun(before) != begun(self.moves()) {
             self.membership.moving.bytes_copied = 0;
-            // That move was taken back. Deletions may have been forgotten since without this node, should it hold them again.
-            let learned = self
-                .shards
-                .keys()
-                .copied()
-                .filter(|it| self.is_learner(*it));
-            for shard in learned.collect::<Vec<_>>() {
-                self.release_shard(turn, shard);
-            }
+            self.release_left_by_move(turn);
             self.forget_stated_in_move(before);
         }
         self.meet_peers();
@@ -288,6 +280,24 @@ impl Replica {
         self.begin_stage(turn);
         self.restart_strong(turn);
         self.wake_all_sessions(turn);
+    }
+
+    /// A move is over: releases the shards that it took away, or was bringing when it was taken back. The next move may bring them again
+    /// already, but deletions may have been forgotten in between without this node.
+    fn release_left_by_move(&mut self, turn: &mut Turn<'_>) {
+        let me = self.me.node;
+        let has_moved_out = |it: &Placement| {
+            it.stage() == Some(Stage::Moved)
+                && !it.target().contains(me)
+                && !self.rules.broken(Mutant::LeaverKeepsShard)
+        };
+        let left = self
+            .shards
+            .iter()
+            .filter(|(_, held)| held.placement.is_learner(me) || has_moved_out(&held.placement));
+        for shard in left.map(|(shard, _)| *shard).collect::<Vec<_>>() {
+            self.release_shard(turn, shard);
+        }
     }
 
     /// A move was taken back in which seals may have shortened logs. A region's only replica can not take back what it has stated of
