@@ -468,6 +468,8 @@ rules! {
     StatedOutlivesMove: Script("no_void_entry_is_awaited_after_a_move_was_taken_back");
     /// A replica that misses the end of a move keeps its rows and votes if the next move brings the shard back.
     LeaverKeepsShard: Script("who_missed_the_end_of_a_move_brings_no_deleted_row_back");
+    /// Who evicts a region takes its closed timestamp for shards that it does not hold, too.
+    EvictorKnowsAll: Script("an_eviction_loses_no_write_to_a_shard_that_the_evictor_lacks");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

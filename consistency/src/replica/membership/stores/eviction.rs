@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use crate::clock::Hlc;
 use crate::configuration::Change;
 use crate::effect::Note;
 use crate::eviction::{Eviction, Evictions};
@@ -45,7 +46,10 @@ impl Replica {
         }
         let nodes = self.peers.values().filter(|peer| peer.region == region);
         let earlier = self.membership.evicted.known.regions.get(&region);
-        let known = nodes.map(Peer::known_everywhere);
+        // A closed timestamp says nothing of shards that are not held here. Of those only so much is sure as an earlier eviction says.
+        let known = nodes
+            .map(Peer::known_everywhere)
+            .chain((earlier.is_none() && !self.holds_all_of(region)).then_some(Hlc::ZERO));
         let eviction = Eviction {
             region,
             known: known
@@ -58,6 +62,17 @@ impl Replica {
             return self.evict_in_format_1(turn, eviction);
         }
         self.propose_change(turn, Change::Evict(eviction));
+    }
+
+    /// Whether this node holds every shard that a region writes.
+    fn holds_all_of(&self, region: RegionId) -> bool {
+        let is_written = |shard| {
+            let placement = self.placement_of(shard);
+            placement.writers().regions().contains_key(&region)
+        };
+        let mut shards = self.topology.shards();
+        shards.all(|it| self.shards.contains_key(&it) || !is_written(it))
+            || self.rules.broken(Mutant::EvictorKnowsAll)
     }
 
     /// Whether a node counts once a region is evicted.
