@@ -470,6 +470,8 @@ rules! {
     LeaverKeepsShard: Script("who_missed_the_end_of_a_move_brings_no_deleted_row_back");
     /// Who evicts a region takes its closed timestamp for shards that it does not hold, too.
     EvictorKnowsAll: Script("an_eviction_loses_no_write_to_a_shard_that_the_evictor_lacks");
+    /// A move goes on before an evicted node has merged in what was written there late.
+    MovedBeforeMerged: Script("a_move_waits_for_the_late_writes_of_an_evicted_node");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

@@ -470,6 +470,7 @@ impl Replica {
                 && self.membership.moving.done < since
                 && self.membership.transfers.shards_left() == 0
                 && !self.awaits_deletion()
+                && !self.stage_needs_late_writes()
                 && !self.shards.keys().any(|it| self.stage_needs_seal(*it))
             {
                 if self.stage() == Some(Stage::Joint) {

@@ -2,6 +2,7 @@
 //! row (`eventual/merge`).
 
 use super::{Late, MERGED};
+use crate::configuration::Stage;
 use crate::eviction::Eviction;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
@@ -17,6 +18,14 @@ impl Replica {
     /// Whether something may be missing here that this node had acknowledged before its region was evicted.
     pub(crate) fn awaits_late_writes(&self) -> bool {
         self.membership.evicted.late == Late::Awaited
+    }
+
+    /// Whether the first stage of a move waits for late writes to be merged in. Later this node may have left the cluster, and
+    /// another one may stand in for quota shares that it took late.
+    pub(crate) fn stage_needs_late_writes(&self) -> bool {
+        self.awaits_late_writes()
+            && self.stage() == Some(Stage::Learning)
+            && !self.rules.broken(Mutant::MovedBeforeMerged)
     }
 
     /// What clients had written in an outdated store is merged in.
