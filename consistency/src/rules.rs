@@ -472,6 +472,8 @@ rules! {
     EvictorKnowsAll: Script("an_eviction_loses_no_write_to_a_shard_that_the_evictor_lacks");
     /// A move goes on before an evicted node has merged in what was written there late.
     MovedBeforeMerged: Script("a_move_waits_for_the_late_writes_of_an_evicted_node");
+    /// A node is given up, or a keyspace added, though a quorum then needs an evicted region.
+    EvictedCountedOn: Script("no_node_is_given_up_whose_place_only_an_evicted_one_could_take"), Script("no_keyspace_is_added_that_needs_an_evicted_region");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

@@ -3,6 +3,7 @@
 //! ```text
 //! cluster keyspaces=1                  the nodes' files have only the first keyspace
 //! propose NODE WORD keyspaces=N        the next version, described by a word, with so many keyspaces; as many as now when not named
+//! propose .. keyspaces=N homes=N       ... of which the new ones lie in the first regions only
 //! propose NODE WORD purge=N            ... in which the keyspace of that number lies nowhere
 //! levels NODE                          the next version has other default levels; a first one leaves the topology to the files
 //! configurations                       the version and word that each node knows
@@ -186,7 +187,12 @@ fn other_topology(cluster: &Cluster, shape: (u8, u16), words: &Words<'_>) -> Cha
     if let Some(count) = words.named("keyspaces") {
         let all = topology(shape.0, shape.1).keyspaces.into_iter();
         let added = all.take(count.parse().expect("a number"));
-        next.keyspaces.extend(added.skip(next.keyspaces.len()));
+        let homes = words.named("homes").filter(|_| words.at(0) == "propose");
+        for mut keyspace in added.skip(next.keyspaces.len()) {
+            let homes = homes.map_or(usize::MAX, |it| it.parse().expect("a number"));
+            keyspace.regions.truncate(homes);
+            next.keyspaces.push(keyspace);
+        }
     }
     if let Some(number) = words.named("purge") {
         next.keyspaces[number.parse::<usize>().expect("a number")]

@@ -172,6 +172,10 @@ impl Replica {
                 let moves = next.moves.followed_by(both, given_up, version).ok()?;
                 next.moves = moves.at_rate(*max_rate);
                 (next.topology, next.description) = (topology.clone(), description.clone());
+                let adds = topology.keyspaces.len() > self.topology.keyspaces.len();
+                if (adds || !given_up.is_empty()) && !self.lets_evicted_return(&next) {
+                    return None;
+                }
             }
             Change::DefaultLevels(levels) => next.default_levels = levels.clone(),
             Change::Gap(node, gap) => gap.add_to(next.gaps.entry(*node).or_default()),
