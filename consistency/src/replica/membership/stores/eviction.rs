@@ -18,13 +18,14 @@ use crate::replica::turn::Turn;
 use crate::rules::Mutant;
 
 impl Replica {
-    /// Whether a region is silent, and leaves a quorum of every shard that others hold, too.
+    /// Whether a region is silent, and leaves a quorum of every shard: its nodes begin anew only when those vote.
     fn may_evict(&self, now: Duration, region: RegionId) -> bool {
         let nodes = || self.peers.iter().filter(|(_, peer)| peer.region == region);
         let is_of_it = |node| self.topology.region_of(node) == Some(region);
         let goes_on = |shard| {
             let placement = self.placement_of(shard);
-            placement.holders().nodes().all(is_of_it)
+            (self.rules.broken(Mutant::OnlyHomeEvicted)
+                && placement.holders().nodes().all(is_of_it))
                 || placement
                     .voters()
                     .reached(|it| self.stays_without(region, it))
