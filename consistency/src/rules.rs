@@ -476,6 +476,10 @@ rules! {
     EvictedCountedOn: Script("no_node_is_given_up_whose_place_only_an_evicted_one_could_take"), Script("no_keyspace_is_added_that_needs_an_evicted_region");
     /// A region is evicted that alone holds a keyspace.
     OnlyHomeEvicted: Script("the_only_home_of_a_keyspace_is_not_evicted");
+    /// A node that lost data keeps the votes that it took over from a peer that has lost data since.
+    LostVotesHandedOn: Script("a_lost_node_keeps_no_vote_of_a_disk_that_was_lost_since");
+    /// A node that lost data does without another such node that has not heard of that.
+    LostPeerUntold: Script("a_lost_node_waits_until_another_one_has_heard_of_its_loss");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

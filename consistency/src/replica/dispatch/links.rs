@@ -175,6 +175,7 @@ impl Replica {
         }
         if newly_lost {
             self.forget_replica(from);
+            self.drop_votes_of_lost();
         }
         // From now on a copy of its disk from before this start is an old one here, also after a crash.
         if newly_votes && !self.rules.broken(Mutant::WitnessForgets) {

@@ -58,10 +58,26 @@ impl Replica {
     /// The replicas of a shard that lost data, this one included, if what was decided may have been decided by them alone. Who
     /// told its votes before it lost any counts.
     fn too_many_lost(&self) -> Option<Vec<NodeId>> {
+        self.too_many_lost_but(|node, peer| self.has_all_of(node, peer))
+    }
+
+    /// A peer has lost data. What it had told may be known to nobody else, and it votes again without asking this node: it may take over
+    /// a lower ballot, which then passes for chosen. So all votes are taken over anew, unless those of that peer are needed. Then
+    /// the peer waits for this node.
+    pub(crate) fn drop_votes_of_lost(&mut self) {
+        if self.is_taking_votes()
+            && self.too_many_lost_but(|_, _| false).is_none()
+            && !self.rules.broken(Mutant::LostVotesHandedOn)
+        {
+            self.membership.ask_anew_after_loss();
+        }
+    }
+
+    /// As [`Replica::too_many_lost`], where these count as having told their votes.
+    fn too_many_lost_but(&self, has_told: impl Fn(NodeId, &Peer) -> bool) -> Option<Vec<NodeId>> {
         let me = self.me.node;
-        let forgot = |node, peer: &Peer| {
-            (peer.lost || self.is_outdated(node)) && !self.has_all_of(node, peer)
-        };
+        let forgot =
+            |node, peer: &Peer| (peer.lost || self.is_outdated(node)) && !has_told(node, peer);
         let lost = |node| node == me || self.peers.get(&node).is_some_and(|it| forgot(node, it));
         // A node that is given up will never tell. That matters where this one has committed with it.
         let forgetful = |voters: &Voters, node| {
@@ -83,9 +99,11 @@ impl Replica {
         })
     }
 
-    /// Whether a peer remembers votes that are not all here.
+    /// Whether a peer remembers votes that are not all here. One that has lost data may hold those of this node's lost store until it
+    /// has heard this start.
     fn needs_votes_of(&self, node: NodeId, peer: &Peer) -> bool {
-        let remembers = !peer.lost && !self.is_outdated(node);
+        let has_heard = peer.echoed > 0 || self.rules.broken(Mutant::LostPeerUntold);
+        let remembers = !((peer.lost && has_heard) || self.is_outdated(node));
         remembers && !peer.shared.is_empty() && !self.has_all_of(node, peer)
     }
 
