@@ -474,6 +474,8 @@ rules! {
     MovedBeforeMerged: Script("a_move_waits_for_the_late_writes_of_an_evicted_node");
     /// A node is given up, or a keyspace added, though a quorum then needs an evicted region.
     EvictedCountedOn: Script("no_node_is_given_up_whose_place_only_an_evicted_one_could_take"), Script("no_keyspace_is_added_that_needs_an_evicted_region");
+    /// A move that has given a node up is taken back.
+    GivenUpTakenBack: Script("a_node_that_was_given_up_is_not_taken_back");
     /// A region is evicted that alone holds a keyspace.
     OnlyHomeEvicted: Script("the_only_home_of_a_keyspace_is_not_evicted");
     /// A node that lost data keeps the votes that it took over from a peer that has lost data since.

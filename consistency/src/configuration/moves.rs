@@ -83,9 +83,9 @@ impl Move {
         fits.then_some(wider).ok_or(MoveRefused::UnderWay)
     }
 
-    /// Nodes that were given up would miss a stage that all have done, and take themselves for lost.
+    /// A node that was given up must not count again: one that lost data may have taken over votes without asking it.
     fn may_go_back(&self) -> bool {
-        self.stage == Stage::Learning || (self.stage == Stage::Joint && self.given_up.is_empty())
+        self.stage < Stage::Moved && self.given_up.is_empty()
     }
 }
 

@@ -139,7 +139,7 @@ fn a_move_is_refused_where_it_could_lose_something_or_another_is_under_way() {
 }
 
 #[test]
-fn a_region_is_given_up_whole_or_keeps_a_majority_and_is_not_taken_back_late() {
+fn a_region_is_given_up_whole_or_keeps_a_majority_and_is_not_taken_back() {
     let mut before = topology(&[3, 1, 1]);
     for keyspace in &mut before.keyspaces {
         (keyspace.regions, keyspace.replicas) = (before.regions.keys().copied().collect(), 3);
@@ -156,11 +156,7 @@ fn a_region_is_given_up_whole_or_keeps_a_majority_and_is_not_taken_back_late() {
     assert_eq!(giving_up(2), Err(MoveRefused::MinorityLeft));
     let back = |moves: &Moves| moves.followed_by((&after, &before), &BTreeSet::new(), 3);
     let learning = giving_up(3).unwrap();
-    assert!(back(&learning).is_ok());
-    assert_eq!(
-        back(&learning.next_stage(2)),
-        Err(MoveRefused::TooLateToGoBack)
-    );
+    assert_eq!(back(&learning), Err(MoveRefused::TooLateToGoBack));
 }
 
 #[test]

@@ -72,7 +72,7 @@ impl Edge {
     }
 }
 
-/// Whether each keyspace that lies in other regions, too, keeps a majority of those that vote on it.
+/// Whether each keyspace that is not purged keeps a majority of the regions that vote on it.
 fn leaves_majorities(topology: &Topology, status: &Status, region: RegionId) -> bool {
     let is_evicted = |it: &RegionId| {
         status
@@ -86,7 +86,6 @@ fn leaves_majorities(topology: &Topology, status: &Status, region: RegionId) -> 
         .all(|(id, keyspace)| {
             let voting = || topology.voting_regions(id);
             let left = voting().filter(|it| *it != region && !is_evicted(it));
-            keyspace.regions.iter().all(|it| *it == region)
-                || left.count() >= majority(voting().count())
+            keyspace.regions.is_empty() || left.count() >= majority(voting().count())
         })
 }

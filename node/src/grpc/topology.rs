@@ -66,7 +66,7 @@ fn wrong(field: &'static str) -> impl Fn(SettingsError) -> Failure {
 fn next_of(
     (names, fleet): (&Names, &Fleet),
     request: &v1::ApplyTopologyRequest,
-    now_ms: u64,
+    (evicted, now_ms): (&[NodeId], u64),
 ) -> Result<Next, Failure> {
     let wanted = wanted_by((names, fleet), request)?;
     let (next, changes) = names
@@ -85,19 +85,7 @@ fn next_of(
         .iter()
         .map(number)
         .collect::<Result<_, _>>()?;
-    let moves = names.moves().cloned().unwrap_or_default();
-    let moved = moves.followed_by(
-        (names.topology(), next.topology()),
-        &given_up,
-        names.version() + 1,
-    );
-    moved.map_err(|refused| {
-        let why = ChangeRefused::of_move(refused, &next).to_string();
-        match refused {
-            MoveRefused::UnderWay | MoveRefused::TooLateToGoBack => Failure::change_under_way(why),
-            _ => Failure::change_refused(why),
-        }
-    })?;
+    may_move((names, &next), &given_up, evicted)?;
     let is_kept = |names: &Names, name: &String| {
         names.keyspace(name).is_some() || names.dropped().any(|(it, _)| it == name)
     };
@@ -124,6 +112,33 @@ fn next_of(
         given_up,
         reply,
     })
+}
+
+/// Refuses by name what the core would not propose.
+fn may_move(
+    (names, next): (&Names, &Names),
+    given_up: &BTreeSet<NodeId>,
+    evicted: &[NodeId],
+) -> Result<(), Failure> {
+    let (moves, both) = (
+        names.moves().cloned().unwrap_or_default(),
+        (&**names.topology(), &**next.topology()),
+    );
+    let moves = moves.followed_by(both, given_up, names.version() + 1);
+    let moves = moves.map_err(|refused| {
+        let why = ChangeRefused::of_move(refused, next).to_string();
+        match refused {
+            MoveRefused::UnderWay | MoveRefused::TooLateToGoBack => Failure::change_under_way(why),
+            _ => Failure::change_refused(why),
+        }
+    })?;
+    match moves.needs_evicted(both, given_up, |it| evicted.contains(&it)) {
+        true => Err(Failure::change_refused(
+            "the cluster or some keyspace would have no majority without an evicted region, which then could not come back: \
+             wait until it is back, or leave it out of the topology first".to_owned(),
+        )),
+        false => Ok(()),
+    }
 }
 
 /// The topology that a request asks for, if it may be made now.
@@ -219,10 +234,13 @@ impl Edge {
     }
 
     fn next_of(&self, names: &Names, request: &v1::ApplyTopologyRequest) -> Result<Next, Failure> {
+        let status = self.driver.status();
+        let evicted = status.peers.iter().filter(|it| it.evicted);
+        let evicted: Vec<NodeId> = evicted.map(|it| it.node).collect();
         next_of(
             (names, &self.fleet(names, &request.leave)),
             request,
-            self.driver.now().wall_ms,
+            (&evicted, self.driver.now().wall_ms),
         )
     }
 
@@ -380,7 +398,7 @@ mod tests {
             set: vec![format!("keyspaces.{name}=none")],
             ..v1::ApplyTopologyRequest::default()
         };
-        let dropped = next_of((&file.names().unwrap(), &Fleet::default()), &drop, 7)
+        let dropped = next_of((&file.names().unwrap(), &Fleet::default()), &drop, (&[], 7))
             .unwrap()
             .names;
         let due_ms = 7 + DROPPED_KEPT_FOR.as_millis() as u64;
@@ -388,7 +406,7 @@ mod tests {
         let purged = next_of(
             (&dropped, &Fleet::default()),
             &purge_due(&dropped, due_ms).unwrap(),
-            due_ms,
+            (&[], due_ms),
         )
         .unwrap();
         assert_eq!(

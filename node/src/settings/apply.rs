@@ -170,7 +170,7 @@ impl ChangeRefused {
         ChangeRefused(match refused {
             MoveRefused::Unrelated => "a node stays in its region: remove it, and add one of another name".to_owned(),
             MoveRefused::UnderWay => "data is moving for another change: wait for its end (`hansa topology status`), or take it back (`hansa topology back`)".to_owned(),
-            MoveRefused::TooLateToGoBack => "the new replicas serve already, or have gone on without a node that was given up: wait for the end of the move, then apply the topology from before".to_owned(),
+            MoveRefused::TooLateToGoBack => "the new replicas serve already, or a node was given up: wait for the end of the move, then apply the topology from before".to_owned(),
             MoveRefused::Purges => "one change does not purge keyspaces and move data: apply one after the other".to_owned(),
             MoveRefused::OnlyInNewRegions => "a new keyspace needs a region that votes on it and is there already: add it when the move has ended".to_owned(),
             MoveRefused::Stays(node) => format!("`{}` can not be given up and stay: leave it out of the topology, or start it on an empty disk", next.node_name(node)),

@@ -143,7 +143,7 @@ pub(crate) struct ApplyTopologyArgs {
     /// Only if this epoch runs, as `plan` has told it; else exit code 1
     #[arg(long, value_name = "EPOCH", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) if_epoch: Option<u64>,
-    /// A node that leaves and is gone for good: do without it, and lose what only it has; may be repeated
+    /// A node that leaves and is gone for good: do without it, and lose what only it has; `back` can not undo that; may be repeated
     #[arg(long, value_name = "NODE")]
     pub(crate) accept_loss: Vec<String>,
     /// A keyspace that the topology lacks: delete its data now, not after 24 hours; may be repeated

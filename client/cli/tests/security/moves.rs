@@ -179,6 +179,28 @@ fn a_region_is_added_taken_back_and_added_and_a_dead_one_given_up() {
 }
 
 #[test]
+fn nothing_is_made_to_need_an_evicted_region() {
+    let mut bank = Bank::plain("evicted");
+    bank.until(
+        "topology apply --set keyspaces.home.type=set --set keyspaces.home.regions=us",
+        0,
+        "",
+    );
+    bank.kill(US);
+    bank.until("admin evict-region us @de", 3, "no majority");
+    bank.until(
+        "topology apply --set keyspaces.home=none --purge home @de",
+        0,
+        "",
+    );
+    bank.until("admin evict-region us @de", 0, "");
+    let pair =
+        "topology apply --set keyspaces.pair.type=set --set keyspaces.pair.regions=de,us @de";
+    bank.ends(pair, 3, "evicted region");
+    bank.ok("topology apply --set keyspaces.all.type=set @de");
+}
+
+#[test]
 fn a_region_grows_while_another_is_away_which_then_catches_up() {
     let mut bank = Bank::plain("absent");
     bank.until("topology apply topology.toml", 0, "nothing to change");

@@ -13,6 +13,7 @@ use std::time::Duration;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::configuration::{
     Chain, Change, Configuration, FORMAT_CONFIGURED, Moves, Proposal, StoreName, deciders,
+    same_places,
 };
 use crate::key::NodeId;
 use crate::layout;
@@ -169,11 +170,18 @@ impl Replica {
                 max_rate,
             } => {
                 let (both, version) = ((&*self.topology, &**topology), self.version() + 1);
+                if let Some(it) = &mut next.moves.under_way
+                    && self.rules.broken(Mutant::GivenUpTakenBack)
+                    && same_places(&it.from, topology)
+                {
+                    it.given_up.clear();
+                }
                 let moves = next.moves.followed_by(both, given_up, version).ok()?;
                 next.moves = moves.at_rate(*max_rate);
                 (next.topology, next.description) = (topology.clone(), description.clone());
-                let adds = topology.keyspaces.len() > self.topology.keyspaces.len();
-                if (adds || !given_up.is_empty()) && !self.lets_evicted_return(&next) {
+                let is_evicted =
+                    |it| self.is_evicted(it) && !self.rules.broken(Mutant::EvictedCountedOn);
+                if next.moves.needs_evicted(both, given_up, is_evicted) {
                     return None;
                 }
             }

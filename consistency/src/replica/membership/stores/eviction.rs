@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::clock::Hlc;
-use crate::configuration::{Change, Configuration, Placement};
+use crate::configuration::Change;
 use crate::effect::Note;
 use crate::eviction::{Eviction, Evictions};
 use crate::key::{NodeId, RegionId};
@@ -79,20 +79,6 @@ impl Replica {
     /// Whether a node counts once a region is evicted.
     pub(crate) fn stays_without(&self, region: RegionId, node: NodeId) -> bool {
         !self.is_outdated(node) && self.topology.region_of(node) != Some(region)
-    }
-
-    /// Whether a version leaves a quorum of the deciders and of every shard without outdated stores. An evicted node begins anew only
-    /// when such quorums vote, so it can never be a part of one that is missing.
-    pub(crate) fn lets_evicted_return(&self, next: &Configuration) -> bool {
-        let (topology, moves) = (&*next.topology, &next.moves);
-        let stays = |node| !self.is_evicted(node) && !moves.gives_up(node);
-        let has_quorum = |shard| {
-            let placement = Placement::of(topology, moves, shard);
-            placement.servers().reached(stays)
-        };
-        !self.peers.keys().any(|it| self.is_evicted(*it))
-            || (self.deciders().reached(stays) && topology.shards().all(has_quorum))
-            || self.rules.broken(Mutant::EvictedCountedOn)
     }
 
     /// Whether the configuration has an eviction.
