@@ -482,6 +482,8 @@ rules! {
     LostVotesHandedOn: Script("a_lost_node_keeps_no_vote_of_a_disk_that_was_lost_since");
     /// A node that lost data does without another such node that has not heard of that.
     LostPeerUntold: Script("a_lost_node_waits_until_another_one_has_heard_of_its_loss");
+    /// A second eviction goes by what the first says is known, also of shards that the evictor lacks.
+    EarlierEvictionKnowsAll: Script("a_second_eviction_loses_no_write_to_a_shard_that_the_evictor_lacks");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

@@ -47,10 +47,13 @@ impl Replica {
         }
         let nodes = self.peers.values().filter(|peer| peer.region == region);
         let earlier = self.membership.evicted.known.regions.get(&region);
-        // A closed timestamp says nothing of shards that are not held here. Of those only so much is sure as an earlier eviction says.
+        // A closed timestamp says nothing of shards that are not held here. Nor does an earlier eviction: who raised its `known` may
+        // lack them, too.
+        let is_sure = self.holds_all_of(region)
+            || (earlier.is_some() && self.rules.broken(Mutant::EarlierEvictionKnowsAll));
         let known = nodes
             .map(Peer::known_everywhere)
-            .chain((earlier.is_none() && !self.holds_all_of(region)).then_some(Hlc::ZERO));
+            .chain((!is_sure).then_some(Hlc::ZERO));
         let eviction = Eviction {
             region,
             known: known
