@@ -484,6 +484,8 @@ rules! {
     LostPeerUntold: Script("a_lost_node_waits_until_another_one_has_heard_of_its_loss");
     /// A second eviction goes by what the first says is known, also of shards that the evictor lacks.
     EarlierEvictionKnowsAll: Script("a_second_eviction_loses_no_write_to_a_shard_that_the_evictor_lacks");
+    /// A peer counts as told of a loss that has echoed a heartbeat from before the loss was known.
+    EchoFromBeforeLoss: Script("an_old_copy_waits_until_another_lost_node_has_heard_of_its_loss");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

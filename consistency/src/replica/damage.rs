@@ -26,6 +26,7 @@ impl Replica {
 
     /// This node finds that it has lost data, unless it knew.
     pub(crate) fn lose_data(&mut self, turn: &mut Turn<'_>) {
-        self.membership.lose(turn, self.shards.keys());
+        let last_ping = self.sessions.newest_ping();
+        self.membership.lose(turn, self.shards.keys(), last_ping);
     }
 }

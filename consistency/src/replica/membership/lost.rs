@@ -44,6 +44,8 @@ use crate::version::{Ballot, Origin, ShardEpoch};
 pub(crate) struct Loss {
     /// The shards that are not shown yet.
     hidden: BTreeSet<ShardId>,
+    /// The last heartbeat before the loss was known here. Later ones tell of it.
+    last_ping_before: u64,
     part: Part,
     pub(super) fetches: Fetches,
 }
@@ -90,10 +92,12 @@ impl Membership {
         &mut self,
         turn: &mut Turn<'_>,
         shards: impl Iterator<Item = &'a ShardId>,
+        last_ping_before: u64,
     ) {
         self.lose_vote(turn);
         self.loss.get_or_insert_with(|| Loss {
             hidden: shards.copied().collect(),
+            last_ping_before,
             ..Loss::default()
         });
     }

@@ -100,9 +100,13 @@ impl Replica {
     }
 
     /// Whether a peer remembers votes that are not all here. One that has lost data may hold those of this node's lost store until it
-    /// has heard this start.
+    /// has heard of the loss. An old copy of a disk sends heartbeats before it knows of that.
     fn needs_votes_of(&self, node: NodeId, peer: &Peer) -> bool {
-        let has_heard = peer.echoed > 0 || self.rules.broken(Mutant::LostPeerUntold);
+        let loss = self.membership.loss.as_ref();
+        let untold = loss
+            .filter(|_| !self.rules.broken(Mutant::EchoFromBeforeLoss))
+            .map_or(0, |it| it.last_ping_before);
+        let has_heard = peer.echoed > untold || self.rules.broken(Mutant::LostPeerUntold);
         let remembers = !((peer.lost && has_heard) || self.is_outdated(node));
         remembers && !peer.shared.is_empty() && !self.has_all_of(node, peer)
     }
