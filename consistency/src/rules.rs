@@ -486,6 +486,8 @@ rules! {
     EarlierEvictionKnowsAll: Script("a_second_eviction_loses_no_write_to_a_shard_that_the_evictor_lacks");
     /// A peer counts as told of a loss that has echoed a heartbeat from before the loss was known.
     EchoFromBeforeLoss: Script("an_old_copy_waits_until_another_lost_node_has_heard_of_its_loss");
+    /// A node is given up whose votes one that has lost data still needs.
+    WitnessGivenUp: Script("no_node_is_given_up_whose_votes_a_lost_one_needs");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

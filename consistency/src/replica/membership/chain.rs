@@ -181,7 +181,10 @@ impl Replica {
                 (next.topology, next.description) = (topology.clone(), description.clone());
                 let is_evicted =
                     |it| self.is_evicted(it) && !self.rules.broken(Mutant::EvictedCountedOn);
-                if next.moves.needs_evicted(both, given_up, is_evicted) {
+                let gives_up_more = given_up.iter().any(|it| !self.moves().gives_up(*it));
+                if next.moves.needs_evicted(both, given_up, is_evicted)
+                    || (gives_up_more && self.strands_lost(&next))
+                {
                     return None;
                 }
             }
