@@ -488,6 +488,8 @@ rules! {
     EchoFromBeforeLoss: Script("an_old_copy_waits_until_another_lost_node_has_heard_of_its_loss");
     /// A node is given up whose votes one that has lost data still needs.
     WitnessGivenUp: Script("no_node_is_given_up_whose_votes_a_lost_one_needs");
+    /// A heartbeat of a move that was taken back is read once the next move has begun.
+    StatedInEarlierMove: Script("no_void_entry_is_awaited_in_the_move_after_one_that_was_taken_back");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

@@ -87,6 +87,12 @@ impl Replica {
         if theirs < self.moves().since && is_heartbeat && self.stage().is_none() {
             return self.rules.broken(Mutant::StatedOutlivesMove);
         }
+        // A heartbeat from before the move under way may be of such a move, too.
+        let under_way = self.moves().under_way.as_ref();
+        if is_heartbeat && under_way.is_some_and(|it| theirs < it.begun) {
+            return self.rules.broken(Mutant::StatedInEarlierMove)
+                || self.rules.broken(Mutant::FormerVouches);
+        }
         if theirs < self.moves().since && message.is_bound_to_roles() {
             return self.rules.broken(Mutant::OldStageVotes);
         }
