@@ -490,6 +490,8 @@ rules! {
     WitnessGivenUp: Script("no_node_is_given_up_whose_votes_a_lost_one_needs");
     /// A heartbeat of a move that was taken back is read once the next move has begun.
     StatedInEarlierMove: Script("no_void_entry_is_awaited_in_the_move_after_one_that_was_taken_back");
+    /// A decider on a new disk does without a lost one that has not heard of its start.
+    LostDeciderUntold: Script("a_decider_on_a_new_disk_waits_until_a_lost_one_has_heard_it");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

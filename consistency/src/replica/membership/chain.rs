@@ -371,8 +371,11 @@ impl Replica {
         self.peers.iter().all(|(node, peer)| {
             let is_heard =
                 peer.reachable(now) && peer.last_ping.is_some() && !self.is_outdated(*node);
+            // A lost decider may vote already. Until it has heard this start, it counts what this node's lost store has accepted.
+            let is_spared =
+                peer.lost && (peer.echoed > 0 || self.rules.broken(Mutant::LostDeciderUntold));
             is_heard
-                && (peer.lost || !deciders.contains(*node) || attempt.promised.contains_key(node))
+                && (is_spared || !deciders.contains(*node) || attempt.promised.contains_key(node))
         })
     }
 
