@@ -492,6 +492,8 @@ rules! {
     StatedInEarlierMove: Script("no_void_entry_is_awaited_in_the_move_after_one_that_was_taken_back");
     /// A decider on a new disk does without a lost one that has not heard of its start.
     LostDeciderUntold: Script("a_decider_on_a_new_disk_waits_until_a_lost_one_has_heard_it");
+    /// Who proposes a version goes on counting the acceptance of a decider that has started anew.
+    AcceptanceOutlivesStart: Script("the_acceptance_of_a_decider_that_lost_its_disk_counts_no_more");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

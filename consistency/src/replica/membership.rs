@@ -28,6 +28,7 @@ use std::sync::Arc;
 
 use crate::clock::Hlc;
 use crate::configuration::Configuration;
+use crate::key::NodeId;
 use crate::message::Envelope;
 use crate::port::{Damaged, Reader};
 use crate::rules::Rules;
@@ -116,6 +117,11 @@ impl Membership {
 
     pub(super) fn deciding(&self) -> &chain::Deciding {
         &self.deciding
+    }
+
+    /// A peer has started anew.
+    pub(super) fn hear_start(&mut self, of: NodeId) {
+        self.deciding.forget_acceptance(of);
     }
 
     pub(super) fn evicted(&self) -> &stores::Evicted {

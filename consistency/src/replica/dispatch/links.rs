@@ -31,6 +31,9 @@ impl Replica {
         }
         if envelope.start > peer.start {
             peer.begin_start(envelope.start);
+            if !self.rules.broken(Mutant::AcceptanceOutlivesStart) {
+                self.membership.hear_start(envelope.from);
+            }
         }
         peer.heard_at = Some(turn.now.monotonic);
         let other = std::mem::replace(&mut peer.incarnation, envelope.incarnation);

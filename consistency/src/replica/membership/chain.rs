@@ -95,6 +95,13 @@ impl Deciding {
         self.keep(turn, Votes::default());
     }
 
+    /// A decider has started anew, perhaps on an empty disk. It may then help to choose another version, unaware of what it had accepted.
+    pub(super) fn forget_acceptance(&mut self, of: NodeId) {
+        if let Some((_, accepted)) = self.attempt.as_mut().and_then(|it| it.asked.as_mut()) {
+            accepted.remove(&of);
+        }
+    }
+
     /// Whether somebody waits for a version.
     pub(super) fn has_proposal(&self) -> bool {
         self.proposal.is_some()
