@@ -20,6 +20,7 @@ use crate::version::Ballot;
 mod absence;
 mod moves;
 mod placement;
+mod stranded;
 
 pub use absence::Absences;
 pub use moves::{Move, MoveRefused, Moves, Stage, purges, same_places};

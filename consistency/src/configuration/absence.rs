@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::placement::Replicas;
-use super::{Moves, Placement, deciders};
+use super::{Moves, deciders};
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{NodeId, ShardId};
 use crate::quorum::Voters;
@@ -23,23 +23,6 @@ pub struct Absences {
 }
 
 impl Moves {
-    /// Whether a change that leads to these moves adds a keyspace, or gives nodes up, so that the deciders or some shard have no quorum
-    /// without evicted nodes. Those begin anew only when such quorums vote, so they would never come back.
-    pub fn needs_evicted(
-        &self,
-        (before, next): (&Topology, &Topology),
-        given_up: &BTreeSet<NodeId>,
-        is_evicted: impl Fn(NodeId) -> bool,
-    ) -> bool {
-        let may_matter = next.keyspaces.len() > before.keyspaces.len() || !given_up.is_empty();
-        let established = self.under_way.as_ref().map_or(next, |it| &it.from);
-        let stays = |node| !is_evicted(node) && !self.gives_up(node);
-        let has_quorum = |shard| Placement::of(next, self, shard).servers().reached(stays);
-        may_matter
-            && established.nodes().any(&is_evicted)
-            && !(deciders(established).reached(stays) && next.shards().all(has_quorum))
-    }
-
     /// What `version` says if it begins the present stage anew without these nodes; `None` where the move to `to` needs one of them.
     pub fn without(&self, to: &Topology, absent: &BTreeSet<NodeId>, version: u64) -> Option<Moves> {
         let under_way = self.under_way.as_ref()?;

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::{Change, Configuration, MoveRefused};
 use hansa_consistency::key::NodeId;
+use hansa_consistency::replica::PeerStatus;
 use hansa_consistency::request::Reason;
 use hansa_proto::v1;
 use hansa_proto::v1::cluster_server::Cluster;
@@ -66,7 +67,7 @@ fn wrong(field: &'static str) -> impl Fn(SettingsError) -> Failure {
 fn next_of(
     (names, fleet): (&Names, &Fleet),
     request: &v1::ApplyTopologyRequest,
-    (evicted, now_ms): (&[NodeId], u64),
+    (peers, now_ms): (&[PeerStatus], u64),
 ) -> Result<Next, Failure> {
     let wanted = wanted_by((names, fleet), request)?;
     let (next, changes) = names
@@ -85,7 +86,7 @@ fn next_of(
         .iter()
         .map(number)
         .collect::<Result<_, _>>()?;
-    may_move((names, &next), &given_up, evicted)?;
+    may_move((names, &next), &given_up, peers)?;
     let is_kept = |names: &Names, name: &String| {
         names.keyspace(name).is_some() || names.dropped().any(|(it, _)| it == name)
     };
@@ -118,7 +119,7 @@ fn next_of(
 fn may_move(
     (names, next): (&Names, &Names),
     given_up: &BTreeSet<NodeId>,
-    evicted: &[NodeId],
+    peers: &[PeerStatus],
 ) -> Result<(), Failure> {
     let (moves, both) = (
         names.moves().cloned().unwrap_or_default(),
@@ -132,7 +133,19 @@ fn may_move(
             _ => Failure::change_refused(why),
         }
     })?;
-    match moves.needs_evicted(both, given_up, |it| evicted.contains(&it)) {
+    let peer = |node| peers.iter().find(|it| it.node == node);
+    let is_evicted = |node| peer(node).is_some_and(|it| it.evicted);
+    let is_lost = |node| peer(node).is_some_and(|it| it.lost);
+    let gives_up_more = given_up
+        .iter()
+        .any(|node| !names.moves().is_some_and(|it| it.gives_up(*node)));
+    if gives_up_more && moves.strands_lost(both.1, is_lost, is_evicted, |_| false) {
+        return Err(Failure::change_refused(
+            "a node that has lost data needs the votes of one that would be given up: start that one until `hansa admin readmit` \
+             returns, or see `hansa admin recover`".to_owned(),
+        ));
+    }
+    match moves.needs_evicted(both, given_up, is_evicted) {
         true => Err(Failure::change_refused(
             "the cluster or some keyspace would have no majority without an evicted region, which then could not come back: \
              wait until it is back, or leave it out of the topology first".to_owned(),
@@ -234,13 +247,10 @@ impl Edge {
     }
 
     fn next_of(&self, names: &Names, request: &v1::ApplyTopologyRequest) -> Result<Next, Failure> {
-        let status = self.driver.status();
-        let evicted = status.peers.iter().filter(|it| it.evicted);
-        let evicted: Vec<NodeId> = evicted.map(|it| it.node).collect();
         next_of(
             (names, &self.fleet(names, &request.leave)),
             request,
-            (&evicted, self.driver.now().wall_ms),
+            (&self.driver.status().peers, self.driver.now().wall_ms),
         )
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Part;
-use crate::configuration::{Configuration, Placement};
+use crate::configuration::Configuration;
 use crate::key::NodeId;
 use crate::port::Family;
 use crate::quorum::Voters;
@@ -92,27 +92,15 @@ impl Replica {
         Some(voters.nodes().filter(|node| lost(*node)).collect())
     }
 
-    /// Whether a node that has lost data would never vote again, since it needs the votes of nodes that a version gives up.
+    /// Whether a version gives up nodes whose votes one that has lost data still needs.
     pub(crate) fn strands_lost(&self, next: &Configuration) -> bool {
-        let is_out = |node| next.moves.gives_up(node) || self.is_evicted(node);
         let is_lost = |node| {
             let peer = self.peers.get(&node);
-            peer.map_or(node == self.me.node && self.is_lost(), |it| it.lost) && !is_out(node)
+            peer.map_or(node == self.me.node && self.is_lost(), |it| it.lost)
         };
-        let tells_nothing = |node| is_lost(node) || is_out(node);
-        let forgetful =
-            |node| next.moves.gives_up(node) || (is_lost(node) && !self.remembers(node));
-        let strands_in = |shard| {
-            let placement = Placement::of(&next.topology, &next.moves, shard);
-            let voters = placement.voters();
-            voters.regions().iter().any(|(region, nodes)| {
-                nodes.iter().any(|it| is_lost(*it))
-                    && voters.may_know_alone(*region, tells_nothing, forgetful)
-            })
-        };
-        let deciders = self.deciders();
-        let strands_decider = deciders.nodes().any(is_lost) && deciders.reached(tells_nothing);
-        (strands_decider || next.topology.shards().any(strands_in))
+        let (is_evicted, remembers) = (|it| self.is_evicted(it), |it| self.remembers(it));
+        next.moves
+            .strands_lost(&next.topology, is_lost, is_evicted, remembers)
             && !self.rules.broken(Mutant::WitnessGivenUp)
     }
 

@@ -1,0 +1,52 @@
+//! Changes after which some node could never vote again. Nobody proposes them.
+
+use std::collections::BTreeSet;
+
+use super::{Moves, Placement, deciders};
+use crate::key::NodeId;
+use crate::topology::Topology;
+
+impl Moves {
+    /// Whether a change that leads to these moves adds a keyspace, or gives nodes up, so that the deciders or some shard have no quorum
+    /// without evicted nodes. Those begin anew only when such quorums vote, so they would never come back.
+    pub fn needs_evicted(
+        &self,
+        (before, next): (&Topology, &Topology),
+        given_up: &BTreeSet<NodeId>,
+        is_evicted: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let may_matter = next.keyspaces.len() > before.keyspaces.len() || !given_up.is_empty();
+        let established = self.under_way.as_ref().map_or(next, |it| &it.from);
+        let stays = |node| !is_evicted(node) && !self.gives_up(node);
+        let has_quorum = |shard| Placement::of(next, self, shard).servers().reached(stays);
+        may_matter
+            && established.nodes().any(&is_evicted)
+            && !(deciders(established).reached(stays) && next.shards().all(has_quorum))
+    }
+
+    /// Whether a node that has lost data needs the votes of nodes that these moves give up. One that `remembers` has forgotten nothing that
+    /// its region counts on.
+    pub fn strands_lost(
+        &self,
+        next: &Topology,
+        is_lost: impl Fn(NodeId) -> bool,
+        is_evicted: impl Fn(NodeId) -> bool,
+        remembers: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let is_out = |node| self.gives_up(node) || is_evicted(node);
+        let is_lost = |node| is_lost(node) && !is_out(node);
+        let tells_nothing = |node| is_lost(node) || is_out(node);
+        let forgetful = |node| self.gives_up(node) || (is_lost(node) && !remembers(node));
+        let strands_in = |shard| {
+            let placement = Placement::of(next, self, shard);
+            let voters = placement.voters();
+            voters.regions().iter().any(|(region, nodes)| {
+                nodes.iter().any(|it| is_lost(*it))
+                    && voters.may_know_alone(*region, tells_nothing, forgetful)
+            })
+        };
+        let deciders = deciders(self.under_way.as_ref().map_or(next, |it| &it.from));
+        (deciders.nodes().any(is_lost) && deciders.reached(tells_nothing))
+            || next.shards().any(strands_in)
+    }
+}
