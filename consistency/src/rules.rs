@@ -494,6 +494,8 @@ rules! {
     LostDeciderUntold: Script("a_decider_on_a_new_disk_waits_until_a_lost_one_has_heard_it");
     /// Who proposes a version goes on counting the acceptance of a decider that has started anew.
     AcceptanceOutlivesStart: Script("the_acceptance_of_a_decider_that_lost_its_disk_counts_no_more");
+    /// A read-only replica agrees to a deletion, and keeps an older vote on the row until it retires that.
+    ReadOnlyKeepsVote: Script("an_old_vote_of_a_read_only_replica_brings_no_deleted_row_back");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

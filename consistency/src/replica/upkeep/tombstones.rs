@@ -404,13 +404,15 @@ impl Replica {
         let Some(findings) = self.inspect_all(turn, &ask) else {
             return;
         };
+        let mut found = findings.iter();
+        let mut agreed = ask.clone();
+        agreed
+            .rows
+            .retain(|_| found.next().is_some_and(|it| it.0 == Finding::Same));
         if ask.step == Step::Retire {
-            let mut found = findings.iter();
-            let mut agreed = ask.clone();
-            agreed
-                .rows
-                .retain(|_| found.next().is_some_and(|it| it.0 == Finding::Same));
             self.retire(turn, &agreed);
+        } else if !self.serves(ask.shard) && !self.rules.broken(Mutant::ReadOnlyKeepsVote) {
+            self.drop_former_votes(turn, &agreed);
         }
         let answer = Collected {
             shard: ask.shard,
@@ -509,6 +511,32 @@ impl Replica {
         Ok((finding, slot.promised))
     }
 
+    /// A read-only replica drops its slots of these rows before any voter does. They may hold values from before the deletion, which
+    /// would be the only votes left for a node that takes over votes.
+    fn drop_former_votes(&mut self, turn: &mut Turn<'_>, ask: &Collect) {
+        let Some(mut watermarks) = self.shards.get(&ask.shard).map(|held| held.watermarks) else {
+            return;
+        };
+        for Tombstone { row, .. } in &ask.rows {
+            if let Ok(slot @ Slot { value: Some(_), .. }) = self.load_slot(turn, row) {
+                watermarks.slots.raise(&self.drop_slot(turn, row, slot));
+            }
+        }
+        self.keep_watermarks(turn, ask.shard, watermarks);
+    }
+
+    /// Deletes a row's slot, and returns the watermark that has to stand in for it.
+    fn drop_slot(&mut self, turn: &mut Turn<'_>, row: &Row, slot: Slot) -> Watermark {
+        for part in [layout::PROMISED, layout::ACCEPTED] {
+            let key = layout::slot(row, part);
+            if turn.get(Family::Slot, &key).is_ok_and(|it| it.is_some()) {
+                turn.delete(Family::Slot, key);
+            }
+        }
+        self.strong.note_chosen(row, slot.accepted);
+        slot.value.unwrap_or_default().watermark(slot.promised)
+    }
+
     /// Drops the slots of these rows behind a watermark, and lets whatever comes win over the rows.
     fn retire(&mut self, turn: &mut Turn<'_>, ask: &Collect) {
         let Some(mut watermarks) = self.shards.get(&ask.shard).map(|held| held.watermarks) else {
@@ -521,15 +549,7 @@ impl Replica {
             let (Ok(slot), Ok(record)) = (self.load_slot(turn, row), self.record(turn, row)) else {
                 continue;
             };
-            let value = slot.value.unwrap_or_default();
-            watermarks.slots.raise(&value.watermark(slot.promised));
-            for part in [layout::PROMISED, layout::ACCEPTED] {
-                let key = layout::slot(row, part);
-                if turn.get(Family::Slot, &key).is_ok_and(|it| it.is_some()) {
-                    turn.delete(Family::Slot, key);
-                }
-            }
-            self.strong.note_chosen(row, slot.accepted);
+            watermarks.slots.raise(&self.drop_slot(turn, row, slot));
             let Some(mut record) = record else {
                 continue;
             };
