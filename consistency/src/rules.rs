@@ -496,6 +496,8 @@ rules! {
     AcceptanceOutlivesStart: Script("the_acceptance_of_a_decider_that_lost_its_disk_counts_no_more");
     /// A read-only replica agrees to a deletion, and keeps an older vote on the row until it retires that.
     ReadOnlyKeepsVote: Script("an_old_vote_of_a_read_only_replica_brings_no_deleted_row_back");
+    /// An entry from before a forgotten deletion is applied to a row that a copy has passed already.
+    AppliedBehindCopy: Script("a_late_entry_brings_no_deleted_row_back_during_a_copy");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

@@ -168,6 +168,9 @@ impl Replica {
         let halved = region != self.me.region && self.rules.broken(Mutant::AtomicHalved);
         let shown = if halved { 1 } else { entry.changes.len() };
         for change in entry.changes.iter().take(shown) {
+            if self.copy_has_settled(&change.row, entry.hlc) {
+                continue;
+            }
             match self.record(turn, &change.row) {
                 Ok(before) => self.apply_change(turn, region, entry, change, before),
                 Err(damage) => {

@@ -256,6 +256,17 @@ impl Replica {
         true
     }
 
+    /// Whether the copy under way has passed a row with pages whose senders had applied all writes up to a clock value. Such a write
+    /// must not be applied again: its deletion may be forgotten, and no later page would take the row away.
+    pub(crate) fn copy_has_settled(&self, row: &Row, written: Hlc) -> bool {
+        let copy = self
+            .shards
+            .get(&row.shard())
+            .and_then(|it| it.copy.as_ref());
+        copy.is_some_and(|it| written <= it.retired && *row.as_bytes() <= it.after)
+            && !self.rules.broken(Mutant::AppliedBehindCopy)
+    }
+
     /// Entries came. If they brought all that a copy under way was to bring, the rest of it is not needed.
     pub(crate) fn end_needless_copy(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         // A node that lost data or is new also has to learn what the sender has retired, which no entry tells: else it never votes.
