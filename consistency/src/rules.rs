@@ -498,6 +498,8 @@ rules! {
     ReadOnlyKeepsVote: Script("an_old_vote_of_a_read_only_replica_brings_no_deleted_row_back");
     /// An entry from before a forgotten deletion is applied to a row that a copy has passed already.
     AppliedBehindCopy: Script("a_late_entry_brings_no_deleted_row_back_during_a_copy");
+    /// A replica that got its rows by a copy takes a row that was read before its deletion was forgotten.
+    CopyTakesForgotten: Script("a_late_row_of_a_comparison_stays_away_from_a_new_disk"), Script("a_late_page_of_rows_stays_away_from_a_new_disk");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

@@ -6,6 +6,7 @@ use crate::key::{Row, ShardId};
 use crate::layout;
 use crate::port::{Damaged, Family};
 use crate::record::Record;
+use crate::rules::Mutant;
 use crate::value::State;
 
 use super::Replica;
@@ -16,6 +17,17 @@ impl Replica {
     /// The row of the eventual view.
     pub(crate) fn record(&self, turn: &Turn<'_>, row: &Row) -> Result<Option<Record>, Damaged> {
         turn.load(Family::Data, row.as_bytes())
+    }
+
+    /// Whether another replica's row may be one whose deletion is forgotten: its sender had `retired` less than this replica, and all
+    /// its writes were applied here. A replica that got its rows by a copy knows only what was retired, not what was forgotten.
+    pub(crate) fn may_be_forgotten(&self, row: &Row, theirs: &Record, retired: Hlc) -> bool {
+        let newest = theirs
+            .touched
+            .newest()
+            .max(Hlc(retired.0.saturating_add(1)));
+        (newest <= self.retired_in(row.shard()) || self.copy_has_settled(row, newest))
+            && !self.rules.broken(Mutant::CopyTakesForgotten)
     }
 
     /// Joins another replica's row to the own one; `true` when that changed its state. What its sender had applied before it

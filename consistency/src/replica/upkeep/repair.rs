@@ -741,7 +741,8 @@ impl Replica {
         let Some(watermarks) = self.shards.get(&shard).map(|held| held.watermarks) else {
             return;
         };
-        if retired < watermarks.gone && !self.rules.broken(Mutant::MendsForgotten) {
+        let is_old = retired < watermarks.gone || self.may_be_forgotten(&row, &record, retired);
+        if is_old && !self.rules.broken(Mutant::MendsForgotten) {
             // It was read when its sender still held what is forgotten here.
             if !self.rules.broken(Mutant::RefusedForGood) {
                 self.compare_again(turn.now.monotonic, from, shard);

@@ -246,6 +246,9 @@ impl Replica {
             let Ok(record) = Record::from_record(record) else {
                 return false;
             };
+            if self.may_be_forgotten(row, &record, page.retired) {
+                continue;
+            }
             if is_new {
                 self.join_to(turn, row, None, record, page.retired);
             } else if let Err(damage) = self.join_row(turn, row, record, page.retired) {
