@@ -401,6 +401,9 @@ impl Replica {
         if ask.step == Step::Forget {
             return self.forget(turn, &ask);
         }
+        if ask.step == Step::Retire && self.is_from_before_loss(&ask) {
+            return;
+        }
         let Some(findings) = self.inspect_all(turn, &ask) else {
             return;
         };
@@ -423,6 +426,14 @@ impl Replica {
             logged: self.logged_in(ask.shard),
         };
         self.send(turn, from, Message::Collected(answer));
+    }
+
+    /// Whether a collection began before the shard's epoch, so before a replica lost data. That one may have taken over this replica's
+    /// votes on the rows, and the leader may still count its lost disk. It would keep those votes when the rows are forgotten.
+    fn is_from_before_loss(&self, ask: &Collect) -> bool {
+        self.epoch_of(ask.shard)
+            .is_some_and(|it| ask.moment.0 < it.n)
+            && !self.rules.broken(Mutant::RetiredAfterHandover)
     }
 
     /// Whether those are left out whose stores are outdated as far as is known here, and nobody else.
