@@ -31,7 +31,7 @@ fn a_few_seeds_are_clean_and_most_of_their_operations_are_done() {
 #[test]
 fn moves_do_without_nodes_that_are_away_and_those_catch_up() {
     let mut caught_up = 0;
-    for seed in [2, 4, 47] {
+    for seed in [1, 7, 47] {
         let run = run_shaped(seed, Rules::default(), Some(Shape::Absent), |_| {});
         assert!(run.violations.is_empty(), "{seed}: {:?}", run.violations);
         caught_up += run.notes.get(&Note::CaughtUp).copied().unwrap_or(0);
