@@ -181,8 +181,9 @@ fn a_region_is_added_taken_back_and_added_and_a_dead_one_given_up() {
 #[test]
 fn nothing_is_made_to_need_an_evicted_region() {
     let mut bank = Bank::plain("evicted");
+    // Asked at `de`: of a first version that `us` decides just before its end, the others may not hear until it is back.
     bank.until(
-        "topology apply --set keyspaces.home.type=set --set keyspaces.home.regions=us",
+        "topology apply --set keyspaces.home.type=set --set keyspaces.home.regions=us @de",
         0,
         "",
     );
