@@ -500,8 +500,10 @@ rules! {
     AppliedBehindCopy: Script("a_late_entry_brings_no_deleted_row_back_during_a_copy");
     /// A replica that got its rows by a copy takes a row that was read before its deletion was forgotten.
     CopyTakesForgotten: Script("a_late_row_of_a_comparison_stays_away_from_a_new_disk"), Script("a_late_page_of_rows_stays_away_from_a_new_disk");
-    /// A replica retires rows in a collection from before a loss, after it has told the lost node its votes on them.
-    RetiredAfterHandover: Script("a_lost_node_keeps_no_vote_for_a_forgotten_deletion");
+    /// A replica drops votes in a collection from before a loss, after it has told them to the lost node.
+    RetiredAfterHandover: Script("a_lost_node_keeps_no_vote_for_a_forgotten_deletion"), Script("a_lost_read_only_replica_keeps_no_old_vote_of_another_one");
+    /// A replica retires rows in a collection that began before one in which it has retired others.
+    RetiredOutOfOrder: Script("a_collection_that_was_overtaken_retires_nothing");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

@@ -12,7 +12,8 @@
 //! 3. *Forget*: everybody has retired it, so nobody needs it.
 //!
 //! A row that anybody writes strongly meanwhile is left out. Any step may be repeated, and any collection may end in the middle:
-//! what is retired or forgotten at some replicas is found again by another one. Two may lead at once.
+//! what is retired or forgotten at some replicas is found again by another one. Two may lead at once, and a replica retires rows
+//! in the order in which their collections began.
 //!
 //! What was forgotten comes back in no other way either. Log entries up to what all had applied are dropped, so that nobody who lost
 //! data applies them alone; and rows that come from another replica (`membership/transfer/rows`) say up to which clock value it has
@@ -401,9 +402,6 @@ impl Replica {
         if ask.step == Step::Forget {
             return self.forget(turn, &ask);
         }
-        if ask.step == Step::Retire && self.is_from_before_loss(&ask) {
-            return;
-        }
         let Some(findings) = self.inspect_all(turn, &ask) else {
             return;
         };
@@ -428,12 +426,15 @@ impl Replica {
         self.send(turn, from, Message::Collected(answer));
     }
 
-    /// Whether a collection began before the shard's epoch, so before a replica lost data. That one may have taken over this replica's
-    /// votes on the rows, and the leader may still count its lost disk. It would keep those votes when the rows are forgotten.
-    fn is_from_before_loss(&self, ask: &Collect) -> bool {
-        self.epoch_of(ask.shard)
-            .is_some_and(|it| ask.moment.0 < it.n)
-            && !self.rules.broken(Mutant::RetiredAfterHandover)
+    /// Whether a collection is too old to drop votes or retire rows here: a peer may have copied them, and would keep them for good.
+    ///
+    /// A peer that lost data may have taken over the votes if the shard's epoch is newer, while the leader still counts its lost disk.
+    /// And who copies rows takes the watermark `retired` as proof that no collection up to that moment changes them any more.
+    fn is_overtaken(&self, ask: &Collect) -> bool {
+        let epoch = self.epoch_of(ask.shard).unwrap_or_default();
+        (ask.moment.0 < epoch.n && !self.rules.broken(Mutant::RetiredAfterHandover))
+            || (ask.moment <= self.retired_in(ask.shard)
+                && !self.rules.broken(Mutant::RetiredOutOfOrder))
     }
 
     /// Whether those are left out whose stores are outdated as far as is known here, and nobody else.
@@ -502,7 +503,7 @@ impl Replica {
         let gone = record.as_ref().is_none_or(|it| it.retired) && is_empty && !young;
         let is_read_only =
             !self.serves(ask.shard) && !self.rules.broken(Mutant::ReadOnlyAwaitsVote);
-        let finding = if record.as_ref().is_some_and(other) {
+        let finding = if record.as_ref().is_some_and(other) || (!gone && self.is_overtaken(ask)) {
             Finding::Other
         } else if gone || is_read_only {
             // It was retired before, or is only read here. Whoever asks for a promise since then was told nothing.
