@@ -504,6 +504,8 @@ rules! {
     RetiredAfterHandover: Script("a_lost_node_keeps_no_vote_for_a_forgotten_deletion"), Script("a_lost_read_only_replica_keeps_no_old_vote_of_another_one");
     /// A replica retires rows in a collection that began before one in which it has retired others.
     RetiredOutOfOrder: Script("a_collection_that_was_overtaken_retires_nothing");
+    /// A damaged row that was retired is fetched as a deletion that is not.
+    HealedUnretired: Script("a_damaged_deletion_stays_retired"), Script("a_late_answer_for_a_damaged_row_brings_no_deletion_to_a_new_disk");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

@@ -135,7 +135,7 @@ impl Replica {
             // Whole records of it may be in memory still.
             let whole = match self.record(turn, &row) {
                 Ok(mine) => Some(mine),
-                Err(_) => self.rebuilt(turn, &row, &record, &ends),
+                Err(_) => self.rebuilt(turn, &row, &record, (&ends, retired)),
             };
             match whole {
                 Some(Some(record)) => turn.store(Family::Data, row.as_bytes().clone(), &record),
@@ -154,21 +154,28 @@ impl Replica {
         turn: &Turn<'_>,
         row: &Row,
         theirs: &Bytes,
-        ends: &BTreeMap<Origin, Seq>,
+        (ends, their_retired): (&BTreeMap<Origin, Seq>, Hlc),
     ) -> Option<Option<Record>> {
+        let (shard, held) = (row.shard(), self.shards.get(&row.shard())?);
+        let retired = held.copy.iter().map(|it| it.retired);
+        let retired = retired.fold(held.watermarks.retired, Hlc::max);
         let mut record = match theirs.is_empty() {
             true => None,
             false => Some(Record::from_record(theirs).ok()?),
         };
         if let Some(record) = &mut record {
+            // The damaged record may have been retired before the peer's. It must stay so, or it wins over who writes the row anew.
+            let is_old = |since| since < turn.now.oldest_kept(self.retention.deleted);
+            record.retired |= their_retired < retired
+                && record.ends().is_some_and(is_old)
+                && !self.rules.broken(Mutant::HealedUnretired);
             // Here it is retired only if no older write can come.
-            record.retired &= record.touched.newest() <= self.retired_in(row.shard());
+            record.retired &= record.touched.newest() <= retired;
         }
         if self.rules.broken(Mutant::HealedWithoutRest) {
             return Some(record);
         }
-        let shard = row.shard();
-        for (origin, log) in &self.shards.get(&shard)?.logs {
+        for (origin, log) in &held.logs {
             let end = ends.get(origin).copied().unwrap_or(0);
             let rest = log.applied.saturating_sub(end);
             if rest > 0 && end < log.dropped || rest > REPAIR_LAG_MAX {
@@ -179,6 +186,10 @@ impl Replica {
                 let name = layout::entry(shard, *origin, seq);
                 let entry: Entry = turn.load(Family::Log, &name).ok()??;
                 for change in entry.changes.iter().filter(|change| change.row == *row) {
+                    if entry.hlc <= retired {
+                        // The logs do not tell whether the row was retired behind this entry.
+                        return None;
+                    }
                     record = Some(Record::apply(record, region, &entry, change, self.rules).0);
                 }
             }
