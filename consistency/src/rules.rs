@@ -506,6 +506,8 @@ rules! {
     RetiredOutOfOrder: Script("a_collection_that_was_overtaken_retires_nothing");
     /// A damaged row that was retired is fetched as a deletion that is not.
     HealedUnretired: Script("a_damaged_deletion_stays_retired"), Script("a_late_answer_for_a_damaged_row_brings_no_deletion_to_a_new_disk");
+    /// A row that is damaged during a copy is taken from a peer that has less than the copy brought.
+    HealedBehindCopy: Script("a_row_that_is_damaged_during_a_copy_loses_nothing_of_it");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

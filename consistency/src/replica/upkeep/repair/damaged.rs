@@ -157,6 +157,13 @@ impl Replica {
         (ends, their_retired): (&BTreeMap<Origin, Seq>, Hlc),
     ) -> Option<Option<Record>> {
         let (shard, held) = (row.shard(), self.shards.get(&row.shard())?);
+        // A copy under way has brought more than the logs here tell, and does not pass the row again.
+        let mut copied = held.copy.iter().flat_map(|it| &it.ends);
+        if copied.any(|(origin, (seq, _))| ends.get(origin) < Some(seq))
+            && !self.rules.broken(Mutant::HealedBehindCopy)
+        {
+            return None;
+        }
         let retired = held.copy.iter().map(|it| it.retired);
         let retired = retired.fold(held.watermarks.retired, Hlc::max);
         let mut record = match theirs.is_empty() {
