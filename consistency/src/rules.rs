@@ -508,6 +508,8 @@ rules! {
     HealedUnretired: Script("a_damaged_deletion_stays_retired"), Script("a_late_answer_for_a_damaged_row_brings_no_deletion_to_a_new_disk");
     /// A row that is damaged during a copy is taken from a peer that has less than the copy brought.
     HealedBehindCopy: Script("a_row_that_is_damaged_during_a_copy_loses_nothing_of_it");
+    /// Closed timestamps that were heard while a shard was being deleted count for it when it returns.
+    ReturnsUnstated: Script("a_shard_that_returns_to_an_old_copy_shows_no_session_the_past");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

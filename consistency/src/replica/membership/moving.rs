@@ -327,11 +327,17 @@ impl Replica {
         let skipped = self.moves().done_by(me) > before.done_by(me).max(self.stage_done_by(me));
         if skipped && !is_new && !self.is_removed() && !self.rules.broken(Mutant::StageSkipped) {
             // What it was told or sent so far was of other shards, or by nodes that had missed as much.
-            for node in self.peers.keys().copied().collect::<Vec<_>>() {
-                self.set_closed_timestamp(turn, node, Hlc::ZERO);
-            }
+            self.forget_closed_timestamps(turn);
             self.membership.loss = None;
             self.lose_data(turn);
+        }
+    }
+
+    /// No peer's writes are known to be here until it has stated all its logs again.
+    fn forget_closed_timestamps(&mut self, turn: &mut Turn<'_>) {
+        for node in self.peers.keys().copied().collect::<Vec<_>>() {
+            self.forget_stated(node);
+            self.set_closed_timestamp(turn, node, Hlc::ZERO);
         }
     }
 
@@ -523,6 +529,11 @@ impl Replica {
         if returns {
             self.place_shards(turn);
             self.begin_stage(turn);
+            // What peers stated of a shard during its deletion was not read. A learner hears it again in the next stage, but an old
+            // copy of a disk may get the shard back after the last one.
+            if self.is_lost() && !self.rules.broken(Mutant::ReturnsUnstated) {
+                self.forget_closed_timestamps(turn);
+            }
         }
     }
 }
