@@ -510,6 +510,10 @@ rules! {
     HealedBehindCopy: Script("a_row_that_is_damaged_during_a_copy_loses_nothing_of_it");
     /// Closed timestamps that were heard while a shard was being deleted count for it when it returns.
     ReturnsUnstated: Script("a_shard_that_returns_to_an_old_copy_shows_no_session_the_past");
+    /// A region is evicted that alone holds a keyspace of a version which is accepted, and may be chosen.
+    AcceptedHomeEvicted: Script("the_only_home_in_an_unknown_first_version_is_not_evicted"), Script("an_eviction_by_who_missed_the_first_version_yields_to_it");
+    /// A decider votes on the first version though it knows another one to be evicted.
+    FirstBesideEviction: Script("no_first_version_is_chosen_beside_an_eviction");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

@@ -521,8 +521,12 @@ impl Replica {
         let remembers = self.is_named()
             || self.membership.deciding.votes.are_taken_over
             || self.rules.broken(Mutant::AnyDisk);
+        // The first version may need a region of whose eviction its proposer has not heard.
+        let is_evicted =
+            |it| self.is_evicted(it) && !self.rules.broken(Mutant::FirstBesideEviction);
         let counts = match self.votes() {
-            true => remembers || self.configuration().is_none(),
+            true if self.configuration().is_none() => !self.deciders().nodes().any(is_evicted),
+            true => remembers,
             // Its own vote may be needed for the version that tells of its loss.
             false => remembers && self.is_taking_votes(),
         };

@@ -97,7 +97,7 @@ impl Replica {
             return false;
         }
         let stays = |node| self.stays_without(region, node);
-        if !self.is_outdated(from) && self.all_voters().all(|voters| voters.reached(stays)) {
+        if !self.is_outdated(from) && self.are_quorums(stays) {
             return true;
         }
         if self.configuration().is_some() {
@@ -122,8 +122,7 @@ impl Replica {
     /// Where what was decided leaves no quorum beside what was only told, the latter counts no more.
     pub(crate) fn yield_to_decided(&mut self, turn: &mut Turn<'_>, decided: &Evictions) {
         let stays = |node| !self.is_outdated(node);
-        let yields = !self.undecided_evictions().0.is_empty()
-            && !self.all_voters().all(|voters| voters.reached(stays));
+        let yields = !self.undecided_evictions().0.is_empty() && !self.are_quorums(stays);
         if yields && !self.rules.broken(Mutant::HearsayOverDecision) {
             self.take_over(turn, decided.regions.values().copied());
         }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::clock::Hlc;
-use crate::configuration::Change;
+use crate::configuration::{Change, Placement};
 use crate::effect::Note;
 use crate::eviction::{Eviction, Evictions};
 use crate::key::{NodeId, RegionId};
@@ -21,15 +21,6 @@ impl Replica {
     /// Whether a region is silent, and leaves a quorum of every shard: its nodes begin anew only when those vote.
     fn may_evict(&self, now: Duration, region: RegionId) -> bool {
         let nodes = || self.peers.iter().filter(|(_, peer)| peer.region == region);
-        let is_of_it = |node| self.topology.region_of(node) == Some(region);
-        let goes_on = |shard| {
-            let placement = self.placement_of(shard);
-            (self.rules.broken(Mutant::OnlyHomeEvicted)
-                && placement.holders().nodes().all(is_of_it))
-                || placement
-                    .voters()
-                    .reached(|it| self.stays_without(region, it))
-        };
         // A region without peers is the own one, or none.
         !nodes().all(|(node, _)| self.is_outdated(*node))
             && !nodes().any(|(_, peer)| peer.reachable(now))
@@ -37,7 +28,24 @@ impl Replica {
             && !self.is_outdated(self.me.node)
             && self.stage().is_none()
             && self.shards.keys().all(|it| self.quorum_reachable(now, *it))
-            && self.topology.shards().all(goes_on)
+            && (self.are_quorums(|it| self.stays_without(region, it))
+                || self.rules.broken(Mutant::OnlyHomeEvicted))
+    }
+
+    /// Whether these nodes are a quorum of every shard, held here or not. Those of an accepted version count, too: the first one may be
+    /// chosen and stay unknown for as long as one decider is away.
+    pub(crate) fn are_quorums(&self, stays: impl Fn(NodeId) -> bool) -> bool {
+        let counts = !self.rules.broken(Mutant::AcceptedHomeEvicted);
+        let accepted = self.accepted_configuration();
+        let accepted = accepted.filter(|it| it.is_applied() && counts);
+        let accepted = accepted.map(|it| (&it.topology, &it.moves));
+        let mut all = accepted.into_iter().chain([(&self.topology, self.moves())]);
+        all.all(|(topology, moves)| {
+            let mut placements = topology
+                .shards()
+                .map(|it| Placement::of(topology, moves, it));
+            placements.all(|it| it.servers().reached(&stays))
+        })
     }
 
     /// An operator gives a region up.
