@@ -514,6 +514,8 @@ rules! {
     AcceptedHomeEvicted: Script("the_only_home_in_an_unknown_first_version_is_not_evicted"), Script("an_eviction_by_who_missed_the_first_version_yields_to_it");
     /// A decider votes on the first version though it knows another one to be evicted.
     FirstBesideEviction: Script("no_first_version_is_chosen_beside_an_eviction");
+    /// A damaged row is still asked for when its shard has left the node.
+    DamageOutlivesShard: Script("a_damaged_row_is_not_missed_when_its_shard_has_left");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

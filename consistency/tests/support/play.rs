@@ -587,6 +587,9 @@ impl Play {
             )
         };
         let mut lines: Vec<String> = repair.pairs.iter().map(pair).collect();
+        if repair.damaged > 0 {
+            lines.push(format!("{} damaged", repair.damaged));
+        }
         if repair.running {
             lines.push("goes on".to_owned());
         }

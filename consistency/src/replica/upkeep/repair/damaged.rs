@@ -51,6 +51,10 @@ impl Replica {
             return;
         }
         self.upkeep.repairs.damaged.ask_at = now + Duration::from_millis(DAMAGED_ROWS_MS);
+        // Nobody would answer for a row of a shard that has left.
+        let stays = self.rules.broken(Mutant::DamageOutlivesShard);
+        let damaged = &mut self.upkeep.repairs.damaged.rows;
+        damaged.retain(|row, _| self.shards.contains_key(&row.shard()) || stays);
         let mut asks: BTreeMap<(NodeId, ShardId), Vec<Row>> = BTreeMap::new();
         let mut rows: Vec<(usize, Row)> = Vec::new();
         let damaged = self.upkeep.repairs.damaged.rows.iter();
