@@ -25,6 +25,14 @@ use crate::replica::news::News;
 use crate::replica::stored::read_meta;
 use crate::replica::turn::Turn;
 
+/// The mutants that read heartbeats of earlier stages.
+const READ_OLD_HEARTBEATS: [Mutant; 4] = [
+    Mutant::OldHeartbeatBelieved,
+    Mutant::StatedOutlivesMove,
+    Mutant::StatedInEarlierMove,
+    Mutant::FormerVouches,
+];
+
 /// The configuration that a store holds, and the topology to go by: the one that was applied, else that of the file.
 pub(crate) fn load(
     reader: &dyn Reader,
@@ -79,19 +87,12 @@ impl Replica {
         if theirs < self.version() && is_heartbeat {
             self.tell_configuration(turn, from);
         }
-        // Its closed timestamp is not of the shards that this node has taken on since.
-        if theirs < self.moves().done && is_heartbeat {
-            return self.rules.broken(Mutant::OldHeartbeatBelieved);
-        }
-        // It may be of a move that was taken back, and state entries that a seal has made void since.
-        if theirs < self.moves().since && is_heartbeat && self.stage().is_none() {
-            return self.rules.broken(Mutant::StatedOutlivesMove);
-        }
-        // A heartbeat from before the move under way may be of such a move, too.
-        let under_way = self.moves().under_way.as_ref();
-        if is_heartbeat && under_way.is_some_and(|it| theirs < it.begun) {
-            return self.rules.broken(Mutant::StatedInEarlierMove)
-                || self.rules.broken(Mutant::FormerVouches);
+        // An older heartbeat has no closed timestamp for the shards that this node has taken on since. Or it is of a move that was
+        // taken back: it may state entries that are void by now, and vouch by a seal that was deleted.
+        let moves = self.moves();
+        let under_way = moves.under_way.as_ref();
+        if is_heartbeat && theirs < under_way.map_or(moves.since, |it| it.begun.max(moves.done)) {
+            return READ_OLD_HEARTBEATS.iter().any(|it| self.rules.broken(*it));
         }
         if theirs < self.moves().since && message.is_bound_to_roles() {
             return self.rules.broken(Mutant::OldStageVotes);

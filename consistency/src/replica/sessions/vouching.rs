@@ -37,12 +37,7 @@ impl Replica {
                 && heartbeat.votes
                 && let Some(held) = self.shards.get_mut(shard)
             {
-                // A late heartbeat may be of a move that was taken back. Its sender has deleted that seal, and would never withdraw the vouch.
-                let writes = |node| held.placement.writers().contains(node);
-                if (writes(origin.node) && writes(from)) || self.rules.broken(Mutant::FormerVouches)
-                {
-                    held.vouched.insert((origin.node, from));
-                }
+                held.vouched.insert((origin.node, from));
             }
         }
     }
