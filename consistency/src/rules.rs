@@ -516,6 +516,8 @@ rules! {
     FirstBesideEviction: Script("no_first_version_is_chosen_beside_an_eviction");
     /// A damaged row is still asked for when its shard has left the node.
     DamageOutlivesShard: Script("a_damaged_row_is_not_missed_when_its_shard_has_left");
+    /// A copy keeps the forgotten rows that lie behind a damaged one.
+    DamageHidesForgotten: Script("a_damaged_row_hides_no_forgotten_one_from_a_copy");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

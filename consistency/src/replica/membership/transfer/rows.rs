@@ -329,6 +329,9 @@ impl Replica {
             ControlFlow::Continue(())
         });
         if let Err(damage) = scanned {
+            // A damaged row ends the scan, and forgotten ones may lie behind it.
+            is_unfinished = !self.rules.broken(Mutant::DamageHidesForgotten);
+            looked_at = looked_at.max(Some(page.after.clone().max(damage.key.clone())));
             self.meet_damage(turn, damage);
         }
         for key in forgotten {
