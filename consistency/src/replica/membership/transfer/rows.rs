@@ -211,8 +211,8 @@ impl Replica {
         progress.from = Some((from, turn.now.monotonic));
         progress.retired = progress.retired.min(page.retired);
         let unfinished = news.then(|| self.delete_forgotten(turn, &page)).flatten();
-        if !self.join_page(turn, &page) {
-            // A newer format, or damage on the way: what follows can not be counted on either.
+        if unfinished.as_ref() == Some(&page.after) || !self.join_page(turn, &page) {
+            // Own rows that the engine can not step over, a newer format, or damage on the way: asking again at once would not help.
             return turn.note(Note::DamageMet);
         }
         if let Some((last, _)) = page.rows.last() {
