@@ -10,7 +10,7 @@ use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::{Change, Configuration, MoveRefused};
 use hansa_consistency::key::NodeId;
-use hansa_consistency::replica::PeerStatus;
+use hansa_consistency::replica::{self, PeerStatus, Standing};
 use hansa_consistency::request::Reason;
 use hansa_proto::v1;
 use hansa_proto::v1::cluster_server::Cluster;
@@ -59,6 +59,25 @@ struct Next {
     reply: v1::ApplyTopologyReply,
 }
 
+/// The nodes whose votes can not be counted on.
+#[derive(Default)]
+struct Unable {
+    lost: BTreeSet<NodeId>,
+    evicted: BTreeSet<NodeId>,
+}
+
+impl Unable {
+    /// As a node knows them. It is none of its own peers, and may have lost data like any of them.
+    fn of(status: &replica::Status) -> Unable {
+        let peers = |is: fn(&&PeerStatus) -> bool| status.peers.iter().filter(is).map(|it| it.node);
+        let own = (status.standing == Standing::Lost).then_some(status.node);
+        Unable {
+            lost: peers(|it| it.lost).chain(own).collect(),
+            evicted: peers(|it| it.evicted).collect(),
+        }
+    }
+}
+
 fn wrong(field: &'static str) -> impl Fn(SettingsError) -> Failure {
     move |error| Failure::invalid(field, error.to_string())
 }
@@ -67,7 +86,7 @@ fn wrong(field: &'static str) -> impl Fn(SettingsError) -> Failure {
 fn next_of(
     (names, fleet): (&Names, &Fleet),
     request: &v1::ApplyTopologyRequest,
-    (peers, now_ms): (&[PeerStatus], u64),
+    (unable, now_ms): (&Unable, u64),
 ) -> Result<Next, Failure> {
     let wanted = wanted_by((names, fleet), request)?;
     let (next, changes) = names
@@ -86,7 +105,7 @@ fn next_of(
         .iter()
         .map(number)
         .collect::<Result<_, _>>()?;
-    may_move((names, &next), &given_up, peers)?;
+    may_move((names, &next), &given_up, unable)?;
     let is_kept = |names: &Names, name: &String| {
         names.keyspace(name).is_some() || names.dropped().any(|(it, _)| it == name)
     };
@@ -119,7 +138,7 @@ fn next_of(
 fn may_move(
     (names, next): (&Names, &Names),
     given_up: &BTreeSet<NodeId>,
-    peers: &[PeerStatus],
+    unable: &Unable,
 ) -> Result<(), Failure> {
     let (moves, both) = (
         names.moves().cloned().unwrap_or_default(),
@@ -133,9 +152,8 @@ fn may_move(
             _ => Failure::change_refused(why),
         }
     })?;
-    let peer = |node| peers.iter().find(|it| it.node == node);
-    let is_evicted = |node| peer(node).is_some_and(|it| it.evicted);
-    let is_lost = |node| peer(node).is_some_and(|it| it.lost);
+    let is_evicted = |node| unable.evicted.contains(&node);
+    let is_lost = |node| unable.lost.contains(&node);
     let gives_up_more = given_up
         .iter()
         .any(|node| !names.moves().is_some_and(|it| it.gives_up(*node)));
@@ -250,7 +268,10 @@ impl Edge {
         next_of(
             (names, &self.fleet(names, &request.leave)),
             request,
-            (&self.driver.status().peers, self.driver.now().wall_ms),
+            (
+                &Unable::of(&self.driver.status()),
+                self.driver.now().wall_ms,
+            ),
         )
     }
 
@@ -408,15 +429,19 @@ mod tests {
             set: vec![format!("keyspaces.{name}=none")],
             ..v1::ApplyTopologyRequest::default()
         };
-        let dropped = next_of((&file.names().unwrap(), &Fleet::default()), &drop, (&[], 7))
-            .unwrap()
-            .names;
+        let dropped = next_of(
+            (&file.names().unwrap(), &Fleet::default()),
+            &drop,
+            (&Unable::default(), 7),
+        )
+        .unwrap()
+        .names;
         let due_ms = 7 + DROPPED_KEPT_FOR.as_millis() as u64;
         assert_eq!(purge_due(&dropped, due_ms - 1), None);
         let purged = next_of(
             (&dropped, &Fleet::default()),
             &purge_due(&dropped, due_ms).unwrap(),
-            (&[], due_ms),
+            (&Unable::default(), due_ms),
         )
         .unwrap();
         assert_eq!(

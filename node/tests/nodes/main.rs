@@ -2,6 +2,7 @@
 
 mod certs;
 mod exchange;
+mod membership;
 mod repair;
 mod repeated;
 mod restart;

@@ -1,0 +1,106 @@
+//! Nodes that are given up, and what they and the others make of that.
+
+// What fails here fails the test.
+#![allow(clippy::unwrap_used)]
+
+use std::time::{Duration, Instant};
+
+use hansa_node::settings::Settings;
+use hansa_node::store::Engine;
+use hansa_proto::v1::ApplyTopologyRequest;
+use hansa_proto::v1::cluster_client::ClusterClient;
+
+use crate::support::{Cluster, PATIENCE};
+
+/// Looks until something is so that no event tells of; the test fails with what was seen last.
+async fn until<T, E: std::fmt::Debug>(look: impl AsyncFn() -> Result<T, E>) -> T {
+    let begun = Instant::now();
+    loop {
+        match look().await {
+            Ok(found) => return found,
+            Err(seen) => assert!(begun.elapsed() < PATIENCE, "{seen:?}"),
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// So many regions, of which the first three hold the keyspaces. Returns when all have the first configuration, which is no applied one.
+async fn configured(regions: usize) -> Cluster {
+    let cluster = Cluster::start_with(regions, Engine::Fjall, |all: &mut [Settings]| {
+        for settings in all {
+            settings.metrics_listen = Some(settings.listen);
+            for keyspace in &mut settings.topology.keyspaces {
+                keyspace.regions.truncate(3);
+            }
+        }
+    });
+    for node in 0..regions {
+        until_metric(&cluster, node, ("hansa_notes_total", "\"configured\""), 1).await;
+    }
+    cluster
+}
+
+async fn until_metric(cluster: &Cluster, node: usize, (name, label): (&str, &str), least: u64) {
+    until(async || match cluster.counter(node, name, label).await {
+        value if value >= least => Ok(()),
+        value => Err(format!("{name} is {value}")),
+    })
+    .await;
+}
+
+fn setting(values: &[&str]) -> ApplyTopologyRequest {
+    ApplyTopologyRequest {
+        set: values.iter().map(|it| (*it).to_owned()).collect(),
+        ..ApplyTopologyRequest::default()
+    }
+}
+
+fn giving_up(node: &str) -> ApplyTopologyRequest {
+    ApplyTopologyRequest {
+        accept_loss: vec![node.to_owned()],
+        ..setting(&[&format!("nodes.{node}=none")])
+    }
+}
+
+/// What a node says to a change: the lines of what it has changed, or why it has not.
+async fn apply(
+    cluster: &Cluster,
+    node: usize,
+    request: &ApplyTopologyRequest,
+) -> Result<Vec<String>, String> {
+    let url = format!("http://{}", cluster.settings(node).listen);
+    let mut client = ClusterClient::connect(url).await.unwrap();
+    let reply = client.apply_topology(request.clone()).await;
+    let reply = reply.map_err(|status| status.message().to_owned())?;
+    Ok(reply.into_inner().changes)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_node_refuses_by_name_to_give_up_one_whose_votes_a_lost_one_needs() {
+    let mut cluster = configured(5).await;
+    let mut first = cluster.client(0).await;
+    first.put_when_there_is_a_quorum("key", "value").await;
+    cluster.stop(1).await;
+    cluster.stop(0).await;
+    std::fs::remove_dir_all(cluster.store_path(0)).unwrap();
+    cluster.restart(0).await;
+    let is_refused = |said: &Result<_, String>| {
+        said.as_ref()
+            .is_err_and(|it| it.contains("needs the votes of one that would be given up"))
+    };
+    // Only planned until that node has heard of the loss: before, it would be done.
+    let plan = ApplyTopologyRequest {
+        plan_only: true,
+        ..giving_up("node-1")
+    };
+    until(async || {
+        let said = apply(&cluster, 3, &plan).await;
+        is_refused(&said).then_some(()).ok_or(said)
+    })
+    .await;
+    for node in [3, 0] {
+        let said = apply(&cluster, node, &giving_up("node-1")).await;
+        assert!(is_refused(&said), "node {node}: {said:?}");
+    }
+    cluster.stop_all().await;
+}
