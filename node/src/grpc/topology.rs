@@ -114,6 +114,8 @@ fn next_of(
         .iter()
         .filter(|it| is_kept(names, it) && !is_kept(&next, it));
     let purged = purged.map(|name| format!("- the data of keyspaces.{name}"));
+    let lost = given_up.iter().filter(|it| is_counted_on(names, **it));
+    let lost = lost.map(|it| format!("- what only nodes.{} has", names.node_name(*it)));
     let rate = names.under_way().map(|it| it.max_rate.get());
     let rate = rate.filter(|it| ![0, *it].contains(&request.max_rate));
     let rate = rate.map(|it| format!("~ max_rate: {it} -> {} bytes a second", request.max_rate));
@@ -123,6 +125,7 @@ fn next_of(
             .iter()
             .map(ToString::to_string)
             .chain(purged)
+            .chain(lost)
             .chain(rate)
             .collect(),
         configuration_version: names.version(),
@@ -132,6 +135,11 @@ fn next_of(
         given_up,
         reply,
     })
+}
+
+/// Whether a node takes part, and is not given up.
+fn is_counted_on(names: &Names, node: NodeId) -> bool {
+    names.takes_part(node) && !names.moves().is_some_and(|it| it.gives_up(node))
 }
 
 /// Refuses by name what the core would not propose.
@@ -320,12 +328,9 @@ impl Edge {
             let after = unapplied.map_or(before.version(), |it| it.version);
             turn.propose(after, change).await?;
             let now = self.names();
-            let is_given_up = |node: &NodeId| {
-                !now.takes_part(*node) || now.moves().is_some_and(|it| it.gives_up(*node))
-            };
             if now.version() > after
                 && (now.decided(), now.topology()) == (next.decided(), next.topology())
-                && given_up.iter().all(is_given_up)
+                && !given_up.iter().any(|it| is_counted_on(&now, *it))
                 && now
                     .under_way()
                     .zip(max_rate)
@@ -357,7 +362,7 @@ impl Edge {
                     .iter()
                     .any(|it| it.node == **node && it.reachable)
         };
-        let is_new = |node: &&NodeId| !names.moves().is_some_and(|it| it.gives_up(**node));
+        let is_new = |node: &&NodeId| is_counted_on(names, **node);
         match nodes.iter().filter(is_new).find(answers) {
             Some(node) => Err(Failure::change_refused(format!(
                 "`{}` answers, and can leave with nothing lost: do not accept its loss",

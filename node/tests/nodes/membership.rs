@@ -104,3 +104,15 @@ async fn every_node_refuses_by_name_to_give_up_one_whose_votes_a_lost_one_needs(
     }
     cluster.stop_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_is_given_up_during_a_move_is_named_among_the_changes_once() {
+    let mut cluster = configured(3).await;
+    cluster.stop(2).await;
+    until(async || apply(&cluster, 0, &setting(&["nodes.node-2=none"])).await).await;
+    let changes = until(async || apply(&cluster, 0, &giving_up("node-2")).await).await;
+    assert_eq!(changes, ["- what only nodes.node-2 has"]);
+    let again = until(async || apply(&cluster, 0, &giving_up("node-2")).await).await;
+    assert_eq!(again, [""; 0]);
+    cluster.stop_all().await;
+}
