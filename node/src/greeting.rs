@@ -6,7 +6,7 @@
 //!
 //! A node that starts writes records in the oldest format until it has heard all others. Only the core remembers what all read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use hansa_consistency::codec::Encode;
@@ -23,6 +23,7 @@ use crate::store::Store;
 
 /// The first words of a node, and what it takes from those of the others.
 pub struct Greeting {
+    me: NodeId,
     hello: watch::Sender<PeerHello>,
     formats: Formats,
 }
@@ -45,13 +46,16 @@ impl Greeting {
             ..PeerHello::default()
         };
         let hello = watch::Sender::new(hello);
-        let greeting = Greeting { hello, formats };
+        let greeting = Greeting { me, hello, formats };
         greeting.go_by(names);
         Arc::new(greeting)
     }
 
-    /// Tells of this topology from now on.
+    /// Tells of this topology from now on, and writes what its nodes read.
     pub(crate) fn go_by(&self, names: &Names) {
+        let members = names.members().map(|(node, _)| node);
+        self.formats
+            .among(&members.filter(|it| *it != self.me).collect());
         self.hello.send_modify(|hello| {
             hello.topology_epoch = names.epoch();
             hello.topology_digest = names.digest().to_be_bytes().to_vec().into();
@@ -82,8 +86,6 @@ impl Greeting {
 pub struct Formats {
     store: Arc<dyn Store>,
     metrics: Arc<Metrics>,
-    /// How many other nodes there are.
-    others: usize,
     /// The newest format that this node may write.
     most: u8,
     heard: Mutex<Heard>,
@@ -93,6 +95,8 @@ pub struct Formats {
 #[derive(Debug)]
 struct Heard {
     written: u8,
+    /// How many other nodes there are.
+    others: usize,
     /// The newest format that each other node reads.
     newest: BTreeMap<NodeId, u8>,
 }
@@ -107,10 +111,10 @@ impl Formats {
         let formats = Formats {
             store,
             metrics,
-            others,
             most: format::newest().min(most.unwrap_or(u8::MAX)),
             heard: Mutex::new(Heard {
                 written: FORMAT,
+                others,
                 newest: BTreeMap::new(),
             }),
             driver: None,
@@ -139,11 +143,19 @@ impl Formats {
         });
     }
 
+    /// These are the other nodes now. What one said that has left counts no more, neither for a format nor against it.
+    fn among(&self, others: &BTreeSet<NodeId>) {
+        self.decide(|heard| {
+            heard.others = others.len();
+            heard.newest.retain(|node, _| others.contains(node));
+        });
+    }
+
     fn decide(&self, learn: impl FnOnce(&mut Heard)) {
         // A panic elsewhere leaves whole numbers.
         let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
         learn(&mut heard);
-        let all = heard.newest.len() >= self.others;
+        let all = heard.newest.len() >= heard.others;
         let common = heard.newest.values().copied().min();
         let written = match all {
             true => common.unwrap_or(u8::MAX).clamp(FORMAT, self.most),

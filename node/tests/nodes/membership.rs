@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use hansa_node::settings::Settings;
 use hansa_node::store::Engine;
-use hansa_proto::v1::ApplyTopologyRequest;
 use hansa_proto::v1::cluster_client::ClusterClient;
+use hansa_proto::v1::{ApplyTopologyRequest, TopologyRequest};
 
 use crate::support::{Cluster, PATIENCE};
 
@@ -75,6 +75,17 @@ async fn apply(
     Ok(reply.into_inner().changes)
 }
 
+/// Returns when the first node knows that this one has left.
+async fn give_up(cluster: &Cluster, node: &str) {
+    until(async || apply(cluster, 0, &giving_up(node)).await).await;
+    until(async || {
+        let mut admin = cluster.client(0).await.admin;
+        let topology = admin.topology(TopologyRequest {}).await.unwrap();
+        topology.into_inner().moving.map_or(Ok(()), Err)
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_refuses_by_name_to_give_up_one_whose_votes_a_lost_one_needs() {
     let mut cluster = configured(5).await;
@@ -114,5 +125,16 @@ async fn a_node_that_is_given_up_during_a_move_is_named_among_the_changes_once()
     assert_eq!(changes, ["- what only nodes.node-2 has"]);
     let again = until(async || apply(&cluster, 0, &giving_up("node-2")).await).await;
     assert_eq!(again, [""; 0]);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_has_left_unheard_does_not_hold_the_format_back() {
+    let mut cluster = configured(3).await;
+    cluster.stop(2).await;
+    cluster.stop(0).await;
+    cluster.restart(0).await;
+    give_up(&cluster, "node-2").await;
+    until_metric(&cluster, 0, ("hansa_format_written", ""), 2).await;
     cluster.stop_all().await;
 }
