@@ -394,17 +394,21 @@ impl Edge {
         })
     }
 
-    /// A peer has a configuration that this node's file does not fit. It is of use to a node that has none, and no data.
-    pub(super) fn offer(&self, configuration: &Bytes) {
+    /// Whether this node goes by its file, and nothing was written at it.
+    pub(crate) fn is_unused(&self) -> bool {
         let status = self.driver.status();
-        let is_unused = status
-            .configuration
-            .as_ref()
-            .is_none_or(|it| !it.is_applied())
+        let known = status.configuration.as_ref();
+        known.is_none_or(|it| !it.is_applied())
             && self.names().version() == 0
             && status.entries_applied == 0
-            && status.entries_uncommitted == 0;
-        if is_unused && let Ok(offered) = Configuration::from_record(configuration) {
+            && status.entries_uncommitted == 0
+    }
+
+    /// A peer has a configuration that this node's file does not fit. It is of use to a node that has none, and no data.
+    pub(super) fn offer(&self, configuration: &Bytes) {
+        if self.is_unused()
+            && let Ok(offered) = Configuration::from_record(configuration)
+        {
             self.offered.send_replace(Some(Arc::new(offered)));
         }
     }

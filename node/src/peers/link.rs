@@ -215,7 +215,17 @@ impl Link {
     }
 
     fn check(&self, theirs: &PeerHello) -> Result<(), Broken> {
-        let node = check_hello(&self.edge.names(), self.me, theirs)?;
+        let names = self.edge.names();
+        let checked = check_hello(&names, self.me, theirs);
+        // Another node may have this one's name by now. One without data is that other one, and begins anew; one with data has left.
+        if checked == Err(HelloError::OtherLayout)
+            && names.version() == 0
+            && !self.edge.is_unused()
+            && let Some(configuration) = has_left(self.me, theirs)
+        {
+            self.driver.configured(configuration);
+        }
+        let node = checked?;
         if node != self.peer {
             return Err(Broken::SomebodyElse(theirs.node.clone()));
         }

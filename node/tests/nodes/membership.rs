@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use hansa_node::settings::Settings;
 use hansa_node::store::Engine;
 use hansa_proto::v1::cluster_client::ClusterClient;
-use hansa_proto::v1::{ApplyTopologyRequest, TopologyRequest};
+use hansa_proto::v1::{ApplyTopologyRequest, Level, TopologyRequest};
 
 use crate::support::{Cluster, PATIENCE};
 
@@ -136,5 +136,37 @@ async fn a_node_that_has_left_unheard_does_not_hold_the_format_back() {
     cluster.restart(0).await;
     give_up(&cluster, "node-2").await;
     until_metric(&cluster, 0, ("hansa_format_written", ""), 2).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_goes_by_its_file_learns_that_it_was_removed_also_when_another_has_its_name() {
+    let mut cluster = configured(3).await;
+    let mut old = cluster.client(2).await;
+    old.put_when_there_is_a_quorum("key", "value").await;
+    old.put("key", "later", Level::Eventual).await.unwrap();
+    cluster.stop(2).await;
+    give_up(&cluster, "node-2").await;
+    let again = setting(&[
+        "nodes.node-2.region=region-2",
+        "nodes.node-2.peer_address=127.0.0.1:5",
+        "nodes.node-2.client_address=127.0.0.1:6",
+    ]);
+    for node in [0, 1] {
+        until(async || apply(&cluster, node, &again).await).await;
+    }
+    // The second time it knows that from its store.
+    for _ in 0..2 {
+        cluster.restart(2).await;
+        until(async || {
+            let mut old = cluster.client(2).await;
+            match old.get("key", Level::Eventual, &[]).await {
+                Err(status) if status.message().contains("removed") => Ok(()),
+                other => Err(other),
+            }
+        })
+        .await;
+        cluster.stop(2).await;
+    }
     cluster.stop_all().await;
 }
