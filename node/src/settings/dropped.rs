@@ -131,14 +131,17 @@ impl Dropped {
             }
         }
         let mut dropped = Dropped(dropped);
-        purge.iter().try_for_each(|name| dropped.purge(name))?;
+        purge
+            .iter()
+            .try_for_each(|name| dropped.purge(name, next))?;
         dropped.must_lie_somewhere(next)?;
         Ok(dropped)
     }
 
-    /// Repeated, it changes nothing more.
-    fn purge(&mut self, name: &str) -> Result<(), ChangeRefused> {
-        if !self.0.iter().any(|it| it.settings.name == name) {
+    /// Repeated, it changes nothing more. A name that `next` has means that keyspace, not an earlier one that was purged.
+    fn purge(&mut self, name: &str, next: &Described) -> Result<(), ChangeRefused> {
+        let stays = next.topology.keyspaces.iter().any(|it| it.name == name);
+        if stays || !self.0.iter().any(|it| it.settings.name == name) {
             return Err(ChangeRefused::new(format!(
                 "no keyspace `{name}` is dropped: leave it out of the topology to purge it"
             )));
@@ -290,6 +293,19 @@ mod tests {
         let anew = apply(&purged, "keyspaces.carts.type=map", "").unwrap();
         assert_eq!(number(&anew, "carts"), Some(5));
         assert!(anew.layout().starts_with(first.layout()) && !anew.keyspaces()[5].restricted);
+    }
+
+    #[test]
+    fn a_name_that_was_purged_before_is_no_reason_to_pass_over_a_purge() {
+        let purged = apply(&file().names().unwrap(), "keyspaces.carts=none", "carts").unwrap();
+        let second = apply(&purged, BACK, "").unwrap();
+        let dropped = apply(&second, "keyspaces.carts=none", "").unwrap();
+        for names in [&second, &dropped] {
+            let said = apply(names, BACK, "carts").map(drop).unwrap_err();
+            assert!(said.contains("leave it out"), "{said}");
+        }
+        let twice = apply(&dropped, "", "carts").unwrap();
+        assert!(twice.dropped().next().is_none());
     }
 
     #[test]
