@@ -145,9 +145,8 @@ pub(crate) fn begin_anew(
     };
     // First, so that a crash between the two leaves a directory that fits the file as well.
     let unused = Identity {
-        prepared: false,
         layout: Vec::new(),
-        ..identity
+        ..identity.for_new_store()
     };
     unused.write(&path).map_err(io::Error::other)?;
     write(dir, configuration)?;

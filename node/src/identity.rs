@@ -93,7 +93,7 @@ pub enum IdentityError {
 }
 
 /// Nonzero and random: never used before, but for one chance in four thousand million.
-pub(crate) fn fresh_incarnation() -> u32 {
+fn fresh_incarnation() -> u32 {
     rand::random_range(1..=u32::MAX)
 }
 
@@ -108,6 +108,15 @@ impl Identity {
             lost: false,
             prepared: false,
             layout: layout.to_vec(),
+        }
+    }
+
+    /// The same node before it makes another store, under a new incarnation: places in the logs of the old one may have been used.
+    pub(crate) fn for_new_store(self) -> Identity {
+        Identity {
+            incarnation: fresh_incarnation(),
+            prepared: false,
+            ..self
         }
     }
 

@@ -28,6 +28,8 @@
 //! | encrypted records without their key | refused, always |
 //! | a path or a record the system does not let it look at | refused, always |
 //!
+//! Every new store is made by `new_store`, and one that takes the place of another has a new incarnation.
+//!
 //! A node that lost data stays so over restarts: its identity says it until it is readmitted.
 
 pub(crate) mod renewal;
@@ -41,11 +43,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use hansa_consistency::codec::{DecodeError, Decoder, FORMAT};
 use hansa_consistency::key::NodeId;
-use hansa_consistency::port::{Family, Write};
+use hansa_consistency::port::Family;
 use hansa_consistency::replica::{self, Config, Opened, Replica, Retention};
 
 use self::renewal::{Renewal, old_stores};
-use crate::identity::{Identity, IdentityError, fresh_incarnation};
+use crate::identity::{Identity, IdentityError};
 use crate::mutant::{DiskMutant, DiskRules, core_rules};
 use crate::provider::Provider;
 use crate::settings::{Names, Protections};
@@ -201,10 +203,7 @@ pub(crate) fn open_with(
     }
     let path = plan.identity_path();
     identity.begin_start(&path)?;
-    let (store, sequence, replica) = match Renewal::awaiting(plan)? {
-        Some(renewal) => renew(plan, keys.as_ref(), &mut identity, &renewal)?,
-        None => as_found(plan, keys.as_ref(), &mut identity, stop)?,
-    };
+    let (store, sequence, replica) = as_found(plan, keys.as_ref(), &mut identity, stop)?;
     take_keyspaces(plan, &replica, &mut identity)?;
     Ok(Node {
         replica,
@@ -251,37 +250,40 @@ fn as_found(
     identity: &mut Identity,
     stop: &AtomicBool,
 ) -> Result<Found, OpenError> {
-    let found = match identity.prepared {
-        true => look(plan, keys, identity, stop),
-        false => Err(Look::Missing),
-    };
-    match found {
-        // Also when there is nothing to look at: what would follow changes things.
-        _ if stop.load(Ordering::Relaxed) => Err(OpenError::Stopped),
-        Ok(found) => tend_keys(plan, keys).map(|()| found),
-        Err(Look::Refused(error)) => Err(error),
-        Err(Look::Missing) => {
-            if identity.prepared {
-                tracing::warn!(
-                    "the store is gone: this node lost data and is refilled from its peers"
-                );
-                *identity = after_loss(identity.clone());
-            }
-            prepare(plan, keys, identity, &[])
+    let found = look(plan, keys, identity, stop);
+    // Also when there is nothing to look at: what would follow changes things.
+    if stop.load(Ordering::Relaxed) {
+        return Err(OpenError::Stopped);
+    }
+    let renewal = match found {
+        Ok(found) => return tend_keys(plan, keys).map(|()| found),
+        Err(Look::Refused(error)) => return Err(error),
+        Err(Look::Damaged(what)) if !plan.rebuild => {
+            let dir = plan.dir.to_owned();
+            return Err(OpenError::Damaged { dir, what });
         }
-        Err(Look::Damaged(what)) if plan.rebuild => {
+        // Nothing was acknowledged under this incarnation, so nothing of it is lost.
+        Err(Look::Missing) if !identity.prepared => return new_store(plan, keys, identity, None),
+        Err(Look::Missing) => {
+            tracing::warn!("the store is gone: this node lost data and is refilled from its peers");
+            None
+        }
+        Err(Look::Damaged(what)) => {
             tracing::warn!(
                 what,
                 "the store is put aside: this node is refilled from its peers"
             );
-            *identity = after_loss(identity.clone());
-            prepare(plan, keys, identity, &[])
+            None
         }
-        Err(Look::Damaged(what)) => Err(OpenError::Damaged {
-            dir: plan.dir.to_owned(),
-            what,
-        }),
-    }
+        Err(Look::Outdated(renewal)) => {
+            tracing::warn!(
+                "this region was evicted while it was away: the store is put aside, and the node is refilled from its peers"
+            );
+            Some(renewal)
+        }
+    };
+    *identity = after_loss(identity.clone());
+    new_store(plan, keys, identity, renewal.as_ref())
 }
 
 /// After every record of a store was read: drops the data keys that nothing needs, and makes those that are missing.
@@ -302,23 +304,6 @@ fn tend_keys(plan: Plan<'_>, keys: Keys<'_>) -> Result<(), OpenError> {
         keys.drop_unused()?;
     }
     Ok(keys.complete(true)?)
-}
-
-/// A new store instead of an outdated one. A crash at any point leads back here.
-fn renew(
-    plan: Plan<'_>,
-    keys: Keys<'_>,
-    identity: &mut Identity,
-    renewal: &Renewal,
-) -> Result<Found, OpenError> {
-    tracing::warn!(
-        "this region was evicted while it was away: the store is put aside, and the node is refilled from its peers"
-    );
-    *identity = after_loss(identity.clone());
-    renewal.put_aside(plan)?;
-    let made = prepare(plan, keys, identity, &renewal.records)?;
-    renewal.finish(plan)?;
-    Ok(made)
 }
 
 impl Plan<'_> {
@@ -404,16 +389,15 @@ fn identify(plan: Plan<'_>) -> Result<Identity, OpenError> {
 /// What the node is after it lost data: nobody it was before.
 fn after_loss(identity: Identity) -> Identity {
     Identity {
-        incarnation: fresh_incarnation(),
         lost: true,
-        prepared: false,
-        ..identity
+        ..identity.for_new_store()
     }
 }
 
 /// What keeps the store from being used as it is.
 enum Look {
     Missing,
+    Outdated(Renewal),
     Damaged(String),
     Refused(OpenError),
 }
@@ -435,6 +419,12 @@ fn look(
     identity: &Identity,
     stop: &AtomicBool,
 ) -> Result<Found, Look> {
+    if let Some(renewal) = Renewal::awaiting(plan)? {
+        return Err(Look::Outdated(renewal));
+    }
+    if !identity.prepared {
+        return Err(Look::Missing);
+    }
     let exists = exists(&plan.store_path().join("current"))?;
     if exists && plan.engine == Engine::Memory {
         return Err(StoreError::WrongEngine {
@@ -523,28 +513,26 @@ fn open_replica(plan: Plan<'_>, identity: &Identity, store: &dyn Store) -> Resul
     })
 }
 
-/// Makes a store with nothing but `records` for the identity's incarnation, and puts aside whatever lies where it goes.
+/// The one way to a new store, whatever the cause: makes it for the identity's incarnation, and puts aside whatever lies where it goes.
+/// It is empty, but for what outlives an outdated one.
 ///
 /// The identity is written first, unprepared: a crash at any point leads back here, and never to a store that
 /// is taken for the old one.
-fn prepare(
+fn new_store(
     plan: Plan<'_>,
     keys: Keys<'_>,
     identity: &mut Identity,
-    records: &[Write],
+    renewal: Option<&Renewal>,
 ) -> Result<Found, OpenError> {
     let path = plan.identity_path();
     identity.write(&path)?;
-    put_aside(
-        plan,
-        &plan.dir.join(format!("quarantine-{}", identity.start)),
-    )?;
+    put_aside(plan, &place_aside(plan, identity, renewal)?)?;
     let sequence = SequenceFile::create(&plan.sequence_path(), 0)?;
     if let Some(keys) = keys {
         keys.complete(false)?;
     }
     let store = open_store(plan, keys)?;
-    store.apply(records)?;
+    store.apply(renewal.map_or(&[], |it| &it.records))?;
     store.sync()?;
     let replica = open_replica(plan, identity, &*store).map_err(|look| match look {
         Look::Refused(error) => error,
@@ -552,14 +540,28 @@ fn prepare(
             dir: plan.dir.to_owned(),
             what,
         },
-        Look::Missing => OpenError::Damaged {
+        Look::Missing | Look::Outdated(_) => OpenError::Damaged {
             dir: plan.dir.to_owned(),
             what: "the new store is gone".to_owned(),
         },
     })?;
     identity.prepared = true;
     identity.write(&path)?;
+    renewal.map_or(Ok(()), |it| it.finish(plan))?;
     Ok((store, sequence, replica))
+}
+
+/// Where the present store goes. When an outdated one lies at its place already, the present one is half of a new one, or a copy that was
+/// put back.
+fn place_aside(
+    plan: Plan<'_>,
+    identity: &Identity,
+    renewal: Option<&Renewal>,
+) -> Result<PathBuf, OpenError> {
+    Ok(match renewal.map(|it| it.aside(plan)) {
+        Some(aside) if exists(&plan.store_path())? && !exists(&aside.join("store"))? => aside,
+        _ => plan.dir.join(format!("quarantine-{}", identity.start)),
+    })
 }
 
 /// Moves the store and its sequence file into a directory. The store goes last: where it lies there, this was done.

@@ -1,4 +1,5 @@
-//! What outlives the outdated store of a node whose region was evicted (`hansa_consistency::replica::outliving`).
+//! What outlives the outdated store of a node whose region was evicted (`hansa_consistency::replica::outliving`). It is only a note
+//! from the running node, which learns that its store is outdated, to the next opening, which makes the new store as after any loss.
 //!
 //! ```text
 //! DATA/renewal               written when the old store was closed; what the next start begins with
@@ -19,7 +20,7 @@ use hansa_consistency::port::{Family, Write};
 use hansa_consistency::replica::outliving;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{OpenError, Plan, exists, io_error, put_aside};
+use super::{OpenError, Plan, exists, io_error};
 use crate::store::Store;
 use crate::store::directory::{replace_file, sync_names};
 use crate::store::overlay::{Overlay, Pending};
@@ -90,15 +91,6 @@ impl Renewal {
         }
     }
 
-    /// Moves the old store away, unless that was done. What lies there then is half of the new one.
-    pub(super) fn put_aside(&self, plan: Plan<'_>) -> Result<(), OpenError> {
-        let aside = self.aside(plan);
-        match exists(&aside.join("store"))? || !exists(&plan.store_path())? {
-            true => Ok(()),
-            false => put_aside(plan, &aside),
-        }
-    }
-
     /// The new store stands: the next start takes it as it is.
     pub(super) fn finish(&self, plan: Plan<'_>) -> Result<(), OpenError> {
         let (file, aside) = (plan.dir.join(FILE), self.aside(plan));
@@ -112,7 +104,8 @@ impl Renewal {
             .map_err(io_error("finishing", &file))
     }
 
-    fn aside(&self, plan: Plan<'_>) -> PathBuf {
+    /// Where the outdated store is kept.
+    pub(super) fn aside(&self, plan: Plan<'_>) -> PathBuf {
         plan.dir.join(format!("{OUTDATED}{}", self.eviction.at.0))
     }
 }

@@ -3,16 +3,19 @@
 use bytes::Bytes;
 use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::codec::Encode as _;
+use hansa_consistency::configuration::Configuration;
 use hansa_consistency::effect::Effect;
 use hansa_consistency::event::Event;
 use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::{KeyspaceId, OpId, RegionId, Row};
 use hansa_consistency::layout;
+use hansa_consistency::port::Write;
 use hansa_consistency::request::{Command, Level, Request};
 use hansa_consistency::session::Context;
 use tempfile::TempDir;
 
 use super::*;
+use crate::configuration;
 use crate::settings::{KeyspaceSettings, NodeSettings, RegionSettings, TopologySettings};
 
 /// As the node does, and never told to stop.
@@ -265,6 +268,40 @@ fn a_crash_while_a_node_begins_anew_leads_back_there() {
     // All was done but the last step.
     fs::rename(aside.join("late"), fixture.path("renewal")).unwrap();
     is_renewed(&fixture, &fixture.open().unwrap(), &before);
+}
+
+#[test]
+fn a_new_store_is_begun_wherever_the_first_version_was_cut_off() {
+    // That version moved the old store away before it wrote the identity.
+    for steps in 1..=5 {
+        let fixture = Fixture::new();
+        let before = evicted(&fixture);
+        let aside = fixture.path("outdated-77");
+        let put_aside = |name| fs::rename(fixture.path(name), aside.join(name)).unwrap();
+        let unprepared = after_loss(before.clone());
+        let all: [&dyn Fn(); 5] = [
+            &|| fs::create_dir(&aside).unwrap(),
+            &|| put_aside("sequence"),
+            &|| put_aside("store"),
+            &|| unprepared.write(&fixture.path("identity")).unwrap(),
+            &|| drop(open_store(fixture.plan(), None).unwrap()),
+        ];
+        all[..steps].iter().for_each(|step| step());
+        is_renewed(&fixture, &fixture.open().unwrap(), &before);
+    }
+}
+
+#[test]
+fn a_store_that_begins_under_the_configuration_of_the_peers_has_a_new_incarnation() {
+    let fixture = Fixture::new();
+    let node = fixture.open().unwrap();
+    let offered = Configuration::of_files(Arc::clone(fixture.names.topology()));
+    let is_taken = configuration::begin_anew(fixture.dir.path(), &*node.store, &offered);
+    assert!(is_taken.unwrap());
+    let before = node.opened.incarnation;
+    drop(node);
+    let node = fixture.open().unwrap();
+    assert!(node.opened.incarnation != before && !node.opened.lost);
 }
 
 #[test]
