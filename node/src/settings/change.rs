@@ -203,6 +203,20 @@ impl Change {
         self.path.strip_prefix("keyspaces.").filter(|_| is_whole)
     }
 
+    /// Whether it is about where data lies: a region or a node comes or goes, or a keyspace gets other replicas.
+    pub fn moves_data(&self) -> bool {
+        let is_of = |kind| self.path.starts_with(kind);
+        let is = |field| self.path.ends_with(field);
+        // A region that comes, goes or changes its nodes shows in those.
+        let node = self
+            .from
+            .iter()
+            .chain(&self.to)
+            .any(|it| it.starts_with("region="));
+        (is_of("nodes.") && node)
+            || (is_of("keyspaces.") && [".regions", ".read_only", ".replicas"].into_iter().any(is))
+    }
+
     /// Whether something comes that was not there.
     pub(super) fn is_new(&self) -> bool {
         self.from.is_none()

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use hansa_client::admin::{ApplyTopologyReply, ApplyTopologyRequest};
 use hansa_client::{Admin, Applied, ErrorKind};
 use hansa_node::limits::{APPLY_WITHIN, JOINING_KEPT_FOR};
+use hansa_node::settings::Change;
 use serde_json::json;
 
 use super::status::{self, stage};
@@ -31,9 +32,9 @@ pub(super) async fn run(
         await_nodes(reach, &wanted, patience).await;
     }
     // The node that is asked puts nodes in place of numbers.
-    let file = wanted.file.map(|it| it.text).unwrap_or_default();
+    let file = wanted.file.as_ref().map(|it| it.text.clone());
     let request = ApplyTopologyRequest {
-        file,
+        file: file.unwrap_or_default(),
         set: args.wanted.set.clone(),
         leave: args.wanted.leave.clone(),
         if_epoch: args.if_epoch.unwrap_or_default(),
@@ -43,7 +44,7 @@ pub(super) async fn run(
         ..ApplyTopologyRequest::default()
     };
     let patience = args.wait.map(|it| it.saturating_sub(began.elapsed()));
-    change(reach, (&request, patience), output).await
+    change(reach, &request, patience.zip(Some(&wanted)), output).await
 }
 
 /// Returns when the nodes have heard of as many that wait to join as are wanted, or after this time.
@@ -68,18 +69,19 @@ pub(super) async fn back(reach: &Reach, output: Output) -> Result<Code, Failure>
         back: true,
         ..ApplyTopologyRequest::default()
     };
-    change(reach, (&request, None), output).await
+    change(reach, &request, None, output).await
 }
 
 async fn change(
     reach: &Reach,
-    (request, patience): (&ApplyTopologyRequest, Option<Duration>),
+    request: &ApplyTopologyRequest,
+    waiting: Option<(Duration, &Wanted<'_>)>,
     output: Output,
 ) -> Result<Code, Failure> {
     let (nodes, _) = Nodes::find(reach).await?;
     let reply = ask(&nodes.all(), request).await?;
-    let Waited { behind, absent } = match patience {
-        Some(time) => wait(reach, reply.configuration_version, time).await,
+    let Waited { behind, absent } = match waiting {
+        Some((time, wanted)) => wait(reach, (wanted, &reply), time).await,
         None => Waited::default(),
     };
     let json =
@@ -148,12 +150,44 @@ impl Waited {
     }
 }
 
-/// Returns when all nodes that are not absent go by this version and no data moves, or else after this time.
-async fn wait(reach: &Reach, version: u64, time: Duration) -> Waited {
+/// A node that goes by a later epoch in which data does not lie where it was wanted, and what that lacks. No data moves any more after a
+/// change was taken back, either; but a node that was to leave is needed then.
+fn overruled(running: &Running, wanted: &Wanted<'_>, epoch: u64) -> Option<(String, String)> {
+    let (node, its) = running.newest().ok()?;
+    let later = Some(its.described.topology.epoch).filter(|it| *it > epoch)?;
+    let lacks: Vec<String> = match wanted.at(its) {
+        Ok(wanted) => {
+            let changes = its.described.drift_of(&wanted).into_iter();
+            changes
+                .filter(Change::moves_data)
+                .map(|it| it.to_string())
+                .collect()
+        }
+        Err(error) => error.problems.into_iter().map(|it| it.what).collect(),
+    };
+    let why = format!(
+        "it was taken back or overruled in epoch {later}; stop no node, and see `hansa topology status`. What is not done: {}",
+        lacks.join("; ")
+    );
+    (!lacks.is_empty()).then(|| (node.clone(), why))
+}
+
+/// Returns when all nodes that are not absent go by a change and no data moves, or when it is overruled, or else after this time.
+async fn wait(
+    reach: &Reach,
+    (wanted, reply): (&Wanted<'_>, &ApplyTopologyReply),
+    time: Duration,
+) -> Waited {
     let began = Instant::now();
     loop {
         let waited = match Running::ask(reach).await {
-            Ok(running) => Waited::for_version(running, version),
+            Ok(running) => match overruled(&running, wanted, reply.epoch) {
+                Some(why) => {
+                    let (behind, absent) = (BTreeMap::from([why]), Vec::new());
+                    return Waited { behind, absent };
+                }
+                None => Waited::for_version(running, reply.configuration_version),
+            },
             Err(failure) => Waited {
                 behind: BTreeMap::from([("any node".to_owned(), failure.to_string())]),
                 absent: Vec::new(),

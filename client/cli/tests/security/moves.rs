@@ -179,6 +179,22 @@ fn a_region_is_added_taken_back_and_added_and_a_dead_one_given_up() {
 }
 
 #[test]
+fn who_waits_for_a_change_that_another_takes_back_is_told_so() {
+    let bank = Bank::plain("operators");
+    bank.until("topology apply topology.toml", 0, "nothing to change");
+    // After exit code 0 the old node would be stopped for good. The new one is not started, so that the move waits.
+    with_node(&bank, &bank.read("topology.toml"), ("us", "us-2"), 5);
+    thread::scope(|scope| {
+        let replace = "topology apply next.toml --set nodes.us=none --wait 1m";
+        let waiting = scope.spawn(|| bank.run(replace));
+        bank.until("topology status", 0, "waits for us-2");
+        bank.ends("topology back", 0, "- nodes.us-2");
+        let (code, said) = waiting.join().unwrap();
+        assert!(code == 6 && said.contains("taken back"), "{code}: {said}");
+    });
+}
+
+#[test]
 fn nothing_is_made_to_need_an_evicted_region() {
     let mut bank = Bank::plain("evicted");
     // Asked at `de`: of a first version that `us` decides just before its end, the others may not hear until it is back.
