@@ -140,7 +140,7 @@ pub(crate) struct WantedTopology {
 pub(crate) struct ApplyTopologyArgs {
     #[command(flatten)]
     pub(crate) wanted: WantedTopology,
-    /// Only if this epoch runs, as `plan` has told it; else exit code 1
+    /// Only if this epoch runs, as `plan` has told it; else exit code 1, unless the next one runs and has this very change
     #[arg(long, value_name = "EPOCH", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) if_epoch: Option<u64>,
     /// A node that leaves and is gone for good: do without it, and lose what only it has; `back` can not undo that; may be repeated

@@ -79,7 +79,13 @@ async fn change(
     output: Output,
 ) -> Result<Code, Failure> {
     let (nodes, _) = Nodes::find(reach).await?;
-    let reply = ask(&nodes.all(), request).await?;
+    let reply = match ask(&nodes.all(), request).await {
+        Err(Failure::Call(error, what)) if error.kind() == ErrorKind::Conflict => {
+            let made = made_before(&nodes.all(), request).await;
+            made.ok_or(Failure::Call(error, what))?
+        }
+        reply => reply?,
+    };
     let Waited { behind, absent } = match waiting {
         Some((time, wanted)) => wait(reach, (wanted, &reply), time).await,
         None => Waited::default(),
@@ -122,6 +128,20 @@ async fn ask(
     }
     let none = || Failure::Node("no node answers".to_owned());
     Err(first.map_or_else(none, |error| Failure::Call(error, TOPOLOGY.to_owned())))
+}
+
+/// The reply to a change whose condition fails because it is repeated: the very next epoch runs, and leaves nothing to change.
+async fn made_before(
+    nodes: &[&Admin],
+    request: &ApplyTopologyRequest,
+) -> Option<ApplyTopologyReply> {
+    let plan = ApplyTopologyRequest {
+        if_epoch: request.if_epoch.checked_add(1).filter(|it| *it > 1)?,
+        plan_only: true,
+        ..request.clone()
+    };
+    let reply = ask(nodes, &plan).await.ok();
+    reply.filter(|it| it.changes.is_empty())
 }
 
 /// Who does not go by a version yet.

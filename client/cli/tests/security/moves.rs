@@ -195,6 +195,18 @@ fn who_waits_for_a_change_that_another_takes_back_is_told_so() {
 }
 
 #[test]
+fn a_change_under_a_condition_may_be_repeated_until_another_follows() {
+    let bank = Bank::plain("repeated");
+    bank.until("topology apply topology.toml", 0, "nothing to change");
+    let change = "topology apply --set keyspaces.profiles.ttl=1h --if-epoch 1 --wait 1m";
+    bank.ends(change, 0, "+ keyspaces.profiles.ttl");
+    bank.ends(change, 0, "epoch 2: nothing to change");
+    bank.ends(&change.replace("1h", "2h"), 1, "epoch 2");
+    bank.ok("topology apply --set keyspaces.carts.type=set --wait 1m");
+    bank.ends(change, 1, "epoch 3");
+}
+
+#[test]
 fn nothing_is_made_to_need_an_evicted_region() {
     let mut bank = Bank::plain("evicted");
     // Asked at `de`: of a first version that `us` decides just before its end, the others may not hear until it is back.
