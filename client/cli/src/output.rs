@@ -128,6 +128,13 @@ impl Output {
         Ok(())
     }
 
+    /// What a command waits for, on standard error. With JSON that is for errors alone.
+    pub(crate) fn remark(self, line: &str) {
+        if !self.is_json() {
+            let _ = writeln!(io::stderr(), "{line}");
+        }
+    }
+
     /// A failure on standard error: what was wrong, what was applied, what to do next.
     pub(crate) fn failure(self, failure: &Failure) {
         if matches!(failure, Failure::Hangup) {

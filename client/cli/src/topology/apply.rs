@@ -29,7 +29,7 @@ pub(super) async fn run(
 ) -> Result<Code, Failure> {
     let (wanted, began) = (Wanted::read(&args.wanted)?, Instant::now());
     if let Some(patience) = args.wait {
-        await_nodes(reach, &wanted, patience).await;
+        await_nodes(reach, &wanted, patience, output).await;
     }
     // The node that is asked puts nodes in place of numbers.
     let file = wanted.file.as_ref().map(|it| it.text.clone());
@@ -48,14 +48,19 @@ pub(super) async fn run(
 }
 
 /// Returns when the nodes have heard of as many that wait to join as are wanted, or after this time.
-async fn await_nodes(reach: &Reach, wanted: &Wanted<'_>, time: Duration) {
-    let mut until = Instant::now() + time;
-    let lacks_nodes = |its: &Its| wanted.at(its).is_err_and(|it| it.awaits_nodes());
+async fn await_nodes(reach: &Reach, wanted: &Wanted<'_>, time: Duration, output: Output) {
+    let (mut until, mut said) = (Instant::now() + time, String::new());
+    let lacking = |its: &Its| wanted.at(its).err().filter(|it| it.awaits_nodes());
     while Instant::now() < until
         && let Ok(running) = Running::ask(reach).await
-        && running.by_node.values().any(lacks_nodes)
+        && let Some(why) = running.by_node.values().find_map(lacking)
     {
-        if !running.by_node.values().all(lacks_nodes) {
+        let why = why.to_string();
+        if why != said {
+            output.remark(&format!("waits for nodes: {why}"));
+            said = why;
+        }
+        if !running.by_node.values().all(|it| lacking(it).is_some()) {
             // Who has not heard of them by then is not reached by them.
             until = until.min(Instant::now() + JOINING_KEPT_FOR);
         }

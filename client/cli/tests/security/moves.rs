@@ -207,6 +207,13 @@ fn a_change_under_a_condition_may_be_repeated_until_another_follows() {
 }
 
 #[test]
+fn a_change_that_waits_for_nodes_to_join_says_so() {
+    let bank = Bank::plain("lacking");
+    let grow = "topology apply --set regions.us.nodes=2 --wait 2s";
+    bank.ends(grow, 3, "waits for nodes: ");
+}
+
+#[test]
 fn nothing_is_made_to_need_an_evicted_region() {
     let mut bank = Bank::plain("evicted");
     // Asked at `de`: of a first version that `us` decides just before its end, the others may not hear until it is back.
