@@ -85,6 +85,23 @@ impl Joiner {
         Ok(path)
     }
 
+    /// Refuses a topology that an earlier start has fetched from another cluster. This one would take the node and wait for it for ever.
+    pub(crate) async fn check_cluster(&self, fetched: &Settings) -> Result<(), Failure> {
+        if is_kept(&self.data_dir) {
+            return Ok(());
+        }
+        let ours = &fetched.topology.cluster_id;
+        match self.tell(&self.url).await {
+            Ok(reply) if reply.cluster_id != *ours => Err(Failure::local(format!(
+                "--join: {} is of cluster `{}`, but {} was begun for cluster `{ours}`: correct the URL, or give this node an empty data directory",
+                self.url,
+                reply.cluster_id,
+                self.data_dir.display()
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// The text of a topology that has this node.
     fn file_of(&self, reply: &TopologyReply) -> Result<String, Failure> {
         let NodeInfo {

@@ -67,6 +67,7 @@ async fn join(
         .map_err(wrong)?
         .settings;
     settings.is_fetched = true;
+    joiner.check_cluster(&settings).await?;
     tokio::spawn(joiner.keep_telling(settings.clone()));
     Ok(settings)
 }

@@ -214,6 +214,20 @@ fn a_change_that_waits_for_nodes_to_join_says_so() {
 }
 
 #[test]
+fn a_node_that_has_fetched_the_topology_of_another_cluster_does_not_join() {
+    let (mut bank, wrong) = (Bank::plain("right"), Bank::plain("wrong"));
+    let (url, wrong_url) = (bank.endpoint(DE), wrong.endpoint(DE));
+    bank.join_with("us-2", 5, &["--region", "us", "--join", &wrong_url]);
+    wrong.until("topology status", 0, "waits to join us: us-2");
+    bank.restart_joined("us-2", &["--region", "us", "--join", &url]);
+    wait_until(|| {
+        let log = bank.read("us-2.log");
+        let is_told = log.contains("cluster `wrong`") && log.contains("empty data directory");
+        is_told.then_some(()).ok_or(log)
+    });
+}
+
+#[test]
 fn nothing_is_made_to_need_an_evicted_region() {
     let mut bank = Bank::plain("evicted");
     // Asked at `de`: of a first version that `us` decides just before its end, the others may not hear until it is back.
