@@ -44,7 +44,7 @@ pub fn names_at_start(settings: &Settings) -> Result<Arc<Names>, SettingsError> 
         Ok(Some(kept)) => names_of(&kept, settings),
         Ok(None) => settings.names(),
         Err(error) => {
-            tracing::warn!(file = %path.display(), %error, "the copy of the configuration can not be used: going by the topology file; should that be refused, take what `hansa topology show` prints");
+            tracing::warn!(file = %path.display(), %error, "the copy of the configuration can not be used: going by the topology file; should that be refused, take this file from the data directory of another node");
             settings.names()
         }
     }

@@ -228,6 +228,30 @@ fn a_node_that_has_fetched_the_topology_of_another_cluster_does_not_join() {
 }
 
 #[test]
+fn a_node_whose_copy_of_the_configuration_is_damaged_is_told_a_way_out_that_works() {
+    let mut bank = Bank::plain("copy");
+    with_node(&bank, &bank.read("topology.toml"), ("us", "us-2"), 5);
+    bank.join("us-2", 5);
+    bank.until("topology apply next.toml --wait 1m", 0, "");
+    bank.kill_joined("us-2");
+    bank.write("us-2/configuration", "damaged");
+    bank.restart_joined("us-2", &["--join"]);
+    wait_until(|| {
+        let log = bank.read("us-2.log");
+        let is_told = log.contains("from the data directory of another node");
+        is_told.then_some(()).ok_or(log)
+    });
+    let (whole, damaged) = (
+        bank.path("de/configuration"),
+        bank.path("us-2/configuration"),
+    );
+    std::fs::copy(whole, damaged).unwrap();
+    bank.restart_joined("us-2", &["--join"]);
+    let at_new = format!("HANSA_ENDPOINTS={}", bank.endpoint(5));
+    bank.until(&format!("status {at_new}"), 0, "voting");
+}
+
+#[test]
 fn nothing_is_made_to_need_an_evicted_region() {
     let mut bank = Bank::plain("evicted");
     // Asked at `de`: of a first version that `us` decides just before its end, the others may not hear until it is back.
