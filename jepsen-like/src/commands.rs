@@ -50,7 +50,7 @@ pub struct Seeds {
 }
 
 /// Shapes that are only asked for: one of how many seeds is run once more in each.
-const AGAIN: [(Shape, u64); 10] = [
+const AGAIN: [(Shape, u64); 11] = [
     (Shape::Types, 3),
     (Shape::Configured, 10),
     (Shape::Homes, 10),
@@ -60,6 +60,7 @@ const AGAIN: [(Shape, u64); 10] = [
     (Shape::ReadOnly, 30),
     (Shape::Five, 30),
     (Shape::Old, 30),
+    (Shape::Evicting, 60),
     (Shape::OldNeighbours, 100),
 ];
 

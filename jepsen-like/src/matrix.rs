@@ -269,8 +269,8 @@ impl Cell {
     }
 }
 
-/// Rare paths that drawn runs do not lead to: nobody evicts a region there, and only the shape `absent` leaves one out of a move. The
-/// core's own tests take them (`consistency/tests/scripts`).
+/// Rare paths that drawn runs do not lead to: only the shape `evicting` evicts a region, and only that and `absent` leave one out of
+/// a move. The tests of these shapes take them, and the core's own (`consistency/tests/scripts`).
 const ELSEWHERE: [Note; 2] = [Note::RegionEvicted, Note::CaughtUp];
 
 /// Whether some of many simulated runs have to take the rare path of this name.

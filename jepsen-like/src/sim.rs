@@ -10,6 +10,7 @@ pub mod disk;
 pub mod faults;
 pub mod forgotten;
 pub mod invariants;
+pub mod late;
 pub mod liveness;
 pub mod loss;
 #[cfg(feature = "mutants")]
@@ -149,6 +150,9 @@ fn simulate(seed: u64, profile: Profile, rules: Rules, planned: &[Planned]) -> R
     if world.profile.replicas == 1 {
         world.losses.forgive(&world.nodes, &mut world.history);
     }
+    world
+        .late
+        .excuse(&world.losses, &world.forgotten, &mut world.history);
     world.forgotten.renumber(&mut world.history);
     for record in &mut world.history.records {
         record.run = "sim".into();

@@ -40,6 +40,21 @@ fn moves_do_without_nodes_that_are_away_and_those_catch_up() {
 }
 
 #[test]
+fn evicted_regions_begin_anew() {
+    for seed in [9, 10] {
+        let run = run_shaped(seed, Rules::default(), Some(Shape::Evicting), |_| {});
+        assert!(run.violations.is_empty(), "{seed}: {:?}", run.violations);
+        for note in [
+            Note::RegionEvicted,
+            Note::DeletionForgotten,
+            Note::Readmitted,
+        ] {
+            assert!(run.notes.contains_key(&note), "{seed}: {note:?}");
+        }
+    }
+}
+
+#[test]
 fn a_disk_whose_sync_does_nothing_is_noticed() {
     let lying = |seed| {
         run_shaped(seed, Rules::default(), Some(Shape::Crashing), |profile| {

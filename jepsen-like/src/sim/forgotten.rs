@@ -38,6 +38,18 @@ pub fn forgotten_by(effects: &[Effect], disk: &dyn Reader) -> Vec<(Row, u32)> {
     deletions.filter_map(register).collect()
 }
 
+/// Gives a version another name, wherever a history shows it.
+pub fn replace_version(history: &mut History, was: &str, is: &str) {
+    for record in &mut history.records {
+        let text = serde_json::to_string(record).unwrap_or_default();
+        if text.contains(was)
+            && let Ok(changed) = serde_json::from_str(&text.replace(was, is))
+        {
+            *record = changed;
+        }
+    }
+}
+
 /// When each row was forgotten by some replica, nanoseconds of the run, and with which strong version.
 #[derive(Debug, Default)]
 pub struct Forgotten(BTreeMap<Row, Vec<(u64, u32)>>);
@@ -55,15 +67,20 @@ impl Forgotten {
         let records = history.records.iter();
         let renumbered: Vec<_> = records.filter_map(|it| self.renumbered(it)).collect();
         for (was, is) in renumbered {
-            for record in &mut history.records {
-                let text = serde_json::to_string(record).unwrap_or_default();
-                if text.contains(&was)
-                    && let Ok(changed) = serde_json::from_str(&text.replace(&was, &is))
-                {
-                    *record = changed;
-                }
-            }
+            replace_version(history, &was, &is);
         }
+    }
+
+    /// The highest strong version with which a row was forgotten by then; 0 for none.
+    #[must_use]
+    pub fn version(&self, row: &Row, by_ns: u64) -> u32 {
+        let before = self
+            .0
+            .get(row)
+            .into_iter()
+            .flatten()
+            .filter(|it| it.0 <= by_ns);
+        before.map(|(_, version)| *version).max().unwrap_or(0)
     }
 
     /// The version of such a write, and the one that it is given.
@@ -73,9 +90,10 @@ impl Forgotten {
             .as_ref()
             .filter(|_| write.op.is_write() && !self.0.is_empty())?;
         let rows = rows_of(write);
-        let forgotten = rows.iter().filter_map(|row| self.0.get(row)).flatten();
-        let before = forgotten.filter(|(at_ns, _)| *at_ns <= write.invoke_ns);
-        let version = before.map(|(_, version)| *version).max()?;
+        let version = rows
+            .iter()
+            .map(|it| self.version(it, write.invoke_ns))
+            .max()?;
         let (own, rest) = etag.split_at_checked(STRONG_DIGITS)?;
         // Behind the clock value stands 1 for a write below level strong.
         let is_eventual = rest.get(16..18) == Some("01");

@@ -16,18 +16,19 @@ use hansa_consistency::key::{NodeId, RegionId, Row, ShardId};
 use hansa_consistency::layout;
 use hansa_consistency::record::{Entry, RequestId};
 use hansa_consistency::session::Context;
-use hansa_consistency::version::Ballot;
+use hansa_consistency::version::{Ballot, Dot};
 
 use super::client;
 use super::disk::LostEntry;
 use super::node::Node;
 use super::several::key_of;
-use crate::history::{DISK_LOST, History, Level, Record, Status};
+use crate::history::{DISK_LOST, History, Level, Op, Record, Status};
 
 /// An entry that was durable on one disk only, until that disk lost it.
 #[derive(Debug)]
 struct Lost {
     stored: LostEntry,
+    node: NodeId,
     region: RegionId,
     hlc: Hlc,
     request: Option<RequestId>,
@@ -76,6 +77,7 @@ impl Losses {
             let eventual = eventual.filter(|change| change.chosen == Ballot::ZERO);
             self.lost.push(Lost {
                 stored,
+                node: id,
                 region: node.region,
                 hlc: entry.hlc,
                 request: entry.request,
@@ -100,6 +102,57 @@ impl Losses {
                     record.error = Some(DISK_LOST.into());
                 } else if !record.op.is_write() && lost.may_show(record, seen) {
                     record.session = None;
+                }
+            }
+        }
+    }
+
+    /// Whether an entry is among them.
+    #[must_use]
+    pub fn has(&self, shard: ShardId, dot: Dot) -> bool {
+        let key = layout::entry(shard, dot.origin, dot.seq);
+        self.lost.iter().any(|it| it.stored.key == key)
+    }
+
+    /// For entries that were only away, until their node had `merged` them in: see [`late`](super::late).
+    pub fn excuse_absence(
+        &self,
+        replies: &Losses,
+        merged: &[(NodeId, u64)],
+        history: &mut History,
+    ) {
+        for lost in &self.lost {
+            let back = merged
+                .iter()
+                .find(|it| it.0 == lost.node && it.1 >= lost.at_ns);
+            let back_ns = back.map_or(u64::MAX, |it| it.1);
+            let keys: Vec<String> = lost.rows.iter().filter_map(key_of).collect();
+            for (line, record) in history.records.iter_mut().enumerate() {
+                if record.level == Some(Level::Strong) || !keys.iter().any(|it| record.tells_of(it))
+                {
+                    continue;
+                }
+                let seen = replies.told.get(&line).map(|it| it.get(lost.region));
+                let rests_on_it = match record.op.is_write() {
+                    true => lost.made_by(record, seen),
+                    false => lost.may_show(record, seen),
+                };
+                if rests_on_it {
+                    record.session = None;
+                }
+                let Some(receipt) = &mut record.receipt else {
+                    continue;
+                };
+                let stale_ms = receipt["staleness_ms"].as_u64().unwrap_or(u64::MAX);
+                let fresh_ns = record
+                    .invoke_ns
+                    .saturating_sub(stale_ms.saturating_mul(1_000_000));
+                if record.complete_ns >= Some(lost.at_ns) && fresh_ns <= back_ns {
+                    receipt["staleness_ms"].take();
+                    if record.op == Op::Page && keys.len() > 1 {
+                        (record.status, record.value) = (Status::Fail, None);
+                        record.error = Some("MERGING".into());
+                    }
                 }
             }
         }

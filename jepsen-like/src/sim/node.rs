@@ -2,6 +2,7 @@
 //! real driver drives it. Everything a step says waits for the sync of everything written before it,
 //! except a local read that used nothing pending.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,14 +10,18 @@ use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::codec::Encode;
 use hansa_consistency::effect::Effect;
 use hansa_consistency::event::Event;
+use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::{NodeId, RegionId, Row};
 use hansa_consistency::layout;
 use hansa_consistency::limits::{CLOCK_RESERVE_MS, CLOCKS_HEARD_MS};
-use hansa_consistency::port::{Family, Write};
+use hansa_consistency::port::{Damaged, Family, Write};
 use hansa_consistency::register::acceptor::Accepted;
-use hansa_consistency::replica::{Config, Opened, Replica, Retention, Standing, next_start};
+use hansa_consistency::replica::{
+    Config, Opened, Replica, Retention, Standing, next_start, outliving,
+};
 use hansa_consistency::rules::{Mutant, Rules};
 use hansa_consistency::topology::Topology;
+use hansa_consistency::value::State;
 
 use super::disk::{self, Disk, LostEntry};
 use super::forgotten::forgotten_by;
@@ -51,6 +56,17 @@ pub enum Damage {
     Whole,
 }
 
+/// How far a late row is merged in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Merging {
+    /// It has to be handed in.
+    Due,
+    /// It was, by the request of this number.
+    Asked(u64),
+    /// It was answered.
+    Done,
+}
+
 /// A copy of a node's data directory.
 #[derive(Clone, Debug)]
 struct Kept {
@@ -74,6 +90,12 @@ pub struct Node {
     pub disk: Disk,
     /// The registers that its last step has forgotten, with their strong versions.
     pub forgotten: Vec<(Row, u32)>,
+    /// The log entries that its last step has written.
+    pub logged: Vec<Write>,
+    /// Whether it has begun anew after an eviction.
+    pub renewed: bool,
+    /// The late rows of the outdated stores that are not merged in yet, oldest first.
+    pub aside: VecDeque<Vec<(Row, State, Merging)>>,
     /// How far its wall clock is off, milliseconds.
     pub skew_ms: i64,
     /// When the replica wants to be woken, microseconds of the run.
@@ -135,6 +157,9 @@ impl Node {
             replica: None,
             disk: Disk::default(),
             forgotten: Vec::new(),
+            logged: Vec::new(),
+            renewed: false,
+            aside: VecDeque::new(),
             skew_ms,
             wake_us: None,
             release_us: 0,
@@ -226,7 +251,7 @@ impl Node {
         if lost && !rules.broken(Mutant::IncarnationReused) {
             self.renew_incarnation();
         }
-        let opened = self.opened(lost || self.rebuilt);
+        let opened = self.opened(lost || self.rebuilt || self.renewed);
         let replica = Replica::open(config, opened, seed, self.now(now_us), &self.disk);
         let replica = replica.map_err(|error| error.to_string())?;
         self.greeted = replica.status(self.now(now_us)).hlc;
@@ -234,6 +259,11 @@ impl Node {
         self.sequence = stored;
         self.wake_us = None;
         self.stranded = false;
+        // How far it was is kept by pages, and the rows of a run fit into one.
+        self.aside
+            .iter_mut()
+            .flatten()
+            .for_each(|it| it.2 = Merging::Due);
         Ok(())
     }
 
@@ -279,6 +309,32 @@ impl Node {
         self.renew_incarnation();
         (self.rebuilt, self.lost_data) = (true, true);
         self.disk.wipe()
+    }
+
+    /// Its store is outdated: it is put aside, and a new one begins with what outlives it. Returns the log entries of the old one.
+    ///
+    /// # Errors
+    /// When the old store is damaged.
+    pub fn renew(&mut self, eviction: &Eviction) -> Result<Vec<LostEntry>, Damaged> {
+        self.disk.settle();
+        let write = |(key, record)| Write {
+            family: Family::Meta,
+            key,
+            value: Some(record),
+        };
+        let records = outliving(&self.disk, self.id, eviction)?;
+        let rows = self.disk.records().into_iter();
+        let late = rows.filter(|(_, it)| it.touched.get(self.region) > eviction.known);
+        let late =
+            late.filter_map(|(key, it)| Some((Row::from_bytes(key)?, it.state, Merging::Due)));
+        self.aside.push_back(late.collect());
+        let entries = self.disk.wipe();
+        self.disk
+            .write(&records.into_iter().map(write).collect::<Vec<_>>());
+        self.disk.settle();
+        self.renew_incarnation();
+        self.renewed = true;
+        Ok(entries)
     }
 
     /// Puts a copy of the data aside.
@@ -367,6 +423,8 @@ impl Node {
                 Effect::Persist(writes) => {
                     accepted.extend(writes.iter().filter_map(vote_of));
                     self.disk.write(&writes);
+                    self.logged
+                        .extend(writes.into_iter().filter(|it| it.family == Family::Log));
                 }
                 Effect::StoreSequence { sequence, counted } => {
                     self.sequence = sequence;

@@ -70,6 +70,8 @@ pub struct Profile {
     pub read_only: bool,
     /// Whether some region or node is away most of the time, for so long that moves do without it.
     pub absences: bool,
+    /// Whether a region that is away is evicted.
+    pub evicts: bool,
     /// Whether the nodes' files have one keyspace, and the others come with moves and between their stages.
     pub adds_keyspaces: bool,
     /// Syncs do nothing. Only a mutant's disks are like that.
@@ -116,6 +118,9 @@ impl Profile {
     pub fn of(seed: u64, shape: Option<Shape>) -> Profile {
         if shape == Some(Shape::Late) {
             return Profile::late(seed);
+        }
+        if shape == Some(Shape::Evicting) {
+            return Profile::evicting(seed);
         }
         let mut profile = Profile::drawn(&mut Random::new(seed ^ 0x5eed));
         let mut bent = shape.or_else(|| Shape::drawn(seed));
@@ -164,6 +169,22 @@ impl Profile {
         profile.stragglers = 100;
         profile.faults.drop += 12;
         profile.hop = profile.hop.max(500);
+        profile
+    }
+
+    /// Much is deleted, and forgotten at once. No disk is lost: beside an evicted region that may be more than is promised.
+    fn evicting(seed: u64) -> Profile {
+        let mut profile = Profile::of(seed, Some(Shape::Absent));
+        profile.evicts = true;
+        profile.retention.deleted = Duration::from_millis(1);
+        profile.recipe.deletes = profile.recipe.deletes.max(16);
+        (profile.faults.lost_tail, profile.faults.wiped) = (0, 0);
+        if seed % 3 == 1 {
+            // Keys stay for longer than a region is away, so both sides write the same ones. A counter has no room for so many increments.
+            let recipe = &mut profile.recipe;
+            (recipe.counters, recipe.deletes) = (0, 29);
+            (recipe.keys, recipe.rotate_after) = (8, 400);
+        }
         profile
     }
 
@@ -216,6 +237,7 @@ impl Profile {
             seals: false,
             read_only: false,
             absences: false,
+            evicts: false,
             adds_keyspaces: false,
             lying_sync: false,
             sequence_late: false,
@@ -297,6 +319,8 @@ pub enum Shape {
     Absent,
     /// As `neighbours`, `sealing` or `moving`, while links break often, and messages arrive once more seconds later.
     Late,
+    /// As `absent`, while much is deleted, and the region that is away is evicted: it begins anew when it is back.
+    Evicting,
 }
 
 /// Seeds draw among so many shapes, the first ones. One that comes later is only asked for, so that a seed goes on to stand for
@@ -567,7 +591,7 @@ impl Shape {
             Shape::Pairs => Shape::pair(profile),
             Shape::Astray => Shape::stray(profile),
             // The seed says the rest: see `Profile::of`.
-            Shape::Types | Shape::Configured | Shape::Late => {}
+            Shape::Types | Shape::Configured | Shape::Late | Shape::Evicting => {}
             Shape::Moving | Shape::Sealing | Shape::ReadOnly | Shape::Absent => {}
             Shape::Old => Shape::age(profile),
             Shape::OldNeighbours => Shape::age_neighbours(profile),

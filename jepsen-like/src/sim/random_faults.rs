@@ -189,7 +189,7 @@ impl World {
         }
     }
 
-    fn note_drawn(&mut self, what: String) {
+    pub(super) fn note_drawn(&mut self, what: String) {
         let mut record = Record::event(NEMESIS_PROCESS, Op::Nemesis, self.now_ns());
         record.status = Status::Ok;
         record.value = Some(Datum::Text(what));

@@ -21,6 +21,7 @@ use super::client::{self, Asked, Open, Process};
 use super::faults::{self, Faults};
 use super::forgotten::Forgotten;
 use super::invariants::Invariants;
+use super::late::Late;
 use super::loss::Losses;
 use super::network::{Network, Parcel};
 use super::node::{EPOCH_MS, Node, Said};
@@ -34,6 +35,7 @@ use crate::workload::Generator;
 mod answers;
 mod configure;
 mod end;
+mod evictions;
 mod moves;
 pub(super) use end::too_many_lost;
 
@@ -78,6 +80,8 @@ pub enum Todo {
     Configure,
     /// Some node proposes to move shards.
     Move,
+    /// A node goes on merging in what its outdated stores hold.
+    MergeLate(NodeId, u64),
 }
 
 /// How late a straggler arrives at most, microseconds.
@@ -127,13 +131,15 @@ pub struct World {
     pub invariants: Invariants,
     /// What disks lost.
     pub losses: Losses,
+    /// What only outdated stores had.
+    pub late: Late,
     /// Which deletions were forgotten.
     pub forgotten: Forgotten,
     /// How far a majority of the wall clocks was ever ahead of the time, milliseconds.
     clocks_ahead_ms: i64,
     /// Rare paths that were taken.
     pub notes: BTreeMap<Note, u64>,
-    /// Starts that failed.
+    /// Starts that failed, and late rows that did not come in.
     pub failures: Vec<String>,
     finals: BTreeMap<u64, Record>,
     trace: u64,
@@ -222,6 +228,7 @@ impl World {
             history: History::default(),
             invariants: Invariants::default(),
             losses: Losses::default(),
+            late: Late::default(),
             forgotten: Forgotten::default(),
             clocks_ahead_ms: i64::MIN,
             notes: BTreeMap::new(),
@@ -335,6 +342,7 @@ impl World {
             Todo::Compare => self.compare(),
             Todo::Configure => self.configure(),
             Todo::Move => self.propose_move(),
+            Todo::MergeLate(node, life) => self.merge_late(node, life),
             Todo::Link(node, peer, up) => self.feed(
                 node,
                 match up {
@@ -356,6 +364,8 @@ impl World {
         let (life, wake) = (node.life, node.wake_us);
         self.forgotten
             .note(now * 1000, std::mem::take(&mut node.forgotten));
+        self.late
+            .logged(now * 1000, &std::mem::take(&mut node.logged));
         for effect in at_once {
             self.leave(id, effect);
         }
@@ -396,7 +406,10 @@ impl World {
         for (row, vote) in &said.accepted {
             self.invariants.accepted(&self.topology, id, row, vote);
         }
-        for effect in said.effects {
+        let mut effects = said.effects;
+        // A node that begins anew says nothing after that.
+        effects.sort_by_key(|it| matches!(it, Effect::Outdated(_)));
+        for effect in effects {
             self.leave(id, effect);
         }
     }
@@ -419,8 +432,7 @@ impl World {
                     self.follow_configuration(from);
                 }
             }
-            // Nobody evicts a region here: the core's scripts do.
-            Effect::Outdated(_) => {}
+            Effect::Outdated(eviction) => self.renew(from, eviction),
             Effect::Dispensable {
                 shard,
                 origin,
@@ -572,6 +584,10 @@ impl World {
                 .push(format!("node {} does not open: {error}", id.0));
             return;
         }
+        if node.renewed {
+            let life = node.life;
+            self.after(0, Todo::MergeLate(id, life));
+        }
         self.feed(id, Event::Started);
         if let Some(kept) = kept {
             self.feed(id, Event::Configuration(kept));
@@ -678,6 +694,7 @@ impl World {
     }
 
     fn answered(&mut self, number: u64, result: Result<Reply, Refusal>) {
+        self.late_answered(number, &result);
         if let Some(record) = self.finals.remove(&number) {
             self.finish_final(record, &result);
             return;

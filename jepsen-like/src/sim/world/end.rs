@@ -36,6 +36,7 @@ impl World {
             && statuses.iter().all(quiet)
             && self.is_configured(&statuses)
             && self.has_moved(&statuses)
+            && self.has_renewed(&statuses)
             && self.topology.shards().all(|shard| {
                 let digest = |node: &Node| replica::digest(&node.disk, shard);
                 let (holders, others): (Vec<_>, Vec<_>) = self

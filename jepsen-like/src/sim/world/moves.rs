@@ -60,8 +60,8 @@ impl World {
         if is_over && self.has_all_keyspaces() {
             return self.stop_former_nodes();
         }
-        if self.profile.absences && !is_over {
-            self.keep_some_away();
+        if self.profile.absences && !is_over && self.see_to_absent() {
+            return;
         }
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
         let node = self.random.pick(&ids).and_then(|id| self.nodes.get(id));
@@ -100,6 +100,7 @@ impl World {
         let leaving = from.nodes().find(|it| !next.has(*it));
         // A run loses one store at most.
         let may_lose = (self.profile.replicas == 1 || self.profile.seals)
+            && !self.profile.evicts
             && (under_way.is_some() || !self.profile.absences);
         let loses =
             may_lose && !is_over && !self.drawn.lost_data && self.random.chance(60 / rarely);
@@ -119,6 +120,13 @@ impl World {
             self.moves.proposed_until_us = self.now_us + PROPOSED_FOR.as_micros() as u64;
             self.feed(id, Event::Propose(proposal));
         }
+    }
+
+    /// Keeps some nodes away, and evicts their region where the shape does; whether no change is to be proposed now.
+    fn see_to_absent(&mut self) -> bool {
+        self.keep_some_away();
+        let (away, until_us) = self.moves.away.clone();
+        self.profile.evicts && self.evict(&away, until_us)
     }
 
     fn has_all_keyspaces(&self) -> bool {
@@ -158,13 +166,18 @@ impl World {
 
     /// In turn everything heals, and a region or one node is cut off. Some others may still hear it.
     fn keep_some_away(&mut self) {
-        if self.now_us >= self.moves.away.1.max(FIRST_AWAY_US) {
+        // Nothing is evicted while data moves, so as a rule a region that is to be evicted goes away between two moves.
+        let newest = self.moves.newest.as_ref();
+        let moves = newest.is_none_or(|it| it.moves.under_way.is_some());
+        let waits =
+            self.profile.evicts && self.moves.away.0.is_empty() && moves && self.random.chance(970);
+        if !waits && self.now_us >= self.moves.away.1.max(FIRST_AWAY_US) {
             self.open_wires();
             let ids: Vec<NodeId> = self.topology.nodes().collect();
             let first = self.random.pick(&ids).copied();
             let first = first.filter(|_| self.moves.away.0.is_empty());
             let region = first.and_then(|it| self.topology.region_of(it));
-            let region = region.filter(|_| self.random.chance(750));
+            let region = region.filter(|_| self.random.chance(750) || self.profile.evicts);
             let is_away =
                 |it: &NodeId| Some(*it) == first || self.topology.region_of(*it) == region;
             let (least, most) = if first.is_some() { AWAY_US } else { BACK_US };
@@ -264,8 +277,9 @@ impl World {
     /// The configuration with which a node starts: its copy, or on an empty disk what its peers tell it.
     pub(super) fn configuration_at_start(&mut self, id: NodeId) -> Option<Arc<Configuration>> {
         self.moves.dialled.retain(|(node, _)| *node != id);
-        match self.nodes.get(&id)?.disk.sequence_file() {
-            0 => self.moves.newest.clone(),
+        let node = self.nodes.get(&id)?;
+        match node.disk.sequence_file() {
+            0 if !node.renewed => self.moves.newest.clone(),
             _ => self.moves.copies.get(&id).cloned(),
         }
     }
@@ -307,6 +321,15 @@ impl World {
         };
         let now_ns = self.now_ns();
         self.losses.struck((&self.nodes, keeps), id, lost, now_ns);
+    }
+
+    /// A node has put a store with these entries aside. Those are late that no other region has in a store that counts.
+    pub(super) fn put_aside(&mut self, id: NodeId, entries: Vec<LostEntry>) {
+        let region = |node| self.nodes.get(&node).map(|it| it.region);
+        let keeps = |node, _| region(node) != region(id);
+        self.late
+            .entries
+            .struck((&self.nodes, keeps), id, entries, self.now_us * 1000);
     }
 
     /// Whether the last move has ended everywhere and left nothing behind, and no other one is about to begin.
