@@ -266,6 +266,8 @@ rules! {
     TakesForeignShares: Stories("shares");
     /// An evicted region is heard though its stores are outdated.
     OutdatedHeard: Script("an_evicted_region_has_no_say_until_it_begins_anew"), Stories("canaries");
+    /// Heartbeats to an evicted node rest on one that it has forgotten.
+    OutdatedEchoKept: Script("an_evicted_node_begins_anew_after_a_move_that_it_missed");
     /// Rows are forgotten with others that do not know of the same evictions.
     EvictedAlone: Script("nobody_forgets_with_who_waits_for_an_evicted_region");
     /// What an evicted region wrote counts as unknown though it was merged in.

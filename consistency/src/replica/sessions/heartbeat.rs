@@ -214,6 +214,9 @@ impl Replica {
         };
         if let Some(echo) = heartbeat.echo {
             peer.take_echo(echo.ping, Duration::from_micros(echo.held_us), now);
+        } else if !self.rules.broken(Mutant::OutdatedEchoKept) {
+            // It has forgotten our heartbeats, and believes none that rests on one of them.
+            peer.forget_echo();
         }
         peer.believe(heartbeat.ping, false, now);
         (peer.votes, peer.lost) = (false, true);
