@@ -272,6 +272,8 @@ rules! {
     EvictedAlone: Script("nobody_forgets_with_who_waits_for_an_evicted_region");
     /// What an evicted region wrote counts as unknown though it was merged in.
     MergedStaysLate: Script("an_old_copy_of_an_outdated_store_brings_nothing_back");
+    /// A late write keeps the strong version of a row that was forgotten since.
+    LateKeepsStrongVersion: Script("a_late_write_loses_to_a_newer_one_of_a_forgotten_row");
     /// An eviction counts though a store that went back tells it.
     EvictionOfOldCopy: Script("an_eviction_that_was_given_up_does_not_return_with_an_old_copy");
     /// An eviction that was only told counts beside a decided one, though they leave no quorum.

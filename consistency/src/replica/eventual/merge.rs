@@ -106,6 +106,18 @@ impl Replica {
             State::Register(mut register) => {
                 let forgotten = record.is_none_or(|it| it.retired);
                 let older = register.marker.hlc <= gone && gone > Hlc::ZERO && forgotten;
+                // Its strong version may be of a row that was forgotten since. Later writes have begun at 0 again, and would lose.
+                let (was, here) = (
+                    register.marker.strong_version,
+                    record.map_or(0, |it| it.state.strong_version()),
+                );
+                if is_late
+                    && (forgotten || here < was)
+                    && was <= self.watermark_of(shard).strong_version
+                    && !self.rules.broken(Mutant::LateKeepsStrongVersion)
+                {
+                    register.marker.strong_version = here;
+                }
                 if is_late || older {
                     register.marker.tag = Tag::Entry(dot);
                 }
