@@ -280,6 +280,8 @@ rules! {
     HearsayOverDecision: Script("a_decided_eviction_wins_over_one_that_was_told");
     /// A store that began after an eviction votes before the configuration says so.
     RenewalUndecided: Script("an_evicted_node_votes_when_its_new_store_is_decided");
+    /// An evicted node takes its own late writes for known, since its neighbours have merged in theirs.
+    NeighbourEndsLateness: Script("a_node_that_begins_anew_after_its_neighbour_loses_no_late_write");
     /// Who hears of an eviction takes the region for lost, though it has begun anew since.
     RenewedTakenForLost: Script("a_region_that_was_evicted_once_is_asked_for_its_votes");
     /// What a page has shown is not in its session's token.

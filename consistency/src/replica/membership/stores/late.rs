@@ -42,6 +42,10 @@ impl Replica {
         let Some(eviction) = self.eviction_of(from).filter(|it| it.known < it.at) else {
             return;
         };
+        // A node of that region sees only its neighbours among the peers, and may have late writes itself.
+        if eviction.region == self.me.region && !self.rules.broken(Mutant::NeighbourEndsLateness) {
+            return;
+        }
         let nodes = || {
             self.peers
                 .iter()
