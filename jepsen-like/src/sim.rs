@@ -10,7 +10,7 @@ pub mod disk;
 pub mod faults;
 pub mod forgotten;
 pub mod invariants;
-pub mod late;
+pub mod late_writes;
 pub mod liveness;
 pub mod loss;
 #[cfg(feature = "mutants")]

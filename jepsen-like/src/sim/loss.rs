@@ -114,7 +114,7 @@ impl Losses {
         self.lost.iter().any(|it| it.stored.key == key)
     }
 
-    /// For entries that were only away, until their node had `merged` them in: see [`late`](super::late).
+    /// For entries that were only away, until their node had `merged` them in: see [`late_writes`](super::late_writes).
     pub fn excuse_absence(
         &self,
         replies: &Losses,

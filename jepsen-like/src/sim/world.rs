@@ -21,7 +21,7 @@ use super::client::{self, Asked, Open, Process};
 use super::faults::{self, Faults};
 use super::forgotten::Forgotten;
 use super::invariants::Invariants;
-use super::late::Late;
+use super::late_writes::Late;
 use super::loss::Losses;
 use super::network::{Network, Parcel};
 use super::node::{EPOCH_MS, Node, Said};
