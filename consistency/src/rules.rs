@@ -524,6 +524,8 @@ rules! {
     DamageOutlivesShard: Script("a_damaged_row_is_not_missed_when_its_shard_has_left");
     /// A copy keeps the forgotten rows that lie behind a damaged one.
     DamageHidesForgotten: Script("a_damaged_row_hides_no_forgotten_one_from_a_copy");
+    /// A request that was handed on and refused is forgotten together with the earlier ones of its session.
+    RefusalForgetsEarlier: Script("a_refused_request_does_not_make_an_earlier_one_new");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

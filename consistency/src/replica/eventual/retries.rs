@@ -8,7 +8,7 @@ use crate::key::{NodeId, RegionId, Row, ShardId};
 use crate::limits::CLOCK_AHEAD_MAX_MS;
 use crate::record::RequestId;
 use crate::request::{Answer, Level, Reason, Refusal, Reply, Request};
-use crate::rules::Mutant;
+use crate::rules::{Mutant, Rules};
 use crate::session::Context;
 use crate::version::Dot;
 
@@ -145,12 +145,18 @@ impl Recent {
         self.remember(row, Taken { id, here: None });
     }
 
-    /// The node that was asked to take it surely did not.
-    pub(crate) fn forget_elsewhere(&mut self, row: &Row, id: RequestId) {
+    /// The node that was asked to take it surely did not. Its record stood for the earlier requests of its session, too, which stay
+    /// remembered as possibly taken.
+    pub(crate) fn forget_elsewhere(&mut self, row: &Row, id: RequestId, rules: Rules) {
         let key = (id.session, row.clone());
-        let elsewhere = |taken: &Taken| taken.id.seq == id.seq && taken.here.is_none();
-        if self.answers.get(&key).is_some_and(elsewhere) {
-            self.answers.remove(&key);
+        let elsewhere = |taken: &&Taken| taken.id.seq == id.seq && taken.here.is_none();
+        let Some(id) = self.answers.get(&key).filter(elsewhere).map(|it| it.id) else {
+            return;
+        };
+        self.answers.remove(&key);
+        if id.seq > 0 && !rules.broken(Mutant::RefusalForgetsEarlier) {
+            let seq = id.seq - 1;
+            self.remember_elsewhere(key.1, RequestId { seq, ..id });
         }
     }
 

@@ -536,7 +536,8 @@ impl Replica {
         if let Some(job) = self.jobs.get(&id).filter(|_| refused)
             && let (Some(request), Some(row)) = (job.request.request_id, job.request.command.row())
         {
-            self.eventual.recent_mut().forget_elsewhere(row, request);
+            let recent = self.eventual.recent_mut();
+            recent.forget_elsewhere(row, request, self.rules);
         }
     }
 
