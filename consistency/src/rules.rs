@@ -526,6 +526,8 @@ rules! {
     DamageHidesForgotten: Script("a_damaged_row_hides_no_forgotten_one_from_a_copy");
     /// A request that was handed on and refused is forgotten together with the earlier ones of its session.
     RefusalForgetsEarlier: Script("a_refused_request_does_not_make_an_earlier_one_new");
+    /// A node that serves a shard no more answers the retry of a write that it took with "not applied".
+    LeaverDisowns: Script("a_node_that_has_left_does_not_deny_a_write_that_it_took");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

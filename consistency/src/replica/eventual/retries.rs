@@ -255,11 +255,13 @@ impl Replica {
         if !is_remembered_here(request) {
             return false;
         }
+        let has_left = !self.serves_request(request);
         let why = match self
             .eventual
             .recent
             .past(name, row, self.recall_watermark(request))
         {
+            Past::Here(..) if has_left && !self.rules.broken(Mutant::LeaverDisowns) => TAKEN_HERE,
             Past::New | Past::Here(..) => return false,
             Past::Overtaken => OVERTAKEN,
             Past::Unclear(why) => why,
@@ -287,7 +289,7 @@ impl Replica {
             .past(id, row, self.recall_watermark(request))
         {
             Past::New | Past::Overtaken => {}
-            Past::Here(..) => return Err(unknown("it was taken here before: read, then decide")),
+            Past::Here(..) => return Err(unknown(TAKEN_HERE)),
             Past::Unclear(why) => return Err(unknown(why)),
         }
         self.eventual.recent.remember_elsewhere(row.clone(), id);
@@ -374,6 +376,7 @@ impl Replica {
     }
 }
 
+const TAKEN_HERE: &str = "it was taken here before: read, then decide";
 const OVERTAKEN: &str = "a later request of this session was taken already";
 
 /// Strong writes are remembered with the value that they wrote.
