@@ -528,6 +528,8 @@ rules! {
     RefusalForgetsEarlier: Script("a_refused_request_does_not_make_an_earlier_one_new");
     /// A node that serves a shard no more answers the retry of a write that it took with "not applied".
     LeaverDisowns: Script("a_node_that_has_left_does_not_deny_a_write_that_it_took");
+    /// A new replica proposes a row before it has the watermark of the shard.
+    LearnerProposes: Script("a_new_replica_proposes_no_row_before_it_has_the_watermark");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::codec::Encode;
-use crate::key::Row;
+use crate::key::{Row, ShardId};
 use crate::limits::{TRANSFER_PROPOSE_AFTER_MS, TRANSFER_PROPOSED_MAX};
 use crate::message::{Voted, Votes};
 use crate::port::Damaged;
@@ -100,12 +100,20 @@ impl Replica {
             {
                 self.membership.transfers.proposed.remove(&row);
             } else if turn.now.monotonic >= due
+                && self.has_watermarks(row.shard())
                 && !self.strong.coordinates(&row)
                 && self.quorum_reachable(turn.now.monotonic, row.shard())
             {
                 self.propose_row(turn, row);
             }
         }
+    }
+
+    /// Whether all holders of a shard have sent their last page, which tells the watermark. A proposal may find no value, and then
+    /// begins the row above that.
+    fn has_watermarks(&self, shard: ShardId) -> bool {
+        !self.membership.transfers.fetches.lacks(shard)
+            || self.rules.broken(Mutant::LearnerProposes)
     }
 
     /// So much of a vote as was asked for.
