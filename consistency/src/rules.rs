@@ -530,6 +530,8 @@ rules! {
     LeaverDisowns: Script("a_node_that_has_left_does_not_deny_a_write_that_it_took");
     /// A new replica proposes a row before it has the watermark of the shard.
     LearnerProposes: Script("a_new_replica_proposes_no_row_before_it_has_the_watermark");
+    /// A writer pushes entries to its region before a majority of that has confirmed its store.
+    PushedInDoubt: Script("an_old_copy_writes_nothing_again_for_the_last_roster");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

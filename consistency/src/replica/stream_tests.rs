@@ -161,6 +161,16 @@ impl Bench {
         self.replica.membership.expect_no_answers();
     }
 
+    /// A peer answers that it saw nothing of earlier starts.
+    fn confirm_store(&mut self, from: u16) {
+        let answer = Message::StartAnswer {
+            seen: 0,
+            seen_start: self.replica.me.start,
+            lost: false,
+        };
+        self.receive(from, answer);
+    }
+
     fn feed(&mut self, event: Event) {
         let mut effects = Vec::new();
         self.replica.step(self.now, event, &self.disk, &mut effects);
@@ -596,6 +606,7 @@ fn a_write_nobody_waits_for_any_more_leaves_nothing_behind() {
 #[test]
 fn neighbours_get_each_entry_once_in_bounded_pieces() {
     let mut bench = Bench::new(3, 3, 1);
+    bench.confirm_store(1);
     let row = row(1, 0);
     for _ in 0..100 {
         bench.put(&row, 70_000);
@@ -626,6 +637,7 @@ fn neighbours_get_each_entry_once_in_bounded_pieces() {
 #[test]
 fn a_gap_at_a_neighbour_is_filled_from_where_it_begins() {
     let mut bench = Bench::new(3, 3, 1);
+    bench.confirm_store(1);
     let row = row(1, 0);
     for _ in 0..3 {
         bench.put(&row, 1);

@@ -130,8 +130,10 @@ impl Replica {
     fn push_to(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, node: NodeId) {
         let takes = self.peers.get(&node).is_some_and(|p| p.up)
             && self.committers(shard).is_some_and(|it| it.has(node));
+        // An old copy of a store writes again what lies behind the ends of a roster. That may be deleted and forgotten by now.
+        let is_sure = self.remembers_promises(shard) || self.rules.broken(Mutant::PushedInDoubt);
         // Between two terms everything waits here.
-        let Some(term) = self.open_term(shard).filter(|_| takes) else {
+        let Some(term) = self.open_term(shard).filter(|_| takes && is_sure) else {
             return;
         };
         let (roster, may_be_void) = (self.newest_accepted(shard), self.may_be_void(shard, origin));
