@@ -532,6 +532,8 @@ rules! {
     LearnerProposes: Script("a_new_replica_proposes_no_row_before_it_has_the_watermark");
     /// A writer pushes entries to its region before a majority of that has confirmed its store.
     PushedInDoubt: Script("an_old_copy_writes_nothing_again_for_the_last_roster");
+    /// A node proposes on its own row and watermark before peers have confirmed its store, or when it has lost data.
+    ProposedInDoubt: Script("an_old_copy_proposes_nothing_that_is_forgotten");
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

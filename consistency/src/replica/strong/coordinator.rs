@@ -27,7 +27,7 @@ use crate::register::batch::recalls_any;
 use crate::register::proposer::Eventual;
 use crate::register::strong_value::Place;
 use crate::register::{Action, Along, Attempt, Batch, Operation, Outcome, Promise, StrongValue};
-use crate::request::{Applied, Command, Level, Path, Reason, Refusal, Request};
+use crate::request::{Command, Level, Path, Reason, Request};
 use crate::rules::Mutant;
 use crate::session::Context;
 use crate::topology::{Topology, ValueType};
@@ -395,6 +395,9 @@ impl Replica {
         opening: Opening,
         mut base: crate::register::Base,
     ) {
+        if !self.may_propose(turn, row) {
+            return;
+        }
         let Opening { ballot, next, path } = opening;
         let blind = path == Path::Repeated && self.rules.broken(Mutant::KeptWithoutView);
         if !blind && let Err(damage) = self.absorb_own(turn, row, &mut base) {
@@ -709,23 +712,6 @@ impl Replica {
         for row in rows {
             self.take_back_all(turn, &row, None);
             self.begin_attempt(turn, &row);
-        }
-    }
-
-    /// Refuses everything that runs and waits on a row whose record is damaged here: what rests on it
-    /// would be shown, or chosen, without what it held.
-    pub(crate) fn refuse_damaged(&mut self, turn: &mut Turn<'_>, row: &Row, damage: Damaged) {
-        let refusal = self.meet_damage(turn, damage);
-        for id in self.abandon(row) {
-            let applied = match self.may_be_applied(id) {
-                true => Applied::Maybe,
-                false => Applied::No,
-            };
-            let refusal = Refusal {
-                applied,
-                ..refusal.clone()
-            };
-            self.finish(turn, id, Err(refusal));
         }
     }
 

@@ -1,4 +1,4 @@
-//! Whether and how fast a quorum answers, as this replica sees it, and what is refused when it does not.
+//! Whether and how fast a quorum answers, as this replica sees it, and what is refused when it does not or the own store fails.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,12 +6,14 @@ use std::time::Duration;
 use crate::effect::Note;
 use crate::key::{NodeId, RegionId, Row, ShardId};
 use crate::limits::{ATTEMPT_MS_MIN, ATTEMPT_ROUND_TRIPS, DELEGATE_HEDGE_MS};
+use crate::port::Damaged;
 use crate::quorum::majority_time;
-use crate::request::{Reason, Refusal};
+use crate::request::{Applied, Reason, Refusal};
+use crate::rules::Mutant;
 
-use crate::replica::Replica;
 use crate::replica::jobs::{Asker, JobId};
 use crate::replica::turn::Turn;
+use crate::replica::{Replica, Standing};
 
 /// Why a strong operation is refused whose quorum does not answer.
 pub(crate) const UNREACHABLE: &str = "no majority of regions is reachable from this node; \
@@ -21,6 +23,8 @@ const UNREACHABLE_BEGUN: &str = "the majorities it needs became unreachable whil
 /// Why a strong operation is refused whose quorum answers, but not the region that must log it.
 pub(crate) const REGION_GONE: &str = "no majority of this region's replicas of the key is reachable, \
      and the outcome must be logged here; nothing was applied: retry in another region";
+const LOST: &str = "this node found that it had lost data while the operation was under way; \
+     retry with the same request id at another node";
 
 impl Replica {
     /// Whether everybody answers whom a strong operation needs: a quorum that votes, and the majority
@@ -136,6 +140,45 @@ impl Replica {
                 (true, _) => Refusal::maybe_applied(Reason::QuorumUnreachable, UNREACHABLE_BEGUN),
                 (false, true) => Refusal::not_applied(Reason::QuorumUnreachable, REGION_GONE),
                 (false, false) => Refusal::not_applied(Reason::QuorumUnreachable, UNREACHABLE),
+            };
+            self.finish(turn, id, Err(refusal));
+        }
+    }
+
+    /// Whether a proposal may rest on this store: it takes in the own row, and may begin above the own watermark. Those of an old copy
+    /// would bring back what is forgotten. A node that has lost data gives the row's operations up; one in doubt makes another attempt.
+    pub(crate) fn may_propose(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
+        match self.membership.standing() {
+            _ if self.rules.broken(Mutant::ProposedInDoubt) => true,
+            Standing::Voting => true,
+            Standing::Asking { answered } => self.shards.get(&row.shard()).is_some_and(|held| {
+                let has_answered = |it| it == self.me.node || answered.contains(&it);
+                held.voters().reached(has_answered)
+            }),
+            Standing::Lost => {
+                let refusal = Refusal::not_applied(Reason::AwaitingReadmission, LOST);
+                self.refuse_row(turn, row, &refusal);
+                false
+            }
+        }
+    }
+
+    /// Refuses everything that runs and waits on a row whose record is damaged here: what rests on it
+    /// would be shown, or chosen, without what it held.
+    pub(crate) fn refuse_damaged(&mut self, turn: &mut Turn<'_>, row: &Row, damage: Damaged) {
+        let refusal = self.meet_damage(turn, damage);
+        self.refuse_row(turn, row, &refusal);
+    }
+
+    fn refuse_row(&mut self, turn: &mut Turn<'_>, row: &Row, refusal: &Refusal) {
+        for id in self.abandon(row) {
+            let applied = match self.may_be_applied(id) {
+                true => Applied::Maybe,
+                false => Applied::No,
+            };
+            let refusal = Refusal {
+                applied,
+                ..refusal.clone()
             };
             self.finish(turn, id, Err(refusal));
         }
