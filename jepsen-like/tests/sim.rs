@@ -41,7 +41,7 @@ fn moves_do_without_nodes_that_are_away_and_those_catch_up() {
 
 #[test]
 fn evicted_regions_begin_anew() {
-    for seed in [9, 10] {
+    for seed in [9, 10, 119] {
         let run = run_shaped(seed, Rules::default(), Some(Shape::Evicting), |_| {});
         assert!(run.violations.is_empty(), "{seed}: {:?}", run.violations);
         for note in [

@@ -12,7 +12,7 @@ use hansa_consistency::record::Record as Stored;
 use hansa_consistency::value::State;
 
 use super::client::rows_of;
-use crate::history::{History, Record};
+use crate::history::{History, Record, Status};
 
 /// The hexadecimal digits with which a register's version begins: its strong version.
 const STRONG_DIGITS: usize = 8;
@@ -50,6 +50,29 @@ pub fn replace_version(history: &mut History, was: &str, is: &str) {
     }
 }
 
+/// The version of a write. Where its outcome is unknown, later reads may show it: with its value, under a version that no answered write has.
+fn versions_of<'a>(write: &'a Record, history: &'a History) -> impl Iterator<Item = &'a String> {
+    let is_unknown = write.status == Status::Info && write.etag.is_none();
+    let records = if is_unknown {
+        &history.records[..]
+    } else {
+        &[]
+    };
+    let of_key = move || records.iter().filter(move |it| it.key == write.key);
+    let shows_it = move |it: &&Record| {
+        !it.op.is_write() && it.value == write.value && it.complete_ns >= Some(write.invoke_ns)
+    };
+    let is_answered = move |etag: &String| {
+        of_key()
+            .any(|it| it.op.is_write() && it.status == Status::Ok && it.etag.as_ref() == Some(etag))
+    };
+    let shown = of_key().filter(shows_it).filter_map(|it| it.etag.as_ref());
+    write
+        .etag
+        .iter()
+        .chain(shown.filter(move |it| !is_answered(it)))
+}
+
 /// When each row was forgotten by some replica, nanoseconds of the run, and with which strong version.
 #[derive(Debug, Default)]
 pub struct Forgotten(BTreeMap<Row, Vec<(u64, u32)>>);
@@ -64,8 +87,10 @@ impl Forgotten {
 
     /// Renumbers the writes that began anew, wherever the history shows their versions.
     pub fn renumber(&self, history: &mut History) {
-        let records = history.records.iter();
-        let renumbered: Vec<_> = records.filter_map(|it| self.renumbered(it)).collect();
+        let writes = history.records.iter();
+        let writes = writes.filter(|it| it.op.is_write() && !self.0.is_empty());
+        let versions = writes.flat_map(|it| versions_of(it, history).map(move |etag| (it, etag)));
+        let renumbered: Vec<_> = versions.filter_map(|it| self.renumbered(it)).collect();
         for (was, is) in renumbered {
             replace_version(history, &was, &is);
         }
@@ -84,11 +109,7 @@ impl Forgotten {
     }
 
     /// The version of such a write, and the one that it is given.
-    fn renumbered(&self, write: &Record) -> Option<(String, String)> {
-        let etag = write
-            .etag
-            .as_ref()
-            .filter(|_| write.op.is_write() && !self.0.is_empty())?;
+    fn renumbered(&self, (write, etag): (&Record, &String)) -> Option<(String, String)> {
         let rows = rows_of(write);
         let version = rows
             .iter()
