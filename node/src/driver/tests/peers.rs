@@ -4,6 +4,7 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::message::{Append, Message, Run};
 use hansa_consistency::record::{Change, Entry, RequestId};
+use hansa_consistency::replica::Standing;
 use hansa_consistency::session::Context;
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Dot, Origin, Stamp, Tag};
@@ -148,6 +149,14 @@ async fn an_own_entry_is_not_sent_again_before_its_sync() {
     let handle = driver.handle();
     handle.link_up(PEER);
     fixture.said.wait_for("heartbeat").await;
+    // Nothing is pushed before the neighbour has confirmed the store.
+    let answer = Message::StartAnswer {
+        seen: 0,
+        seen_start: 1,
+        lost: false,
+    };
+    handle.received(from_peer(answer), 0).await;
+    until(&handle, |it| it.status().standing == Standing::Voting).await;
     fixture.store.set(Disk::Hangs);
     let mut write = Box::pin(put(&handle, "own", Level::Eventual));
     assert!(is_waiting(&mut write).await);
