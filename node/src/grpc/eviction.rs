@@ -28,6 +28,9 @@ impl Edge {
             return refused("this node is of that region: ask a node of another one".to_owned());
         }
         let of_it = |peer: &&PeerStatus| peer.region == region;
+        if !status.peers.iter().any(|it| of_it(&it)) {
+            return refused("that region has left the cluster: nothing waits for it".to_owned());
+        }
         let answering = status.peers.iter().filter(of_it).filter(|it| it.reachable);
         let answering: Vec<&str> = answering.map(|it| names.node_name(it.node)).collect();
         if !answering.is_empty() {

@@ -167,6 +167,7 @@ fn a_region_is_added_taken_back_and_added_and_a_dead_one_given_up() {
     bank.ends(give_up, 3, "answers");
     bank.kill(US);
     bank.until(give_up, 0, "- regions.us");
+    bank.until("admin evict-region us @de", 3, "has left the cluster");
     bank.kill_joined("ap");
     bank.until("kv get profiles ada --level strong @de", 0, "again");
     // It was not dead, and is told.
