@@ -520,6 +520,20 @@ impl Reason {
         Reason::ShuttingDown,
     ];
 
+    /// Whether a [`Command::Merge`] that is refused for this may be taken later, so that who merges late writes hands it in again.
+    pub fn may_pass_for_merge(self) -> bool {
+        matches!(
+            self,
+            Reason::Overloaded
+                | Reason::BacklogFull
+                | Reason::DeadlineExceeded
+                | Reason::AwaitingReadmission
+                | Reason::ClockOutOfBounds
+                | Reason::StoreFailed
+                | Reason::ShuttingDown
+        )
+    }
+
     /// The stable name clients see.
     pub fn name(self) -> &'static str {
         match self {

@@ -19,7 +19,7 @@ use hansa_consistency::limits::{DEADLINE_MAX_MS, SCAN_ROWS_MAX};
 use hansa_consistency::port::Family;
 use hansa_consistency::record::Record;
 use hansa_consistency::replica::Standing;
-use hansa_consistency::request::{Command, Level, Reason, Refusal};
+use hansa_consistency::request::{Command, Level, Refusal};
 use hansa_consistency::value::State;
 use tokio::task::spawn_blocking;
 
@@ -159,7 +159,7 @@ impl Late {
                 .driver
                 .request(plain(merge, Level::Eventual, 0, deadline));
             match asked.await {
-                Err(refusal) if may_pass(refusal.reason) => {}
+                Err(refusal) if refusal.reason.may_pass_for_merge() => {}
                 done => return done.map(drop),
             }
             tokio::time::sleep(LATE_ROWS_RETRY).await;
@@ -175,20 +175,6 @@ impl Late {
 
 fn ended(error: tokio::task::JoinError) -> StoreError {
     StoreError::io("reading an old store")(error.into())
-}
-
-/// Whether a row that is refused for this may come in later.
-fn may_pass(reason: Reason) -> bool {
-    matches!(
-        reason,
-        Reason::Overloaded
-            | Reason::BacklogFull
-            | Reason::DeadlineExceeded
-            | Reason::AwaitingReadmission
-            | Reason::ClockOutOfBounds
-            | Reason::StoreFailed
-            | Reason::ShuttingDown
-    )
 }
 
 /// The rows that are `late`, from a key on.

@@ -9,7 +9,7 @@ use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::{NodeId, OpId, RegionId};
 use hansa_consistency::limits::DEADLINE_MAX_MS;
 use hansa_consistency::replica::{Standing, Status};
-use hansa_consistency::request::{Command, Level, Reason, Refusal, Reply, Request};
+use hansa_consistency::request::{Command, Level, Refusal, Reply, Request};
 
 use super::{Todo, World};
 use crate::nemesis::Action;
@@ -121,7 +121,7 @@ impl World {
         *merging = Merging::Done;
         match result {
             Ok(_) => {}
-            Err(refusal) if may_pass(refusal.reason) => *merging = Merging::Due,
+            Err(refusal) if refusal.reason.may_pass_for_merge() => *merging = Merging::Due,
             Err(refusal) => self
                 .failures
                 .push(format!("the late row {row:?} is refused: {refusal:?}")),
@@ -134,18 +134,4 @@ impl World {
         !self.profile.evicts
             || (peers.all(|it| !it.evicted) && self.nodes.values().all(|it| it.aside.is_empty()))
     }
-}
-
-/// Whether a node hands a row in again that is refused for this.
-fn may_pass(reason: Reason) -> bool {
-    matches!(
-        reason,
-        Reason::Overloaded
-            | Reason::BacklogFull
-            | Reason::DeadlineExceeded
-            | Reason::AwaitingReadmission
-            | Reason::ClockOutOfBounds
-            | Reason::StoreFailed
-            | Reason::ShuttingDown
-    )
 }
