@@ -32,7 +32,7 @@ pub(super) enum Mail {
     /// A client asks.
     Request {
         id: OpId,
-        request: Request,
+        request: Box<Request>,
         answerer: Answerer,
     },
     /// A peer says something.
@@ -93,7 +93,7 @@ fn weight_of(command: &Command) -> usize {
 #[derive(Debug)]
 pub(super) struct Mailbox {
     inner: Mutex<Inner>,
-    wake: Condvar,
+    woken: Condvar,
     /// Room for messages of peers, bytes.
     room: Semaphore,
     room_max: u32,
@@ -103,13 +103,15 @@ pub(super) struct Mailbox {
 struct Inner {
     /// What no client asks: it goes first.
     mail: VecDeque<Mail>,
-    /// The requests of each caller who has any, by their numbers, and so in order.
-    requests: BTreeMap<Caller, BTreeMap<OpId, (Request, Answerer)>>,
+    /// The requests of each caller who has any, by their numbers, and so in order. Boxed: a map moves what it holds about.
+    requests: BTreeMap<Caller, BTreeMap<OpId, (Box<Request>, Answerer)>>,
     /// The same callers, the one whose turn it is in front.
     turns: VecDeque<Caller>,
     /// Bytes of requests.
     shares: Shares,
     poked: bool,
+    /// Whether the driver waits, and nobody has woken it yet.
+    is_asleep: bool,
     /// Takes nothing any more; what is there may still be taken out.
     closed: bool,
     /// `Stop` comes when everything else is taken out.
@@ -166,10 +168,11 @@ impl Mailbox {
                 turns: VecDeque::new(),
                 shares: Shares::of(request_bytes_max),
                 poked: false,
+                is_asleep: false,
                 closed: false,
                 stopping: false,
             }),
-            wake: Condvar::new(),
+            woken: Condvar::new(),
             room: Semaphore::new(room_max as usize),
             room_max,
         }
@@ -180,6 +183,16 @@ impl Mailbox {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Wakes the driver if it waits. Waking is a system call whether anybody waits or not (`sys/sync/condvar/futex.rs` of the
+    /// standard library), and a busy node gets many mails for each time that its driver waits.
+    fn wake(&self, mut inner: MutexGuard<'_, Inner>) {
+        let was_asleep = std::mem::take(&mut inner.is_asleep);
+        drop(inner);
+        if was_asleep {
+            self.woken.notify_one();
+        }
+    }
+
     /// Takes a request, or refuses it at once.
     pub(super) fn request(
         &self,
@@ -188,6 +201,7 @@ impl Mailbox {
         request: Request,
         answerer: Answerer,
     ) -> Result<(), Refused> {
+        let request = Box::new(request);
         let mut inner = self.lock();
         if inner.closed {
             return Err(Refused::Closed);
@@ -201,8 +215,7 @@ impl Mailbox {
         if first {
             inner.turns.push_back(caller);
         }
-        drop(inner);
-        self.wake.notify_one();
+        self.wake(inner);
         Ok(())
     }
 
@@ -229,8 +242,7 @@ impl Mailbox {
         let mut inner = self.lock();
         if !inner.closed {
             inner.mail.push_back(mail);
-            drop(inner);
-            self.wake.notify_one();
+            self.wake(inner);
         }
     }
 
@@ -238,32 +250,35 @@ impl Mailbox {
     pub(super) fn stop(&self) {
         let mut inner = self.lock();
         (inner.closed, inner.stopping) = (true, true);
-        drop(inner);
-        self.wake.notify_one();
+        self.wake(inner);
     }
 
     /// Makes the driver look up: a group has made progress.
     pub(super) fn poke(&self) {
-        self.lock().poked = true;
-        self.wake.notify_one();
+        let mut inner = self.lock();
+        inner.poked = true;
+        self.wake(inner);
     }
 
     /// Moves up to `max` mails into `into`, waiting at most `patience` (for ever when `None`) for the first,
     /// or for a poke. With a `max` of 0 only a poke or the time ends the wait. Requests get half of the places at least.
     pub(super) fn take(&self, into: &mut VecDeque<Mail>, max: usize, patience: Option<Duration>) {
         let mut inner = self.lock();
-        let idle = |inner: &mut Inner| !inner.poked && (inner.is_empty() || max == 0);
+        let idle = |inner: &mut Inner| {
+            inner.is_asleep = !inner.poked && (inner.is_empty() || max == 0);
+            inner.is_asleep
+        };
         inner = match patience {
             Some(patience) => {
-                let waited = self.wake.wait_timeout_while(inner, patience, idle);
+                let waited = self.woken.wait_timeout_while(inner, patience, idle);
                 waited.unwrap_or_else(PoisonError::into_inner).0
             }
             None => {
-                let waited = self.wake.wait_while(inner, idle);
+                let waited = self.woken.wait_while(inner, idle);
                 waited.unwrap_or_else(PoisonError::into_inner)
             }
         };
-        inner.poked = false;
+        (inner.poked, inner.is_asleep) = (false, false);
         let begin = into.len();
         let end = begin.saturating_add(max);
         let first = inner.mail.len().min(max.div_ceil(2));
@@ -346,6 +361,28 @@ mod tests {
         mailbox.take(&mut taken, 0, None);
         assert!(taken.is_empty());
         poking.join().unwrap();
+    }
+
+    #[test]
+    fn a_driver_that_sleeps_on_after_mail_is_still_woken_by_a_poke() {
+        let mailbox = Mailbox::new(ROOM, ROOM);
+        let until_asleep = || {
+            while !mailbox.lock().is_asleep {
+                std::thread::yield_now();
+            }
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(|| mailbox.take(&mut VecDeque::new(), 0, None));
+            until_asleep();
+            mailbox.put(link_up(0));
+            until_asleep();
+            mailbox.poke();
+        });
+        let inner = mailbox.lock();
+        assert_eq!(
+            (inner.is_asleep, inner.poked, inner.mail.len()),
+            (false, false, 1)
+        );
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //! sync. So the overlay says which group a read touched.
 
 use std::cell::{Cell, RefCell};
-use std::collections::btree_map::Range;
+use std::collections::btree_map::{Entry, Range};
 use std::collections::{BTreeMap, VecDeque};
 use std::iter::Peekable;
 use std::ops::{Bound, ControlFlow};
@@ -56,9 +56,10 @@ impl Pending {
             let keys = self.groups.pop_front().map(|(_, keys)| keys);
             for (family, key) in keys.into_iter().flatten() {
                 let rows = &mut self.rows[family as usize];
-                if rows.get(&key).is_some_and(|newest| newest.0 <= group)
-                    && let Some((_, value)) = rows.remove(&key)
+                if let Entry::Occupied(newest) = rows.entry(key)
+                    && newest.get().0 <= group
                 {
+                    let (key, (_, value)) = newest.remove_entry();
                     stored(family, &key, value);
                 }
             }
