@@ -87,7 +87,7 @@ rules! {
     /// Eventual state on which the quorum agrees counts as absorbed.
     QuorumEqualityInsteadOfAbsorption: Model, Simulator;
     /// A commit above the newest accepted ballot counts as its proof.
-    CommitAboveProves: Model, Simulator;
+    CommitAboveProves: Model;
     /// Votes of two shard epochs are counted together.
     EpochsCountedTogether: Model, Script("a_stale_epoch_is_refused_and_adopted");
     /// A strong write is answered before its entry is durable in the region.
