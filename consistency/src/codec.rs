@@ -68,7 +68,7 @@ pub trait Encode: Sized {
 }
 
 /// Room that most records and all tokens fit into, bytes: they are encoded without moving.
-const ENCODED_TYPICALLY: usize = 256;
+const ENCODED_TYPICALLY: usize = 512;
 
 /// Builds an encoding.
 pub struct Encoder {
@@ -93,7 +93,11 @@ impl Encoder {
 
     /// The bytes, in memory of just their size: some are kept for long.
     pub fn finish(self) -> Bytes {
-        self.out.into_boxed_slice().into()
+        match self.out.len() <= ENCODED_TYPICALLY {
+            // Allocators take longer to shrink a small allocation than to make one.
+            true => Bytes::copy_from_slice(&self.out),
+            false => self.out.into_boxed_slice().into(),
+        }
     }
 
     /// How many bytes there are so far.

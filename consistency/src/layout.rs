@@ -80,7 +80,7 @@ pub use CONFLICT_LOG as LEDGER;
 const CONFLICT: &[u8] = b"c";
 /// So many shards that follow each other have the prefixes of one origin's logs in one record. Every write changes one,
 /// and the engine takes as long for a small record as for a larger one.
-const LOGS_TOGETHER: u16 = 16;
+pub(crate) const LOGS_TOGETHER: u16 = 16;
 
 /// Last byte of the key of a slot's promise.
 pub const PROMISED: u8 = b'p';

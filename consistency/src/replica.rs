@@ -71,7 +71,7 @@ use crate::rules::{Mutant, Rules};
 use crate::topology::Topology;
 use crate::version::{Ballot, Origin};
 
-use jobs::{Job, JobId};
+use jobs::{JobId, Jobs};
 pub use logs::truncation::Retention;
 pub use membership::lost::obstacle::Obstacle;
 pub use membership::moving::MoveStatus;
@@ -188,7 +188,7 @@ pub struct Replica {
     shards: BTreeMap<ShardId, Shard>,
     tally: tally::Tally,
     peers: BTreeMap<NodeId, Peer>,
-    jobs: BTreeMap<JobId, Job>,
+    jobs: Jobs,
     clients: BTreeMap<OpId, JobId>,
     next_job: u64,
     next_round: u64,

@@ -1,5 +1,6 @@
 //! Open requests: who asked, until when, and how far each came.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::clock::Hlc;
@@ -39,6 +40,9 @@ pub(crate) enum Stage {
     Begun,
 }
 
+/// The open requests. Boxed: a map moves what it holds about, and a job has some hundred bytes.
+pub(crate) type Jobs = BTreeMap<JobId, Box<Job>>;
+
 /// An open request.
 #[derive(Clone, Debug)]
 pub(crate) struct Job {
@@ -77,7 +81,7 @@ impl Replica {
             entry: None,
             forward_at: None,
         };
-        self.jobs.insert(id, job);
+        self.jobs.insert(id, Box::new(job));
         id
     }
 
@@ -120,7 +124,7 @@ impl Replica {
     }
 
     /// Forgets a job and everything that waits for it: an answer that comes later finds nobody.
-    fn close_job(&mut self, id: JobId) -> Option<Job> {
+    fn close_job(&mut self, id: JobId) -> Option<Box<Job>> {
         let job = self.jobs.remove(&id)?;
         let shard = job.request.command.shard();
         self.sessions.forget(shard, id);

@@ -58,10 +58,11 @@ impl<K: Ord + Clone, V> Latest<K, V> {
 
     /// Puts something in, and gives back what had to go for it.
     fn insert(&mut self, key: K, value: V) -> Option<V> {
-        self.remove(&key);
         self.puts += 1;
         self.order.insert(self.puts, key.clone());
-        self.known.insert(key, (self.puts, value));
+        if let Some((put, _)) = self.known.insert(key, (self.puts, value)) {
+            self.order.remove(&put);
+        }
         let first = (self.known.len() > self.max).then(|| self.order.pop_first())?;
         self.known.remove(&first?.1).map(|(_, value)| value)
     }

@@ -24,7 +24,7 @@ use crate::request::{Level, Reason, Refusal};
 use crate::rules::Mutant;
 use crate::version::{Dot, Origin, Seq};
 
-use crate::replica::jobs::{Job, JobId};
+use crate::replica::jobs::Jobs;
 use crate::replica::news::News;
 use crate::replica::shard::{Pushed, Shard, Waiting};
 use crate::replica::turn::{Turn, damaged};
@@ -562,7 +562,7 @@ pub(crate) fn first_piece(entries: impl Iterator<Item = Bytes>) -> Vec<Bytes> {
 }
 
 /// Lets a reply wait for an own entry, if anybody waits for the reply.
-fn wait_for(jobs: &mut BTreeMap<JobId, Job>, held: &mut Shard, dot: Dot, waiting: Waiting) {
+fn wait_for(jobs: &mut Jobs, held: &mut Shard, dot: Dot, waiting: Waiting) {
     if let Some(job) = jobs.get_mut(&waiting.job) {
         job.entry = Some(dot);
         let name = (dot.origin, dot.seq);

@@ -157,10 +157,11 @@ impl Replica {
         places.dedup();
         for (shards, origin) in places {
             let key = layout::log_states(&shards, origin);
-            let held = self.shards.range(shards);
-            let held =
-                held.filter_map(|(shard, held)| Some((shard.index, *held.logs.get(&origin)?)));
-            turn.store(Family::Meta, key, &LogStates(held.collect()));
+            let mut states = Vec::with_capacity(layout::LOGS_TOGETHER.into());
+            for (shard, held) in self.shards.range(shards) {
+                states.extend(held.logs.get(&origin).map(|log| (shard.index, *log)));
+            }
+            turn.store(Family::Meta, key, &LogStates(states));
         }
     }
 

@@ -398,7 +398,7 @@ impl Replica {
     pub(crate) fn on_forward_timer(&mut self, turn: &mut Turn<'_>, id: JobId) {
         let waits =
             |j: &&Job| j.stage == Stage::Session && !self.sessions.forwarded.contains_key(&id);
-        let Some(job) = self.jobs.get(&id).filter(waits) else {
+        let Some(job) = self.jobs.get(&id).map(Box::as_ref).filter(waits) else {
             return;
         };
         let shard = job.request.command.shard();
