@@ -80,6 +80,16 @@ impl Greeting {
         let newest = u8::try_from(theirs.newest_format);
         self.formats.reads(peer, newest.unwrap_or(u8::MAX));
     }
+
+    /// Whether a node, which may be this one, is known to take this format.
+    pub(crate) fn reads(&self, node: NodeId, format: u8) -> bool {
+        let heard = self.formats.heard.lock();
+        let heard = heard.unwrap_or_else(PoisonError::into_inner);
+        match node == self.me {
+            true => self.formats.most >= format,
+            false => heard.newest.get(&node).is_some_and(|it| *it >= format),
+        }
+    }
 }
 
 /// What all nodes read, as far as this one was told, and what it therefore writes.

@@ -65,8 +65,8 @@ mod trips;
 pub mod wire;
 mod wishes;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use axum::extract::State;
@@ -120,6 +120,8 @@ pub struct Edge {
     change_turn: tokio::sync::Mutex<()>,
     /// A peer's configuration that numbers things otherwise than this node's file.
     offered: watch::Sender<Option<Arc<Configuration>>>,
+    /// Knows which formats the nodes read. Weak, since it holds the store, which has to close when the node stops.
+    greeting: OnceLock<Weak<Greeting>>,
     node: NodeId,
     opened: Opened,
     driver: DriverHandle,
@@ -220,6 +222,7 @@ impl Edge {
             configuration: watch::Sender::default(),
             change_turn: tokio::sync::Mutex::default(),
             offered: watch::Sender::default(),
+            greeting: OnceLock::new(),
             node,
             opened,
             driver,
@@ -425,6 +428,7 @@ async fn explained(State(edge): State<Arc<Edge>>, response: Response) -> Respons
 
 /// Everything served to the other nodes, on a port of its own. `greeting` is what this node says first.
 pub fn peer_routes(edge: &Arc<Edge>, greeting: Arc<Greeting>) -> Routes {
+    edge.greeting.get_or_init(|| Arc::downgrade(&greeting));
     let peer = PeerServer::new(peer::PeerService::new(Arc::clone(edge), greeting))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);

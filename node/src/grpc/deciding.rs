@@ -1,8 +1,8 @@
 //! How a node has the next version of the configuration decided, whatever it changes: one at a time, and within [`APPLY_WITHIN`].
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use hansa_consistency::configuration::{Change, Configuration, Proposal};
+use hansa_consistency::configuration::{Change, Configuration, FORMAT_CONFIGURED, Proposal};
 use hansa_consistency::request::{Applied, Reason};
 use tokio::sync::{MutexGuard, watch};
 use tokio::time::{Instant, timeout_at};
@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use super::Edge;
 use super::status::Failure;
 use crate::limits::APPLY_WITHIN;
+use crate::settings::Names;
 
 /// Nothing else is proposed at this node while it is held.
 pub(super) struct ChangeTurn<'a> {
@@ -99,11 +100,25 @@ impl Edge {
             );
             return Err(Failure::refused(Reason::QuorumUnreachable, message));
         }
-        let message = "not every node was heard to read format 2: upgrade and start all of them, without a lower `format_max`";
-        status
-            .may_configure
-            .then_some(())
-            .ok_or_else(|| Failure::change_refused(message))
+        match status.may_configure {
+            true => Ok(()),
+            false => Err(Failure::change_refused(self.not_upgraded(&names))),
+        }
+    }
+
+    /// Says which nodes keep the cluster at a format without configurations.
+    fn not_upgraded(&self, names: &Names) -> String {
+        let greeting = self.greeting.get().and_then(Weak::upgrade);
+        let reads = |node| greeting.iter().any(|it| it.reads(node, FORMAT_CONFIGURED));
+        let behind = names.members().filter(|(node, _)| !reads(*node));
+        let behind: Vec<&str> = behind.map(|(node, _)| names.node_name(node)).collect();
+        if behind.is_empty() {
+            return "the last node was upgraded only this moment: try again".to_owned();
+        }
+        format!(
+            "no word of format {FORMAT_CONFIGURED} has come from {}: upgrade and start them, without a lower `format_max`",
+            behind.join(", ")
+        )
     }
 }
 

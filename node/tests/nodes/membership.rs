@@ -1,4 +1,4 @@
-//! Nodes that are given up, and what they and the others make of that.
+//! Nodes that are given up or hold a change back, and what they and the others make of that.
 
 // What fails here fails the test.
 #![allow(clippy::unwrap_used)]
@@ -112,6 +112,21 @@ async fn every_node_refuses_by_name_to_give_up_one_whose_votes_a_lost_one_needs(
     for node in [3, 0] {
         let said = apply(&cluster, node, &giving_up("node-1")).await;
         assert!(is_refused(&said), "node {node}: {said:?}");
+    }
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_node_names_the_one_that_keeps_the_cluster_at_format_1() {
+    let hold_back = |all: &mut [Settings]| all[1].format_max = Some(1);
+    let mut cluster = Cluster::start_with(3, Engine::Fjall, hold_back);
+    let change = setting(&["keyspaces.orders.type=register"]);
+    for node in 0..3 {
+        until(async || match apply(&cluster, node, &change).await {
+            Err(why) if why.contains("format 2 has come from node-1: upgrade") => Ok(()),
+            said => Err(said),
+        })
+        .await;
     }
     cluster.stop_all().await;
 }
