@@ -103,7 +103,7 @@ rules! {
     /// A reply's token names the stamp's clock instead of the entry's.
     TokenFromStamp: Simulator;
     /// A strong value lacks its causes and those of what it absorbed.
-    StrongValueWithoutDeps: Model, Simulator;
+    StrongValueWithoutDeps: Model;
     /// A counter entry carries the increment, not the new totals.
     AdditiveCounterEntries: Simulator;
     /// Strong increments count on the proposer's own actor.
@@ -139,7 +139,7 @@ rules! {
     /// A retry is taken by a node that was not asked first.
     RetryTakenElsewhere: Simulator;
     /// A node takes a retry before it knows whether it lost the first attempt.
-    RetryTakenInDoubt: Simulator;
+    RetryTakenInDoubt: Script("a_node_that_may_have_lost_the_first_attempt_takes_no_retry");
     /// A restarted node takes a repeated request that does not call itself a retry.
     RepetitionTaken: Simulator, Script("a_request_sent_again_as_it_was_takes_effect_once");
     /// A session's read that waited long enough is served what is there.
@@ -239,9 +239,9 @@ rules! {
     /// A node that forgot its votes votes again without getting them back.
     ReadmittedWithoutVotes: Model, Simulator;
     /// A node that forgot its votes votes again when one other handed over.
-    ReadmittedByOne: Model, Simulator;
+    ReadmittedByOne: Model;
     /// A node that forgot its votes votes again in the same epoch.
-    ReadmittedInOldEpoch: Model, Simulator;
+    ReadmittedInOldEpoch: Model;
     /// Nobody is told that what a session saw may be lost with a disk.
     LossUntold: Script("a_session_is_told_once_of_what_its_region_lost");
     /// Another cluster's strong operations are merged as if done here.

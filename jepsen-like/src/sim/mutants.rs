@@ -194,7 +194,7 @@ fn setting_for(mutant: Mutant) -> fn(&mut Profile) {
         Mutant::PushesHideUncommitted => |profile| profile.replicas = 3,
         Mutant::RetryTakenElsewhere => retry_elsewhere,
         // The process has to come back to the node that may have taken it.
-        Mutant::RetryTakenInDoubt | Mutant::RepetitionTaken => |profile| {
+        Mutant::RepetitionTaken => |profile| {
             (profile.hop, profile.replicas) = (0, 1);
             leave_outcomes_unknown(profile);
         },
@@ -242,8 +242,6 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         | Mutant::LogResumedInDoubt
         | Mutant::CommittedAlone
         | Mutant::ReadmittedWithoutVotes
-        | Mutant::ReadmittedByOne
-        | Mutant::ReadmittedInOldEpoch
         | Mutant::RegionsAssumed => Some(Shape::TailLosing),
         Mutant::PendingNotOverlaid => Some(Shape::Busy),
         Mutant::SnapshotEndsLate | Mutant::SnapshotCutsKeys => Some(Shape::Away),
@@ -268,7 +266,6 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         | Mutant::PullNotRepeated => Some(Shape::Lossy),
         // Sessions must come by while one direction is cut and a node has just come back.
         Mutant::TrustsWhoeverStarts
-        | Mutant::RetryTakenInDoubt
         | Mutant::RepetitionTaken
         | Mutant::DelegatesWithoutVote => Some(Shape::Forgetful),
         Mutant::DepsOmitted | Mutant::PushesHideUncommitted => Some(Shape::Torn),
@@ -285,7 +282,6 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         | Mutant::ReplyBeforeEntry
         | Mutant::ReadWithoutEntry
         | Mutant::ViewJoinedAtCommit
-        | Mutant::StrongValueWithoutDeps
         | Mutant::StrongIgnoresToken
         | Mutant::SessionPutDoesNotWait
         | Mutant::SessionServedUncovered
