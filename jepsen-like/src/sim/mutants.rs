@@ -265,9 +265,9 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         | Mutant::EntriesOverGap
         | Mutant::PullNotRepeated => Some(Shape::Lossy),
         // Sessions must come by while one direction is cut and a node has just come back.
-        Mutant::TrustsWhoeverStarts
-        | Mutant::RepetitionTaken
-        | Mutant::DelegatesWithoutVote => Some(Shape::Forgetful),
+        Mutant::TrustsWhoeverStarts | Mutant::RepetitionTaken | Mutant::DelegatesWithoutVote => {
+            Some(Shape::Forgetful)
+        }
         Mutant::DepsOmitted | Mutant::PushesHideUncommitted => Some(Shape::Torn),
         Mutant::FenceNotDurable
         | Mutant::EndOfOneself
