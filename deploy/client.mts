@@ -8,8 +8,8 @@
 // says who asks there: `hansa access token` makes one.
 //
 // Each address is where a node serves its console. The first is asked to put and get at every level, to compare and set, and to
-// count once although it is asked twice; then a session moves to the second with its token. Every step checks what came
-// back. Ends with 0 when all of it held, else with 1.
+// count once although it is asked twice; then a session moves to the second with its token, and changes are followed. Every step
+// checks what came back. Ends with 0 when all of it held, else with 1.
 //
 // The keyspaces are those of deploy/compose/topology.toml and of `hansa demo`. All calls and their fields: /openapi.json.
 
@@ -38,7 +38,20 @@ interface Options {
   request_id?: { session: string; seq: number; issued_hlc: string; attempt?: number; first_node?: string };
 }
 
+interface Change {
+  kind: "put" | "delete" | "end" | "row";
+  key: Bytes;
+  sort: Bytes;
+  value?: Bytes;
+  total?: string;
+  current: boolean;
+}
+
 interface Calls {
+  changes: [
+    { keyspace: string; key?: Bytes; key_prefix?: Bytes; cursor?: string; rows?: true; current_only?: true; wait_ms?: number },
+    { header: Header; changes: Change[]; cursor: string; more: boolean; again: boolean },
+  ];
   get: [{ keyspace: string; key: Bytes; options?: Options }, { header: Header; found: boolean; value?: Bytes; total?: string }];
   put: [{ keyspace: string; key: Bytes; value: Bytes; options?: Options }, { header: Header; etag: Bytes }];
   update: [{ keyspace: string; key: Bytes; increment: string; options?: Options }, { header: Header; total?: string }];
@@ -76,6 +89,21 @@ class Node {
     const reply = await response.json();
     if (!response.ok) throw new Refused(reply.reason, reply.applied, reply.etag, reply.message);
     return reply;
+  }
+}
+
+/** Replies with changes, for ever: each call goes on from the cursor before, at the next node if one fails. */
+async function* changes(nodes: Node[], request: Calls["changes"][0]): AsyncGenerator<Calls["changes"][1]> {
+  for (let failures = 0; ; ) {
+    try {
+      const reply = await nodes[failures % nodes.length].call("changes", request);
+      request = { ...request, rows: undefined, cursor: reply.cursor, wait_ms: 5000 };
+      yield reply;
+    } catch (error) {
+      if (error instanceof Refused && !["SHUTTING_DOWN", "NOT_HERE", "AWAITING_READMISSION"].includes(error.reason)) throw error;
+      failures += 1;
+      await new Promise((resolve) => setTimeout(resolve, 200));
+    }
   }
 }
 
@@ -139,6 +167,19 @@ async function moveSession(first: Node, second: Node, run: string): Promise<void
   check(got.value === "seen", `the session lost its write: ${got.value}`);
 }
 
+async function follow(first: Node, second: Node, run: string): Promise<void> {
+  const [row, written] = [{ keyspace: "profiles", key: `${run}/followed` }, ["one", "two", "three"]];
+  const { cursor } = await first.call("changes", row);
+  for (const value of written) await first.call("put", { ...row, value });
+  const [told, until] = [[] as unknown[], Date.now() + 30_000];
+  for await (const reply of changes([second, first], { ...row, cursor })) {
+    told.push(...reply.changes.map((change) => change.value));
+    if (told.length >= written.length || Date.now() > until) break;
+  }
+  check(told.join() === written.join(), `the changes were ${told}`);
+  console.log("changes: three writes at one node, told in order by the other");
+}
+
 const [first, second] = process.argv.slice(2).map((address) => new Node(address, process.env.HANSA_TOKEN?.trim()));
 if (!first || !second) {
   console.error("usage: client.mjs http[s]://HOST:PORT http[s]://HOST:PORT");
@@ -149,4 +190,5 @@ await everyLevel(first, run);
 await compareAndSet(first, run);
 await countOnce(first, second, run);
 await moveSession(first, second, run);
+await follow(first, second, run);
 console.log("all of it held");

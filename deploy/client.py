@@ -7,8 +7,8 @@
     HANSA_TOKEN=... deploy/client.py --certs certs ...        with a token, for which ca.crt is enough
 
 It asks the first endpoint what `hansa.v1.Kv` looks like, then puts and gets at every level, compares and sets,
-increments a counter at most once although it asks twice, and moves a session from the first endpoint to the
-second with its token. Every step checks what came back. Ends with 0 when all of it held, with 1 when something
+increments a counter at most once although it asks twice, moves a session from the first endpoint to the
+second with its token, and follows changes. Every step checks what came back. Ends with 0 when all of it held, with 1 when something
 did not, with 2 when it could not begin.
 
 The keyspaces are those of deploy/compose/topology.toml and of `hansa demo`: profiles (register) and stock
@@ -18,11 +18,13 @@ The keyspaces are those of deploy/compose/topology.toml and of `hansa demo`: pro
 from __future__ import annotations
 
 import argparse
+import itertools
 import os
 import queue
 import random
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -275,6 +277,38 @@ def move_a_session(service: Service, first: Endpoint, second: Endpoint, run: str
     check(0 < len(token) <= 160, f"a token of {len(token)} bytes")
 
 
+def changes(endpoints: list[Endpoint], **request: Any) -> Iterator[Message]:
+    """Replies with changes, for ever: each call goes on from the cursor before, at the next endpoint if one fails."""
+    failures = 0
+    while True:
+        try:
+            reply = endpoints[failures % len(endpoints)].call("Changes", **request)
+        except grpc.RpcError as error:
+            if error.code() not in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
+                raise
+            failures += 1
+            time.sleep(0.2)
+            continue
+        request = {name: value for name, value in request.items() if name not in ("rows", "time_ms")}
+        request.update(cursor=reply.cursor, wait_ms=TIMEOUT * 500)
+        yield reply
+
+
+def follow(first: Endpoint, second: Endpoint, run: str) -> None:
+    """A cursor of one endpoint goes on at the other: three writes come in their order."""
+    where = {"keyspace": "profiles", "key": f"{run}/followed".encode()}
+    cursor, written = next(changes([first], **where)).cursor, [b"one", b"two", b"three"]
+    for value in written:
+        first.call("Put", **where, value=value)
+    told: list[bytes] = []
+    for reply in itertools.islice(changes([second, first], **where, cursor=cursor), 8):
+        told += [change.value for change in reply.changes]
+        if len(told) >= len(written):
+            break
+    check(told == written, f"the changes were {told!r}")
+    print("changes: three writes at one endpoint, told in order by the other")
+
+
 def main() -> int:
     """Runs every part against two endpoints of one cluster."""
     parser = argparse.ArgumentParser(description="Every level of a Hansa cluster, by server reflection only.")
@@ -299,6 +333,7 @@ def main() -> int:
         refused(first, run)
         count_once(service, first, second, run)
         move_a_session(service, first, second, run)
+        follow(first, second, run)
     except Failed as failed:
         print(f"client: FAILED: {failed}", file=sys.stderr)
         return 1

@@ -1,4 +1,4 @@
-// Signs in to the console of a node with access rules, as a person would: console.mjs BROWSER ADDRESS, the token in HANSA_TOKEN.
+// Signs in to the console of a node with access rules, and follows changes, as a person would: console.mjs BROWSER ADDRESS, the token in HANSA_TOKEN.
 import { chromium } from "playwright-core";
 
 const [executablePath, address] = process.argv.slice(2);
@@ -15,6 +15,14 @@ try {
   await says("sign in");
   await signIn(process.env.HANSA_TOKEN ?? "");
   await says("serves eventual, session, strong");
+  await page.selectOption("#followed", "profiles");
+  await page.locator("#following", { hasText: "Following profiles" }).waitFor();
+  await page.selectOption("#keyspace", "profiles");
+  await page.fill("#key", "console/followed");
+  await page.fill("#value", "<b>as it was written</b>");
+  await page.click("#write");
+  await page.locator("#changes", { hasText: "<b>as it was written</b>" }).waitFor();
+  await page.locator("#consumers", { hasText: "nobody pulls" }).waitFor();
   await page.click("#sign-out");
   await says("sign in");
 } finally {

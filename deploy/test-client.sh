@@ -330,6 +330,8 @@ run_tokens() {
     ! has_grpc || with_token "$python" "$here/client.py" --certs "$certs" --user nobody "${clients[@]:0:2}"
     [[ ! -f $work/npm/client.mjs ]] || with_token node "$work/npm/client.mjs" "${urls[@]:0:2}"
     if [[ -n $browser && -f $work/npm/console.mjs ]]; then
+        env -i "${secured[@]}" "$binary" consumer create shown profiles --without-parts --endpoint "${clients[0]}" >"$work/client.out" 2>&1 ||
+            fail "$(cat "$work/client.out")"
         with_token node "$work/npm/console.mjs" "$browser" "${urls[0]}"
     fi
     shown=(--cacert "$certs/ca.crt" --oauth2-bearer "$token")

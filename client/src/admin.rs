@@ -15,11 +15,11 @@ use tonic_types::StatusExt as _;
 
 pub use hansa_proto::v1::{
     AccessReply, ApplyTopologyReply, ApplyTopologyRequest, AuditReply, AuditRequest, Conflict,
-    ConflictSide, ConflictsReply, ConflictsRequest, DataKey, Decider, DigestReply, DroppedKeyspace,
-    EraseReply, EraseRequest, EraseStep, HotKey, KeysReply, KeyspaceDigest, KeyspaceInfo,
-    KeyspaceStatus, LinkDirection, LinkState, NodeInfo, PeerStatus, RegionInfo, RegionTrip,
-    RepairPair, RepairReply, RepairRow, RepairStart, ResidencyReply, Rotate, ShardDigest,
-    ShardPage, Standing, StatusReply, TopologyMove, TopologyReply,
+    ConflictSide, ConflictsReply, ConflictsRequest, ConsumerSlice, ConsumerStatus, DataKey,
+    Decider, DigestReply, DroppedKeyspace, EraseReply, EraseRequest, EraseStep, HotKey, KeysReply,
+    KeyspaceDigest, KeyspaceInfo, KeyspaceStatus, LinkDirection, LinkState, NodeInfo, PeerStatus,
+    RegionInfo, RegionTrip, RepairPair, RepairReply, RepairRow, RepairStart, ResidencyReply,
+    Rotate, ShardDigest, ShardPage, Standing, StatusReply, TopologyMove, TopologyReply,
 };
 
 use crate::dial::{Address, Bearer, Certs, Connection};

@@ -113,6 +113,8 @@ pub struct Call<R> {
     naming: Naming,
     /// A W3C trace context; empty without one.
     traceparent: String,
+    /// The name of the node that is asked first.
+    pub(crate) node: Option<String>,
 }
 
 impl<R> fmt::Debug for Call<R> {
@@ -135,6 +137,7 @@ impl<R> Clone for Call<R> {
             naming: self.naming.clone(),
             wishes: self.wishes.clone(),
             traceparent: self.traceparent.clone(),
+            node: self.node.clone(),
             ..*self
         }
     }
@@ -161,6 +164,7 @@ impl<R> Call<R> {
             field: None,
             naming: Naming::Fresh,
             traceparent: String::new(),
+            node: None,
         }
     }
 
@@ -264,6 +268,7 @@ impl<R> Call<R> {
             deadline,
             ack_regions: self.ack_regions.into(),
             traceparent: self.traceparent.clone(),
+            node: self.node.clone(),
             token: Bytes::new(),
             request: None,
             repeats: match &self.naming {

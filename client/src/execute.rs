@@ -47,6 +47,8 @@ pub(crate) struct Plan {
     pub(crate) request: Option<(u64, u32)>,
     /// The write of an earlier call that this one repeats, under its request id.
     pub(crate) repeats: Option<Unfinished>,
+    /// The name of the node that is asked first, in place of the nearest one.
+    pub(crate) node: Option<String>,
     /// The newest server clock value of the session; a newer one of the client replaces it.
     pub(crate) issued: u64,
 }
@@ -193,7 +195,7 @@ pub(crate) async fn execute(
         // A process that has just begun does not know yet which endpoint leads to which node.
         client.find_node(&before.node).await;
     }
-    let mut place = Next::Anywhere;
+    let (mut place, mut too_old) = (Next::Anywhere, None);
     loop {
         let index = match journey.choose(place).await {
             Ok(index) => index,
@@ -210,6 +212,9 @@ pub(crate) async fn execute(
         let is_barred = journey.is_barred(index, &error);
         let error = progress.of_call(plan.safety, error.at(&endpoint.url, attempt));
         place = next(plan.safety, ended, unknown);
+        if error.reason() == wire::changes::TOO_OLD {
+            too_old = Some(error.clone());
+        }
         tracing::debug!(
             endpoint = endpoint.url,
             attempt,
@@ -228,12 +233,13 @@ pub(crate) async fn execute(
             || is_barred
             || !journey.goes_on(place, unknown)
         {
-            return Err(match error.kind() {
+            // Else an endpoint that is down would hide it for ever.
+            return Err(too_old.unwrap_or_else(|| match error.kind() {
                 ErrorKind::Unreachable => {
                     Error::unreachable(progress.tried()).at(&endpoint.url, attempt)
                 }
                 _ => error,
-            });
+            }));
         }
         if ended == Ended::RefusedNow && journey.stays(error.retry_after()) {
             journey.tried.remove(&index);
@@ -311,7 +317,10 @@ impl<'a> Journey<'a> {
 
     /// Endpoints the first attempt may go to. Below strong only the node that took a write knows it
     /// again; where no endpoint is known to lead there, any node says so.
-    fn first_allowed(&self, order: Vec<usize>) -> Vec<usize> {
+    fn first_allowed(&self, mut order: Vec<usize>) -> Vec<usize> {
+        if self.plan.node.is_some() {
+            order.sort_by_key(|it| self.client.endpoint(*it).health().node != self.plan.node);
+        }
         let repeats = self.plan.repeats.as_ref();
         let Some(before) = repeats.filter(|before| before.level != Consistency::Strong) else {
             return order;
@@ -403,6 +412,11 @@ impl<'a> Journey<'a> {
     /// A read, and who was asked beside the first.
     async fn read(&self, index: usize, place: Next) -> (ReadOutcome, Option<usize>) {
         let mut first = pin!(self.read_at(index, place));
+        // Who waits for changes expects silence, and what is said of a consumer is for one node.
+        use RequestBody::{Ack, Changes, Consumers, Overlap, Pull};
+        if let Changes(_) | Pull(_) | Ack(_) | Consumers(_) | Overlap(_) = self.plan.body {
+            return (first.await, None);
+        }
         let second = tokio::select! {
             biased;
             outcome = &mut first => return (outcome, None),
@@ -462,6 +476,12 @@ impl<'a> Journey<'a> {
         match outcome {
             Err(Failure::NotSent(error)) => Err((Ended::NotSent, error)),
             Err(Failure::Broken(why)) => Err((Ended::Broken, self.broken(&why))),
+            // A node finds no body in a request that is newer than itself.
+            Ok(ReplyBody::Error(refusal)) if refusal.field == "body" => {
+                let message = "this node is of a version that does not know the call: upgrade it";
+                let error = Error::new(ErrorKind::Invalid, Applied::No, "NOT_SERVED", message);
+                Err((Ended::RefusedHere, error))
+            }
             Ok(ReplyBody::Error(refusal)) => {
                 let error = wire::error(refusal, true);
                 Err((Ended::refused(error.reason()), error))

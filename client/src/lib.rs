@@ -21,6 +21,8 @@
 //!   built, given a level or a deadline, and run when awaited.
 //! * [`Session`] carries its token by itself and can be [exported](Session::export) and
 //!   [resumed](Client::resume) elsewhere.
+//! * [`Changes`] is a stream of what happens to a keyspace, which goes on in another region when one fails. A [`Consumer`] takes
+//!   changes until it says that they are done, and the cluster keeps its place.
 //! * Every reply has a [`Receipt`]: level reached, staleness, who took part, round trips paid.
 //! * Every [`Error`] says whether anything was [applied](Error::applied), has a stable
 //!   [reason](Error::reason) and, where the server knows, a hint when to come back.
@@ -68,9 +70,12 @@ struct Guide;
 
 pub mod admin;
 mod atomic;
+mod cache;
 mod call;
+mod changes;
 mod client;
 mod consistency;
+mod consumer;
 mod dial;
 mod endpoint;
 mod error;
@@ -97,15 +102,21 @@ mod wire;
 pub use admin::Admin;
 pub use atomic::Atomic;
 pub use bytes::Bytes;
+pub use cache::{Cache, Cached};
 pub use call::Call;
+pub use changes::{Changes, Start};
 pub use client::{Builder, Client, DEADLINE_MAX, EndpointInfo, TTL_MIN};
 pub use consistency::{Consistency, UnknownLevel, Wish};
+pub use consumer::{Consumer, ConsumerSpec, Failed};
 pub use dial::Certs;
 pub use error::{Applied, Error, ErrorKind};
 pub use etag::{Etag, InvalidEtag};
 pub use key::{Field, Key};
 pub use operations::Expect;
 pub use pages::{Paged, Pages};
-pub use reply::{Batch, Contained, Found, Got, Members, Page, Path, Receipt, Row, Value, Written};
+pub use reply::{
+    Batch, Change, ChangeKind, ChangePage, Checked, Contained, Cursor, Delivery, Found, Got,
+    Handle, Lost, Members, Overlap, Page, Path, Receipt, Row, Value, Written,
+};
 pub use request_ids::{InvalidUnfinished, RequestId, Unfinished};
 pub use session::Session;

@@ -9,7 +9,7 @@ use crate::call::{Call, Effect};
 use crate::client::Client;
 use crate::etag::Etag;
 use crate::key::Key;
-use crate::reply::{Batch, Contained, Got, Members, Page, Written};
+use crate::reply::{Batch, Checked, Contained, Got, Members, Overlap, Page, Written};
 use crate::session::Session;
 use crate::wire;
 
@@ -35,6 +35,20 @@ macro_rules! operations {
             /// error.
             pub fn get(&self, keyspace: impl Into<String>, key: impl Into<Key>) -> Call<Got> {
                 Call::new(self, Effect::Read, get(keyspace, key, None), wire::got)
+            }
+
+            /// The same, but what the row holds is not sent where it has this version.
+            pub fn get_unless(
+                &self,
+                keyspace: impl Into<String>,
+                key: impl Into<Key>,
+                known: &Etag,
+            ) -> Call<Checked> {
+                let mut body = get(keyspace, key, None);
+                if let Body::Get(request) = &mut body {
+                    request.options.get_or_insert_default().unless_etag = known.0.clone();
+                }
+                Call::new(self, Effect::Read, body, wire::checked)
             }
 
             /// Writes a register: 0 bytes to 1 MiB. In a multi keyspace, where values have at most 64 KiB, it becomes a sibling
@@ -162,6 +176,25 @@ macro_rules! operations {
                 key: impl Into<Key>,
             ) -> Call<Members> {
                 Call::new(self, Effect::Read, members(keyspace, key), wire::members)
+            }
+
+            /// Counts the elements that the sets of two partition keys share, and tells none of them; levels eventual and session.
+            /// `TOO_FEW` below `at_least`, or below what the caller's grant allows: 50 unless it names a number.
+            pub fn overlap(
+                &self,
+                keyspace: impl Into<String>,
+                key: impl Into<Bytes>,
+                other_key: impl Into<Bytes>,
+                at_least: u32,
+            ) -> Call<Overlap> {
+                let body = Body::Overlap(v1::OverlapRequest {
+                    keyspace: keyspace.into(),
+                    key: key.into(),
+                    other_key: other_key.into(),
+                    at_least,
+                    options: None,
+                });
+                Call::new(self, Effect::Read, body, wire::overlap)
             }
 
             /// Reads the fields of one map, a row for each and for each element of those that are sets; levels eventual and

@@ -1,5 +1,7 @@
 //! What calls return. Every reply carries a [`Receipt`].
 
+mod changes;
+
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -9,6 +11,8 @@ use crate::consistency::Consistency;
 use crate::etag::Etag;
 use crate::key::{Field, Key};
 use crate::request_ids::RequestId;
+
+pub use changes::{Change, ChangeKind, ChangePage, Cursor, Delivery, Handle, Lost};
 
 /// What a reply is worth and what it cost.
 ///
@@ -220,6 +224,15 @@ impl Got {
     }
 }
 
+/// Answer to [`get_unless`](crate::Client::get_unless).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Checked {
+    /// The row holds the version that was named.
+    Unchanged(Receipt),
+    /// What it holds, or that it holds nothing. A node of an older version answers so in any case.
+    Got(Got),
+}
+
 /// Answer to every write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Written {
@@ -275,6 +288,16 @@ pub struct Page {
     pub next: Bytes,
     /// How much was read up to here, in thousandths, in steps of a shard; 1000 at the end.
     pub read_permille: u32,
+    /// What the reply is worth.
+    pub receipt: Receipt,
+}
+
+/// What two sets share.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Overlap {
+    /// So many elements, rounded down to tens.
+    pub common: u64,
     /// What the reply is worth.
     pub receipt: Receipt,
 }

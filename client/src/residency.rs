@@ -20,6 +20,14 @@ pub(crate) fn check(hello: &Hello, body: &Body) -> Result<(), Error> {
             .keys
             .iter()
             .try_for_each(|it| of_key(hello, &batch.keyspace, &it.key)),
+        Body::Changes(it) if it.key.is_empty() => of_key(hello, &it.keyspace, &it.key_prefix),
+        Body::Changes(it) => of_key(hello, &it.keyspace, &it.key),
+        Body::Pull(it) => of_key(hello, &it.keyspace, b""),
+        Body::Ack(it) => of_key(hello, &it.keyspace, b""),
+        Body::Consumers(_) => Ok(()),
+        Body::Overlap(it) => {
+            of_key(hello, &it.keyspace, &it.key).and(of_key(hello, &it.keyspace, &it.other_key))
+        }
         Body::Scan(it) if !it.key.is_empty() => of_key(hello, &it.keyspace, &it.key),
         Body::Scan(it) => {
             let mut parts = hello

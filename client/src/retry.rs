@@ -57,6 +57,7 @@ impl Ended {
             | "AWAITING_READMISSION"
             | "BACKLOG_FULL"
             | "CLOCK_OUT_OF_BOUNDS"
+            | "CURSOR_TOO_OLD"
             | "DAMAGED"
             | "STORE_FAILED"
             | "SHUTTING_DOWN" => Ended::RefusedHere,

@@ -1,4 +1,7 @@
-//! Between the generated messages and the SDK's own types. The only file that knows both.
+//! Between the generated messages and the SDK's own types. The only module that knows both.
+
+pub(crate) mod changes;
+pub(crate) mod consumers;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,7 +16,8 @@ use crate::error::{Applied, Error, ErrorKind};
 use crate::etag::Etag;
 use crate::key::{Field, Key};
 use crate::reply::{
-    Batch, Contained, Found, Got, Members, Page, Path, Receipt, Row, Value, Written,
+    Batch, Checked, Contained, Found, Got, Members, Overlap, Page, Path, Receipt, Row, Value,
+    Written,
 };
 use crate::request_ids::RequestId;
 
@@ -76,9 +80,17 @@ pub(crate) fn wanted(one: Consistency, wishes: &[Wish]) -> v1::RequestOptions {
 }
 
 /// Puts the options into a request.
-pub(crate) fn set_options(body: &mut RequestBody, options: v1::RequestOptions) {
+pub(crate) fn set_options(body: &mut RequestBody, mut options: v1::RequestOptions) {
     let place = match body {
-        RequestBody::Get(request) => &mut request.options,
+        // Changes have levels of their own.
+        RequestBody::Changes(request) => {
+            options.level = request.options.as_ref().map_or(0, |it| it.level);
+            &mut request.options
+        }
+        RequestBody::Get(request) => {
+            options.unless_etag = request.options.take().unwrap_or_default().unless_etag;
+            &mut request.options
+        }
         RequestBody::Put(request) => &mut request.options,
         RequestBody::Delete(request) => &mut request.options,
         RequestBody::CompareAndSet(request) => &mut request.options,
@@ -87,6 +99,14 @@ pub(crate) fn set_options(body: &mut RequestBody, options: v1::RequestOptions) {
         RequestBody::Scan(request) => &mut request.options,
         RequestBody::BatchGet(request) => &mut request.options,
         RequestBody::Members(request) => &mut request.options,
+        RequestBody::Pull(request) => &mut request.options,
+        RequestBody::Ack(request) => &mut request.options,
+        // To be repeated anywhere it counts as strong, which its asker needs no grant for.
+        RequestBody::Consumers(request) => {
+            (options.level, options.request_id) = (0, None);
+            &mut request.options
+        }
+        RequestBody::Overlap(request) => &mut request.options,
     };
     *place = Some(options);
 }
@@ -121,9 +141,13 @@ pub(crate) fn fits(body: &RequestBody) -> Result<(), Error> {
         }
         RequestBody::Atomic(_) => "changes",
         RequestBody::BatchGet(_) => "keys",
+        RequestBody::Pull(_) | RequestBody::Consumers(_) => "name",
+        RequestBody::Ack(_) => "failed",
+        RequestBody::Overlap(_) => "key",
         RequestBody::Get(it) => named(&it.key, &it.sort, [NOTHING; 2]),
         RequestBody::Delete(it) => named(&it.key, &it.sort, [NOTHING; 2]),
         RequestBody::Members(it) => named(&it.key, &it.sort, [NOTHING; 2]),
+        RequestBody::Changes(it) => named(&it.key, &it.sort_prefix, [NOTHING; 2]),
         RequestBody::Scan(it) => named(&it.key, &it.sort_prefix, [NOTHING; 2]),
     };
     let message = format!(
@@ -184,7 +208,7 @@ pub(crate) fn set_field(body: &mut RequestBody, field: Field) -> bool {
         RequestBody::CompareAndSet(request) => &mut request.field,
         RequestBody::Update(request) => &mut request.field,
         RequestBody::Members(request) => &mut request.field,
-        RequestBody::Scan(_) | RequestBody::BatchGet(_) | RequestBody::Atomic(_) => return false,
+        _ => return false,
     };
     use v1::field::Of;
     let of = match field {
@@ -225,6 +249,11 @@ pub(crate) fn header(body: &ReplyBody) -> Option<&v1::ReplyHeader> {
         ReplyBody::Scan(reply) => reply.header.as_ref(),
         ReplyBody::BatchGet(reply) => reply.header.as_ref(),
         ReplyBody::Members(reply) => reply.header.as_ref(),
+        ReplyBody::Changes(reply) => reply.header.as_ref(),
+        ReplyBody::Pull(reply) => reply.header.as_ref(),
+        ReplyBody::Ack(reply) => reply.header.as_ref(),
+        ReplyBody::Consumers(reply) => reply.header.as_ref(),
+        ReplyBody::Overlap(reply) => reply.header.as_ref(),
         ReplyBody::Hello(_) | ReplyBody::Error(_) => None,
     }
 }
@@ -270,7 +299,7 @@ fn receipt(header: Option<v1::ReplyHeader>, about: About) -> Option<Receipt> {
     let receipt = header.receipt.unwrap_or_default();
     let staleness = receipt.staleness_ms.map(Duration::from_millis);
     let level = match level {
-        v1::Level::Eventual => Consistency::Eventual,
+        v1::Level::Eventual | v1::Level::Stable => Consistency::Eventual,
         v1::Level::Bounded => Consistency::Bounded(staleness.unwrap_or(Duration::MAX)),
         v1::Level::Session => Consistency::Session,
         v1::Level::Strong => Consistency::Strong,
@@ -326,6 +355,25 @@ pub(crate) fn got(body: ReplyBody, about: About) -> Option<Got> {
             etag: Etag(reply.etag),
             expires_at: expiry(reply.expires_at_ms),
         },
+        receipt: receipt(reply.header, about)?,
+    })
+}
+
+pub(crate) fn checked(body: ReplyBody, about: About) -> Option<Checked> {
+    let is_known = matches!(&body, ReplyBody::Get(it) if it.found && it.content.is_none());
+    let got = got(body, about)?;
+    Some(match is_known {
+        true => Checked::Unchanged(got.receipt),
+        false => Checked::Got(got),
+    })
+}
+
+pub(crate) fn overlap(body: ReplyBody, about: About) -> Option<Overlap> {
+    let ReplyBody::Overlap(reply) = body else {
+        return None;
+    };
+    Some(Overlap {
+        common: reply.common,
         receipt: receipt(reply.header, about)?,
     })
 }

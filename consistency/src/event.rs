@@ -38,6 +38,8 @@ pub enum Event {
         /// Whether to make equal what differs; else it is only counted.
         mend: bool,
     },
+    /// Whether anybody waits for [changes](crate::changes) at this node from now on.
+    Listening(bool),
     /// A region will not be back soon: forget deletions without it. Nothing happens if any of its nodes answers.
     Evict(RegionId),
     /// What clients had written in an outdated store is merged in, or there was nothing: see [`Effect::Outdated`](crate::effect::Effect::Outdated).

@@ -105,6 +105,9 @@ const END: [u8; 2] = [0, 1];
 type Pieces<'a> = (&'a [u8], &'a [u8], Option<&'a [u8]>);
 
 impl Row {
+    /// Before all rows, and none itself.
+    pub(crate) const FIRST: Row = Row(Bytes::new());
+
     /// Names a row in `keyspace`, which has `shards` pieces.
     ///
     /// # Errors
@@ -210,6 +213,12 @@ impl std::fmt::Debug for Row {
 }
 
 impl ShardId {
+    /// All that a keyspace may have.
+    pub fn all_of(keyspace: KeyspaceId) -> std::ops::RangeInclusive<ShardId> {
+        let at = |index| ShardId { keyspace, index };
+        at(0)..=at(u16::MAX)
+    }
+
     /// The first four bytes of every storage key in this shard.
     pub fn prefix(self) -> [u8; HEAD] {
         let ([a, b], [c, d]) = (self.keyspace.0.to_be_bytes(), self.index.to_be_bytes());

@@ -3,7 +3,7 @@
 //! ```text
 //! meta   clock | agreed | format | sequence | sure | lost | readmitted | remembers | late | origins | safe | seen/<node u16> | epoch/<shard> | logs/<shards><origin>
 //!        snapshot/<shard> | forgotten/<shard> | evicted/<region u8> | renewed/<node u16>
-//!        vouched | seals/<shard> | roster/<set> | fence/<set> | configuration | chain | stage | leaving/<shard>
+//!        vouched | seals/<shard> | roster/<set> | fence/<set> | configuration | chain | stage | leaving/<shard> | history/<shard>
 //! data   <row>
 //! slot   <row> p (promised)        <row> a (accepted)
 //! log    <shard><origin><seq u64>
@@ -34,6 +34,8 @@ pub const CHAIN: &[u8] = b"chain";
 pub const STAGE: &[u8] = b"stage";
 /// First byte string of the keys of shards whose records are being deleted.
 pub const LEAVING: &[u8] = b"leaving/";
+/// First byte string of the keys under which stands where the history of a shard's logs begins.
+pub const HISTORY: &[u8] = b"history/";
 /// Under which the store sequence stands.
 pub const SEQUENCE: &[u8] = b"sequence";
 /// Under which stands up to where the store is known to have lost nothing.
@@ -120,6 +122,11 @@ pub fn forgotten(shard: ShardId) -> Bytes {
 /// Where stands that a shard's records are being deleted.
 pub fn leaving(shard: ShardId) -> Bytes {
     named(&[LEAVING, &shard.prefix()])
+}
+
+/// Where stands where the history of a shard's logs begins.
+pub fn history(shard: ShardId) -> Bytes {
+    named(&[HISTORY, &shard.prefix()])
 }
 
 /// Where stands that a region was evicted.
@@ -227,6 +234,11 @@ pub fn forgotten_of(key: &[u8]) -> Option<ShardId> {
 /// The shard of a key made by [`leaving`].
 pub fn leaving_of(key: &[u8]) -> Option<ShardId> {
     shard_of(key.strip_prefix(LEAVING)?)
+}
+
+/// The shard of a key made by [`history`].
+pub fn history_of(key: &[u8]) -> Option<ShardId> {
+    shard_of(key.strip_prefix(HISTORY)?)
 }
 
 fn shard_of(name: &[u8]) -> Option<ShardId> {

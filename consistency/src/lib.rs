@@ -9,11 +9,12 @@
 //! [`record`], [`conflict`] (what is stored) - [`session`], [`quorum`], [`roster`], [`topology`] (who has seen
 //! what, who must agree) - [`register`] (the strong register's arithmetic) - [`tombstone`], [`eviction`] (what may be forgotten, and without whom) -
 //! [`sketch`] (what two replicas hold differently) - [`message`], [`event`], [`effect`] (the borders) - [`replica`]
-//! (everything together).
+//! (everything together) - [`changes`] (what it has logged, as a stream).
 
 #![forbid(unsafe_code)]
 #![forbid(clippy::disallowed_methods, clippy::disallowed_types)]
 
+pub mod changes;
 pub mod clock;
 pub mod codec;
 pub mod configuration;

@@ -115,6 +115,27 @@ pub const LOG_BYTES: u64 = 1 << 30;
 /// How long a log keeps entries for replicas that lack them, seconds, where nothing else is set: three days, a weekend.
 pub const LOG_AGE_S: u64 = 72 * 3600;
 
+/// What the entries that stay for who reads changes take at most in all keyspaces together, bytes, where nothing else is set.
+pub const HISTORY_BYTES: u64 = 64 << 20;
+
+/// History goes in about so many pieces: so it outlasts its time by one of them.
+pub const HISTORY_SEGMENTS: u32 = 16;
+
+/// For so long an entry stays in history however many bytes there are, milliseconds.
+pub const HISTORY_LEAST_MS: u64 = 5000;
+
+/// What an entry of history counts for whose size a restart has forgotten, bytes.
+pub const HISTORY_ENTRY_BYTES: u64 = 256;
+
+/// Rows with a time to live that a keyspace may have for their ends to be told: each takes some 200 bytes of memory.
+pub const ENDS_MAX: usize = 1_000_000;
+
+/// A stable time that is so far behind is late, milliseconds: it takes two heartbeats and their ways.
+pub const STABLE_LATE_MS: u64 = 3 * HEARTBEAT_IDLE_MS;
+
+/// What a read of changes takes of one log at once, bytes. It has all logs of a keyspace open.
+pub const CHANGES_READ_AHEAD_BYTES: usize = 4096;
+
 /// Shards whose logs are looked at in one step, to drop what they need not hold.
 pub const LOGS_LOOKED_AT: usize = 256;
 

@@ -478,6 +478,8 @@ pub struct Heartbeat {
     pub agreed_ms: u64,
     /// The newest stage of a move that the sender has done.
     pub stage_done: u64,
+    /// Up to when the sender durably holds all that anybody wrote to its shards; `None` where it can not say so.
+    pub applied: Option<Hlc>,
     /// The name of the sender's store; 0 while it has none.
     pub store: StoreName,
 }

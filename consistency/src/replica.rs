@@ -72,6 +72,7 @@ use crate::topology::Topology;
 use crate::version::{Ballot, Origin};
 
 use jobs::{JobId, Jobs};
+pub(crate) use logs::history::{Place, history_begin, log_ends};
 pub use logs::truncation::Retention;
 pub use membership::lost::obstacle::Obstacle;
 pub use membership::moving::MoveStatus;
@@ -80,10 +81,13 @@ pub use membership::stores::outliving;
 use membership::{configured, moving, start};
 use peer::{Peer, first_number};
 use random::Random;
+pub(crate) use replies::found;
+pub use sessions::resolved::{ChangeLevel, Resolved};
 use sessions::time;
 use shard::Shard;
 pub use status::{PeerStatus, Status, digest};
 use turn::Turn;
+pub(crate) use turn::damaged;
 pub use upkeep::repair::{PairProgress, RepairProgress};
 
 /// What a replica is told about itself.

@@ -534,6 +534,40 @@ rules! {
     PushedInDoubt: Script("an_old_copy_writes_nothing_again_for_the_last_roster");
     /// A node proposes on its own row and watermark before peers have confirmed its store, or when it has lost data.
     ProposedInDoubt: Script("an_old_copy_proposes_nothing_that_is_forgotten");
+    /// Changes are told as far as they are applied, not as far as they are resolved.
+    ToldBeyondResolved: Simulator;
+    /// A node's own resolved time is its wall clock, of which a restart knows nothing.
+    ResolvedBeyondReserve: Simulator;
+    /// A version is told at each entry that carries it.
+    ToldAtEachEntry: Simulator, Script("a_reader_is_told_each_version_once_wherever_it_asks");
+    /// A version counts as news whose clock equals the newest of the cursor.
+    EqualClockIsNews: Simulator;
+    /// A node goes on from a cursor that names more than it has.
+    ResumesUncovered: Simulator;
+    /// Entries that history lacks are read over.
+    HoleSkipped: Simulator;
+    /// A reader of changes is not told what a region has lost.
+    LossNotStreamed: Simulator;
+    /// Changes are told log by log, not by their clocks.
+    ToldLogByLog: Simulator;
+    /// No changes are told while rows are read.
+    RowsHideChanges: Simulator;
+    /// Entries leave the store as soon as no replica needs them.
+    HistoryForgotten: Simulator, Script("history_ends_by_its_time_and_says_so");
+    /// The history of a log goes on over entries in whose place rows came.
+    CopyKeepsHistory: Simulator;
+    /// What this node has resolved counts as stable.
+    StableHere: Simulator, Script("a_stable_reader_waits_for_a_region_that_is_cut_off");
+    /// The end of a version is told that its reader has not been told of.
+    EndsBeforeTold: Script("a_time_to_live_ends_once_in_a_stream");
+    /// Ends are left out in silence whose rows are forgotten.
+    ForgottenEndsSkipped: Script("no_end_is_left_out_whose_row_is_forgotten");
+    /// At level strong versions are told that no entry carries as chosen.
+    UnchosenTold: Simulator;
+    /// At level strong a version is told after a newer one of its row.
+    OlderChosenTold: Simulator;
+    /// Pages of several nodes are joined though they end at different times.
+    JoinedUnequal: Simulator;
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.

@@ -83,6 +83,14 @@ pub struct Stamp {
 }
 
 impl Stamp {
+    /// The node that took the write.
+    pub fn writer(&self) -> NodeId {
+        match self.tag {
+            Tag::Strong(ballot, _) => ballot.origin.node,
+            Tag::Entry(dot) => dot.origin.node,
+        }
+    }
+
     /// An order-preserving rendering: comparing the bytes compares the stamps.
     pub fn ordered_bytes(&self) -> [u8; STAMP_BYTES] {
         let mut out = [0; STAMP_BYTES];
@@ -100,6 +108,14 @@ impl Stamp {
         out[second + 2..second + 6].copy_from_slice(&origin.incarnation.to_be_bytes());
         out[27..29].copy_from_slice(&index.to_be_bytes());
         out
+    }
+
+    /// When and by whom a version was written, from bytes that begin with its [rendering](Stamp::ordered_bytes).
+    pub(crate) fn written(ordered: &[u8]) -> Option<(Hlc, NodeId)> {
+        let node = if *ordered.get(12)? == 0 { 21 } else { 13 };
+        let hlc = u64::from_be_bytes(*ordered.get(4..)?.first_chunk()?);
+        let node = u16::from_be_bytes(*ordered.get(node..)?.first_chunk()?);
+        Some((Hlc(hlc), NodeId(node)))
     }
 }
 

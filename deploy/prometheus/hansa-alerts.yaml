@@ -147,10 +147,42 @@ groups:
           summary: "{{ $labels.node }} was told of a time that lies more than 500 ms ahead"
           runbook: docs/runbooks.md#hansaclockrefused
       - alert: HansaRequestsRefused
-        expr: "sum by (region, node) (rate(hansa_operations_total{outcome!~\"ok|CONDITION_FAILED|BELOW_ZERO|INVALID\"}[5m])) / sum by (region, node) (rate(hansa_operations_total[5m])) > 0.05"
+        expr: "sum by (region, node) (rate(hansa_operations_total{outcome!~\"ok|CONDITION_FAILED|BELOW_ZERO|TOO_FEW|INVALID\"}[5m])) / sum by (region, node) (rate(hansa_operations_total[5m])) > 0.05"
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "{{ $labels.node }} refuses {{ $value | humanizePercentage }} of its requests"
           runbook: docs/runbooks.md#hansarequestsrefused
+      - alert: HansaHistoryShort
+        expr: "hansa_history_seconds < 600"
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.node }} keeps the changes of only {{ $value }} s"
+          runbook: docs/runbooks.md#hansahistoryshort
+      - alert: HansaStableBehind
+        expr: "min(hansa_stable_behind_seconds) > 60"
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "readers at level stable have been told nothing for {{ $value }} s"
+          runbook: docs/runbooks.md#hansastablebehind
+      - alert: HansaConsumerBehind
+        expr: "min by (consumer) (hansa_consumer_lag_seconds) > 300"
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "consumer {{ $labels.consumer }} is {{ $value }} s behind"
+          runbook: docs/runbooks.md#hansaconsumerbehind
+      - alert: HansaDeadLetters
+        expr: "max by (consumer) (increase(hansa_consumer_dead_total[1h])) > 0"
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: "consumer {{ $labels.consumer }} has given up changes"
+          runbook: docs/runbooks.md#hansadeadletters

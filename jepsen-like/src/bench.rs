@@ -3,7 +3,7 @@
 //! Reading order: `mix.rs` and `keys.rs` (what is asked), `schedule.rs` (when), `peer.rs` (whom), `load.rs` (all together),
 //! `figures.rs` (what came of it), `bars.rs` (what has to come of it), `gaps.rs` (what a lost
 //! region costs), `cut.rs` (what one costs that comes back), `space.rs` (what data takes on a disk), `age.rs` (what an old cluster costs),
-//! `security.rs` (what certificates, rules and encryption cost),
+//! `security.rs` (what certificates, rules and encryption cost), `streams.rs` (how soon changes are told),
 //! `sweep.rs` (how it grows), `document.rs` (all of it, for others). No history is written and nothing is judged but speed and size. `repair.rs` stands alone: it starts no cluster.
 
 use std::collections::BTreeMap;
@@ -33,6 +33,7 @@ pub mod repair;
 mod schedule;
 pub mod security;
 pub mod space;
+pub mod streams;
 pub mod sweep;
 pub mod table;
 #[cfg(test)]

@@ -33,6 +33,7 @@ pub mod repair;
 pub mod run;
 pub mod security;
 pub mod space;
+pub mod streams;
 pub mod versions;
 
 /// Which runs of the simulator to do.
@@ -44,6 +45,8 @@ pub struct Seeds {
     pub count: u64,
     /// Bends every run, instead of the shape that its seed stands for.
     pub shape: Option<Shape>,
+    /// Whether readers follow changes.
+    pub readers: bool,
     /// The broken rule to run with.
     #[cfg(feature = "mutants")]
     pub mutant: Option<String>,
@@ -64,6 +67,9 @@ const AGAIN: [(Shape, u64); 11] = [
     (Shape::OldNeighbours, 100),
 ];
 
+/// One of so many seeds of each shape is run once more with readers of changes.
+const WITH_READERS: u64 = 5;
+
 /// Runs seeds of the simulator on all cores and reports; `true` when nothing was violated.
 ///
 /// Where no shape is asked for, some of several seeds are run once more in those that no seed stands for.
@@ -83,7 +89,13 @@ pub fn sim(seeds: &Seeds, history: Option<File>) -> anyhow::Result<bool> {
         count: seeds.count / of,
         ..seeds.clone()
     });
-    for seeds in iter::once(seeds.clone()).chain(again) {
+    let all: Vec<Seeds> = iter::once(seeds.clone()).chain(again).collect();
+    let with_readers = all.iter().filter(|it| !it.readers).map(|it| Seeds {
+        readers: true,
+        count: it.count / WITH_READERS,
+        ..it.clone()
+    });
+    for seeds in all.iter().cloned().chain(with_readers) {
         for run in parallel::in_parallel(seeds.first, seeds.count, runner(&seeds)?) {
             totals.add(&run);
             if !run.violations.is_empty() {
@@ -111,21 +123,30 @@ pub fn sim(seeds: &Seeds, history: Option<File>) -> anyhow::Result<bool> {
 /// What runs one seed.
 #[cfg(not(feature = "mutants"))]
 fn runner(seeds: &Seeds) -> anyhow::Result<impl Fn(u64) -> Run + Clone + Send + 'static> {
-    let shape = seeds.shape;
-    Ok(move |seed| sim::run_shaped(seed, Rules::default(), shape, |_| {}))
+    let (shape, readers) = (seeds.shape, seeds.readers);
+    Ok(move |seed| run_whole(seed, shape, readers))
 }
 
 /// What runs one seed.
 #[cfg(feature = "mutants")]
 fn runner(seeds: &Seeds) -> anyhow::Result<impl Fn(u64) -> Run + Clone + Send + 'static> {
-    let shape = seeds.shape;
+    let (shape, readers) = (seeds.shape, seeds.readers);
     let candidate = match &seeds.mutant {
         Some(name) => Some(mutants::named(name)?),
         None => None,
     };
     Ok(move |seed| match &candidate {
         Some(candidate) => candidate.run(seed, shape),
-        None => sim::run_shaped(seed, Rules::default(), shape, |_| {}),
+        None => run_whole(seed, shape, readers),
+    })
+}
+
+/// One seed with all rules in force.
+fn run_whole(seed: u64, shape: Option<Shape>, readers: bool) -> Run {
+    sim::run_shaped(seed, Rules::default(), shape, |profile| {
+        if readers {
+            profile.add_readers();
+        }
     })
 }
 
@@ -140,6 +161,9 @@ fn print_violations(run: &Run, seeds: &Seeds) {
     let mut replay = format!("{} sim --seed {}", invocation(), run.seed);
     if let Some(value) = seeds.shape.and_then(|shape| shape.to_possible_value()) {
         replay += &format!(" --shape {}", value.get_name());
+    }
+    if seeds.readers {
+        replay += " --readers";
     }
     #[cfg(feature = "mutants")]
     if let Some(mutant) = &seeds.mutant {

@@ -101,6 +101,9 @@ enum Command {
         /// Bend every run towards something, instead of what its seed stands for.
         #[arg(long)]
         shape: Option<Shape>,
+        /// Let readers follow the changes of every keyspace, from node to node.
+        #[arg(long)]
+        readers: bool,
         /// Write the history of the first run that violates something (else of the last) here, as JSON lines.
         #[arg(long)]
         history: Option<PathBuf>,
@@ -200,6 +203,8 @@ enum Part {
     Security(commands::security::SecurityArgs),
     /// What it costs that regions get more nodes and give them up, and how fast a new replica copies; exits with 1 where a bar is missed.
     Grow(commands::grow::GrowArgs),
+    /// How soon changes reach readers and how fast they are replayed, beside etcd and Redis; exits with 1 where a bar is missed.
+    Streams(commands::streams::StreamsArgs),
     /// The throughput at each level beside that of an earlier `hansa`; exits with 1 where a bar is missed.
     Versions(commands::versions::VersionsArgs),
 }
@@ -225,6 +230,7 @@ fn run(args: Args) -> anyhow::Result<bool> {
             seeds,
             seed,
             shape,
+            readers,
             history,
             #[cfg(feature = "mutants")]
             mutant,
@@ -235,6 +241,7 @@ fn run(args: Args) -> anyhow::Result<bool> {
                 first: seed.unwrap_or(1),
                 count: seeds.unwrap_or(if seed.is_some() { 1 } else { 100 }),
                 shape,
+                readers,
                 #[cfg(feature = "mutants")]
                 mutant,
             };
@@ -264,6 +271,7 @@ fn run(args: Args) -> anyhow::Result<bool> {
             Some(Part::Space(args)) => commands::space::space(&args),
             Some(Part::Security(args)) => commands::security::security(&args),
             Some(Part::Grow(args)) => commands::grow::grow(&args),
+            Some(Part::Streams(args)) => commands::streams::streams(&args),
             Some(Part::Versions(args)) => commands::versions::versions(&args),
             Some(Part::Age(args)) => commands::age::age(&args),
             None => commands::bench::bench(&args),

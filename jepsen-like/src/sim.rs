@@ -19,6 +19,7 @@ pub mod network;
 pub mod node;
 pub mod profile;
 pub mod random_faults;
+pub mod readers;
 pub mod repair;
 pub mod scenario;
 pub mod several;
@@ -136,6 +137,10 @@ fn simulate(seed: u64, profile: Profile, rules: Rules, planned: &[Planned]) -> R
         }
     }
     let converged = world.converged();
+    let untold = match converged {
+        true => world.finish_readers(),
+        false => Vec::new(),
+    };
     // It damages rows at any node, and where shards move not all hold them.
     let unrepaired = match converged && world.profile.move_us == 0 {
         true => repair::demand(&mut world, seed),
@@ -146,18 +151,7 @@ fn simulate(seed: u64, profile: Profile, rules: Rules, planned: &[Planned]) -> R
         true => liveness::demand(&mut world),
         false => Vec::new(),
     };
-    // With more replicas nothing is acknowledged that one disk alone holds.
-    if world.profile.replicas == 1 {
-        world.losses.forgive(&world.nodes, &mut world.history);
-    }
-    world
-        .late
-        .excuse(&world.losses, &world.forgotten, &mut world.history);
-    world.forgotten.renumber(&mut world.history);
-    for record in &mut world.history.records {
-        record.run = "sim".into();
-        record.seed = seed;
-    }
+    finish_history(&mut world, seed);
     let mut violations: Vec<(String, String)> = Vec::new();
     let named = |name: &str, text: &String| (name.to_owned(), text.clone());
     violations.extend(world.failures.iter().map(|f| named("opens", f)));
@@ -176,6 +170,7 @@ fn simulate(seed: u64, profile: Profile, rules: Rules, planned: &[Planned]) -> R
         text += &repair::differences(&world);
         violations.push(("converges".into(), text));
     }
+    violations.extend(untold.iter().take(3).map(|u| named("changes", u)));
     violations.extend(unrepaired.iter().map(|u| named("repair", u)));
     violations.extend(unanswered.iter().take(3).map(|u| named("liveness", u)));
     // That checker takes all regions of a history for the voters of every key. Where shards move, Q1 is watched instead.
@@ -190,6 +185,22 @@ fn simulate(seed: u64, profile: Profile, rules: Rules, planned: &[Planned]) -> R
         refused: world.faults.refused,
         history: world.history,
         violations,
+    }
+}
+
+/// Makes the history of a run ready for the checkers: what was lost with a right to be is taken out.
+fn finish_history(world: &mut World, seed: u64) {
+    // With more replicas nothing is acknowledged that one disk alone holds.
+    if world.profile.replicas == 1 {
+        world.losses.forgive(&world.nodes, &mut world.history);
+    }
+    world
+        .late
+        .excuse(&world.losses, &world.forgotten, &mut world.history);
+    world.forgotten.renumber(&mut world.history);
+    for record in &mut world.history.records {
+        record.run = "sim".into();
+        record.seed = seed;
     }
 }
 

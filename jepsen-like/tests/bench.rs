@@ -225,6 +225,7 @@ fn a_lost_region_costs_the_others_a_gap_and_comes_back() {
     let regions = 3;
     let pairs = (0..regions).flat_map(|b| (0..b).map(move |a| (a, b)));
     let setup = Setup {
+        history: true,
         layout: Layout {
             regions,
             nodes_per_region: 1,
@@ -331,6 +332,18 @@ fn growing_and_copying_are_measured() {
     assert!(json["steady"]["during"]["per_second"].as_f64().unwrap() > 0.0);
     assert!(json["copies"][0]["copy_seconds"].as_f64().unwrap() > 0.0);
     assert_eq!(json["bars"].as_array().unwrap().len(), 5);
+}
+
+#[test]
+fn changes_are_told_and_replayed() {
+    let json = json_of(
+        "bench streams --target hansa --puts 20 --readers 300 --replayed 500",
+        &[],
+    );
+    let measured = &json["measured"]["hansa"];
+    assert!(measured["last_reader_ms"].as_f64().unwrap() > 0.0, "{json}");
+    assert!(measured["replayed_per_second"].as_f64().unwrap() > 0.0);
+    assert_eq!(json["bars"].as_array().unwrap().len(), 2);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use hansa_consistency::effect::Note;
 use hansa_consistency::rules::Rules;
-use hansa_jepsen::sim::profile::Shape;
+use hansa_jepsen::sim::profile::{Profile, Shape};
 use hansa_jepsen::sim::{run, run_shaped};
 
 #[test]
@@ -37,6 +37,18 @@ fn moves_do_without_nodes_that_are_away_and_those_catch_up() {
         caught_up += run.notes.get(&Note::CaughtUp).copied().unwrap_or(0);
     }
     assert!(caught_up > 0);
+}
+
+/// A new node's first questions were lost, and it repeated them only with heartbeats that were due. None ever was.
+#[test]
+fn a_node_that_answers_with_heartbeats_all_the_time_is_vouched_for() {
+    let run = run_shaped(
+        8,
+        Rules::default(),
+        Some(Shape::Moving),
+        Profile::add_readers,
+    );
+    assert!(run.violations.is_empty(), "{:?}", run.violations);
 }
 
 #[test]

@@ -32,6 +32,7 @@ mod failure;
 mod group;
 mod mailbox;
 mod pipeline;
+mod tips;
 mod turns;
 mod wanted;
 
@@ -68,6 +69,7 @@ use crate::store::{Store, StoreError, View};
 
 pub use self::caller::Caller;
 pub use self::clock::now;
+pub(crate) use self::tips::{Newest, Source, Tip};
 
 /// How often it is looked whether a snapshot is durable.
 const DURABLE_LOOK: Duration = Duration::from_millis(5);
@@ -382,6 +384,18 @@ impl DriverHandle {
     /// The replica was opened with the topology of this configuration, which its store may lack.
     pub(crate) fn configured(&self, chosen: Arc<Configuration>) {
         self.mailbox.put(Mail::Event(Event::Configuration(chosen)));
+    }
+
+    /// Every tip of a keyspace from now on, until the receiver is dropped or the driver ends.
+    pub(crate) fn listen(&self, source: Source) -> watch::Receiver<Newest> {
+        let (to, tips) = watch::channel(None);
+        self.mailbox.put(Mail::Listen(source, to));
+        tips
+    }
+
+    /// A listener waits for a moment that has come: an idle replica does not read its clock by itself.
+    pub(crate) fn resolve_now(&self) {
+        self.mailbox.put(Mail::Event(Event::Listening(true)));
     }
 
     /// Returns when the store is outdated.

@@ -9,6 +9,9 @@
 //! | `kv` | reads and writes |
 //! | `repeated` | request ids that do not say whether they are repeated |
 //! | `scan` | pages of rows, of a key or of a whole keyspace |
+//! | `changes` | what changed since a cursor |
+//! | `consumers` | changes that are handed out until they are done |
+//! | `overlap` | what two sets share |
 //! | `pipe` | all of that over one stream |
 //! | `admin` | status, topology, digests; a demo's links |
 //! | `topology`, `joining` | changes of the topology; nodes that wait for one |
@@ -34,7 +37,9 @@ pub mod admin;
 mod audited;
 pub mod backup;
 mod bundle;
+mod changes;
 mod conflicts;
+mod consumers;
 mod deciding;
 mod defaults;
 mod documents;
@@ -49,6 +54,7 @@ mod hot;
 mod joining;
 mod kv;
 mod needs;
+mod overlap;
 mod parts;
 pub mod peer;
 mod pipe;
@@ -143,6 +149,8 @@ pub struct Edge {
     digest_turn: tokio::sync::Mutex<()>,
     /// Of shards read and pages merged for backups.
     backup_room: Arc<Semaphore>,
+    following: changes::Following,
+    members: consumers::Members,
     slow: SlowLog,
     traces: Traces,
     hot: HotKeys,
@@ -237,6 +245,8 @@ impl Edge {
             batch_room: kv::BatchRoom::default(),
             digest_turn: tokio::sync::Mutex::default(),
             backup_room: Arc::new(Semaphore::new(BACKUP_CALLS_MAX)),
+            following: changes::Following::default(),
+            members: consumers::Members::default(),
             slow: SlowLog::default(),
             traces,
             hot: HotKeys::new(Instant::now()),
@@ -258,6 +268,8 @@ impl Edge {
             Arc::clone(&self).keep_document::<Rules>(),
             Arc::clone(&self).keep_rules_confirmed(),
             Arc::clone(&self).keep_audit(),
+            Arc::clone(&self).keep_members(),
+            self.watch_consumers(),
             self.keep_purging(),
             forget_keys,
         );

@@ -4,6 +4,8 @@
 //! | --- | --- |
 //! | `/metrics`, `/healthz` | for Prometheus and probes: [`crate::metrics`] |
 //! | `/v1/kv/CALL`, `/v1/admin/CALL` | `gateway`: calls of `hansa.v1`, as JSON |
+//! | `/v1/changes/KEYSPACE` | `events`: changes as server-sent events |
+//! | `/v1/rows/KEYSPACE/KEY` | `rows`: a get that HTTP caches understand |
 //! | `/openapi.json` | `openapi`: what they take and give |
 //! | `/ui` | `console`: a page for people, made from all of the above |
 //! | anything else | `hints`: what there is |
@@ -12,11 +14,12 @@
 //! says otherwise, and `guard` keeps the pages of strangers out that a browser shows.
 
 mod console;
+mod events;
 mod gateway;
 mod guard;
 pub(crate) mod hints;
-pub mod json;
 mod openapi;
+mod rows;
 #[cfg(test)]
 mod tests;
 
@@ -29,8 +32,10 @@ use axum::routing::{get, post};
 
 use self::gateway::Gateway;
 pub(crate) use self::gateway::metrics_gate;
-use self::json::DescriptorError;
+pub use crate::json;
+
 use crate::grpc::Edge;
+use crate::json::DescriptorError;
 use crate::limits::HTTP_BODY_BYTES_MAX;
 
 /// The gateway and the console of a node.
@@ -44,6 +49,8 @@ pub fn routes(edge: &Arc<Edge>) -> Result<Router, DescriptorError> {
             "/v1/{service}/{call}",
             post(gateway::call).fallback(hints::no_post),
         )
+        .route("/v1/changes/{keyspace}", get(events::follow))
+        .route("/v1/rows/{keyspace}/{*key}", get(rows::get))
         .route("/openapi.json", get(gateway::describe))
         .with_state(gateway)
         .merge(console::routes())

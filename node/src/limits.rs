@@ -81,8 +81,8 @@ pub const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
 
 // --- peers and sockets
 
-/// Streams open on one peer connection at once: one link, and one that is being replaced.
-pub const STREAMS_PER_PEER_MAX: u32 = 8;
+/// Streams open on one peer connection at once: a link, and calls for changes.
+pub const STREAMS_PER_PEER_MAX: u32 = GATHERED_CALLS_MAX as u32 + 8;
 
 /// Connections of clients one node holds at once; one more is closed. Fewer where the process may open few files:
 /// half of them. A connection costs a file, and what it sends unread up to [`CONNECTION_WINDOW_BYTES`].
@@ -212,6 +212,108 @@ pub const GROUPS_IN_FLIGHT_MAX: usize = 2;
 
 /// How often the small sequence file is synced while no vote asks for it.
 pub const SEQUENCE_SYNC_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What a Pipe adds to a reply, bytes, at most: its number and the reply's length.
+pub const PIPE_REPLY_BYTES: usize = 32;
+
+/// Calls for changes that are open at once; more are refused.
+pub const CHANGES_CALLS_MAX: usize = 16_384;
+
+/// Of those so many ask other nodes for shards that this one lacks.
+pub const GATHERED_CALLS_MAX: usize = 1024;
+
+/// A node that is asked so waits this long to come as far as the others: a few tips and heartbeats.
+pub const GATHERED_WITHIN: Duration = Duration::from_millis(500);
+
+/// So often they read at most, to end at the same times. It takes one round, and one more for a full page or a node that is behind.
+pub const GATHERED_ROUNDS: usize = 6;
+
+/// Of all calls so many read the store at once; the others take from a feed, or wait.
+pub const CHANGES_READS_MAX: usize = 4;
+
+/// How long one may wait for a change, milliseconds.
+pub const CHANGES_WAIT_MAX_MS: u32 = 30_000;
+
+/// How long it waits for this node to have what its cursor names, before the cursor goes back: two heartbeats.
+pub const CHANGES_COVERED_WITHIN: Duration = Duration::from_secs(2);
+
+/// Longest cursor, bytes: with the longest name of a row, as text.
+pub const CURSOR_BYTES_MAX: usize = 17 * 1024;
+
+/// A stream of server-sent events says something so often, milliseconds: proxies end those that are silent.
+pub const EVENTS_WAIT_MS: u32 = 15_000;
+
+/// Resolved times that pass no entry are told to a feed so often.
+pub const TIP_IDLE: Duration = Duration::from_millis(100);
+
+/// The newest changes that a feed keeps in memory, bytes.
+pub const FEED_TAIL_BYTES: usize = 4 << 20;
+
+/// And in so many pages at most, empty ones too.
+pub const FEED_PAGES_MAX: usize = 4096;
+
+/// Who follows one key is woken by the changes of one in so many keys.
+pub const FEED_BELLS: usize = 1024;
+
+/// A feed ends when nobody has asked for so long.
+pub const FEED_LINGER: Duration = Duration::from_secs(10);
+
+/// Named consumers of a cluster: each node reads all of them again and again, for its metrics.
+pub const CONSUMERS_MAX: usize = 256;
+
+/// So often it does.
+pub const CONSUMERS_WATCHED_EVERY: Duration = Duration::from_secs(5);
+
+/// Longest name of one, bytes.
+pub const CONSUMER_NAME_BYTES_MAX: usize = 64;
+
+/// Its slices, unless it is told.
+pub const CONSUMER_SLICES: u32 = 8;
+
+/// And at most: the longest cursors of all of them fit into one value.
+pub const CONSUMER_SLICES_MAX: u32 = 32;
+
+/// Attempts at a change, unless it is told: they take about 20 minutes.
+pub const CONSUMER_TRIES: u32 = 12;
+
+/// The first pause before a change is tried again, and the longest.
+pub const CONSUMER_PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(300)];
+
+/// Milliseconds within which a change has to be answered: at least, unless a pull says it, at most.
+pub const CONSUMER_ANSWER_MS: [u32; 3] = [1000, 30_000, 600_000];
+
+/// A member holds its slices for so long after it has last saved.
+pub const CONSUMER_LEASE: Duration = Duration::from_secs(15);
+
+/// It saves so often while changes are answered.
+pub const CONSUMER_SAVED_EVERY: Duration = Duration::from_secs(1);
+
+/// And else so often; it leaves when nobody has pulled for as long.
+pub const CONSUMER_RENEWED_EVERY: Duration = Duration::from_secs(5);
+
+/// A slice reads no further page while so many changes are not done. Also the most of one pull, and of one ack.
+pub const CONSUMER_OPEN_MAX: usize = 1000;
+
+/// Nor while they take so many bytes.
+pub const CONSUMER_OPEN_BYTES: usize = 4 << 20;
+
+/// Changes of a pull that names no number.
+pub const PULLED_DEFAULT: u32 = 100;
+
+/// Of the reason of a failure so many bytes are kept.
+pub const CONSUMER_WHY_BYTES: usize = 1024;
+
+/// Dead letters that a slice writes at once.
+pub const DEAD_LETTERS_AT_ONCE: usize = 32;
+
+/// How long they live.
+pub const DEAD_LETTERS_LIVE: Duration = Duration::from_secs(30 * 86_400);
+
+/// An overlap is rounded down to a multiple of this, and no grant allows a smaller one.
+pub const OVERLAP_STEP: u64 = 10;
+
+/// The smallest overlap that is told, unless a grant names another one.
+pub const OVERLAP_LEAST: u32 = 50;
 
 /// How often the driver publishes its status.
 pub const STATUS_INTERVAL: Duration = Duration::from_millis(100);

@@ -5,6 +5,7 @@
 
 mod http;
 mod security;
+mod streams;
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
@@ -31,6 +32,8 @@ use crate::settings::Names;
 pub(crate) use self::http::pages;
 pub use self::http::{Health, serve};
 pub(crate) use self::security::{Crossing, SecurityMetrics};
+use self::streams::StreamMetrics;
+pub(crate) use self::streams::WAITS;
 
 /// One metric of the catalogue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,9 +68,15 @@ const fn row(
 
 /// Every metric of a node.
 #[rustfmt::skip]
-pub const TABLE: [Described; 50] = [
+pub const TABLE: [Described; 56] = [
     row("hansa_operations_total", "counter", "requests", "keyspace, command, level, outcome", "requests answered; outcome is ok or the refusal's reason"),
-    row("hansa_operation_seconds", "histogram", "seconds", "keyspace, command, level", "time from a request's arrival to its answer, refusals left out"),
+    row("hansa_operation_seconds", "histogram", "seconds", "keyspace, command, level", "time from a request's arrival to its answer, refusals, changes and pulls left out"),
+    row("hansa_changes_waiting", "gauge", "requests", "", "calls for changes that are open"),
+    row("hansa_changes_told_total", "counter", "changes", "", "changes and rows in their replies"),
+    row("hansa_history_seconds", "gauge", "seconds", "", "how far back no changes were dropped, of the keyspace for which that is least; at most the setting history"),
+    row("hansa_stable_behind_seconds", "gauge", "seconds", "", "how far the peer that is furthest behind holds up level stable"),
+    row("hansa_consumer_lag_seconds", "gauge", "seconds", "consumer", "age of the oldest change that is not done; the same at every node"),
+    row("hansa_consumer_dead_total", "counter", "changes", "consumer", "dead letters written; the same at every node"),
     row("hansa_pipes", "gauge", "streams", "", "Pipe streams open"),
     row("hansa_connections", "gauge", "connections", "listener", "connections accepted and open; listener is clients, peers or metrics"),
     row("hansa_connections_refused_total", "counter", "connections", "listener", "connections closed because there were too many"),
@@ -259,6 +268,7 @@ impl Traffic {
 pub struct Metrics {
     registry: Registry,
     pub(crate) security: SecurityMetrics,
+    pub(crate) streams: StreamMetrics,
     names: watch::Sender<Arc<Names>>,
     owed: Mutex<Owed>,
     /// The keyspaces' names, by number; there is a place for each that may come.
@@ -309,18 +319,23 @@ pub struct Metrics {
     repair_bytes: Family<PeerLabels, Counter>,
 }
 
+/// An empty registry, all of whose series will name `node` and its region.
+fn registry_of(names: &Names, node: NodeId) -> Registry {
+    let region = names.node_names(node).map(|node| node.region);
+    let region = region.map_or("?", |region| names.region_name(region));
+    let labels = [
+        ("region", region.to_owned()),
+        ("node", names.node_name(node).to_owned()),
+    ];
+    let labels = labels.map(|(name, value)| (name.into(), value.into()));
+    Registry::with_labels(labels.into_iter())
+}
+
 impl Metrics {
     /// The metrics of node `node`, everything at its start.
     pub fn new(names: Arc<Names>, node: NodeId) -> Metrics {
-        let region = names.node_names(node).map(|node| node.region);
-        let region = region.map_or("?", |region| names.region_name(region));
-        let labels = [
-            ("region", region.to_owned()),
-            ("node", names.node_name(node).to_owned()),
-        ];
-        let labels = labels.map(|(name, value)| (name.into(), value.into()));
         let mut metrics = Metrics {
-            registry: Registry::with_labels(labels.into_iter()),
+            registry: registry_of(&names, node),
             security: SecurityMetrics::default(),
             keyspaces: vec![OnceLock::new(); KEYSPACES_MAX],
             topology_epoch: Gauge::default(),
@@ -336,6 +351,7 @@ impl Metrics {
             }),
             operations: Family::default(),
             operation_seconds: Family::new_with_constructor(latency),
+            streams: StreamMetrics::default(),
             pipes: Gauge::default(),
             connections: Family::default(),
             connections_refused: Family::default(),
@@ -387,6 +403,7 @@ impl Metrics {
         self.security.register(registry);
         put(registry, "hansa_operations_total", &self.operations);
         put(registry, "hansa_operation_seconds", &self.operation_seconds);
+        self.streams.register(registry);
         put(registry, "hansa_pipes", &self.pipes);
         put(registry, "hansa_connections", &self.connections);
         put(
@@ -469,7 +486,7 @@ impl Metrics {
         ];
         self.operations.get_or_create(&labels).inc();
         // Many are refused at once, which says nothing of what requests take.
-        if outcome != "ok" {
+        if outcome != "ok" || WAITS.contains(&command) {
             return;
         }
         let [keyspace, command, level, _] = labels;
@@ -626,6 +643,7 @@ impl Metrics {
 
     /// Takes over what the replica says of itself. Called before metrics are read.
     pub fn status(&self, status: &Status) {
+        self.streams.status(status);
         for standing in ["asking", "voting", "lost"] {
             let now = i64::from(standing == status.standing.name());
             self.standing

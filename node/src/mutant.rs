@@ -61,6 +61,12 @@ pub(crate) enum DiskMutant {
     ForwardedUnchecked,
     /// A line of the audit log counts as written before it is synced.
     AuditNotSynced,
+    /// A consumer's cursor is saved behind changes that are not done.
+    SavedBeforeDone,
+    /// A consumer hands out a change while an earlier one of its key is not done.
+    KeyOvertaken,
+    /// A tip is said before its group is durable.
+    TipBeforeSync,
 }
 
 /// Which rule is broken, if any. Carries nothing unless feature `mutants` is on.
@@ -232,7 +238,7 @@ mod chosen {
 
     impl DiskMutant {
         /// All of them, in the order of the declaration.
-        const ALL: [DiskMutant; 26] = [
+        const ALL: [DiskMutant; 29] = [
             DiskMutant::SyncSkipped,
             DiskMutant::SyncSkippedAtTimes,
             DiskMutant::RepliedBeforeSync,
@@ -259,6 +265,9 @@ mod chosen {
             DiskMutant::PipeTrusted,
             DiskMutant::ForwardedUnchecked,
             DiskMutant::AuditNotSynced,
+            DiskMutant::SavedBeforeDone,
+            DiskMutant::KeyOvertaken,
+            DiskMutant::TipBeforeSync,
         ];
     }
 

@@ -543,6 +543,8 @@ async fn look_at_disk(
     let retention = Retention {
         bytes: settings.log_bytes,
         age: settings.log_age,
+        history: settings.history,
+        history_bytes: settings.history_bytes,
         ..Retention::default()
     };
     let (names, provider) = (Arc::clone(names), settings.keys.clone());

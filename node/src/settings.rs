@@ -66,7 +66,7 @@ pub struct Field {
 }
 
 /// Every setting of a node.
-pub const FIELDS: [Field; 22] = [
+pub const FIELDS: [Field; 24] = [
     Field {
         name: "node",
         environment: "HANSA_NODE",
@@ -144,6 +144,18 @@ pub const FIELDS: [Field; 22] = [
         environment: "HANSA_LOG_AGE",
         default: Some("72h"),
         help: "for how long they are kept at most: a number of s, m, h or d",
+    },
+    Field {
+        name: "history",
+        environment: "HANSA_HISTORY",
+        default: Some("24h"),
+        help: "for how long changes can be read again: a number of s, m, h or d; 0s = changes can not be read",
+    },
+    Field {
+        name: "history_bytes",
+        environment: "HANSA_HISTORY_BYTES",
+        default: Some("64MiB"),
+        help: "what they take at most, all keyspaces together: a number of KiB, MiB, GiB or TiB",
     },
     Field {
         name: "format_max",
@@ -296,6 +308,10 @@ pub struct Settings {
     pub log_bytes: u64,
     /// They are kept for so long at most.
     pub log_age: Duration,
+    /// For so long changes can be read again.
+    pub history: Duration,
+    /// They take so many bytes at most, all keyspaces together.
+    pub history_bytes: u64,
     /// The newest format that is written; `None` for the newest that all nodes read.
     pub format_max: Option<u8>,
     /// How log lines look.
@@ -584,6 +600,10 @@ fn build(partial: &Partial, described: Described) -> Result<Settings, SettingsEr
             .parse::<Size>("log_bytes", "write a size like 512MiB")?
             .0,
         log_age: partial.parse::<Span>("log_age", "write a time like 72h")?.0,
+        history: partial.parse::<Span>("history", "write a time like 24h")?.0,
+        history_bytes: partial
+            .parse::<Size>("history_bytes", "write a size like 64MiB")?
+            .0,
         format_max: partial
             .parse::<FormatMax>("format_max", "write a number from 1, or newest")?
             .0,

@@ -97,8 +97,8 @@ fn what_is_to_come_has_its_numbers_reserved() {
     let messages = || descriptors.file.iter().flat_map(|file| &file.message_type);
     for (message, names) in [
         ("RequestOptions", &["residency", "identity"][..]),
-        ("PipeRequest", &["watch", "identity"]),
-        ("PipeReply", &["watch", "identity"]),
+        ("PipeRequest", &["identity"]),
+        ("PipeReply", &["identity"]),
         ("Receipt", &["residency"]),
         ("PutRequest", &["residency"]),
         ("PeerHello", &["identity", "residency"]),

@@ -3,6 +3,8 @@
 mod admin;
 mod backup;
 mod certs;
+mod changes;
+mod consumer;
 mod differences;
 mod import;
 mod kv;
@@ -26,6 +28,8 @@ use crate::text::Encoding;
 pub(crate) use admin::{AdminCommand, Direction, EvictArgs, LinkArgs, ReadmitArgs, RecoverArgs};
 pub(crate) use backup::{BackupCommand, CreateArgs, RestoreArgs};
 pub(crate) use certs::CertsCommand;
+pub(crate) use changes::{ChangeLevel, ChangesArgs, Following, WatchArgs};
+pub(crate) use consumer::{AudienceCommand, ConsumerCommand, NewConsumer};
 pub(crate) use differences::{ConflictsCommand, RepairCommand};
 pub(crate) use import::{Cells, ImportArgs, TableArgs};
 pub(crate) use kv::{
@@ -151,11 +155,7 @@ pub(crate) struct KvOptions {
 
 impl KvOptions {
     pub(crate) fn encoding(&self) -> Encoding {
-        match (self.hex, self.base64) {
-            (true, _) => Encoding::Hex,
-            (_, true) => Encoding::Base64,
-            _ => Encoding::Raw,
-        }
+        Encoding::of(self.hex, self.base64)
     }
 }
 
@@ -211,6 +211,27 @@ Examples:
         #[command(subcommand)]
         command: KvCommand,
     },
+    /// Show the rows of a keyspace, then each change of them
+    #[command(
+        after_help = "Examples:\n  hansa watch profiles\n  hansa watch profiles ada -o jsonl"
+    )]
+    Watch(WatchArgs),
+    /// Replay and follow every change of a keyspace
+    #[command(after_help = "\
+Examples:
+  hansa changes profiles --from 2h -o jsonl
+  hansa changes profiles --level stable --cursor-file profiles.cursor
+
+Ends with exit code 3 where history does not reach back to the cursor.")]
+    Changes(ChangesArgs),
+    /// Named consumers: changes that are handed out until they are done, from a place that the cluster keeps
+    #[command(after_help = "Example:\n  hansa consumer create mails orders && hansa consumer list")]
+    Consumer(Asking<ConsumerCommand>),
+    /// Numbers about sets, for a partner who may not read them
+    #[command(
+        after_help = "Example:\n  hansa audience overlap audiences ours/runners theirs/hikers"
+    )]
+    Audience(Asking<AudienceCommand>),
     /// Save the rows of a running cluster, check what was saved, or put it into a cluster
     #[command(
         after_help = "Example:\n  hansa backup create backups/monday && hansa backup verify backups/monday"
@@ -365,6 +386,8 @@ impl Command {
     pub(crate) fn format(&self) -> Option<Format> {
         match self {
             Command::Kv { options, .. } => options.printing.format,
+            Command::Watch(WatchArgs { following, .. })
+            | Command::Changes(ChangesArgs { following, .. }) => following.printing.format,
             Command::Status(args) => args.printing.format,
             Command::Latency(args) => args.printing.format,
             Command::Top(args) => args.printing.format,
@@ -373,6 +396,8 @@ impl Command {
             | Command::Residency(Asking { printing, .. })
             | Command::Audit(Asking { printing, .. })
             | Command::Keys(Asking { printing, .. })
+            | Command::Consumer(Asking { printing, .. })
+            | Command::Audience(Asking { printing, .. })
             | Command::Erase(EraseArgs { printing, .. })
             | Command::Topology(TopologyArgs { printing, .. })
             | Command::Backup { printing, .. }
@@ -399,6 +424,8 @@ impl Command {
     pub(crate) fn reach(&mut self) -> Option<&mut Reach> {
         match self {
             Command::Kv { options, .. } => Some(&mut options.reach),
+            Command::Watch(WatchArgs { following, .. })
+            | Command::Changes(ChangesArgs { following, .. }) => Some(&mut following.reach),
             Command::Status(args) => Some(&mut args.reach),
             Command::Check(args) => Some(&mut args.reach),
             Command::Latency(args) => Some(&mut args.reach),
@@ -409,6 +436,8 @@ impl Command {
             | Command::Residency(Asking { reach, .. })
             | Command::Audit(Asking { reach, .. })
             | Command::Keys(Asking { reach, .. })
+            | Command::Consumer(Asking { reach, .. })
+            | Command::Audience(Asking { reach, .. })
             | Command::Erase(EraseArgs { reach, .. })
             | Command::Topology(TopologyArgs { reach, .. })
             | Command::Backup { reach, .. }
@@ -466,6 +495,12 @@ pub(crate) struct NodeArgs {
     /// For how long they are kept at most, as 12h or 3d [env: HANSA_LOG_AGE] [default: 72h]
     #[arg(long, value_name = "TIME")]
     log_age: Option<String>,
+    /// For how long changes can be read again, as 12h or 7d [env: HANSA_HISTORY] [default: 24h]
+    #[arg(long, value_name = "TIME")]
+    history: Option<String>,
+    /// What they take at most, all together, as 4GiB [env: HANSA_HISTORY_BYTES] [default: 64MiB]
+    #[arg(long, value_name = "SIZE")]
+    history_bytes: Option<String>,
     /// Newest format that is written, to be able to go back to an older version: a number, or newest
     /// [env: HANSA_FORMAT_MAX] [default: newest]
     #[arg(long, value_name = "FORMAT")]
@@ -520,6 +555,8 @@ impl NodeArgs {
             ("engine", &self.engine),
             ("log_bytes", &self.log_bytes),
             ("log_age", &self.log_age),
+            ("history", &self.history),
+            ("history_bytes", &self.history_bytes),
             ("format_max", &self.format_max),
             ("log_format", &self.log_format),
             ("log_level", &self.log_level),

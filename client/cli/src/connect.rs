@@ -159,11 +159,20 @@ where
 
 /// A client as the options ask for it.
 pub(crate) async fn client(options: &KvOptions) -> Result<Client, Failure> {
-    let mut builder = builder(&options.reach);
-    if let Some(region) = &options.region {
+    client_in(&options.reach, options.region.as_deref(), options.stay).await
+}
+
+/// A client with a home region, in which it may have to stay.
+pub(crate) async fn client_in(
+    reach: &Reach,
+    region: Option<&str>,
+    stay: bool,
+) -> Result<Client, Failure> {
+    let mut builder = builder(reach);
+    if let Some(region) = region {
         builder = builder.region(region);
     }
-    if options.stay {
+    if stay {
         builder = builder.stay_in_region();
     }
     Ok(builder.build().await?)

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use hansa_client::admin::{RepairReply, RepairStart, StatusReply, TopologyReply};
-use hansa_node::http::json::Messages;
+use hansa_node::json::Messages;
 use serde_json::{Value as Json, json};
 
 use crate::args::DebugArgs;

@@ -6,14 +6,17 @@
 mod access;
 mod admin;
 mod args;
+mod audience;
 mod audit;
 mod authority;
 mod backup;
 mod certs;
+mod changes;
 mod check;
 mod config;
 mod conflicts;
 mod connect;
+mod consumer;
 mod context;
 mod debug;
 mod demo;
@@ -51,7 +54,7 @@ use std::process::ExitCode;
 
 use clap::CommandFactory as _;
 
-use crate::args::{Cli, Command};
+use crate::args::{ChangesArgs, Cli, Command, Following, KvOptions, WatchArgs};
 use crate::exit::{Code, Failure};
 
 /// Durable puts take up to a fifth less processor time with it than with the system's (`docs/benchmarks.md`).
@@ -94,8 +97,20 @@ async fn run(mut cli: Cli) -> Result<Code, Failure> {
         .map(context::settle)
         .transpose()?
         .flatten();
-    if let (Some(context), Command::Kv { options, .. }) = (context, &mut cli.command) {
-        options.region = options.region.take().or(context.region);
+    if let Command::Kv {
+        options: KvOptions { region, .. },
+        ..
+    }
+    | Command::Watch(WatchArgs {
+        following: Following { region, .. },
+        ..
+    })
+    | Command::Changes(ChangesArgs {
+        following: Following { region, .. },
+        ..
+    }) = &mut cli.command
+    {
+        *region = region.take().or(context.and_then(|it| it.region));
     }
     dispatch(cli.command).await
 }
@@ -107,6 +122,10 @@ async fn dispatch(command: Command) -> Result<Code, Failure> {
         Command::Demo(args) => Box::pin(demo::run(args)).await,
         Command::Wan(args) => wan::run(args).await,
         Command::Kv { options, command } => kv::run(&options, command).await,
+        Command::Watch(args) => changes::watch(&args).await,
+        Command::Changes(args) => changes::changes(&args).await,
+        Command::Consumer(args) => consumer::run(args).await,
+        Command::Audience(args) => audience::run(args).await,
         Command::Backup {
             reach,
             printing,

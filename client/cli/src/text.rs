@@ -20,6 +20,15 @@ pub(crate) enum Encoding {
 }
 
 impl Encoding {
+    /// By the flags `--hex` and `--base64`.
+    pub(crate) fn of(hex: bool, base64: bool) -> Encoding {
+        match (hex, base64) {
+            (true, _) => Encoding::Hex,
+            (_, true) => Encoding::Base64,
+            _ => Encoding::Raw,
+        }
+    }
+
     /// The bytes of an argument.
     pub(crate) fn decode(self, text: &str) -> Result<Vec<u8>, Failure> {
         match self {

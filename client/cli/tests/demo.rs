@@ -626,6 +626,7 @@ fn documented_commands_do_what_the_documents_say() {
         ("docs/tutorial.md", 18),
         ("docs/modelling.md", 9),
         ("docs/levels.md", 1),
+        ("docs/streams.md", 11),
         ("docs/operations.md", 16),
         // Last: nothing that it writes is looked at, and it may arrive late.
         ("README.md", 11),

@@ -178,6 +178,10 @@ impl Data {
             Request::Scan(r) => self.scan(r),
             Request::BatchGet(r) => self.batch_get(r),
             Request::Members(r) => self.members(r),
+            Request::Changes(_) | Request::Pull(_) | Request::Ack(_) | Request::Consumers(_) => {
+                Err(refused(12, "NOT_SERVED", "the fake keeps no history"))
+            }
+            Request::Overlap(_) => Err(refused(12, "NOT_SERVED", "the fake has no grants")),
         }
     }
 
@@ -471,6 +475,11 @@ fn set_header(reply: &mut Reply, header: v1::ReplyHeader) {
         Reply::Scan(reply) => &mut reply.header,
         Reply::BatchGet(reply) => &mut reply.header,
         Reply::Members(reply) => &mut reply.header,
+        Reply::Changes(reply) => &mut reply.header,
+        Reply::Pull(reply) => &mut reply.header,
+        Reply::Ack(reply) => &mut reply.header,
+        Reply::Consumers(reply) => &mut reply.header,
+        Reply::Overlap(reply) => &mut reply.header,
         Reply::Hello(_) | Reply::Error(_) => return,
     };
     *place = Some(header);

@@ -207,6 +207,11 @@ fn options(body: &Request) -> v1::RequestOptions {
         Request::Scan(request) => &request.options,
         Request::BatchGet(request) => &request.options,
         Request::Members(request) => &request.options,
+        Request::Changes(request) => &request.options,
+        Request::Pull(request) => &request.options,
+        Request::Ack(request) => &request.options,
+        Request::Consumers(request) => &request.options,
+        Request::Overlap(request) => &request.options,
     };
     options.clone().unwrap_or_default()
 }
@@ -222,6 +227,11 @@ fn command(body: &Request) -> &'static str {
         Request::Scan(_) => "scan",
         Request::BatchGet(_) => "batch_get",
         Request::Members(_) => "members",
+        Request::Changes(_) => "changes",
+        Request::Pull(_) => "pull",
+        Request::Ack(_) => "ack",
+        Request::Consumers(_) => "consumers",
+        Request::Overlap(_) => "overlap",
     }
 }
 
@@ -261,6 +271,11 @@ kv! {
     scan: ScanRequest -> ScanReply,
     batch_get: BatchGetRequest -> BatchGetReply,
     members: MembersRequest -> MembersReply,
+    changes: ChangesRequest -> ChangesReply,
+    pull: PullRequest -> PullReply,
+    ack: AckRequest -> AckReply,
+    consumers: ConsumersRequest -> ConsumersReply,
+    overlap: OverlapRequest -> OverlapReply,
 }
 
 #[tonic::async_trait]

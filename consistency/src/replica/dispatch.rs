@@ -33,6 +33,7 @@ impl Replica {
         self.restore_uncommitted(reader)?;
         self.restore_copies(reader)?;
         self.restore_watermarks(reader)?;
+        self.restore_history(reader)?;
         self.restore_tally();
         self.restore_closed_timestamps(reader)?;
         Ok(self)
@@ -52,6 +53,7 @@ impl Replica {
             Event::LinkDown(node) => self.on_link_down(&mut turn, node),
             Event::Tick => {}
             Event::Repair { mend } => self.on_repair_wanted(&mut turn, mend),
+            Event::Listening(listens) => self.on_listening(&mut turn, listens),
             Event::Evict(region) => self.on_evict(&mut turn, region),
             Event::LateMerged => self.on_late_merged(&mut turn),
             Event::Format(format) => self.on_format(&mut turn, format),
@@ -95,7 +97,7 @@ impl Replica {
         self.store_moved_logs(&mut turn);
         // A store from which anything was ever heard holds something: an empty one was lost.
         let begins = self.store_sequence == 0;
-        if (turn.has_written() || turn.has_said() || begins)
+        if (turn.has_written() || turn.has_said() || begins || self.sessions.listens())
             && let Some((bound, urgent)) = self.clock.reserve()
         {
             turn.put(Family::Meta, layout::CLOCK.into(), bound.to_record());
@@ -249,10 +251,12 @@ impl Replica {
     }
 
     fn on_upkeep_timer(&mut self, turn: &mut Turn<'_>) {
+        self.ask_overdue(turn);
         self.come_back(turn);
         self.recover_some(turn);
         self.shorten_conflict_log(turn);
         self.drop_some(turn);
+        self.shorten_history(turn);
         self.look_after_repairs(turn);
         self.look_after_chain(turn);
         self.schedule_upkeep(turn);

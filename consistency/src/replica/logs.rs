@@ -5,6 +5,7 @@
 //! | `anti_entropy` | comparing how far logs are held, and pulling what is missing |
 //! | `append` | the own log: append, commit in the region, acknowledgements |
 //! | `apply` | logging the entries of others; applying entries |
+//! | `history` | entries that stay for who reads changes |
 //! | `origin` | under which origin this node writes |
 //! | `relay` | one message to a region of several replicas instead of one to each |
 //! | `shipping` | committed own entries on their way to other regions |
@@ -14,6 +15,7 @@
 pub(super) mod anti_entropy;
 pub(super) mod append;
 mod apply;
+pub(super) mod history;
 mod origin;
 pub(super) mod relay;
 pub(super) mod shipping;
@@ -35,6 +37,7 @@ pub(super) struct Logs {
     origins: origin::Origins,
     uncommitted: Uncommitted,
     weight: truncation::Weight,
+    history: history::History,
     relays_shunned_until: Duration,
 }
 

@@ -143,6 +143,8 @@ pub(crate) struct Peer {
     pub(crate) lost: bool,
     /// It saw no more of this node than its store holds.
     pub(crate) has_answered: bool,
+    /// When it was asked for that last.
+    pub(crate) asked_at: Duration,
     /// It had lost data itself when it said so.
     pub(crate) answered_lost: bool,
     /// Though it lost data, what its region decided about logs it knows.
@@ -151,6 +153,8 @@ pub(crate) struct Peer {
     pub(crate) merged: bool,
     /// The newest stage of a move that it has done, and the name of its store, as it says.
     pub(crate) stage_done: u64,
+    /// Up to when it has applied everything, as its last heartbeat said.
+    pub(crate) applied: Option<Hlc>,
     pub(crate) store: StoreName,
     /// The number and arrival of its newest heartbeat.
     pub(crate) last_ping: Option<(u64, Duration)>,
@@ -221,10 +225,12 @@ impl Peer {
             votes: false,
             lost: false,
             has_answered: false,
+            asked_at: Duration::ZERO,
             answered_lost: false,
             remembers: false,
             merged: false,
             stage_done: 0,
+            applied: None,
             store: 0,
             last_ping: None,
             pings: VecDeque::new(),

@@ -3,11 +3,15 @@
 //! | file | what |
 //! | --- | --- |
 //! | `heartbeat` | liveness, closed timestamps |
+//! | `resolved` | the same for all shards of a keyspace, for who reads changes |
+//! | `stable` | the same at all replicas |
 //! | `time` | the time that a node goes by |
 //! | `vouching` | the closed timestamp of a silent writer, on the word of others |
 //! | `waiting` | waiting for a session's causes, or forwarding |
 
 pub(super) mod heartbeat;
+pub(super) mod resolved;
+mod stable;
 pub(super) mod time;
 mod vouching;
 pub(super) mod waiting;
@@ -28,6 +32,8 @@ pub(super) struct Sessions {
     forwarded: BTreeMap<JobId, NodeId>,
     closed_timestamps: heartbeat::ClosedTimestamps,
     vouched: vouching::Vouched,
+    /// Whether anybody waits for changes here.
+    listens: bool,
     next_ping: u64,
     /// When the heartbeat timer is set for.
     heartbeat_due: Duration,
@@ -45,6 +51,11 @@ impl Sessions {
     /// The number of the newest heartbeat made: what changes now is told by those behind it.
     pub(super) fn newest_ping(&self) -> u64 {
         self.next_ping
+    }
+
+    /// Whether anybody waits for changes.
+    pub(super) fn listens(&self) -> bool {
+        self.listens
     }
 
     /// How many requests wait.

@@ -350,10 +350,16 @@ impl Shard {
 
     /// Whether everything is applied of a region's logs that a roster has ended. From the last one on their ends are stated.
     pub(crate) fn ends_reached(&self, nodes: &[NodeId]) -> bool {
-        let mut ends = self.ends.iter();
+        self.unreached_ends(nodes).next().is_none()
+    }
+
+    /// The logs of which that does not hold.
+    pub(crate) fn unreached_ends(&self, nodes: &[NodeId]) -> impl Iterator<Item = Origin> {
         let counts =
             |node| nodes.contains(&node) && !self.roster_of(node).is_some_and(|it| it.is_last());
-        ends.all(|(origin, end)| self.applied(*origin) >= *end || !counts(origin.node))
+        let ends = self.ends.iter();
+        let unreached = ends.filter(move |it| self.applied(*it.0) < *it.1 && counts(it.0.node));
+        unreached.map(|it| *it.0)
     }
 
     /// The first entry of an own log that is not committed in the region yet.

@@ -102,6 +102,10 @@ pub struct Status {
     pub damage: Option<String>,
     /// How far its rows are compared with those of its peers.
     pub repair: RepairProgress,
+    /// How far back no keyspace has given up changes since the start.
+    pub history: Duration,
+    /// How far the peer is behind that has applied least.
+    pub stable_behind: Duration,
 }
 
 impl Status {
@@ -170,6 +174,8 @@ impl Replica {
             conflicts: self.upkeep.conflicts_found(),
             damage: self.damage.as_ref().map(ToString::to_string),
             repair: self.repair_progress(monotonic),
+            history: self.history_reach(now),
+            stable_behind: self.stable_behind(),
         }
     }
 }

@@ -260,6 +260,7 @@ impl Bench {
             clock_ms: None,
             agreed_ms: 0,
             stage_done: 0,
+            applied: None,
             store: 0,
             ping: self.pings,
             echo: Some(Echo {

@@ -10,6 +10,7 @@ mod configure;
 mod disk;
 mod play;
 pub(crate) mod post;
+mod readers;
 mod render;
 
 mod words;

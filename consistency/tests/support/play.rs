@@ -7,6 +7,7 @@
 //! cluster bytes=900 age=1m             logs keep so many bytes, for so long
 //! cluster deleted=1s                   deletions are forgotten after that long
 //! cluster keep=4 page=90                ... in pages of about so many bytes
+//! cluster history=60m history_bytes=400  changes can be read for so long, and take so much
 //! cluster regions=5                    start over with five regions (a .. e); three are the default
 //! cluster format=1, upgrade            some node reads only that format; the last one is upgraded
 //! NODE get|delete KEY                  a request; also: put KEY VALUE, cas KEY EXPECT VALUE (`-` deletes),
@@ -48,6 +49,7 @@
 //! repair NODE, compare NODE            all rows are compared with every peer's and mended; compared alone
 //! repairs NODE                         what came of it, by peer
 //! show NODE KEY                        the row of the eventual view as stored; sets: KEY ELEMENT
+//! changes NODE KEYSPACE READER         one read behind that reader's cursor; also: rows, ends, stable, room=BYTES
 //! conflicts NODE                       what lost to writes that had not seen it, as kept there
 //! logs NODE KEYSPACE                    for each node, how many logs of its own the asked one knows
 //! stored NODE                          the bytes of its entries, and of all else
@@ -79,6 +81,7 @@ use hansa_consistency::value::{Seen, State};
 use hansa_consistency::version::{Origin, ShardEpoch};
 
 use super::cluster::{Cluster, Outcome};
+use super::readers::{self, Readers};
 use super::render;
 use super::words::{self, Words};
 
@@ -102,6 +105,7 @@ pub(crate) struct Play {
     sessions: BTreeMap<String, Context>,
     etags: BTreeMap<String, Bytes>,
     requests: BTreeMap<String, RequestId>,
+    readers: Readers,
     /// What a backup holds.
     saved: Option<(Row, State)>,
     /// The newest server clock value any reply carried.
@@ -123,6 +127,7 @@ impl Play {
             sessions: BTreeMap::new(),
             etags: BTreeMap::new(),
             requests: BTreeMap::new(),
+            readers: Readers::new(),
             saved: None,
             last_hlc: Hlc::ZERO,
         }
@@ -151,6 +156,10 @@ impl Play {
             "show" | "conflicts" | "logs" | "stored" | "status" | "digests" | "notes" => {
                 self.look(&words)
             }
+            "changes" => {
+                let node = self.node(words.at(1));
+                readers::read(&self.cluster, &mut self.readers, node, &words)
+            }
             "save" => self.save(&words),
             _ => self.request(&words),
         };
@@ -170,6 +179,8 @@ impl Play {
             "homes",
             "format",
             "keyspaces",
+            "history",
+            "history_bytes",
         ]);
         let nodes = words.named("nodes").unwrap_or("1");
         let nodes = nodes.parse().expect("a number of nodes");
@@ -181,9 +192,17 @@ impl Play {
             ..Play::of((regions, nodes), self.rules)
         };
         let number = |name| words.named(name).map(|it| it.parse().expect("a number"));
-        if ["keep", "bytes", "age", "deleted", "homes", "keyspaces"]
-            .iter()
-            .any(|name| words.named(name).is_some())
+        if [
+            "keep",
+            "bytes",
+            "age",
+            "deleted",
+            "homes",
+            "keyspaces",
+            "history",
+        ]
+        .iter()
+        .any(|name| words.named(name).is_some())
         {
             let usual = Retention::default();
             let retention = Retention {
@@ -196,6 +215,10 @@ impl Play {
                     .named("deleted")
                     .map_or(usual.deleted, words::duration),
                 heartbeat_logs: number("stated").map_or(usual.heartbeat_logs, |it| it as usize),
+                history: words
+                    .named("history")
+                    .map_or(usual.history, words::duration),
+                history_bytes: number("history_bytes").unwrap_or(usual.history_bytes),
             };
             let mut topology = super::cluster::topology(regions, nodes);
             if let Some(homes) = number("homes") {

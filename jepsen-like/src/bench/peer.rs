@@ -128,6 +128,8 @@ pub struct Setup {
     pub round_trips: BTreeMap<(usize, usize), Duration>,
     /// The storage engine of Hansa.
     pub engine: String,
+    /// Whether Hansa keeps a history of changes.
+    pub history: bool,
     /// The `hansa` binary; `None` for the one beside this program.
     pub program: Option<PathBuf>,
 }
@@ -139,6 +141,7 @@ impl Setup {
         Spec {
             round_trips: self.round_trips.clone(),
             engine: self.engine.clone(),
+            history: self.history,
             program: self.program.clone(),
             ..Spec::new(self.layout)
         }
@@ -489,6 +492,7 @@ mod tests {
 
     fn setup(regions: usize, nodes_per_region: usize) -> Setup {
         Setup {
+            history: true,
             layout: Layout {
                 regions,
                 nodes_per_region,

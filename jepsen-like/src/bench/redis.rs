@@ -22,9 +22,11 @@ use super::peer::{Asked, DEADLINE};
 use crate::history::Level;
 
 mod connection;
+mod followed;
 mod resp;
 mod servers;
 
+pub(super) use followed::Followed;
 pub(super) use servers::{Servers, program};
 
 use connection::Connection;

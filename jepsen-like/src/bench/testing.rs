@@ -9,6 +9,7 @@ use crate::nemesis::Layout;
 /// Three regions at the default round trips.
 pub(crate) fn setup() -> Setup {
     Setup {
+        history: true,
         layout: Layout {
             regions: 3,
             nodes_per_region: 1,

@@ -288,9 +288,14 @@ fn settings(
     } else {
         ""
     };
+    let history = if spec.history {
+        ""
+    } else {
+        "history = \"0s\"\n"
+    };
     let mut text = format!(
         "node = \"{name}\"\ntopology = \"topology.toml\"\ndata_dir = \"{folder}\"\nlisten = \"{client}\"\n\
-         peer_listen = \"{peer}\"\nmetrics_listen = \"{metrics}\"\nengine = \"{engine}\"\n{certs}{keys}\n[dial]\n"
+         peer_listen = \"{peer}\"\nmetrics_listen = \"{metrics}\"\nengine = \"{engine}\"\n{certs}{keys}{history}\n[dial]\n"
     );
     for to in (0..spec.layout.nodes()).filter(|to| *to != node) {
         if let Some(address) = dial(to) {

@@ -37,6 +37,8 @@ pub struct Spec {
     pub shards: Option<u32>,
     /// The storage engine, as `hansa serve` names it.
     pub engine: String,
+    /// Whether nodes keep a history of changes, as they do unless told otherwise.
+    pub history: bool,
     /// The `hansa` binary; `None` for the one beside this program.
     pub program: Option<PathBuf>,
     /// Where settings, data and logs go and stay; `None` for a temporary directory. It must be empty or new.
@@ -74,6 +76,7 @@ impl Spec {
             round_trips: BTreeMap::new(),
             shards: None,
             engine: "fjall".to_owned(),
+            history: true,
             program: None,
             folder: None,
             wires: Wires::Proxies,

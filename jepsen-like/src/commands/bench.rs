@@ -180,6 +180,7 @@ pub(super) fn say(json: bool, document: &impl Serialize, text: &str, bars: &[Bar
 /// A cluster of three regions without delays between them, a node in each.
 pub(super) fn three_regions(program: Option<PathBuf>) -> Setup {
     Setup {
+        history: true,
         layout: Layout {
             regions: 3,
             nodes_per_region: 1,
@@ -253,6 +254,7 @@ impl BenchArgs {
         let times = wan.iter().cycle();
         let times = times.map(|ms| Duration::from_secs_f64(ms / 1000.0));
         Ok(Setup {
+            history: true,
             layout: Layout {
                 regions,
                 nodes_per_region: self.nodes_per_region.into(),

@@ -43,7 +43,9 @@ pub struct SpaceArgs {
 /// # Errors
 /// When a cluster can not be started, ends under load, or does not become quiet.
 pub fn space(args: &SpaceArgs) -> Result<bool> {
-    let setup = three_regions(args.bin.clone());
+    let mut setup = three_regions(args.bin.clone());
+    // History takes what it is given, whatever the data.
+    setup.history = false;
     let load = args.load(setup.layout.regions)?;
     let facts = Facts::gather(command(), &[Database::Hansa], &setup);
     let within = Duration::from_secs(args.within);

@@ -217,6 +217,36 @@ fn setting_for(mutant: Mutant) -> fn(&mut Profile) {
                 session: 300,
             };
         },
+        _ => setting_for_streams(mutant),
+    }
+}
+
+/// As [`setting_for`], for the rules that only a reader of changes sees.
+fn setting_for_streams(mutant: Mutant) -> fn(&mut Profile) {
+    match mutant {
+        Mutant::ToldBeyondResolved
+        | Mutant::ResolvedBeyondReserve
+        | Mutant::ToldAtEachEntry
+        | Mutant::EqualClockIsNews
+        | Mutant::ResumesUncovered
+        | Mutant::HoleSkipped
+        | Mutant::StableHere
+        | Mutant::UnchosenTold
+        | Mutant::OlderChosenTold
+        | Mutant::ToldLogByLog
+        | Mutant::RowsHideChanges
+        | Mutant::HistoryForgotten
+        | Mutant::CopyKeepsHistory => Profile::add_readers,
+        Mutant::JoinedUnequal => |profile| {
+            profile.replicas = profile.replicas.max(2);
+            profile.add_readers();
+        },
+        // What a disk loses was in nobody else's hands.
+        Mutant::LossNotStreamed => |profile| {
+            (profile.replicas, profile.mix) = (1, MOSTLY_EVENTUAL);
+            profile.faults.isolate = 10;
+            profile.add_readers();
+        },
         _ => |_| {},
     }
 }
@@ -242,9 +272,12 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         | Mutant::LogResumedInDoubt
         | Mutant::CommittedAlone
         | Mutant::ReadmittedWithoutVotes
+        | Mutant::LossNotStreamed
         | Mutant::RegionsAssumed => Some(Shape::TailLosing),
         Mutant::PendingNotOverlaid => Some(Shape::Busy),
-        Mutant::SnapshotEndsLate | Mutant::SnapshotCutsKeys => Some(Shape::Away),
+        Mutant::SnapshotEndsLate | Mutant::SnapshotCutsKeys | Mutant::CopyKeepsHistory => {
+            Some(Shape::Away)
+        }
         Mutant::SharesTakenInDoubt => Some(Shape::Forgetful),
         Mutant::ForgottenWhenAgreed
         | Mutant::RetiredTooEarly

@@ -74,6 +74,8 @@ pub struct Profile {
     pub evicts: bool,
     /// Whether the nodes' files have one keyspace, and the others come with moves and between their stages.
     pub adds_keyspaces: bool,
+    /// Whether readers follow the changes of every keyspace.
+    pub readers: bool,
     /// Syncs do nothing. Only a mutant's disks are like that.
     pub lying_sync: bool,
     /// The sequence file is not synced with votes. Only a mutant's.
@@ -239,6 +241,7 @@ impl Profile {
             absences: false,
             evicts: false,
             adds_keyspaces: false,
+            readers: false,
             lying_sync: false,
             sequence_late: false,
             hides_pending: false,
@@ -248,7 +251,21 @@ impl Profile {
         profile.retention = retention(profile.load_us ^ profile.think_us << 20);
         profile
     }
+
+    /// Lets readers follow changes. In one of three runs history is so short that they lose their places.
+    pub fn add_readers(&mut self) {
+        self.readers = true;
+        let is_short = Random::new(self.load_us ^ self.think_us).chance(333);
+        self.retention.history = if is_short {
+            Duration::from_secs(1)
+        } else {
+            WHOLE_HISTORY
+        };
+    }
 }
+
+/// A history that is longer than any run.
+pub const WHOLE_HISTORY: Duration = Duration::from_secs(3600);
 
 /// In two of three runs logs keep little, so that whoever was away gets rows, in several pages.
 fn retention(seed: u64) -> Retention {

@@ -27,6 +27,7 @@ use super::network::{Network, Parcel};
 use super::node::{EPOCH_MS, Node, Said};
 use super::profile::Profile;
 use super::random_faults::{Drawn, FIRST_FAULT_US};
+use super::readers::Readers;
 use crate::history::{History, Record, Status};
 use crate::nemesis::{Action, Layout, Wire};
 use crate::random::Random;
@@ -37,6 +38,7 @@ mod configure;
 mod end;
 mod evictions;
 mod moves;
+mod reading;
 pub(super) use end::too_many_lost;
 
 /// Something that happens at a moment.
@@ -82,6 +84,8 @@ pub enum Todo {
     Move,
     /// A node goes on merging in what its outdated stores hold.
     MergeLate(NodeId, u64),
+    /// Readers ask for changes.
+    Read,
 }
 
 /// How late a straggler arrives at most, microseconds.
@@ -129,6 +133,7 @@ pub struct World {
     pub history: History,
     /// What was watched.
     pub invariants: Invariants,
+    readers: Option<Readers>,
     /// What disks lost.
     pub losses: Losses,
     /// What only outdated stores had.
@@ -227,6 +232,7 @@ impl World {
             profile,
             history: History::default(),
             invariants: Invariants::default(),
+            readers: None,
             losses: Losses::default(),
             late: Late::default(),
             forgotten: Forgotten::default(),
@@ -238,6 +244,7 @@ impl World {
             steps: 0,
         };
         world.begin();
+        world.begin_reading(seed);
         world
     }
 
@@ -340,6 +347,7 @@ impl World {
             }
             Todo::Healed => self.note_healed(),
             Todo::Compare => self.compare(),
+            Todo::Read => self.read_changes(),
             Todo::Configure => self.configure(),
             Todo::Move => self.propose_move(),
             Todo::MergeLate(node, life) => self.merge_late(node, life),
@@ -430,6 +438,9 @@ impl World {
                 *self.notes.entry(note).or_default() += 1;
                 if note == Note::Configured {
                     self.follow_configuration(from);
+                }
+                if note == Note::SnapshotTaken {
+                    self.note_copy(from);
                 }
             }
             Effect::Outdated(eviction) => self.renew(from, eviction),
@@ -715,6 +726,7 @@ impl World {
         let region = self.nodes.get(&process.node).map(|node| node.region);
         client::served(&mut open.record, process.node, region, result.as_ref().ok());
         self.watch(&open, &result);
+        self.show_readers(&open, &result);
         if let Ok(reply) = result {
             let line = self.history.records.len();
             self.losses.told(line, reply.context.clone());

@@ -158,8 +158,8 @@ pub async fn start(options: EtcdOptions) -> anyhow::Result<EtcdTarget> {
     )?;
     let count = options.members;
     anyhow::ensure!(
-        count % 2 == 1 && (3..=MEMBERS_MAX).contains(&count),
-        "{count} members: etcd needs an odd number of them, 3 to {MEMBERS_MAX}"
+        count % 2 == 1 && (1..=MEMBERS_MAX).contains(&count),
+        "{count} members: etcd needs an odd number of them, 1 to {MEMBERS_MAX}"
     );
     let (heartbeat, election) = pace(&options.round_trips);
     let ports = Ports::take(count)?;
@@ -578,7 +578,7 @@ mod tests {
         };
         let why = start(options).await.err().unwrap().to_string();
         let expected = match installed() {
-            Some(_) => "4 members: etcd needs an odd number of them, 3 to 7",
+            Some(_) => "4 members: etcd needs an odd number of them, 1 to 7",
             None => "apt-get install etcd-server",
         };
         assert!(why.contains(expected), "{why}");

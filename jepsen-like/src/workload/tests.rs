@@ -133,8 +133,9 @@ fn batches_ask_for_several_keys_of_the_moment() {
     }
 }
 
-/// What `service Kv` has and no operation is: `Pipe` carries all the others, and the SDK goes through it.
-const NO_OPERATION: &str = "Pipe";
+/// What `service Kv` has and no operation is: `Pipe` carries all the others, and the SDK goes through it. Streams and overlaps have no place in
+/// a history of operations: the simulator's readers check streams, and the command line's tests both on real nodes.
+const NO_OPERATIONS: [&str; 6] = ["Pipe", "Changes", "Pull", "Ack", "Consumers", "Overlap"];
 
 #[test]
 fn every_verb_of_the_service_is_in_some_workload() {
@@ -151,6 +152,6 @@ fn every_verb_of_the_service_is_in_some_workload() {
     let intents = workloads.flat_map(|workload| made(*workload, Levels::Mixed, 2000));
     let mut done: std::collections::BTreeSet<&str> =
         intents.map(|it| verb(it.op).unwrap()).collect();
-    done.insert(NO_OPERATION);
+    done.extend(NO_OPERATIONS);
     assert_eq!(calls, done, "verbs of the service, and those in workloads");
 }

@@ -14,7 +14,7 @@ use super::grant::Need;
 use super::rules::{ANONYMOUS, ROOT, Rules, User};
 use super::{Access, Known};
 use crate::driver::Caller;
-use crate::limits::RATE_BURST;
+use crate::limits::{OVERLAP_LEAST, RATE_BURST};
 use crate::settings::Names;
 
 static NAMELESS: LazyLock<Arc<str>> = LazyLock::new(|| ANONYMOUS.into());
@@ -227,6 +227,18 @@ impl Asker {
                 )))
             }
         }
+    }
+
+    /// The smallest overlap that it may be told: by the widest of its grants.
+    pub(crate) fn least_group(&self, names: &Names, need: Need<'_>) -> u32 {
+        let Rights::Of(users, at) = &self.rights else {
+            return OVERLAP_LEAST;
+        };
+        let roles = users.accounts[*at].user.roles.iter();
+        let grants = roles.filter_map(|it| users.rules.roles.get(it)).flatten();
+        let covering = grants.filter(|it| it.covers(names, self.region, need));
+        let least = covering.map(|it| it.at_least.unwrap_or(OVERLAP_LEAST));
+        least.min().unwrap_or(u32::MAX)
     }
 
     /// Whether it is refused only because this node does not know the rules.

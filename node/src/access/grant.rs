@@ -18,6 +18,8 @@ pub enum Verb {
     Get,
     /// List rows, members and fields.
     Scan,
+    /// Count what two sets share. Comes with `scan`.
+    Overlap,
     /// Write registers.
     Put,
     /// Change counters, sets and flags.
@@ -47,13 +49,14 @@ pub enum Verb {
 impl Verb {
     fn includes(self, needed: Verb) -> bool {
         use Verb::{
-            Access, Audit, Backup, Delete, Erase, Get, Operate, Put, Read, Scan, Status, Update,
-            Write,
+            Access, Audit, Backup, Delete, Erase, Get, Operate, Overlap, Put, Read, Scan, Status,
+            Update, Write,
         };
         self == needed
             || matches!(
                 (self, needed),
-                (Read, Get | Scan)
+                (Read, Get | Scan | Overlap)
+                    | (Scan, Overlap)
                     | (Write, Put | Update | Delete)
                     | (Operate | Backup | Erase | Audit | Access, Status)
             )
@@ -129,6 +132,9 @@ pub struct Grant {
     /// Only in keyspaces that no other region holds than these.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_in: Option<Vec<String>>,
+    /// The smallest overlap that is told, in place of [`OVERLAP_LEAST`](crate::limits::OVERLAP_LEAST).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at_least: Option<u32>,
 }
 
 /// One thing that a call does.

@@ -13,7 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use super::grant::{Grant, Need, Verb};
 use crate::cipher::{fresh_secret, sha256};
-use crate::limits::{ACCESS_BYTES_MAX, GRANTS_MAX, OFFLINE_MIN, ROLES_MAX, TOKENS_MAX};
+use crate::limits::{
+    ACCESS_BYTES_MAX, GRANTS_MAX, OFFLINE_MIN, OVERLAP_STEP, ROLES_MAX, TOKENS_MAX,
+};
 use crate::settings::{Names, Problem, SettingsError, is_name, lines, ttl_from};
 
 /// The user who may always do everything.
@@ -292,6 +294,14 @@ impl Found<'_> {
         }
         self.regions(&format!("{field}.from"), grant.from.iter().flatten());
         self.regions(&format!("{field}.held_in"), grant.held_in.iter().flatten());
+        let is_fit = |least| grant.may == [Verb::Overlap] && u64::from(least) >= OVERLAP_STEP;
+        if !grant.at_least.is_none_or(is_fit) {
+            self.add(
+                &format!("{field}.at_least"),
+                format!("is {OVERLAP_STEP} or more, and for `overlap` alone"),
+                "write { may = [\"overlap\"], at_least = 100 }",
+            );
+        }
         let is_narrowed = grant.keyspace.is_some()
             || grant.prefix.is_some()
             || grant.levels.is_some()

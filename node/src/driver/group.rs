@@ -9,6 +9,7 @@ use hansa_consistency::request::{Refusal, Reply};
 use hansa_consistency::version::{Origin, Seq};
 
 use super::failure::{Failure, Open};
+use super::tips::Due;
 use crate::limits::{GROUP_BYTES_MAX, GROUP_EVENTS_MAX};
 
 /// Something to say once the writes before it are durable.
@@ -21,6 +22,8 @@ pub(super) enum Say {
         open: Open,
         result: Result<Reply, Refusal>,
     },
+    /// To who follows changes.
+    Tip(Box<Due>),
     /// To the store: nobody reads these log entries any more.
     Forget {
         /// The key of the first one.

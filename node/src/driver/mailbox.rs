@@ -21,6 +21,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::caller::{Caller, Shares};
 use super::failure::Failure;
+use super::tips::{Newest, Source};
 use crate::limits::MAILBOX_EVENT_BYTES;
 
 /// Where the outcome of a request goes.
@@ -43,6 +44,8 @@ pub(super) enum Mail {
     },
     /// Anything else the core is told as it is.
     Event(Event),
+    /// Somebody wants the tips of a keyspace.
+    Listen(Source, tokio::sync::watch::Sender<Newest>),
     /// A group could not be made durable.
     Failed(Failure),
     /// End: everything acknowledged is to be durable.

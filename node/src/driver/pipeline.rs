@@ -18,6 +18,7 @@ use std::time::Instant;
 use hansa_consistency::event::Event;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::port::Family;
+use hansa_consistency::request::{Reason, Refusal};
 
 use super::failure::{Failure, Trouble};
 use super::group::{Group, Say};
@@ -26,7 +27,7 @@ use super::{GroupStats, Observer, Outbound};
 use crate::limits::{GROUPS_IN_FLIGHT_MAX, SEQUENCE_SYNC_INTERVAL};
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::store::sequence::SequenceFile;
-use crate::store::{Store, StoreError};
+use crate::store::{Store, StoreError, View};
 
 /// How far groups have come. Numbers only grow.
 #[derive(Debug, Default)]
@@ -137,8 +138,11 @@ impl Pipeline {
     }
 }
 
+/// A group, and where it has tips the store as it was right after it.
+type Committed = (Group, Option<Result<Arc<dyn View>, Refusal>>);
+
 /// The commit thread: one batch and one sync per group.
-fn commit(around: &Surroundings, groups: &Receiver<Group>, next: &SyncSender<Group>) {
+fn commit(around: &Surroundings, groups: &Receiver<Group>, next: &SyncSender<Committed>) {
     let progress = &around.progress;
     for mut group in groups {
         if progress.is_abandoned() {
@@ -146,7 +150,7 @@ fn commit(around: &Surroundings, groups: &Receiver<Group>, next: &SyncSender<Gro
         }
         group.failed = progress.failure_of(group.life);
         if group.failed.is_none() && !group.writes.is_empty() {
-            group.failed = match make_durable(around, &group) {
+            group.failed = match make_durable(around, &mut group) {
                 Ok(()) => None,
                 Err(error) => Some(progress.fail(failure(&group, &error), &around.mailbox)),
             };
@@ -154,17 +158,31 @@ fn commit(around: &Surroundings, groups: &Receiver<Group>, next: &SyncSender<Gro
         if group.failed.is_none() {
             progress.durable.store(group.number, Ordering::Release);
         }
+        let has_tips = group.says.iter().any(|it| matches!(it, Say::Tip(_)));
+        let view = has_tips.then(|| snapshot(around));
         progress.committed.store(group.number, Ordering::Release);
         around.mailbox.poke();
-        if next.send(group).is_err() {
+        if next.send((group, view)).is_err() {
             return;
         }
     }
 }
 
-fn make_durable(around: &Surroundings, group: &Group) -> Result<(), StoreError> {
+fn snapshot(around: &Surroundings) -> Result<Arc<dyn View>, Refusal> {
+    let failed = |it| Refusal::not_applied(Reason::StoreFailed, format!("{it}; ask another node"));
+    around.store.snapshot().map(Arc::from).map_err(failed)
+}
+
+fn make_durable(around: &Surroundings, group: &mut Group) -> Result<(), StoreError> {
     let begun = Instant::now();
     around.store.apply(&group.writes)?;
+    if around.rules.broken(DiskMutant::TipBeforeSync) {
+        for say in group.says.extract_if(.., |it| matches!(it, Say::Tip(_))) {
+            if let Say::Tip(due) = say {
+                due.say(&snapshot(around));
+            }
+        }
+    }
     let at_times = around.rules.broken(DiskMutant::SyncSkippedAtTimes);
     let fourth = group.number.is_multiple_of(4);
     let skipped = around.rules.broken(DiskMutant::SyncSkipped) || (at_times && fourth);
@@ -203,7 +221,7 @@ struct Release {
 }
 
 impl Release {
-    fn run(mut self, groups: &Receiver<Group>) {
+    fn run(mut self, groups: &Receiver<Committed>) {
         loop {
             let due = SEQUENCE_SYNC_INTERVAL.saturating_sub(self.written_at.elapsed());
             match groups.recv_timeout(due) {
@@ -223,7 +241,7 @@ impl Release {
         }
     }
 
-    fn release(&mut self, mut group: Group) {
+    fn release(&mut self, (mut group, view): Committed) {
         let number = group.number;
         // The group may have become durable after an earlier one of its life had failed here.
         let failed_before = || self.around.progress.failure_of(group.life);
@@ -245,7 +263,7 @@ impl Release {
             }
         }
         match group.failed.take() {
-            None => self.say(group),
+            None => self.say((group, view)),
             Some(failure) => {
                 let leaked = self.around.progress.leaked.load(Ordering::Acquire);
                 group.fail(&failure, leaked);
@@ -273,7 +291,7 @@ impl Release {
         Ok(())
     }
 
-    fn say(&self, group: Group) {
+    fn say(&self, (group, view): Committed) {
         for say in group.says {
             match say {
                 Say::Send { to, envelope } if to == self.around.node => {
@@ -282,6 +300,11 @@ impl Release {
                 }
                 Say::Send { to, envelope } => self.around.outbound.send(to, envelope),
                 Say::Reply { open, result } => open.answer(result),
+                Say::Tip(due) => {
+                    if let Some(view) = &view {
+                        due.say(view);
+                    }
+                }
                 Say::Forget { from, to } => self.around.store.forget(Family::Log, from, to),
             }
         }

@@ -347,6 +347,7 @@ const LEVELS: [Level; 3] = [Level::Eventual, Level::Session, Level::Strong];
 #[cfg(feature = "mutants")]
 mod mutants;
 mod peers;
+mod tips;
 
 #[tokio::test]
 async fn every_level_writes_and_reads_and_a_restart_keeps_it() {

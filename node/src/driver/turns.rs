@@ -19,9 +19,10 @@ use tokio::sync::watch;
 
 use super::claim::{Claim, claim};
 use super::failure::{Failure, Open, Trouble};
-use super::group::{Group, carries_writes};
+use super::group::{Group, Say, carries_writes};
 use super::mailbox::{Answerer, Mail};
 use super::pipeline::{Pipeline, Surroundings};
+use super::tips::Listeners;
 use super::{Condition, NextStart, now, stopping};
 use crate::limits::{
     DISK_FULL_RETRY, EVENTS_PER_TURN, GROUP_BYTES_MAX, GROUPS_IN_FLIGHT_MAX, READS_DEFERRED_MAX,
@@ -68,6 +69,9 @@ pub(super) struct Turns {
     open: Group,
     /// Requests somebody waits for and that have no outcome yet.
     waiting: BTreeMap<OpId, Open>,
+    listeners: Listeners,
+    /// Whether the replica was told that somebody listens.
+    is_listening: bool,
     /// Peers whose link stands.
     links: BTreeSet<NodeId>,
     /// The configuration by which the topology of `config` was made, if it is not that of the file.
@@ -110,6 +114,8 @@ impl Turns {
             warm: Warm::default(),
             open: Group::new(1, 0),
             waiting: BTreeMap::new(),
+            listeners: Listeners::default(),
+            is_listening: false,
             links: BTreeSet::new(),
             configuration: None,
             to_self: VecDeque::new(),
@@ -184,6 +190,7 @@ impl Turns {
             } => self.on_request(id, *request, answerer),
             Mail::Received { envelope, .. } => self.step_unless_failed(Event::Received(envelope)),
             Mail::Event(event) => self.on_event(event),
+            Mail::Listen(source, to) => self.listeners.add(source, to),
             Mail::Failed(failure) => self.on_failed(failure),
             Mail::Stop => self.stopping = true,
         }
@@ -218,6 +225,7 @@ impl Turns {
                 self.links.remove(node);
             }
             Event::Configuration(chosen) => self.configuration = Some(Arc::clone(chosen)),
+            Event::Listening(listens) => self.is_listening = *listens,
             // Answered already.
             Event::Cancelled { id } if self.waiting.remove(id).is_none() => return,
             _ => {}
@@ -237,6 +245,7 @@ impl Turns {
             return;
         };
         let at = now();
+        self.listeners.may_have_moved |= matches!(event, Event::Received(_));
         let overlay = Overlay::new(&*self.around.store, &self.pending).with(&self.warm);
         replica.step(at, event, &overlay, &mut self.effects);
         let touched = overlay.touched_pending().is_some();
@@ -257,6 +266,7 @@ impl Turns {
             .iter()
             .any(|effect| matches!(effect, Effect::Persist(_)));
         let free = !wrote && !touched;
+        self.listeners.may_have_moved |= wrote;
         let held = self.open.held();
         for effect in effects.drain(..) {
             match effect {
@@ -353,7 +363,11 @@ impl Turns {
             true => GROUPS_IN_FLIGHT_MAX as u64,
             false => 1,
         };
-        if self.open.is_empty() || under_way >= room {
+        if under_way >= room {
+            return;
+        }
+        self.add_tips();
+        if self.open.is_empty() {
             return;
         }
         let next = Group::new(self.open.number + 1, self.open.life);
@@ -368,6 +382,23 @@ impl Turns {
             };
             group.fail(&failure, u64::MAX);
             self.stopping = true;
+        }
+    }
+
+    /// Lets the group that is about to be handed on say how far its steps have resolved what somebody listens to.
+    fn add_tips(&mut self) {
+        if self.listeners.is_empty() && !self.is_listening {
+            return;
+        }
+        if self.failure.is_none() && self.listeners.are_eager() != self.is_listening {
+            self.is_listening = !self.is_listening;
+            self.step(Event::Listening(self.is_listening));
+        }
+        if let Some(failure) = &self.failure {
+            self.listeners.refuse(&failure.refusal(Applied::No));
+        } else if let Some(replica) = &self.replica {
+            let due = self.listeners.due(replica, now()).into_iter();
+            self.open.says.extend(due.map(|it| Say::Tip(Box::new(it))));
         }
     }
 
@@ -434,6 +465,7 @@ impl Turns {
         self.pending = Pending::default();
         self.warm = Warm::default();
         self.to_self.clear();
+        self.is_listening = false;
         self.replica = None;
         self.wake = None;
         self.reopen_at = Duration::ZERO;

@@ -419,6 +419,7 @@ impl Admin for NodeAdmin {
         let drain = async {
             if self.edge.drained.swap(drained, Ordering::SeqCst) != drained {
                 tracing::info!(drained, "told whether to serve clients");
+                self.edge.following.closing.notify_waiters();
             }
             let open_requests = self.edge.serving.load(Ordering::SeqCst) as u64;
             Ok(v1::DrainReply { open_requests })

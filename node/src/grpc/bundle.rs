@@ -132,3 +132,13 @@ pub(super) fn rows(
     };
     Ok(registers.map(row).collect())
 }
+
+/// The registers of a bundle, as a change tells them.
+pub(super) fn content(found: &Found) -> Result<v1::change::Content, Failure> {
+    let register = |(sort, value): (&Bytes, &Bytes)| v1::BundleRegister {
+        sort: sort.clone(),
+        value: value.clone(),
+    };
+    let registers = open(found)?.registers().map(register).collect();
+    Ok(v1::change::Content::Bundle(v1::Bundle { registers }))
+}

@@ -56,11 +56,16 @@ fn values(body: &mut Ask) -> Option<(&Bytes, Vec<(&Bytes, &mut Bytes)>)> {
         | Ask::Update(_)
         | Ask::Scan(_)
         | Ask::BatchGet(_)
+        | Ask::Changes(_)
+        | Ask::Pull(_)
+        | Ask::Ack(_)
+        | Ask::Consumers(_)
+        | Ask::Overlap(_)
         | Ask::Members(_) => None,
     }
 }
 
-/// Decrypts what a row holds, in each of the three messages that say so; whether anything is left.
+/// Decrypts what a row holds, in each of the messages that say so; whether anything is left.
 macro_rules! decrypt_row {
     ($edge:expr, $message:ident, $row:expr, $name:expr, $deadline:expr) => {{
         use v1::$message::Content;
@@ -170,7 +175,72 @@ impl Edge {
                 }
                 page.rows.retain(|row| row.content.is_some());
             }
+            (_, Reply::Changes(page)) => {
+                let changes = page.changes.iter_mut().collect();
+                self.decrypt_changes(id, changes, deadline).await?;
+            }
+            (_, Reply::Pull(page)) => {
+                let changes = page
+                    .deliveries
+                    .iter_mut()
+                    .filter_map(|it| it.change.as_mut());
+                self.decrypt_changes(id, changes.collect(), deadline)
+                    .await?;
+            }
             _ => {}
+        }
+        Ok(())
+    }
+
+    async fn decrypt_changes(
+        &self,
+        id: KeyspaceId,
+        mut changes: Vec<&mut v1::Change>,
+        deadline: Duration,
+    ) -> Result<(), Failure> {
+        for some in changes.chunks_mut(SUBJECTS_AT_ONCE) {
+            try_join_all(
+                some.iter_mut()
+                    .map(|it| self.decrypt_change(id, it, deadline)),
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// A version whose subject is erased says that the row holds nothing.
+    async fn decrypt_change(
+        &self,
+        id: KeyspaceId,
+        change: &mut v1::Change,
+        deadline: Duration,
+    ) -> Result<(), Failure> {
+        let is_left = match &mut change.content {
+            None => true,
+            Some(v1::change::Content::Bundle(bundle)) => {
+                let mut left = Vec::new();
+                for register in std::mem::take(&mut bundle.registers) {
+                    let name = (id, &change.key[..], &register.sort[..]);
+                    let value = self
+                        .decrypt(name, vec![register.value.clone()], deadline)
+                        .await?
+                        .pop();
+                    left.extend(value.map(|value| v1::BundleRegister { value, ..register }));
+                }
+                bundle.registers = left;
+                !bundle.registers.is_empty()
+            }
+            Some(_) => decrypt_row!(
+                self,
+                change,
+                change,
+                (id, &change.key, &change.sort),
+                deadline
+            ),
+        };
+        if !is_left {
+            change.content = None;
+            change.set_kind(v1::ChangeKind::Delete);
         }
         Ok(())
     }

@@ -128,7 +128,8 @@ impl Edge {
 
     /// From now on the node is not healthy: it is about to stop.
     pub fn begin_to_stop(&self) {
-        self.stopping.store(true, Ordering::Relaxed);
+        self.stopping.store(true, Ordering::SeqCst);
+        self.following.closing.notify_waiters();
     }
 }
 
@@ -269,6 +270,8 @@ mod tests {
             conflicts: std::collections::BTreeMap::new(),
             damage: None,
             repair: RepairProgress::default(),
+            history: Duration::ZERO,
+            stable_behind: Duration::ZERO,
         }
     }
 

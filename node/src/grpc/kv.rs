@@ -497,6 +497,41 @@ impl Kv for KvService {
         unary!(self, request, Members)
     }
 
+    async fn changes(
+        &self,
+        request: Request<v1::ChangesRequest>,
+    ) -> Result<Response<v1::ChangesReply>, Status> {
+        unary!(self, request, Changes)
+    }
+
+    async fn pull(
+        &self,
+        request: Request<v1::PullRequest>,
+    ) -> Result<Response<v1::PullReply>, Status> {
+        unary!(self, request, Pull)
+    }
+
+    async fn ack(
+        &self,
+        request: Request<v1::AckRequest>,
+    ) -> Result<Response<v1::AckReply>, Status> {
+        unary!(self, request, Ack)
+    }
+
+    async fn consumers(
+        &self,
+        request: Request<v1::ConsumersRequest>,
+    ) -> Result<Response<v1::ConsumersReply>, Status> {
+        unary!(self, request, Consumers)
+    }
+
+    async fn overlap(
+        &self,
+        request: Request<v1::OverlapRequest>,
+    ) -> Result<Response<v1::OverlapReply>, Status> {
+        unary!(self, request, Overlap)
+    }
+
     type PipeStream = Pin<Box<dyn Stream<Item = Result<v1::PipeReply, Status>> + Send>>;
 
     async fn pipe(

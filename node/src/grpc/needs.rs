@@ -4,6 +4,7 @@
 use hansa_consistency::key::KeyspaceId;
 use hansa_proto::v1;
 use hansa_proto::v1::atomic_change::Change;
+use hansa_proto::v1::consumers_request::Action;
 use hansa_proto::v1::pipe_request::Body as Ask;
 
 use crate::access::{GrantLevel, Need, Verb};
@@ -22,7 +23,7 @@ pub(super) fn each_need<E>(
     let needs = |verb, key: &[u8]| {
         // All others were handed to their part before.
         let part = |id| {
-            if matches!(body, Ask::BatchGet(_)) {
+            if matches!(body, Ask::BatchGet(_) | Ask::Overlap(_)) {
                 names.part_for(id, key)
             } else {
                 id
@@ -30,7 +31,7 @@ pub(super) fn each_need<E>(
         };
         let rows = id.map(|id| (part(id), key));
         let level = match level {
-            "eventual" | "bounded" => Some(GrantLevel::Eventual),
+            "eventual" | "bounded" | "stable" => Some(GrantLevel::Eventual),
             "session" => Some(GrantLevel::Session),
             "strong" => Some(GrantLevel::Strong),
             // Its wishes say it, or it is refused later.
@@ -69,6 +70,19 @@ fn each_verb<E>(body: &Ask, mut needs: impl FnMut(Verb, &[u8]) -> Result<(), E>)
         Ask::Members(it) => needs(Verb::Scan, &it.key),
         Ask::Scan(it) if it.key.is_empty() => needs(Verb::Scan, &it.key_prefix),
         Ask::Scan(it) => needs(Verb::Scan, &it.key),
+        Ask::Changes(it) if it.key.is_empty() => needs(Verb::Scan, &it.key_prefix),
+        Ask::Changes(it) => needs(Verb::Scan, &it.key),
+        Ask::Pull(_) | Ask::Ack(_) => needs(Verb::Scan, b""),
+        Ask::Consumers(it) => match it.action {
+            None => needs(Verb::Status, b""),
+            // And to operate, where it is not there yet.
+            Some(Action::Create(_)) => needs(Verb::Scan, b""),
+            Some(_) => needs(Verb::Operate, b""),
+        },
+        Ask::Overlap(it) => {
+            needs(Verb::Overlap, &it.key)?;
+            needs(Verb::Overlap, &it.other_key)
+        }
         // A condition that fails tells what is there.
         Ask::CompareAndSet(it) => {
             needs(Verb::Get, &it.key)?;
@@ -105,9 +119,11 @@ fn level_of(wish: &v1::Wish) -> GrantLevel {
     match wish.level() {
         v1::Level::Strong => GrantLevel::Strong,
         v1::Level::Session => GrantLevel::Session,
-        v1::Level::Eventual | v1::Level::Bounded | v1::Level::Sla | v1::Level::Unspecified => {
-            GrantLevel::Eventual
-        }
+        v1::Level::Eventual
+        | v1::Level::Bounded
+        | v1::Level::Sla
+        | v1::Level::Stable
+        | v1::Level::Unspecified => GrantLevel::Eventual,
     }
 }
 

@@ -59,11 +59,15 @@ pub(super) fn homes(names: &Names) -> Vec<v1::Home> {
     homes
 }
 
-/// Makes a request name its part. A batch finds that of each key itself.
+/// Makes a request name its part. A batch and an overlap find that of each key themselves.
 pub(super) fn route(names: &Names, body: &mut Ask) -> Result<Option<Stretch>, Failure> {
     let (keyspace, key) = match body {
         Ask::Scan(it) if it.key.is_empty() => return route_scan(names, it),
-        Ask::BatchGet(_) => return Ok(None),
+        Ask::Changes(it) if it.key.is_empty() => return route_changes(names, it).map(|()| None),
+        Ask::BatchGet(_) | Ask::Overlap(_) => return Ok(None),
+        // A consumer names its part itself.
+        Ask::Pull(_) | Ask::Ack(_) | Ask::Consumers(_) => return Ok(None),
+        Ask::Changes(it) => (&mut it.keyspace, &it.key),
         Ask::Get(it) => (&mut it.keyspace, &it.key),
         Ask::Put(it) => (&mut it.keyspace, &it.key),
         Ask::Delete(it) => (&mut it.keyspace, &it.key),
@@ -79,6 +83,35 @@ pub(super) fn route(names: &Names, body: &mut Ask) -> Result<Option<Stretch>, Fa
             .clone_into(keyspace);
     }
     Ok(None)
+}
+
+/// A stream is of one keyspace, and leaves out no part without being told to.
+pub(super) fn route_changes(
+    names: &Names,
+    request: &mut v1::ChangesRequest,
+) -> Result<(), Failure> {
+    let Some((whole, ..)) = names.keyspace(&request.keyspace) else {
+        return Ok(());
+    };
+    let is_whole = names.parts(whole).next().is_some();
+    let first = if is_whole {
+        names.part_for(whole, &request.key_prefix)
+    } else {
+        whole
+    };
+    let below = names.parts(whole);
+    let below =
+        below.filter(|(part, prefix)| *part != first && prefix.starts_with(&request.key_prefix));
+    let below: Vec<&str> = below.map(|(part, _)| names.keyspace_name(part)).collect();
+    names.keyspace_name(first).clone_into(&mut request.keyspace);
+    if below.is_empty() || request.without_parts {
+        return Ok(());
+    }
+    let message = format!(
+        "some of these keys live in parts, each a stream of its own: follow {} by name, and the rest `without_parts`",
+        below.join(", ")
+    );
+    Err(Failure::invalid("keyspace", message))
 }
 
 fn route_scan(names: &Names, scan: &mut v1::ScanRequest) -> Result<Option<Stretch>, Failure> {

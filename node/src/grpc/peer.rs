@@ -14,6 +14,7 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Configuration;
 use hansa_consistency::key::NodeId;
 use hansa_proto::v1;
+use hansa_proto::v1::peer_changes_reply::Outcome;
 use hansa_proto::v1::peer_server::Peer;
 use hansa_proto::v1::{PeerFrame, PeerHello, peer_frame::Body};
 use prost::Message as _;
@@ -315,6 +316,33 @@ impl Inbound {
 #[tonic::async_trait]
 impl Peer for PeerService {
     type LinkStream = Pin<Box<dyn Stream<Item = Result<PeerFrame, Status>> + Send>>;
+
+    async fn changes(
+        &self,
+        request: Request<v1::PeerChangesRequest>,
+    ) -> Result<Response<v1::PeerChangesReply>, Status> {
+        let (shown, names, edge) = (shown(&request), self.edge.names(), &self.edge);
+        let share = request.into_inner();
+        // What stays in the region passes no border.
+        let is_neighbour = |it: NodeId| {
+            may_speak_as(&shown.who, it)
+                && names.takes_part(it)
+                && names.region_of(it) == edge.region()
+        };
+        if share.cluster_id != names.cluster_id()
+            || !names.node(&share.node).is_some_and(is_neighbour)
+            || edge.access.denies(&shown)
+        {
+            return Err(refused_peer(
+                "only a node of this region is told changes here",
+            ));
+        }
+        let outcome = Some(match edge.read_share(share).await {
+            Ok(served) => Outcome::Page(served.into_wire()),
+            Err(failure) => Outcome::Refusal(edge.error(failure)),
+        });
+        Ok(Response::new(v1::PeerChangesReply { outcome }))
+    }
 
     async fn link(
         &self,

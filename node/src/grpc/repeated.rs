@@ -51,6 +51,11 @@ pub(super) fn options(body: &mut Body) -> &mut Option<v1::RequestOptions> {
         Body::Scan(request) => &mut request.options,
         Body::BatchGet(request) => &mut request.options,
         Body::Members(request) => &mut request.options,
+        Body::Changes(request) => &mut request.options,
+        Body::Pull(request) => &mut request.options,
+        Body::Ack(request) => &mut request.options,
+        Body::Consumers(request) => &mut request.options,
+        Body::Overlap(request) => &mut request.options,
     }
 }
 

@@ -15,10 +15,8 @@ use super::wire::{self, Options, Target};
 use super::{Edge, bundle};
 use crate::limits::{
     MESSAGE_BYTES_MAX, PAGE_BYTES_MAX, PAGE_ROWS_DEFAULT, PAGE_SHARDS_MAX, PAGE_TOKEN_BYTES_MAX,
+    PIPE_REPLY_BYTES,
 };
-
-/// What a Pipe adds to a reply, bytes, at most: its number and the reply's length.
-const PIPE_BYTES: usize = 32;
 
 /// What is scanned: ranges of storage keys, one after the other, each within one shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -141,7 +139,7 @@ impl Edge {
             let reply = scan_reply(target, &request, page)?;
             // One that is too long would end a Pipe, with all that is open on it. That takes bundles: each of their registers repeats
             // the key.
-            if reply.encoded_len() + PIPE_BYTES <= MESSAGE_BYTES_MAX {
+            if reply.encoded_len() + PIPE_REPLY_BYTES <= MESSAGE_BYTES_MAX {
                 return Ok(reply);
             }
             if limit == 0 {

@@ -2,9 +2,11 @@
 //! a `Pipe`'s request and passes [`Edge::serve`], so that what holds for every request stands there once.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::request::Level;
 use hansa_proto::v1;
@@ -17,9 +19,10 @@ use super::kv::{BatchRoom, Within};
 use super::needs::each_need;
 use super::slow::Answered;
 use super::status::Failure;
-use super::{Edge, parts, repeated, wire};
+use super::{Edge, changes, parts, repeated, wire};
 use crate::access::{Asker, Credentials, Need, Verb};
 use crate::limits::MEET_WITHIN;
+use crate::metrics::WAITS;
 use crate::traces::Traced;
 
 /// How a request came.
@@ -48,7 +51,12 @@ impl<'a> Asked<'a> {
 
 impl Edge {
     /// Serves a request.
-    pub(crate) async fn serve(&self, mut body: Ask, asked: Asked<'_>) -> Result<Reply, Failure> {
+    pub(crate) async fn serve(
+        self: &Arc<Edge>,
+        mut body: Ask,
+        asked: Asked<'_>,
+    ) -> Result<Reply, Failure> {
+        changes::allow_for_waiting(&mut body);
         let options = repeated::options(&mut body);
         if asked.batch_room.is_none() {
             self.place(options);
@@ -77,18 +85,22 @@ impl Edge {
                 self.permit(&asker, need)
             })?;
             asker.spend(self.driver.now().monotonic)?;
+            let known = known_etag(&body, options.as_ref())?;
             let (stretch, hides_total) = (stretch?, self.hides_total(&asker, id, &body));
             if level == "strong" {
                 self.met(repeated::options(&mut body), &mut within).await;
             }
-            let mut reply = match id.filter(|id| self.encrypts(*id)) {
+            let mut reply = match body {
                 // Boxed, or every request would have room for it.
-                Some(id) => Box::pin(self.call_encrypted(id, body, within, room)).await?,
-                None => self.call(body, within, room).await?,
+                Ask::Changes(_) | Ask::Pull(_) | Ask::Consumers(_) | Ask::Overlap(_) => {
+                    Box::pin(self.call_long(&asker, (id, level), body, &asked)).await?
+                }
+                _ => self.call_in(id, body, within, room).await?,
             };
             match (&mut reply, stretch) {
                 (Reply::Scan(page), Some(stretch)) => stretch.go_on(page),
                 (Reply::Update(update), _) if hides_total => update.total = None,
+                (Reply::Get(row), _) if known == Some(&row.etag) => row.content = None,
                 _ => {}
             }
             Ok(reply)
@@ -114,6 +126,48 @@ impl Edge {
         };
         self.permit(asker, Need::to(Verb::Get).of(id, &update.key))
             .is_err()
+    }
+
+    /// A call that may take long: what its asker may is looked at once more before it is answered.
+    async fn call_long(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        (id, level): (Option<KeyspaceId>, &str),
+        body: Ask,
+        asked: &Asked<'_>,
+    ) -> Result<Reply, Failure> {
+        let within = asked.within;
+        let reply = match body.clone() {
+            // It may have changed something by then.
+            Ask::Consumers(it) => {
+                return self
+                    .consumers(asker, it, within)
+                    .await
+                    .map(Reply::Consumers);
+            }
+            Ask::Overlap(it) => Reply::Overlap(self.overlap(asker, it, within).await?),
+            body => self.call_in(id, body, within, &self.batch_room).await?,
+        };
+        let asker = self.identify(asked.shown).await;
+        each_need(&self.names(), (id, &body), (level, &[]), |need| {
+            self.permit(&asker, need)
+        })?;
+        Ok(reply)
+    }
+
+    /// A call about a keyspace, whose values may be encrypted.
+    async fn call_in(
+        &self,
+        id: Option<KeyspaceId>,
+        body: Ask,
+        within: Within,
+        room: &BatchRoom,
+    ) -> Result<Reply, Failure> {
+        match id.filter(|id| self.encrypts(*id)) {
+            // Boxed, or every request would have room for it.
+            Some(id) => Box::pin(self.call_encrypted(id, body, within, room)).await,
+            None => self.call(body, within, room).await,
+        }
     }
 
     /// A call whose values are under their subjects' keys. Finding those counts against its deadline.
@@ -147,6 +201,12 @@ impl Edge {
             Ask::Scan(request) => Reply::Scan(self.scan(request, within).await?),
             Ask::BatchGet(request) => Reply::BatchGet(self.batch_get(request, within, room).await?),
             Ask::Members(request) => Reply::Members(self.members(request, within).await?),
+            Ask::Changes(request) => Reply::Changes(Box::pin(self.changes(request, within)).await?),
+            Ask::Pull(request) => Reply::Pull(Box::pin(self.pull(request, within)).await?),
+            Ask::Ack(request) => Reply::Ack(self.ack(request)?),
+            Ask::Consumers(_) | Ask::Overlap(_) => {
+                return Err(Failure::internal("a call came without its asker"));
+            }
         })
     }
 
@@ -182,13 +242,15 @@ impl Edge {
         let level = header.map_or(level, |it| word(it.level()));
         let took = began.elapsed();
         self.metrics.operation(id, (command, level), outcome, took);
-        self.slow.note(Answered {
-            keyspace,
-            command,
-            level,
-            outcome,
-            took,
-        });
+        if !WAITS.contains(&command) {
+            self.slow.note(Answered {
+                keyspace,
+                command,
+                level,
+                outcome,
+                took,
+            });
+        }
         if let Some(context) = trace {
             let traced = Traced {
                 keyspace: keyspace.unwrap_or_default(),
@@ -232,6 +294,21 @@ impl Edge {
     }
 }
 
+/// The version that the asker of a get has already.
+fn known_etag<'a>(
+    body: &Ask,
+    options: Option<&'a v1::RequestOptions>,
+) -> Result<Option<&'a Bytes>, Failure> {
+    let etag = options
+        .map(|it| &it.unless_etag)
+        .filter(|it| !it.is_empty());
+    if etag.is_some() && !matches!(body, Ask::Get(_)) {
+        let message = "is for a get: a write names what it expects in a compare-and-set";
+        return Err(Failure::invalid("options.unless_etag", message));
+    }
+    Ok(etag)
+}
+
 /// Takes time that has passed off what a request gives.
 fn spend(time: Duration, options: &mut Option<v1::RequestOptions>, within: &mut Within) {
     *within = within.map(|it| it.saturating_sub(time));
@@ -260,7 +337,10 @@ impl Drop for Serving<'_> {
 }
 
 /// Commands that read several rows as they are here: they have no level strong.
-const RANGES: [&str; 2] = ["scan", "members"];
+const RANGES: [&str; 3] = ["scan", "members", "overlap"];
+
+/// Commands that do not go by a keyspace's default level.
+const STREAMS: [&str; 4] = ["changes", "pull", "ack", "consumers"];
 
 /// The level that a request asks for. It is counted under it where it is refused, else under the one that it reached.
 fn level_name(
@@ -271,6 +351,7 @@ fn level_name(
     let asked = options.map_or(Ok(v1::Level::Unspecified), |o| v1::Level::try_from(o.level));
     match asked {
         Ok(v1::Level::Unspecified) if command == "compare_and_set" => "strong",
+        Ok(v1::Level::Unspecified) if STREAMS.contains(&command) => "eventual",
         Ok(v1::Level::Unspecified)
             if default == Some(Level::Strong) && RANGES.contains(&command) =>
         {
@@ -290,6 +371,7 @@ fn word(level: v1::Level) -> &'static str {
         v1::Level::Strong => "strong",
         v1::Level::Bounded => "bounded",
         v1::Level::Sla => "sla",
+        v1::Level::Stable => "stable",
         v1::Level::Unspecified => "unknown",
     }
 }
@@ -306,6 +388,14 @@ fn about(body: &Ask) -> (&'static str, &str) {
         Ask::Scan(r) => ("scan", &r.keyspace),
         Ask::BatchGet(r) => ("batch_get", &r.keyspace),
         Ask::Members(r) => ("members", &r.keyspace),
+        Ask::Changes(r) => ("changes", &r.keyspace),
+        Ask::Pull(r) => ("pull", &r.keyspace),
+        Ask::Ack(r) => ("ack", &r.keyspace),
+        Ask::Consumers(r) => match &r.action {
+            Some(v1::consumers_request::Action::Create(it)) => ("consumers", &it.keyspace),
+            _ => ("consumers", ""),
+        },
+        Ask::Overlap(r) => ("overlap", &r.keyspace),
     }
 }
 
@@ -321,6 +411,11 @@ fn header_of(reply: &Reply) -> Option<&v1::ReplyHeader> {
         Reply::Scan(it) => it.header.as_ref(),
         Reply::BatchGet(it) => it.header.as_ref(),
         Reply::Members(it) => it.header.as_ref(),
+        Reply::Changes(it) => it.header.as_ref(),
+        Reply::Pull(it) => it.header.as_ref(),
+        Reply::Ack(it) => it.header.as_ref(),
+        Reply::Consumers(it) => it.header.as_ref(),
+        Reply::Overlap(it) => it.header.as_ref(),
         Reply::Hello(_) | Reply::Error(_) => None,
     }
 }

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hansa_consistency::changes::CursorError;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::ClusterId;
 use hansa_consistency::limits::VALUE_BYTES_MAX;
@@ -24,7 +25,7 @@ use crate::limits::{BATCH_REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 pub const DOMAIN: &str = "hansa";
 
 /// Reasons that only the edge of a node gives; the others are [`Reason::ALL`].
-pub const EDGE_REASONS: [&str; 17] = [
+pub const EDGE_REASONS: [&str; 22] = [
     "CHANGE_REFUSED",
     "CHANGE_UNDER_WAY",
     "TOO_FAR",
@@ -33,6 +34,11 @@ pub const EDGE_REASONS: [&str; 17] = [
     "SESSION_TOKEN_NEWER",
     "SESSION_TOKEN_OTHER_CLUSTER",
     "PAGE_TOKEN_INVALID",
+    "CURSOR_INVALID",
+    "CURSOR_TOO_OLD",
+    "UNKNOWN_CONSUMER",
+    "CONSUMER_EXISTS",
+    "TOO_FEW",
     "REPLY_TOO_LARGE",
     "NOT_SERVED",
     "UNAUTHENTICATED",
@@ -153,6 +159,84 @@ impl Failure {
         let message =
             "the page token is damaged, or belongs to another scan: start from the first page";
         Failure::new(Code::InvalidArgument, "PAGE_TOKEN_INVALID", message).at("page_token")
+    }
+
+    /// The cursor can not be used.
+    pub fn cursor(error: &CursorError) -> Failure {
+        let why = match error {
+            CursorError::Token(TokenError::FromFuture(ahead)) => {
+                let message = format!("it names {ahead}: ask another node");
+                return Failure::refused(Reason::ClockOutOfBounds, message).at("cursor");
+            }
+            CursorError::Token(TokenError::Malformed) => "is damaged, or no cursor",
+            CursorError::Token(TokenError::NewerVersion { .. }) => {
+                "is of a newer version than this node"
+            }
+            CursorError::Token(TokenError::OtherCluster) => "belongs to another cluster",
+            CursorError::OtherKeyspace => "belongs to another keyspace",
+        };
+        let message = format!("it {why}: give that of the last reply, or begin with the rows");
+        Failure::new(Code::InvalidArgument, "CURSOR_INVALID", message).at("cursor")
+    }
+
+    /// History is whole only from a later moment on, which is so long ago.
+    pub fn cursor_too_old(oldest_ms: u64, ago: Duration) -> Failure {
+        let message = format!(
+            "this node's history begins {} s ago, at {oldest_ms} ms since 1970, and changes before that would be left out: begin with the \
+             rows, or from that time; `history` and `history_bytes` keep more, but not of ends",
+            ago.as_secs()
+        );
+        Failure::new(Code::OutOfRange, "CURSOR_TOO_OLD", message)
+    }
+
+    /// Whether it is that.
+    pub(crate) fn is_cursor_too_old(&self) -> bool {
+        self.reason == "CURSOR_TOO_OLD"
+    }
+
+    /// Why another node tells no changes. That it is stopping, say, is nothing that a client should take for this one's word.
+    pub(crate) fn of_neighbour(error: v1::Error) -> Failure {
+        let same = [Reason::Invalid, Reason::TooStale, Reason::QuorumUnreachable];
+        match same.into_iter().find(|it| it.name() == error.reason) {
+            Some(reason) => Failure::refused(reason, error.message),
+            None if error.reason == "CURSOR_TOO_OLD" => {
+                Failure::new(Code::OutOfRange, "CURSOR_TOO_OLD", error.message)
+            }
+            None => {
+                let message = format!(
+                    "a node that holds some of these shards says: {}",
+                    error.message
+                );
+                Failure::refused(Reason::NotHere, message)
+            }
+        }
+    }
+
+    /// No consumer has this name, or it follows another keyspace.
+    pub fn unknown_consumer() -> Failure {
+        let message =
+            "there is no such consumer, or it follows another keyspace: see `hansa consumer list`";
+        Failure::new(Code::NotFound, "UNKNOWN_CONSUMER", message)
+    }
+
+    /// A consumer of this name is made otherwise.
+    pub fn consumer_exists() -> Failure {
+        let message = "a consumer of this name has other settings, which never change: take another name, or delete it";
+        Failure::new(Code::AlreadyExists, "CONSUMER_EXISTS", message).at("name")
+    }
+
+    /// Two sets share too little for their overlap to be told.
+    pub fn too_few(least: u32) -> Failure {
+        let message = format!(
+            "rounded down to tens, they share fewer than {least} elements: name larger audiences"
+        );
+        Failure::new(Code::FailedPrecondition, "TOO_FEW", message)
+    }
+
+    /// What the rows of one atomic write show is more than a reply holds.
+    pub fn changes_too_large() -> Failure {
+        let message = "the rows of one write do not fit into one reply: ask for the keys only, and get the rows one by one";
+        Failure::new(Code::OutOfRange, "REPLY_TOO_LARGE", message).at("keys_only")
     }
 
     /// The reply would not fit into one message.

@@ -2,6 +2,7 @@
 
 mod atomic;
 mod backups;
+mod changes;
 mod conflicts;
 mod defaults;
 mod faces;
@@ -130,7 +131,10 @@ async fn run_traced(topology: &str, traces: impl FnOnce(&Names) -> Traces) -> Ru
         names: &names,
         node,
         rebuild: false,
-        retention: hansa_consistency::replica::Retention::default(),
+        retention: hansa_consistency::replica::Retention {
+            history: Duration::from_secs(3600),
+            ..Default::default()
+        },
     };
     let opened = open(plan, &AtomicBool::new(false)).unwrap();
     let metrics = Arc::new(Metrics::new(Arc::clone(&names), node));
@@ -177,7 +181,8 @@ async fn run_traced(topology: &str, traces: impl FnOnce(&Names) -> Traces) -> Ru
         let peers = Server::builder()
             .add_routes(peer_routes)
             .serve_with_incoming(for_peers);
-        let (clients, peers, ()) = tokio::join!(clients, peers, reporter.keep(kept));
+        let members = Arc::clone(&kept).keep_members();
+        let (clients, peers, (), ()) = tokio::join!(clients, peers, reporter.keep(kept), members);
         clients.and(peers).unwrap();
     });
     Running {

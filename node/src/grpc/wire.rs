@@ -3,6 +3,7 @@
 //! * this file: what requests and replies of clients have in common;
 //! * `envelope`: messages between nodes; `forward`: client requests on their way between nodes.
 
+mod changes;
 mod envelope;
 mod forward;
 mod handover;
@@ -25,6 +26,7 @@ use hansa_consistency::topology::{Mixing, ValueType};
 use hansa_consistency::value::Seen;
 use hansa_proto::v1;
 
+pub(super) use self::changes::{Served, kind_to_wire};
 pub use self::envelope::{envelope_from_wire, envelope_to_wire};
 use self::wanted::wanted;
 use super::repeated::told;
@@ -46,7 +48,7 @@ pub struct WireError {
 pub(super) struct Options {
     /// The level to serve at.
     pub(super) level: Level,
-    context: Context,
+    pub(super) context: Context,
     request_id: Option<RequestId>,
     retry_of: Option<(NodeId, Level)>,
     ack_regions: u8,
@@ -464,6 +466,10 @@ fn level_from_wire(level: i32, field: &'static str) -> Result<Option<Level>, Fai
             let message = "is a level of reads: name eventual, session or strong";
             Err(Failure::invalid(field, message))
         }
+        Ok(v1::Level::Stable) => {
+            let message = "is a level of changes: name eventual, session or strong";
+            Err(Failure::invalid(field, message))
+        }
         Err(_) => Err(Failure::invalid(field, format!("{level} is no level"))),
     }
 }
@@ -537,7 +543,7 @@ fn region_names(names: &Names, regions: &[hansa_consistency::key::RegionId]) -> 
     regions.iter().map(name).collect()
 }
 
-/// What a row holds, in each of the three messages that say so; `None` for nothing, and for an element, which is its name.
+/// What a row holds, in each of the messages that say so; `None` for nothing, and for an element, which is its name.
 macro_rules! content {
     ($message:ident, $found:expr) => {{
         use hansa_consistency::request::Found;

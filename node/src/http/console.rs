@@ -7,7 +7,7 @@ use axum::response::Redirect;
 use axum::routing::get;
 
 /// Path, type and text of each file.
-const FILES: [(&str, &str, &str); 7] = [
+const FILES: [(&str, &str, &str); 8] = [
     (
         "/ui",
         "text/html; charset=utf-8",
@@ -20,6 +20,7 @@ const FILES: [(&str, &str, &str); 7] = [
     ),
     ("/ui/console.js", SCRIPT, include_str!("console/console.js")),
     ("/ui/api.js", SCRIPT, include_str!("console/api.js")),
+    ("/ui/live.js", SCRIPT, include_str!("console/live.js")),
     ("/ui/map.js", SCRIPT, include_str!("console/map.js")),
     ("/ui/figures.js", SCRIPT, include_str!("console/figures.js")),
     ("/ui/query.js", SCRIPT, include_str!("console/query.js")),

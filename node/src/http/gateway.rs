@@ -15,13 +15,13 @@ use axum::response::{IntoResponse as _, Response};
 use hansa_proto::v1;
 use serde_json::{Value, json};
 
-use super::json::{DescriptorError, Messages};
 use super::openapi;
 use crate::access::Credentials;
 use crate::grpc::Edge;
 use crate::grpc::admin::NodeAdmin;
 use crate::grpc::serve::Asked;
 use crate::grpc::status::Failure;
+use crate::json::{DescriptorError, Messages};
 use crate::limits::HTTP_BODY_BYTES_MAX;
 use crate::traces::TRACEPARENT;
 
@@ -124,7 +124,12 @@ impl Gateway {
         Ok(Gateway { edge, messages })
     }
 
-    async fn kv(&self, call: &str, request: Value, asked: Asked<'_>) -> Result<Value, Failure> {
+    pub(super) async fn kv(
+        &self,
+        call: &str,
+        request: Value,
+        asked: Asked<'_>,
+    ) -> Result<Value, Failure> {
         let described = self.messages.message("PipeRequest");
         let bodies = described.and_then(|it| it.oneofs().next());
         if !bodies.is_some_and(|it| it.fields().any(|field| field.name() == call)) {
@@ -188,16 +193,18 @@ impl Gateway {
             .map_err(Failure::internal)
     }
 
-    fn answer(&self, served: Result<Value, Failure>) -> Response {
+    /// A refusal as JSON.
+    pub(super) fn refusal(&self, failure: Failure) -> Value {
+        let error = self.messages.write("Error", &self.edge.error(failure));
+        error.unwrap_or_else(|why| json!({"reason": "INTERNAL", "message": why}))
+    }
+
+    pub(super) fn answer(&self, served: Result<Value, Failure>) -> Response {
         let failure = match served {
             Ok(reply) => return page(StatusCode::OK, &reply),
             Err(failure) => failure,
         };
         let (status, headers) = head_of(&failure);
-        let error = self.edge.error(failure);
-        match self.messages.write("Error", &error) {
-            Ok(error) => (headers, page(status, &error)).into_response(),
-            Err(why) => (status, why).into_response(),
-        }
+        (headers, page(status, &self.refusal(failure))).into_response()
     }
 }

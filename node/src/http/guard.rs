@@ -3,7 +3,8 @@
 //! - A page may send a plain form anywhere. Calls are taken as `application/json` only, for which a browser asks first and is
 //!   refused.
 //! - A page may have its own name point to this node (DNS rebinding), and is of this server then as far as the browser knows. So where a
-//!   page asks, which browsers say of every call, the server must be named by its address or as `localhost`.
+//!   page asks, which browsers say of every call, the server must be named by its address or as `localhost`. Of a page's own
+//!   `GET` they do not say it, so changes and rows are sent to nobody who names the server otherwise.
 
 use std::net::IpAddr;
 
@@ -30,16 +31,22 @@ pub(super) async fn guard(request: Request, next: Next) -> Response {
 
 fn refusal(method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<(StatusCode, &'static str)> {
     let text = |name| headers.get(name).and_then(|it| it.to_str().ok());
+    let server = |text: &str| text.parse::<Authority>().ok();
+    // HTTP/2 names the server in the address, and has no such header.
+    let host = text(HOST).and_then(server);
+    let host = host.or_else(|| uri.authority().cloned());
+    let is_named = !host.as_ref().is_some_and(|it| is_address(it.host()));
+    let reads = ["/v1/changes/", "/v1/rows/"];
+    if is_named && reads.iter().any(|it| uri.path().starts_with(it)) {
+        let why = "name the node by its address or as localhost, or POST the call to /v1/kv/";
+        return Some((StatusCode::FORBIDDEN, why));
+    }
     if let Some(origin) = text(ORIGIN) {
-        let server = |text: &str| text.parse::<Authority>().ok();
         let of = origin.split_once("://").and_then(|(_, of)| server(of));
-        // HTTP/2 names the server in the address, and has no such header.
-        let host = text(HOST).and_then(server);
-        let host = host.or_else(|| uri.authority().cloned());
         if of.is_none() || of != host {
             return Some((StatusCode::FORBIDDEN, "asked by a page of another server"));
         }
-        if !host.is_some_and(|it| is_address(it.host())) {
+        if is_named {
             let why = "open this page by the node's address or as localhost, not by a name";
             return Some((StatusCode::FORBIDDEN, why));
         }
@@ -96,6 +103,15 @@ mod tests {
             assert_eq!(status(&page), expected, "{host}");
             // A program does not say so, and may use a name.
             assert_eq!(status(&[("host", host), JSON]), 200);
+        }
+    }
+
+    #[test]
+    fn changes_are_sent_to_nobody_who_names_the_server() {
+        for (host, is_refused) in [("127.0.0.1:9464", false), ("evil.example:9464", true)] {
+            let headers = HeaderMap::from_iter([(HOST, host.parse().unwrap())]);
+            let uri = Uri::from_static("/v1/changes/carts");
+            assert_eq!(refusal(&Method::GET, &uri, &headers).is_some(), is_refused);
         }
     }
 

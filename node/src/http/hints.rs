@@ -22,7 +22,7 @@ pub(super) async fn nowhere(uri: Uri) -> Response {
     let path: String = uri.path().chars().take(REPEATED_MAX).collect();
     let message = format!(
         "nothing is at {path}. There are: /ui, the console; POST /v1/kv/CALL and /v1/admin/CALL, described in /openapi.json; \
-         /metrics; /healthz"
+         GET /v1/changes/KEYSPACE and /v1/rows/KEYSPACE/KEY; /metrics; /healthz"
     );
     refusal(StatusCode::NOT_FOUND, "NOT_SERVED", &message)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, MethodDescriptor};
 use serde_json::{Value, json};
 
-use super::json::{Messages, words};
+use crate::json::{Messages, words};
 
 /// The calls of `Admin` and `Cluster` that are served.
 pub(super) const ADMIN_CALLS: [&str; 6] = [
@@ -185,12 +185,17 @@ mod tests {
         let document = document(&Messages::new().unwrap());
         let paths: Vec<_> = document["paths"].as_object().unwrap().keys().collect();
         let calls = [
+            "ack",
             "atomic",
             "batch_get",
+            "changes",
             "compare_and_set",
+            "consumers",
             "delete",
             "get",
             "members",
+            "overlap",
+            "pull",
             "put",
             "scan",
             "update",

@@ -11,9 +11,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::Channel;
 use tonic_types::StatusExt as _;
 
-use super::json::Messages;
 use super::*;
 use crate::grpc::tests::{Running, run};
+use crate::json::Messages;
 
 /// One region, one node, a keyspace of each type.
 const TOPOLOGY: &str = include_str!("tests/topology.toml");
@@ -101,6 +101,11 @@ async fn unary(kv: &mut KvClient<Channel>, body: Ask) -> Result<Reply, tonic::St
         Ask::Scan(it) => Reply::Scan(kv.scan(it).await?.into_inner()),
         Ask::BatchGet(it) => Reply::BatchGet(kv.batch_get(it).await?.into_inner()),
         Ask::Members(it) => Reply::Members(kv.members(it).await?.into_inner()),
+        Ask::Changes(it) => Reply::Changes(kv.changes(it).await?.into_inner()),
+        Ask::Pull(it) => Reply::Pull(kv.pull(it).await?.into_inner()),
+        Ask::Ack(it) => Reply::Ack(kv.ack(it).await?.into_inner()),
+        Ask::Consumers(it) => Reply::Consumers(kv.consumers(it).await?.into_inner()),
+        Ask::Overlap(it) => Reply::Overlap(kv.overlap(it).await?.into_inner()),
         Ask::Atomic(it) => Reply::Atomic(kv.atomic(it).await?.into_inner()),
     })
 }
@@ -279,4 +284,112 @@ async fn what_people_type_leads_them_on() {
         assert!(head.contains("application/json"), "{head}");
         assert_eq!(head.contains("allow: POST"), status == 405, "{head}");
     }
+}
+
+/// Follows events until some words have come; all that came.
+async fn events(address: SocketAddr, path: &str, last_id: &str, until: &str) -> String {
+    let mut socket = TcpStream::connect(address).await.unwrap();
+    let head =
+        format!("GET {path} HTTP/1.0\r\nhost: {address}\r\nlast-event-id: {last_id}\r\n\r\n");
+    socket.write_all(head.as_bytes()).await.unwrap();
+    let mut came = Vec::new();
+    while !String::from_utf8_lossy(&came).contains(until) || !came.ends_with(b"\n") {
+        let more = socket.read_buf(&mut came).await.unwrap();
+        assert!(more > 0, "{}", String::from_utf8_lossy(&came));
+    }
+    String::from_utf8(came).unwrap()
+}
+
+#[tokio::test]
+async fn events_go_on_behind_the_last_id_and_end_with_a_reason() {
+    let node = run(TOPOLOGY).await;
+    let address = serve(&node).await;
+    let path = "/v1/changes/profiles?key_prefix=a+%C3%A4&from=rows";
+    let put = async |value: &str| {
+        let request = json!({"keyspace": "profiles", "key": "a \u{e4}", "value": value});
+        ask(address, "POST", "/v1/kv/put", &request.to_string()).await
+    };
+    put("first").await;
+    let first = events(address, path, "", "first").await;
+    assert!(first.contains("text/event-stream"), "{first}");
+    let id = first
+        .lines()
+        .filter_map(|it| it.strip_prefix("id: "))
+        .next_back()
+        .unwrap();
+    put("second\n\nid: forged").await;
+    let second = events(address, path, id, "forged").await;
+    assert!(
+        !second.contains("first") && !second.contains("\nid: forged"),
+        "{second}"
+    );
+    events(address, path, "damaged", "CURSOR_INVALID").await;
+    assert_eq!(
+        ask(address, "GET", "/v1/changes/profiles?kye=a", "")
+            .await
+            .0,
+        400
+    );
+    node.edge.begin_to_stop();
+    let refused = events(address, path, id, "SHUTTING_DOWN").await;
+    assert!(
+        refused.contains(" 200 ") && refused.contains("event: refused"),
+        "{refused}"
+    );
+}
+
+#[tokio::test]
+async fn a_row_that_the_caller_has_is_not_sent_again() {
+    let node = run(TOPOLOGY).await;
+    let address = serve(&node).await;
+    let post = async |call: &str, request: Value| -> Value {
+        let path = format!("/v1/kv/{call}");
+        serde_json::from_str(&ask(address, "POST", &path, &request.to_string()).await.2).unwrap()
+    };
+    let get = async |host: &str, known: &str| {
+        let mut socket = TcpStream::connect(address).await.unwrap();
+        let head =
+            format!("host: {host}\r\nif-none-match: \"other\", {known}\r\nconnection: close");
+        let request =
+            format!("GET /v1/rows/profiles/eu/a%20b?sort=home HTTP/1.1\r\n{head}\r\n\r\n");
+        socket.write_all(request.as_bytes()).await.unwrap();
+        let mut text = String::new();
+        socket.read_to_string(&mut text).await.unwrap();
+        text
+    };
+    let row = |more: Value| {
+        let mut row = json!({"keyspace": "profiles", "key": "eu/a b", "sort": "home"});
+        row.as_object_mut()
+            .unwrap()
+            .extend(more.as_object().unwrap().clone());
+        row
+    };
+    assert!(get("localhost", "*").await.starts_with("HTTP/1.1 404"));
+    let etag = post("put", row(json!({"value": "Lyon"}))).await["etag"].take();
+    let first = get("localhost", "").await;
+    assert!(
+        first.starts_with("HTTP/1.1 200") && first.contains("Lyon"),
+        "{first}"
+    );
+    let tag = first
+        .lines()
+        .find_map(|it| it.strip_prefix("etag: "))
+        .unwrap();
+    let second = get("localhost", tag).await;
+    assert!(
+        second.starts_with("HTTP/1.1 304") && !second.contains("Lyon"),
+        "{second}"
+    );
+    assert!(get("db.example", "").await.starts_with("HTTP/1.1 403"));
+
+    let unless = row(json!({"options": {"unless_etag": etag}}));
+    let same = post("get", unless.clone()).await;
+    assert_eq!((&same["found"], same.get("value")), (&json!(true), None));
+    assert_eq!(
+        post("delete", unless.clone()).await["field"],
+        "options.unless_etag"
+    );
+    post("put", row(json!({"value": "Bonn"}))).await;
+    assert_eq!(post("get", unless).await["value"], "Bonn");
+    assert!(get("localhost", tag).await.contains("Bonn"));
 }

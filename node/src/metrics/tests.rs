@@ -37,6 +37,8 @@ fn fill(metrics: &Metrics) {
         took: Duration::from_millis(1),
     });
     metrics.status(&status());
+    let consumer = hansa_proto::v1::ConsumerStatus::default();
+    metrics.streams.consumers(&[consumer]);
 }
 
 fn status() -> Status {
@@ -79,6 +81,8 @@ fn status() -> Status {
         obstacle: None,
         conflicts: [(KeyspaceId(0), 3)].into(),
         damage: None,
+        history: Duration::from_secs(3600),
+        stable_behind: Duration::from_secs(1),
         repair: RepairProgress {
             pairs: [(NodeId(1), PairProgress::default())].into(),
             ..RepairProgress::default()

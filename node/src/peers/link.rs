@@ -102,6 +102,7 @@ impl Drop for Standing<'_> {
     fn drop(&mut self) {
         let link = self.0;
         link.outbox.close();
+        link.edge.neighbours().set(link.peer, None);
         link.metrics.link(link.peer, false);
         link.driver.link_down(link.peer);
     }
@@ -154,6 +155,7 @@ impl Link {
             Ok(incoming) => incoming,
             Err(broken) => {
                 self.outbox.close();
+                self.edge.neighbours().set(self.peer, None);
                 return broken;
             }
         };
@@ -200,7 +202,7 @@ impl Link {
             peer_frame::Body::Known(self.edge.known()),
         ));
         let greet = async {
-            let mut client = PeerClient::new(channel)
+            let mut client = PeerClient::new(channel.clone())
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX);
             let mut incoming = client.link(self.outgoing(number)).await?.into_inner();
@@ -208,6 +210,7 @@ impl Link {
                 Some(peer_frame::Body::Hello(theirs)) => self.check(&theirs)?,
                 _ => return Err(Broken::Speechless),
             }
+            self.edge.neighbours().set(self.peer, Some(channel));
             Ok(incoming)
         };
         let greeted = tokio::time::timeout(HELLO_WITHIN, greet).await;

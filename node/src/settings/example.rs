@@ -39,6 +39,10 @@ engine = "fjall"
 log_bytes = "1GiB"
 log_age = "72h"
 
+# What is kept for who reads changes: for how long, and all together. Deleted values stay on the disk for as long.
+history = "24h"
+history_bytes = "64MiB"
+
 # While a cluster is upgraded: the newest format to write, so that going back stays possible. Else leave it out.
 # format_max = 1
 

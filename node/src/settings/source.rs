@@ -65,6 +65,8 @@ struct NodeFile {
     engine: Option<String>,
     log_bytes: Option<String>,
     log_age: Option<String>,
+    history: Option<String>,
+    history_bytes: Option<String>,
     format_max: Option<toml::Value>,
     log_format: Option<String>,
     log_level: Option<String>,
@@ -161,6 +163,8 @@ impl Partial {
         take("engine", file.engine);
         take("log_bytes", file.log_bytes);
         take("log_age", file.log_age);
+        take("history", file.history);
+        take("history_bytes", file.history_bytes);
         take("format_max", file.format_max.map(plain));
         take("log_format", file.log_format);
         take("log_level", file.log_level);

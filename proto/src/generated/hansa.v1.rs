@@ -31,6 +31,9 @@ pub struct RequestOptions {
     /// The caller's W3C trace context, if it traces: `00-TRACE-PARENT-01`. Unary calls and HTTP may say it in the header `traceparent`.
     #[prost(string, tag = "9")]
     pub traceparent: ::prost::alloc::string::String,
+    /// Get only: the version that the caller has. Where the row is found with this `etag`, the reply leaves out what it holds.
+    #[prost(bytes = "bytes", tag = "16")]
+    pub unless_etag: ::prost::bytes::Bytes,
 }
 /// What a read would like to be worth.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -683,6 +686,398 @@ pub struct MembersReply {
     #[prost(bytes = "bytes", tag = "3")]
     pub next_page_token: ::prost::bytes::Bytes,
 }
+/// Reads changes. A stream is this call again and again, each time with the cursor of the reply before and the same filter, at any node.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangesRequest {
+    /// The keyspace's name, 1 to 64 bytes.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// Only the rows of this partition key; at most 4096 bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    /// Only sort keys that start with this; needs a key.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub sort_prefix: ::prost::bytes::Bytes,
+    /// Only partition keys that start with this, at most 4096 bytes; not with a key.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub key_prefix: ::prost::bytes::Bytes,
+    /// Leave out changes that are not `current`.
+    #[prost(bool, tag = "8")]
+    pub current_only: bool,
+    /// Tell when a time to live is over. The node reads all rows of the keyspace once for that, and refuses where more than a million have
+    /// one; a cursor may then be ten minutes old.
+    #[prost(bool, tag = "9")]
+    pub ends: bool,
+    /// Leave out what the rows hold.
+    #[prost(bool, tag = "10")]
+    pub keys_only: bool,
+    /// Only shards whose number modulo `slices` is `slice`, so that several readers share the work. `slices`: 0 = 1, at most the
+    /// keyspace's shards.
+    #[prost(uint32, tag = "11")]
+    pub slice: u32,
+    #[prost(uint32, tag = "12")]
+    pub slices: u32,
+    /// How long to wait for a first change, milliseconds: 0 to 30000, and no longer than the deadline allows. Without a deadline the
+    /// call has 5000 more.
+    #[prost(uint32, tag = "13")]
+    pub wait_ms: u32,
+    /// No level = eventual. Strong: of registers and bundles, without `ends`; `rows` is then a strong read of the one row that `key` and
+    /// `sort_prefix` name.
+    #[prost(message, optional, tag = "14")]
+    pub options: ::core::option::Option<RequestOptions>,
+    /// Of a keyspace whose prefixes live in other regions: only the keys outside of those. Each such part is a stream of its own.
+    #[prost(bool, tag = "15")]
+    pub without_parts: bool,
+    /// Where to begin; absent = now.
+    #[prost(oneof = "changes_request::From", tags = "5, 6, 7")]
+    pub from: ::core::option::Option<changes_request::From>,
+}
+/// Nested message and enum types in `ChangesRequest`.
+pub mod changes_request {
+    /// Where to begin; absent = now.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum From {
+        /// Behind an earlier reply: its `cursor`. CURSOR_TOO_OLD where history does not reach back to it.
+        #[prost(string, tag = "5")]
+        Cursor(::prost::alloc::string::String),
+        /// With what was written from this moment on, milliseconds since 1970; the same error.
+        #[prost(uint64, tag = "6")]
+        TimeMs(u64),
+        /// With the rows that there are, page by page, and their changes beside them.
+        #[prost(bool, tag = "7")]
+        Rows(bool),
+    }
+}
+/// A page of changes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangesReply {
+    /// Its session token has seen these changes. The receipt's staleness is that of the cursor; absent while there is `more`.
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ReplyHeader>,
+    /// About 1 MiB, by the clocks of their entries; what was written in one piece is in one reply. May be empty.
+    #[prost(message, repeated, tag = "2")]
+    pub changes: ::prost::alloc::vec::Vec<Change>,
+    /// Where to go on, at any node; also a reply without changes has a newer one. Letters, digits, `-` and `_`: at most 256, and while
+    /// rows are read a key's beginning more.
+    #[prost(string, tag = "3")]
+    pub cursor: ::prost::alloc::string::String,
+    /// The next call has something at once. The first reply without it ends the rows.
+    #[prost(bool, tag = "4")]
+    pub more: bool,
+    /// This node lacks something that the cursor named, and went back: changes may come a second time. Never at level stable.
+    #[prost(bool, tag = "5")]
+    pub again: bool,
+    /// Level stable: the names of the nodes that hold it up, when it is more than 3 s behind.
+    #[prost(string, repeated, tag = "6")]
+    pub waits_for: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Writes are gone that may have been told. Said once; who keeps a copy begins with the rows anew.
+    #[prost(message, repeated, tag = "7")]
+    pub lost: ::prost::alloc::vec::Vec<Lost>,
+}
+/// One version of a row. Of a register or bundle: what was written. Of the types that merge: what the row shows after one write or more.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Change {
+    #[prost(enumeration = "ChangeKind", tag = "1")]
+    pub kind: i32,
+    /// The partition key.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    /// The sort key.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub sort: ::prost::bytes::Bytes,
+    /// Set keyspaces, and fields that are sets: the element.
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub element: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Map keyspaces: the field.
+    #[prost(message, optional, tag = "5")]
+    pub field: ::core::option::Option<Field>,
+    /// The version, as in GetReply.
+    #[prost(bytes = "bytes", tag = "9")]
+    pub etag: ::prost::bytes::Bytes,
+    /// Whether the row showed it when it was read: not if it lost to a concurrent write, or was replaced since. Who keeps a copy takes
+    /// the current ones only.
+    #[prost(bool, tag = "10")]
+    pub current: bool,
+    /// When the register's value ends, as in GetReply; 0 = never.
+    #[prost(uint64, tag = "11")]
+    pub expires_at_ms: u64,
+    /// When it was written, as `server_hlc`; of an end that is told at its moment, that.
+    #[prost(fixed64, tag = "12")]
+    pub hlc: u64,
+    /// The name of the region in which it was written.
+    #[prost(string, tag = "13")]
+    pub region: ::prost::alloc::string::String,
+    #[prost(oneof = "change::Content", tags = "6, 7, 8, 15")]
+    pub content: ::core::option::Option<change::Content>,
+}
+/// Nested message and enum types in `Change`.
+pub mod change {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Content {
+        /// A register's bytes.
+        #[prost(bytes, tag = "6")]
+        Value(::prost::bytes::Bytes),
+        /// A counter's value.
+        #[prost(sint64, tag = "7")]
+        Total(i64),
+        /// The values of a multi keyspace's row.
+        #[prost(message, tag = "8")]
+        Siblings(super::Siblings),
+        /// All registers of a bundle.
+        #[prost(message, tag = "15")]
+        Bundle(super::Bundle),
+    }
+}
+/// The registers of a bundle, in order of their sort keys.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Bundle {
+    #[prost(message, repeated, tag = "1")]
+    pub registers: ::prost::alloc::vec::Vec<BundleRegister>,
+}
+/// One of them.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BundleRegister {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub sort: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+}
+/// A time in which a region acknowledged writes that are nowhere any more.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Lost {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub region: ::prost::alloc::string::String,
+    /// Milliseconds since 1970; 0 = nobody knows since when.
+    #[prost(uint64, tag = "2")]
+    pub from_ms: u64,
+    #[prost(uint64, tag = "3")]
+    pub to_ms: u64,
+}
+/// Takes changes of a consumer. Stay with one node: it holds slices for as long as it is asked, and five seconds longer.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PullRequest {
+    /// The keyspace that the consumer follows, and its name.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub consumer: ::prost::alloc::string::String,
+    /// Changes at most: 1 to 1000; 0 = 100. A reply has about 1 MiB at most.
+    #[prost(uint32, tag = "3")]
+    pub max: u32,
+    /// How long to wait for a first one, as in ChangesRequest.
+    #[prost(uint32, tag = "4")]
+    pub wait_ms: u32,
+    /// A change that is not answered within this time has failed: 1000 to 600000; 0 = 30000.
+    #[prost(uint32, tag = "5")]
+    pub answer_ms: u32,
+    /// Without a level: the consumer has its own.
+    #[prost(message, optional, tag = "6")]
+    pub options: ::core::option::Option<RequestOptions>,
+}
+/// Changes that are handed out.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PullReply {
+    /// Its session token has seen them; its receipt names the node that takes the answers.
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ReplyHeader>,
+    /// At most one of each partition key, whose next one comes when this is done or dead. May be empty.
+    #[prost(message, repeated, tag = "2")]
+    pub deliveries: ::prost::alloc::vec::Vec<Delivery>,
+}
+/// One attempt at a change.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Delivery {
+    /// What an answer names it by.
+    #[prost(string, tag = "1")]
+    pub handle: ::prost::alloc::string::String,
+    /// From 1; it begins anew when another node takes the slice.
+    #[prost(uint32, tag = "2")]
+    pub attempt: u32,
+    #[prost(message, optional, tag = "3")]
+    pub change: ::core::option::Option<Change>,
+}
+/// Answers for up to 1000 changes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AckRequest {
+    /// As in PullRequest.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub consumer: ::prost::alloc::string::String,
+    /// The handles of those that are done.
+    #[prost(string, repeated, tag = "3")]
+    pub done: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "4")]
+    pub failed: ::prost::alloc::vec::Vec<Failed>,
+    #[prost(message, optional, tag = "5")]
+    pub options: ::core::option::Option<RequestOptions>,
+}
+/// A change that is to be tried again.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Failed {
+    #[prost(string, tag = "1")]
+    pub handle: ::prost::alloc::string::String,
+    /// After how long, at most 300000; absent = 1 s after the first attempt, and twice as long after each further one.
+    #[prost(uint32, optional, tag = "2")]
+    pub after_ms: ::core::option::Option<u32>,
+    /// For its dead letter, which keeps 1024 bytes of it.
+    #[prost(string, tag = "3")]
+    pub why: ::prost::alloc::string::String,
+}
+/// What became of answers.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AckReply {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ReplyHeader>,
+    /// Handles that this node does not know, or whose changes are in a later attempt. Those come again.
+    #[prost(string, repeated, tag = "2")]
+    pub lost: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The value of a row in a keyspace of dead letters, as JSON.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeadLetter {
+    /// As it is stored: what is encrypted by subject stays so.
+    #[prost(message, optional, tag = "1")]
+    pub change: ::core::option::Option<Change>,
+    #[prost(uint32, tag = "2")]
+    pub attempts: u32,
+    /// What the last one said.
+    #[prost(string, tag = "3")]
+    pub why: ::prost::alloc::string::String,
+    /// What the row held is left out, since the letter would be too long. It is not tried again.
+    #[prost(bool, tag = "4")]
+    pub is_cut: bool,
+}
+/// Shows or changes consumers. With a name it needs a majority of the first keyspace's regions.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConsumersRequest {
+    /// 1 to 64 letters, digits, `-`, `_` and `.`. Without it and an action all are listed, as this region knows them.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "8")]
+    pub options: ::core::option::Option<RequestOptions>,
+    #[prost(oneof = "consumers_request::Action", tags = "2, 3, 4, 5")]
+    pub action: ::core::option::Option<consumers_request::Action>,
+    /// Where a new or rewound one begins, as in ChangesRequest; absent = now.
+    #[prost(oneof = "consumers_request::From", tags = "6, 7")]
+    pub from: ::core::option::Option<consumers_request::From>,
+}
+/// Nested message and enum types in `ConsumersRequest`.
+pub mod consumers_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Action {
+        /// Makes it. Changes nothing where it is there with the same spec; CONSUMER_EXISTS with another one.
+        #[prost(message, tag = "2")]
+        Create(super::ConsumerSpec),
+        /// It goes on where `from` says.
+        #[prost(bool, tag = "3")]
+        Rewind(bool),
+        /// Its dead letters are handed out once more, as not current; those that are done are deleted.
+        #[prost(bool, tag = "4")]
+        Retry(bool),
+        /// Deletes it, but not its dead letters.
+        #[prost(bool, tag = "5")]
+        Delete(bool),
+    }
+    /// Where a new or rewound one begins, as in ChangesRequest; absent = now.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum From {
+        #[prost(uint64, tag = "6")]
+        TimeMs(u64),
+        #[prost(bool, tag = "7")]
+        Rows(bool),
+    }
+}
+/// What a consumer follows.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConsumerSpec {
+    /// As in ChangesRequest.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key_prefix: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "3")]
+    pub without_parts: bool,
+    #[prost(bool, tag = "4")]
+    pub current_only: bool,
+    #[prost(enumeration = "Level", tag = "5")]
+    pub level: i32,
+    /// So many nodes can share its work: at most 32, and the keyspace's shards; 0 = 8, or those.
+    #[prost(uint32, tag = "6")]
+    pub slices: u32,
+    /// Attempts after which a change becomes a dead letter; 0 = 12.
+    #[prost(uint32, tag = "7")]
+    pub tries: u32,
+    /// A keyspace of registers for those, where they live for 30 days. Without one a change is tried for ever.
+    #[prost(string, tag = "8")]
+    pub dead_letters: ::prost::alloc::string::String,
+}
+/// Consumers, by name.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConsumersReply {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ReplyHeader>,
+    #[prost(message, repeated, tag = "2")]
+    pub consumers: ::prost::alloc::vec::Vec<ConsumerStatus>,
+}
+/// A consumer as it was last saved: up to five seconds ago.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConsumerStatus {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// With its defaults filled in.
+    #[prost(message, optional, tag = "2")]
+    pub spec: ::core::option::Option<ConsumerSpec>,
+    #[prost(message, repeated, tag = "3")]
+    pub slices: ::prost::alloc::vec::Vec<ConsumerSlice>,
+}
+/// One slice of it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConsumerSlice {
+    /// The name of the node that holds it; empty while nobody pulls.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// The age of the oldest change that is not done; without a node, the time since all was.
+    #[prost(uint64, tag = "2")]
+    pub lag_ms: u64,
+    /// Changes that have failed, and are tried again.
+    #[prost(uint32, tag = "3")]
+    pub failing: u32,
+    /// Dead letters that were ever written.
+    #[prost(uint64, tag = "4")]
+    pub dead: u64,
+    /// Why dead letters are not written or read; else empty.
+    #[prost(string, tag = "5")]
+    pub trouble: ::prost::alloc::string::String,
+}
+/// Counts what two sets of a set keyspace share: those of two partition keys, without a sort key.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OverlapRequest {
+    /// The keyspace's name, 1 to 64 bytes.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub other_key: ::prost::bytes::Bytes,
+    /// TOO_FEW where they share less than this, or than the asker's grant allows: 50 unless it names a number.
+    #[prost(uint32, tag = "4")]
+    pub at_least: u32,
+    /// Its deadline is for reading both sets.
+    #[prost(message, optional, tag = "5")]
+    pub options: ::core::option::Option<RequestOptions>,
+}
+/// What they share.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OverlapReply {
+    /// Without a session token.
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ReplyHeader>,
+    /// Rounded down to tens.
+    #[prost(uint64, tag = "2")]
+    pub common: u64,
+}
 /// One request of a Pipe.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PipeRequest {
@@ -690,7 +1085,10 @@ pub struct PipeRequest {
     #[prost(uint64, tag = "1")]
     pub id: u64,
     /// What it asks. Required.
-    #[prost(oneof = "pipe_request::Body", tags = "2, 3, 4, 5, 6, 7, 8, 9, 20")]
+    #[prost(
+        oneof = "pipe_request::Body",
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20"
+    )]
     pub body: ::core::option::Option<pipe_request::Body>,
 }
 /// Nested message and enum types in `PipeRequest`.
@@ -714,6 +1112,16 @@ pub mod pipe_request {
         BatchGet(super::BatchGetRequest),
         #[prost(message, tag = "9")]
         Members(super::MembersRequest),
+        #[prost(message, tag = "10")]
+        Changes(super::ChangesRequest),
+        #[prost(message, tag = "11")]
+        Pull(super::PullRequest),
+        #[prost(message, tag = "12")]
+        Ack(super::AckRequest),
+        #[prost(message, tag = "13")]
+        Consumers(super::ConsumersRequest),
+        #[prost(message, tag = "14")]
+        Overlap(super::OverlapRequest),
         #[prost(message, tag = "20")]
         Atomic(super::AtomicRequest),
     }
@@ -724,7 +1132,10 @@ pub struct PipeReply {
     /// The request's number; 0 for `hello`.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    #[prost(oneof = "pipe_reply::Body", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 20")]
+    #[prost(
+        oneof = "pipe_reply::Body",
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 20"
+    )]
     pub body: ::core::option::Option<pipe_reply::Body>,
 }
 /// Nested message and enum types in `PipeReply`.
@@ -753,6 +1164,16 @@ pub mod pipe_reply {
         BatchGet(super::BatchGetReply),
         #[prost(message, tag = "11")]
         Members(super::MembersReply),
+        #[prost(message, tag = "12")]
+        Changes(super::ChangesReply),
+        #[prost(message, tag = "13")]
+        Pull(super::PullReply),
+        #[prost(message, tag = "14")]
+        Ack(super::AckReply),
+        #[prost(message, tag = "15")]
+        Consumers(super::ConsumersReply),
+        #[prost(message, tag = "16")]
+        Overlap(super::OverlapReply),
         #[prost(message, tag = "20")]
         Atomic(super::AtomicReply),
     }
@@ -898,6 +1319,8 @@ pub enum Level {
     Bounded = 4,
     /// Reads of single rows and batches only. The first of the ranked `wishes` that holds; the reply names the level that this was.
     Sla = 5,
+    /// Changes only. What every replica of the keyspace holds: in one order everywhere, once over any fail-over.
+    Stable = 6,
 }
 impl Level {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -912,6 +1335,7 @@ impl Level {
             Self::Strong => "LEVEL_STRONG",
             Self::Bounded => "LEVEL_BOUNDED",
             Self::Sla => "LEVEL_SLA",
+            Self::Stable => "LEVEL_STABLE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -923,6 +1347,7 @@ impl Level {
             "LEVEL_STRONG" => Some(Self::Strong),
             "LEVEL_BOUNDED" => Some(Self::Bounded),
             "LEVEL_SLA" => Some(Self::Sla),
+            "LEVEL_STABLE" => Some(Self::Stable),
             _ => None,
         }
     }
@@ -956,6 +1381,47 @@ impl Applied {
             "APPLIED_UNSPECIFIED" => Some(Self::Unspecified),
             "APPLIED_NO" => Some(Self::No),
             "APPLIED_MAYBE" => Some(Self::Maybe),
+            _ => None,
+        }
+    }
+}
+/// What a change says of its row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ChangeKind {
+    /// Never sent by a server.
+    Unspecified = 0,
+    /// It got a value; an element was added.
+    Put = 1,
+    /// It holds nothing any more.
+    Delete = 2,
+    /// The time to live of its value is over: when it is told, or with `ends` at that moment.
+    End = 3,
+    /// It holds this: one of the rows that a reader begins with.
+    Row = 4,
+}
+impl ChangeKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CHANGE_KIND_UNSPECIFIED",
+            Self::Put => "CHANGE_KIND_PUT",
+            Self::Delete => "CHANGE_KIND_DELETE",
+            Self::End => "CHANGE_KIND_END",
+            Self::Row => "CHANGE_KIND_ROW",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CHANGE_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "CHANGE_KIND_PUT" => Some(Self::Put),
+            "CHANGE_KIND_DELETE" => Some(Self::Delete),
+            "CHANGE_KIND_END" => Some(Self::End),
+            "CHANGE_KIND_ROW" => Some(Self::Row),
             _ => None,
         }
     }
@@ -1230,6 +1696,101 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Members"));
             self.inner.unary(req, path, codec).await
         }
+        /// Tells what changed in a keyspace since a cursor, and waits if nothing did. Level eventual, stable or strong: docs/streams.md.
+        pub async fn changes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangesRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChangesReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Changes");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Changes"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Takes changes of a named consumer, whose cursors the cluster keeps. Each comes again until it is answered as done.
+        pub async fn pull(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PullRequest>,
+        ) -> std::result::Result<tonic::Response<super::PullReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Pull");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Pull"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Answers for pulled changes, at the node that handed them out. May be repeated.
+        pub async fn ack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AckRequest>,
+        ) -> std::result::Result<tonic::Response<super::AckReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Ack");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Ack"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists named consumers, or makes, rewinds or deletes one.
+        pub async fn consumers(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConsumersRequest>,
+        ) -> std::result::Result<tonic::Response<super::ConsumersReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Consumers");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Consumers"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Counts the elements that two sets share, and tells none of them. Level eventual or session only.
+        pub async fn overlap(
+            &mut self,
+            request: impl tonic::IntoRequest<super::OverlapRequest>,
+        ) -> std::result::Result<tonic::Response<super::OverlapReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Overlap");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Overlap"));
+            self.inner.unary(req, path, codec).await
+        }
         /// All of the above over one long-lived stream: the client numbers its requests, replies come in any
         /// order. The first reply has id 0 and says `hello`. Closing the sending side lets open requests finish.
         ///
@@ -1322,6 +1883,31 @@ pub mod kv_server {
             &self,
             request: tonic::Request<super::MembersRequest>,
         ) -> std::result::Result<tonic::Response<super::MembersReply>, tonic::Status>;
+        /// Tells what changed in a keyspace since a cursor, and waits if nothing did. Level eventual, stable or strong: docs/streams.md.
+        async fn changes(
+            &self,
+            request: tonic::Request<super::ChangesRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChangesReply>, tonic::Status>;
+        /// Takes changes of a named consumer, whose cursors the cluster keeps. Each comes again until it is answered as done.
+        async fn pull(
+            &self,
+            request: tonic::Request<super::PullRequest>,
+        ) -> std::result::Result<tonic::Response<super::PullReply>, tonic::Status>;
+        /// Answers for pulled changes, at the node that handed them out. May be repeated.
+        async fn ack(
+            &self,
+            request: tonic::Request<super::AckRequest>,
+        ) -> std::result::Result<tonic::Response<super::AckReply>, tonic::Status>;
+        /// Lists named consumers, or makes, rewinds or deletes one.
+        async fn consumers(
+            &self,
+            request: tonic::Request<super::ConsumersRequest>,
+        ) -> std::result::Result<tonic::Response<super::ConsumersReply>, tonic::Status>;
+        /// Counts the elements that two sets share, and tells none of them. Level eventual or session only.
+        async fn overlap(
+            &self,
+            request: tonic::Request<super::OverlapRequest>,
+        ) -> std::result::Result<tonic::Response<super::OverlapReply>, tonic::Status>;
         /// Server streaming response type for the Pipe method.
         type PipeStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::PipeReply, tonic::Status>,
@@ -1805,6 +2391,221 @@ pub mod kv_server {
                     };
                     Box::pin(fut)
                 }
+                "/hansa.v1.Kv/Changes" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangesSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::ChangesRequest>
+                    for ChangesSvc<T> {
+                        type Response = super::ChangesReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::changes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Kv/Pull" => {
+                    #[allow(non_camel_case_types)]
+                    struct PullSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::PullRequest>
+                    for PullSvc<T> {
+                        type Response = super::PullReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PullRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::pull(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PullSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Kv/Ack" => {
+                    #[allow(non_camel_case_types)]
+                    struct AckSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::AckRequest>
+                    for AckSvc<T> {
+                        type Response = super::AckReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AckRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::ack(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AckSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Kv/Consumers" => {
+                    #[allow(non_camel_case_types)]
+                    struct ConsumersSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::ConsumersRequest>
+                    for ConsumersSvc<T> {
+                        type Response = super::ConsumersReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ConsumersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::consumers(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ConsumersSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Kv/Overlap" => {
+                    #[allow(non_camel_case_types)]
+                    struct OverlapSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::OverlapRequest>
+                    for OverlapSvc<T> {
+                        type Response = super::OverlapReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::OverlapRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::overlap(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = OverlapSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/hansa.v1.Kv/Pipe" => {
                     #[allow(non_camel_case_types)]
                     struct PipeSvc<T: Kv>(pub Arc<T>);
@@ -1888,6 +2689,99 @@ pub mod kv_server {
     impl<T> tonic::server::NamedService for KvServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
+}
+/// A client's request, for some of its shards.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerChangesRequest {
+    /// Who asks, as in its hello.
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub request: ::core::option::Option<ChangesRequest>,
+    /// The numbers of the shards.
+    #[prost(uint32, repeated, tag = "4")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+    /// A context: the page ends there at the latest, and has about `room` bytes. Absent = as a client would be answered.
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub until: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(uint32, tag = "6")]
+    pub room: u32,
+}
+/// What came of it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerChangesReply {
+    #[prost(oneof = "peer_changes_reply::Outcome", tags = "1, 2")]
+    pub outcome: ::core::option::Option<peer_changes_reply::Outcome>,
+}
+/// Nested message and enum types in `PeerChangesReply`.
+pub mod peer_changes_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        Page(super::PeerPage),
+        #[prost(message, tag = "2")]
+        Refusal(super::Error),
+    }
+}
+/// As ChangesReply, by numbers and as stored.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerPage {
+    #[prost(message, repeated, tag = "1")]
+    pub changes: ::prost::alloc::vec::Vec<PeerChange>,
+    /// The cursor: a context, and while rows are read a storage key.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub times: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub place: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "4")]
+    pub more: bool,
+    #[prost(bool, tag = "5")]
+    pub again: bool,
+    #[prost(message, repeated, tag = "6")]
+    pub lost: ::prost::alloc::vec::Vec<PeerLoss>,
+    /// A context.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub seen: ::prost::bytes::Bytes,
+    #[prost(uint64, optional, tag = "8")]
+    pub staleness_ms: ::core::option::Option<u64>,
+    #[prost(uint32, repeated, tag = "9")]
+    pub waits_for: ::prost::alloc::vec::Vec<u32>,
+}
+/// As Change.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerChange {
+    #[prost(enumeration = "ChangeKind", tag = "1")]
+    pub kind: i32,
+    /// A storage key.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub row: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "3")]
+    pub found: ::core::option::Option<ForwardedFound>,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub etag: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "5")]
+    pub current: bool,
+    #[prost(fixed64, tag = "6")]
+    pub expires_at: u64,
+    #[prost(fixed64, tag = "7")]
+    pub hlc: u64,
+    #[prost(uint32, optional, tag = "8")]
+    pub region: ::core::option::Option<u32>,
+    /// What the changes of a page are ordered by.
+    #[prost(fixed64, tag = "9")]
+    pub logged: u64,
+}
+/// As Lost, with clock values.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerLoss {
+    #[prost(uint32, tag = "1")]
+    pub region: u32,
+    #[prost(fixed64, tag = "2")]
+    pub from: u64,
+    #[prost(fixed64, tag = "3")]
+    pub to: u64,
 }
 /// One frame of a link.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2306,6 +3200,9 @@ pub struct PeerHeartbeat {
     /// The name of the sender's store; 0 while it has none.
     #[prost(fixed64, tag = "21")]
     pub store: u64,
+    /// Up to which clock value the sender durably holds all that anybody wrote to its shards; absent where it can not say so.
+    #[prost(fixed64, optional, tag = "22")]
+    pub applied_hlc: ::core::option::Option<u64>,
 }
 /// A roster that the replicas of a shard in the sender's region may choose. Whoever knows none as new must not believe
 /// what the heartbeat says of their shards.
@@ -3316,6 +4213,28 @@ pub mod peer_client {
             req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Peer", "Link"));
             self.inner.streaming(req, path, codec).await
         }
+        /// The changes of some shards, for a node of the same region that lacks them.
+        pub async fn changes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PeerChangesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PeerChangesReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Peer/Changes");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Peer", "Changes"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -3342,6 +4261,14 @@ pub mod peer_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::PeerFrame>>,
         ) -> std::result::Result<tonic::Response<Self::LinkStream>, tonic::Status>;
+        /// The changes of some shards, for a node of the same region that lacks them.
+        async fn changes(
+            &self,
+            request: tonic::Request<super::PeerChangesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PeerChangesReply>,
+            tonic::Status,
+        >;
     }
     /// The link between two nodes.
     #[derive(Debug)]
@@ -3460,6 +4387,49 @@ pub mod peer_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Peer/Changes" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangesSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::UnaryService<super::PeerChangesRequest>
+                    for ChangesSvc<T> {
+                        type Response = super::PeerChangesReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PeerChangesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::changes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -114,19 +114,21 @@ pub(crate) const LAYERS: &[Layers] = &[
             &["message", "request"],
             &["effect", "event", "port"],
             &["replica"],
+            &["changes"],
         ],
     ),
     (
         "hansa-node",
         &[
             &["cipher", "format", "limits", "mutant", "provider"],
-            &["identity", "store"],
+            &["consumer", "identity", "json", "store"],
             &["driver", "maintenance", "settings"],
             &[
                 "access",
                 "audit",
                 "certs",
                 "defaults",
+                "feed",
                 "greeting",
                 "metrics",
                 "open",

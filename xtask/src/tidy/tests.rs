@@ -191,6 +191,10 @@ fn a_lock_file_names_only_the_public_registry() {
     );
     let mirror = "name = \"a\"\nsource = \"registry+https://mirror.example/index\"\n";
     assert_eq!(found(&[("Cargo.lock", mirror)]), ["Cargo.lock:2: registry"]);
+    assert_eq!(
+        found(&[("sink/Cargo.lock", mirror)]),
+        ["sink/Cargo.lock:2: registry"]
+    );
 }
 
 #[test]

@@ -51,7 +51,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<Violation> {
 
 fn check_file(file: &TextFile) -> Vec<Violation> {
     let judge = match file.path.as_str() {
-        "Cargo.lock" => locked_source,
+        "Cargo.lock" | "sink/Cargo.lock" => locked_source,
         _ => line_rules,
     };
     let mut violations = Vec::new();

@@ -28,7 +28,7 @@ struct Alert {
 }
 
 #[rustfmt::skip]
-const ALERTS: [Alert; 19] = [
+const ALERTS: [Alert; 23] = [
     Alert {
         name: "HansaNodeDown",
         expression: r#"up{job="hansa"} == 0"#,
@@ -157,10 +157,38 @@ const ALERTS: [Alert; 19] = [
     },
     Alert {
         name: "HansaRequestsRefused",
-        expression: r#"sum by (region, node) (rate(hansa_operations_total{outcome!~"ok|CONDITION_FAILED|BELOW_ZERO|INVALID"}[5m])) / sum by (region, node) (rate(hansa_operations_total[5m])) > 0.05"#,
+        expression: r#"sum by (region, node) (rate(hansa_operations_total{outcome!~"ok|CONDITION_FAILED|BELOW_ZERO|TOO_FEW|INVALID"}[5m])) / sum by (region, node) (rate(hansa_operations_total[5m])) > 0.05"#,
         minutes: 5,
         severity: Severity::Warning,
         summary: "{{ $labels.node }} refuses {{ $value | humanizePercentage }} of its requests",
+    },
+    Alert {
+        name: "HansaHistoryShort",
+        expression: "hansa_history_seconds < 600",
+        minutes: 15,
+        severity: Severity::Warning,
+        summary: "{{ $labels.node }} keeps the changes of only {{ $value }} s",
+    },
+    Alert {
+        name: "HansaStableBehind",
+        expression: "min(hansa_stable_behind_seconds) > 60",
+        minutes: 5,
+        severity: Severity::Warning,
+        summary: "readers at level stable have been told nothing for {{ $value }} s",
+    },
+    Alert {
+        name: "HansaConsumerBehind",
+        expression: "min by (consumer) (hansa_consumer_lag_seconds) > 300",
+        minutes: 5,
+        severity: Severity::Warning,
+        summary: "consumer {{ $labels.consumer }} is {{ $value }} s behind",
+    },
+    Alert {
+        name: "HansaDeadLetters",
+        expression: "max by (consumer) (increase(hansa_consumer_dead_total[1h])) > 0",
+        minutes: 0,
+        severity: Severity::Warning,
+        summary: "consumer {{ $labels.consumer }} has given up changes",
     },
 ];
 

@@ -90,13 +90,17 @@ impl Cluster {
 
     /// As [`Cluster::start`], with some settings of every node changed first.
     pub(crate) fn start_with(shape: Shape, change: impl Fn(&mut Settings)) -> Cluster {
-        let dirs: Vec<_> = (0..shape.regions)
-            .map(|_| tempfile::tempdir().unwrap())
-            .collect();
+        Cluster::start_of(&topology(shape), change)
+    }
+
+    /// Its nodes are named `node-0`, `node-1` and so on.
+    pub(crate) fn start_of(topology: &TopologySettings, change: impl Fn(&mut Settings)) -> Cluster {
+        let nodes = topology.regions.iter().flat_map(|it| &it.nodes);
+        let dirs: Vec<_> = nodes.map(|_| tempfile::tempdir().unwrap()).collect();
         let node = |(number, dir): (usize, &TempDir)| {
             let name = format!("node-{number}");
             let mut settings =
-                Settings::new(&name, dir.path().to_owned(), topology(shape)).unwrap();
+                Settings::new(&name, dir.path().to_owned(), topology.clone()).unwrap();
             settings.listen = "127.0.0.1:0".parse().unwrap();
             settings.peer_listen = settings.listen;
             settings.metrics_listen = None;

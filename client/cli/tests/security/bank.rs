@@ -31,6 +31,8 @@ const KEYSPACES: &str = r#"keyspaces = [
   { name = "patients", type = "register", shards = 2, encrypted_by = "people" },
   { name = "drafts", type = "multi", shards = 2, encrypted_by = "people" },
   { name = "accounts", type = "bundle", shards = 2, encrypted_by = "people" },
+  { name = "letters", type = "register", shards = 2 },
+  { name = "audiences", type = "set", shards = 2 },
 ]"#;
 
 /// Runs until it is dropped. The nodes at home encrypt their stores.
@@ -257,6 +259,15 @@ impl Bank {
 
     /// Exit code and all output of a command line. `HANSA_X=y` sets a variable, `@de` asks that node alone.
     pub(crate) fn run(&self, line: &str) -> (i32, String) {
+        let output = self.command(line).output().unwrap();
+        (
+            output.status.code().unwrap(),
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+        )
+    }
+
+    /// The same, not yet started.
+    pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = self.hansa();
         command.env(
             "HANSA_ENDPOINTS",
@@ -285,11 +296,7 @@ impl Bank {
                 _ => command.arg(word),
             };
         }
-        let output = command.output().unwrap();
-        (
-            output.status.code().unwrap(),
-            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
-        )
+        command
     }
 
     /// A command ends with this code, and says that.

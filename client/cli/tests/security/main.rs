@@ -6,6 +6,8 @@ mod access;
 mod at_rest;
 mod audit;
 mod bank;
+mod changes;
+mod consumers;
 mod erasure;
 mod moves;
 mod residency;

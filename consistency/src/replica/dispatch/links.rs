@@ -86,7 +86,7 @@ impl Replica {
         self.tell_configuration(turn, node);
         // Also who lost data: the peer may know a higher start than this one, and drop what it says.
         if !self.votes() {
-            self.send(turn, node, Message::StartAsk);
+            self.ask_about_start(turn, node);
         }
         self.send_heartbeat(turn, node);
         self.schedule_heartbeats(turn);
@@ -117,7 +117,7 @@ impl Replica {
             .collect();
         for node in due {
             if self.awaits_start_answer(node) {
-                self.send(turn, node, Message::StartAsk);
+                self.ask_about_start(turn, node);
             }
             self.send_heartbeat(turn, node);
         }
@@ -170,7 +170,7 @@ impl Replica {
         peer.lost = heartbeat.lost;
         peer.remembers = heartbeat.remembers;
         (peer.stage_done, peer.store) = (heartbeat.stage_done, heartbeat.store);
-        peer.takes_more = heartbeat.takes_more;
+        (peer.takes_more, peer.applied) = (heartbeat.takes_more, heartbeat.applied);
         // Relative to a heartbeat we never saw: neither believed nor echoed, so that the next lists all.
         if heartbeat.since <= processed {
             self.believe_heartbeat(turn, from, heartbeat, (hlc, sent_at));

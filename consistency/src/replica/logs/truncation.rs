@@ -8,11 +8,11 @@
 use std::ops::Bound;
 use std::time::Duration;
 
-use crate::effect::Effect;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
 use crate::limits::{
-    DELETED_MS, HEARTBEAT_LOGS_MAX, LOG_AGE_S, LOG_BYTES, LOGS_LOOKED_AT, PULL_BYTES_MAX,
+    DELETED_MS, HEARTBEAT_LOGS_MAX, HISTORY_BYTES, LOG_AGE_S, LOG_BYTES, LOGS_LOOKED_AT,
+    PULL_BYTES_MAX,
 };
 use crate::message::Prefix;
 use crate::port::Family;
@@ -42,6 +42,10 @@ pub struct Retention {
     pub deleted: Duration,
     /// About so many own logs one heartbeat states.
     pub heartbeat_logs: usize,
+    /// For so long entries stay for who reads changes, when no replica needs them. Zero: changes can not be read.
+    pub history: Duration,
+    /// About so many bytes of those, in all logs together.
+    pub history_bytes: u64,
 }
 
 impl Default for Retention {
@@ -54,6 +58,8 @@ impl Default for Retention {
             page_bytes: PULL_BYTES_MAX,
             deleted: Duration::from_millis(DELETED_MS),
             heartbeat_logs: HEARTBEAT_LOGS_MAX,
+            history: Duration::ZERO,
+            history_bytes: HISTORY_BYTES,
         }
     }
 }
@@ -184,7 +190,7 @@ impl Replica {
         }
     }
 
-    /// A log is not held up to here any more.
+    /// A log is not held up to here any more, as far as replicas are concerned.
     pub(crate) fn drop_entries(
         &mut self,
         turn: &mut Turn<'_>,
@@ -194,27 +200,11 @@ impl Replica {
     ) {
         let held = self.shards.get_mut(&shard);
         if let Some(log) = held.and_then(|held| held.logs.get_mut(&origin)) {
-            log.bytes -= log.bytes_of(upto.saturating_sub(log.dropped));
-            log.dropped = upto;
+            let bytes = log.bytes_of(upto.saturating_sub(log.dropped));
+            let before = std::mem::replace(&mut log.dropped, upto);
+            log.bytes -= bytes;
             turn.move_log(shard, origin);
-            turn.say(Effect::Dispensable {
-                shard,
-                origin,
-                upto,
-            });
-        }
-    }
-
-    /// A start began: the store is told once more what it need not keep.
-    pub(crate) fn tell_dropped(&self, turn: &mut Turn<'_>) {
-        for (shard, held) in &self.shards {
-            for (origin, log) in held.logs.iter().filter(|(_, log)| log.dropped > 0) {
-                turn.say(Effect::Dispensable {
-                    shard: *shard,
-                    origin: *origin,
-                    upto: log.dropped,
-                });
-            }
+            self.add_to_history(turn, (shard, origin), before, bytes);
         }
     }
 

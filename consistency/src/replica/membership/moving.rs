@@ -201,6 +201,11 @@ impl Replica {
         }
     }
 
+    /// Whether this node serves reads of a shard below level strong.
+    pub(crate) fn reads_shard(&self, shard: ShardId) -> bool {
+        self.is_among(shard, Placement::readers)
+    }
+
     fn is_among(&self, shard: ShardId, role: fn(&Placement) -> &Voters) -> bool {
         let (me, held) = (self.me.node, self.shards.get(&shard));
         let in_region = held.and_then(|it| role(&it.placement).regions().get(&self.me.region));
@@ -426,6 +431,7 @@ impl Replica {
         for origin in held.logs.keys() {
             turn.move_log(shard, *origin);
         }
+        self.forget_history(turn, shard);
         for key in [
             layout::epoch,
             layout::seals,

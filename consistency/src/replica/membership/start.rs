@@ -34,7 +34,7 @@ use crate::configuration::{Configuration, Placement};
 use crate::effect::Note;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
-use crate::limits::START_ANSWERED_MS;
+use crate::limits::{REPLICA_SILENT_MS, START_ANSWERED_MS};
 use crate::message::{Message, Seen};
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Voters;
@@ -278,7 +278,7 @@ impl Replica {
             };
             turn.store(Family::Meta, layout::SURE.to_vec().into(), &sure);
         }
-        self.tell_dropped(turn);
+        self.tell_dispensable(turn);
         self.vote_if_vouched_for(turn);
         self.schedule_heartbeats(turn);
         self.schedule_upkeep(turn);
@@ -360,6 +360,26 @@ impl Replica {
                     && !self.rules.broken(Mutant::LateWitnessUnasked)
             }
             Standing::Lost => false,
+        }
+    }
+
+    /// Asks a peer what it saw of earlier starts.
+    pub(crate) fn ask_about_start(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.asked_at = turn.now.monotonic;
+            self.send(turn, node, Message::StartAsk);
+        }
+    }
+
+    /// The question is repeated when a heartbeat is due. None ever is for a peer that is sent heartbeats in answer all the time.
+    pub(crate) fn ask_overdue(&mut self, turn: &mut Turn<'_>) {
+        let (now, patience) = (turn.now.monotonic, Duration::from_millis(REPLICA_SILENT_MS));
+        let peers = self.peers.iter();
+        let overdue = peers.filter(|(_, it)| it.up && now >= it.asked_at + patience);
+        for node in overdue.map(|it| *it.0).collect::<Vec<_>>() {
+            if self.awaits_start_answer(node) {
+                self.ask_about_start(turn, node);
+            }
         }
     }
 

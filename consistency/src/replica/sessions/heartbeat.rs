@@ -123,7 +123,7 @@ impl Replica {
     /// Sends one heartbeat.
     pub(crate) fn send_heartbeat(&mut self, turn: &mut Turn<'_>, to: NodeId) {
         let now = turn.now.monotonic;
-        let urgent = self.somebody_waits();
+        let urgent = self.somebody_waits() || self.listens_to(to);
         let Some(peer) = self.peers.get(&to) else {
             return;
         };
@@ -175,6 +175,7 @@ impl Replica {
             agreed_ms: self.time.told(now).agreed_ms,
             stage_done: self.membership.moving().done(),
             store: self.membership.deciding().store(),
+            applied: self.applied_everywhere(),
         };
         let ping = heartbeat.ping;
         if let Some(peer) = self.peers.get_mut(&to) {

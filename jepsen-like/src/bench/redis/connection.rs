@@ -153,7 +153,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_waits_when_it_ends_and_who_asks_later_is_told() {
-        for last in [&b""[..], b"*0\r\n"] {
+        for last in [&b""[..], b"%0\r\n"] {
             let (connection, mut server) = pair().await;
             let waits = connection.ask(Bytes::from_static(b"x"), 1);
             let end = async {

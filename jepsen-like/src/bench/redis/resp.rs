@@ -1,4 +1,4 @@
-//! The protocol of Redis (RESP 2), as far as it is needed: commands, and the replies that are no lists.
+//! The protocol of Redis (RESP 2), as far as it is needed: commands, and replies piece by piece.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
@@ -22,6 +22,8 @@ pub(super) enum Reply {
     Integer(i64),
     /// A value; `None` for a key that is not there.
     Bulk(Option<Bytes>),
+    /// The head of a list: so many replies follow.
+    List(i64),
 }
 
 /// What can not be a reply to anything that is asked here.
@@ -31,7 +33,7 @@ pub(super) enum Wrong {
     LineTooLong,
     #[error("a reply has a value of {0} bytes, more than {BULK_MAX}")]
     ValueTooLong(i64),
-    #[error("a reply begins with byte {0}, which is none of + - : $")]
+    #[error("a reply begins with byte {0}, which is none of + - : $ *")]
     Kind(u8),
     #[error("a reply has no number where one belongs")]
     Number,
@@ -57,7 +59,7 @@ pub(super) fn take(from: &mut BytesMut) -> Result<Option<Reply>, Wrong> {
     let Some(&kind) = from.first() else {
         return Ok(None);
     };
-    if !b"+-:$".contains(&kind) {
+    if !b"+-:$*".contains(&kind) {
         return Err(Wrong::Kind(kind));
     }
     let Some(line) = line(&from[1..])? else {
@@ -68,6 +70,7 @@ pub(super) fn take(from: &mut BytesMut) -> Result<Option<Reply>, Wrong> {
     let reply = match kind {
         b'+' => Reply::Status(Bytes::copy_from_slice(line)),
         b'-' => Reply::Error(String::from_utf8_lossy(line).into_owned()),
+        b'*' => Reply::List(number(line)?),
         b':' => Reply::Integer(number(line)?),
         _ => return value(from, number(line)?, taken),
     };
@@ -164,7 +167,7 @@ mod tests {
 
     #[test]
     fn what_can_be_no_reply_is_refused_and_bounded() {
-        assert_eq!(all(b"*1\r\n+OK\r\n"), Err(Wrong::Kind(b'*')));
+        assert_eq!(all(b"%1\r\n+OK\r\n"), Err(Wrong::Kind(b'%')));
         assert_eq!(all(b":x\r\n"), Err(Wrong::Number));
         assert_eq!(all(b":\xff\r\n"), Err(Wrong::Number));
         assert_eq!(all(b"$1\r\nabc"), Err(Wrong::End));

@@ -61,6 +61,7 @@ fn heartbeat() -> Message {
         clock_ms: None,
         agreed_ms: 0,
         stage_done: 0,
+        applied: None,
         store: 0,
     })
 }

@@ -1,7 +1,7 @@
 //! Each broken rule of the way to the disk is seen by a test.
 
 use super::peers::{a_repeated_entry_is_acknowledged, pair};
-use super::*;
+use super::{tips, *};
 use crate::mutant::DiskMutant;
 
 /// Whether a scenario fails: it panics.
@@ -52,6 +52,12 @@ fn an_answer_ahead_of_its_sync_is_caught() {
 fn a_message_ahead_of_its_sync_is_caught() {
     let mutant = DiskMutant::SentBeforeSync;
     assert!(fails(mutant, pair(false), a_repeated_entry_is_acknowledged));
+}
+
+#[test]
+fn a_change_ahead_of_its_sync_is_caught() {
+    let (mutant, config) = (DiskMutant::TipBeforeSync, tips::with_history());
+    assert!(fails(mutant, config, tips::a_change_waits_for_its_sync));
 }
 
 async fn every_answer_has_a_sync_of_its_own(fixture: Fixture) {

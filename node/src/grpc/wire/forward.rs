@@ -272,7 +272,7 @@ fn answer_from(answer: WireAnswer) -> Read<Answer> {
     })
 }
 
-fn found_to(found: Found) -> v1::ForwardedFound {
+pub(super) fn found_to(found: Found) -> v1::ForwardedFound {
     let found = match found {
         Found::Nothing => WireFound::Nothing(true),
         Found::Value(value) => WireFound::Value(value),
@@ -283,7 +283,7 @@ fn found_to(found: Found) -> v1::ForwardedFound {
     v1::ForwardedFound { found: Some(found) }
 }
 
-fn found_from(found: Option<v1::ForwardedFound>) -> Read<Found> {
+pub(super) fn found_from(found: Option<v1::ForwardedFound>) -> Read<Found> {
     let found = found.and_then(|found| found.found);
     Ok(match need(found, "finding")? {
         WireFound::Nothing(_) => Found::Nothing,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode;
 use hansa_consistency::message::{Echo, Heartbeat, Prefix};
 use hansa_proto::v1;
@@ -42,6 +43,7 @@ pub(super) fn heartbeat_to(heartbeat: Heartbeat) -> v1::PeerHeartbeat {
         agreed_ms: heartbeat.agreed_ms,
         configuration: 0,
         stage_done: heartbeat.stage_done,
+        applied_hlc: heartbeat.applied.map(|it| it.0),
         store: heartbeat.store,
     }
 }
@@ -86,6 +88,7 @@ pub(super) fn heartbeat_from(body: v1::PeerHeartbeat) -> Read<Heartbeat> {
         clock_ms: body.clock_ms,
         agreed_ms: body.agreed_ms,
         stage_done: body.stage_done,
+        applied: body.applied_hlc.map(Hlc),
         store: body.store,
     })
 }

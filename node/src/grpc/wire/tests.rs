@@ -689,6 +689,7 @@ fn messages() -> Vec<Message> {
         clock_ms: Some(1_700_000_000_000),
         agreed_ms: 1_699_999_999_950,
         stage_done: 3,
+        applied: Some(Hlc(5)),
         store: 3,
     };
     let quiet = Heartbeat {

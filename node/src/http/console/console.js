@@ -1,6 +1,7 @@
 // Shows how a node is, again and again.
 import { TOKEN, call, fill, row, samples, text, time } from "./api.js";
 import { figures } from "./figures.js";
+import { consumers, live } from "./live.js";
 import { map } from "./map.js";
 import { query } from "./query.js";
 
@@ -107,6 +108,7 @@ async function look(topology) {
   conflicts(await newest(metrics));
   repair(progress);
   hot(hottest.keys);
+  await consumers(metrics);
 }
 
 /** Says why there is nothing to show, and asks for a token where one would help. */
@@ -145,6 +147,7 @@ async function begin() {
       if (!topology) {
         topology = await call("admin", "topology");
         query(topology.keyspaces);
+        live(topology.keyspaces);
       }
       await look(topology);
       locked(false);

@@ -464,6 +464,7 @@ fn a_value_of_a_flag_or_a_variable_names_that_and_not_the_file() {
         ("metrics_listen", "on", "`on`"),
         ("engine", "rocks", "`rocks`"),
         ("log_bytes", "64", "write a size like 512MiB"),
+        ("history", "a day", "write a time like 24h"),
         ("log_age", "3 weeks", "write a time like 72h"),
         ("format_max", "0", "write a number from 1, or newest"),
         ("log_format", "xml", "`xml`"),

@@ -59,24 +59,29 @@ impl Replica {
         }
     }
 
-    fn decided_gaps(&self) -> impl Iterator<Item = (NodeId, &Gap)> {
+    /// The times in which nodes may have lost writes.
+    pub(crate) fn gaps(&self) -> impl Iterator<Item = (NodeId, &Gap)> {
         let all = self.configuration().into_iter().flat_map(|it| &it.gaps);
-        all.flat_map(|(node, gaps)| gaps.iter().map(|it| (*node, it)))
+        let decided = all.flat_map(|(node, gaps)| gaps.iter().map(|it| (*node, it)));
+        decided.chain(self.gaps_of_format_1())
     }
 
-    /// Whether a replica of a shard, or a former node, may have lost what it wrote at a moment.
+    /// Whether a node is a replica of a shard, or a former node.
+    pub(crate) fn may_have_written(&self, held: &Shard, node: NodeId) -> bool {
+        held.holders().contains(node) || !self.topology.has(node)
+    }
+
+    /// Whether such a node may have lost what it wrote at a moment.
     pub(crate) fn may_be_lost(&self, held: &Shard, hlc: Hlc) -> bool {
-        let was_here = |node| held.holders().contains(node) || !self.topology.has(node);
-        let mut gaps = self.decided_gaps().chain(self.gaps_of_format_1());
-        gaps.any(|(node, gap)| gap.holds(hlc) && was_here(node))
+        let mut gaps = self.gaps();
+        gaps.any(|(node, gap)| gap.holds(hlc) && self.may_have_written(held, node))
     }
 
     /// A context behind the times in which regions lost writes; `None` where none of it lies within one.
     pub(crate) fn beyond_gaps(&self, context: &Context) -> Option<Context> {
         let in_region = |(node, gap)| Some((self.topology.region_of(node)?, gap));
-        let gaps = self.decided_gaps().chain(self.gaps_of_format_1());
         let mut beyond = None;
-        for (region, gap) in gaps.filter_map::<(RegionId, &Gap), _>(in_region) {
+        for (region, gap) in self.gaps().filter_map::<(RegionId, &Gap), _>(in_region) {
             if gap.holds(context.get(region)) {
                 let beyond = beyond.get_or_insert_with(|| context.clone());
                 beyond.raise(region, gap.to);

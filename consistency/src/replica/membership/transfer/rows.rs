@@ -382,6 +382,7 @@ impl Replica {
                 log.applied = *seq;
                 log.logged = log.logged.max(*seq);
                 log.hlc = log.hlc.max(*hlc);
+                self.begin_history(turn, (shard, *origin), (*seq, *hlc));
                 self.drop_entries(turn, shard, *origin, *seq);
                 self.acknowledge(turn, shard, *origin);
             }

@@ -40,12 +40,12 @@ impl Messages {
     }
 
     /// A message of the package, by its name there.
-    pub(super) fn message(&self, name: &str) -> Option<MessageDescriptor> {
+    pub(crate) fn message(&self, name: &str) -> Option<MessageDescriptor> {
         self.pool.get_message_by_name(&format!("hansa.v1.{name}"))
     }
 
     /// A service of the package, by its name there.
-    pub(super) fn service(&self, name: &str) -> Option<ServiceDescriptor> {
+    pub(crate) fn service(&self, name: &str) -> Option<ServiceDescriptor> {
         self.pool.get_service_by_name(&format!("hansa.v1.{name}"))
     }
 
@@ -78,7 +78,7 @@ impl Messages {
 }
 
 /// The words for an enum's values: their names without what all of them begin with.
-pub(super) fn words(of: &EnumDescriptor) -> Vec<(String, String)> {
+pub(crate) fn words(of: &EnumDescriptor) -> Vec<(String, String)> {
     let names: Vec<String> = of.values().map(|it| it.name().to_owned()).collect();
     let first = names.first().and_then(|it| it.strip_suffix("UNSPECIFIED"));
     let prefix = first.unwrap_or_default().to_owned();

@@ -1,0 +1,82 @@
+//! Replies with changes.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use hansa_proto::v1;
+use hansa_proto::v1::change::Content;
+use hansa_proto::v1::pipe_reply::Body;
+
+use super::{About, expiry, field, receipt};
+use crate::etag::Etag;
+use crate::key::Key;
+use crate::reply::{Change, ChangeKind, ChangePage, Cursor, Lost, Value};
+
+/// The reason of a node whose history does not reach back.
+pub(crate) const TOO_OLD: &str = "CURSOR_TOO_OLD";
+
+/// The lower bits of a clock value tell apart those of one millisecond.
+const COUNTER_BITS: u32 = 16;
+
+pub(crate) fn page(body: Body, about: About) -> Option<ChangePage> {
+    let Body::Changes(reply) = body else {
+        return None;
+    };
+    let lost = |it: v1::Lost| {
+        Some(Lost {
+            region: it.region,
+            from: expiry(it.from_ms),
+            to: expiry(it.to_ms)?,
+        })
+    };
+    Some(ChangePage {
+        changes: reply
+            .changes
+            .into_iter()
+            .map(change)
+            .collect::<Option<_>>()?,
+        cursor: Cursor(reply.cursor),
+        more: reply.more,
+        again: reply.again,
+        reset: false,
+        stable: reply.header.as_ref()?.level() == v1::Level::Stable,
+        waits_for: reply.waits_for,
+        lost: reply.lost.into_iter().map(lost).collect::<Option<_>>()?,
+        receipt: receipt(reply.header, about)?,
+    })
+}
+
+pub(super) fn change(change: v1::Change) -> Option<Change> {
+    let kind = match change.kind() {
+        v1::ChangeKind::Put => ChangeKind::Put,
+        v1::ChangeKind::Delete => ChangeKind::Delete,
+        v1::ChangeKind::End => ChangeKind::End,
+        v1::ChangeKind::Row => ChangeKind::Row,
+        v1::ChangeKind::Unspecified => return None,
+    };
+    let (mut value, mut registers) = (None, Vec::new());
+    match change.content {
+        Some(Content::Value(bytes)) => value = Some(Value::Bytes(bytes)),
+        Some(Content::Total(total)) => value = Some(Value::Total(total)),
+        Some(Content::Siblings(it)) => value = Some(Value::Siblings(it.values)),
+        Some(Content::Bundle(it)) => {
+            registers.extend(it.registers.into_iter().map(|it| (it.sort, it.value)))
+        }
+        None => {}
+    }
+    Some(Change {
+        kind,
+        key: Key {
+            partition: change.key,
+            sort: change.sort,
+        },
+        element: change.element,
+        field: change.field.and_then(field),
+        value,
+        registers,
+        etag: Etag(change.etag),
+        current: change.current,
+        expires_at: expiry(change.expires_at_ms),
+        written_at: UNIX_EPOCH + Duration::from_millis(change.hlc >> COUNTER_BITS),
+        region: change.region,
+    })
+}

@@ -1,0 +1,42 @@
+//! Replies about named consumers.
+
+use hansa_proto::v1;
+use hansa_proto::v1::pipe_reply::Body;
+
+use super::{About, changes, receipt};
+use crate::reply::{Delivery, Handle};
+
+/// The node that answered, and what it handed out.
+pub(crate) fn pulled(body: Body, about: About) -> Option<(String, Vec<Delivery>)> {
+    let Body::Pull(reply) = body else {
+        return None;
+    };
+    let node = receipt(reply.header, about)?.served_by;
+    let delivery = |it: v1::Delivery| {
+        Some(Delivery {
+            handle: Handle {
+                text: it.handle,
+                node: node.clone(),
+            },
+            attempt: it.attempt,
+            change: changes::change(it.change?)?,
+        })
+    };
+    let deliveries = reply.deliveries.into_iter().map(delivery);
+    let deliveries = deliveries.collect::<Option<_>>()?;
+    Some((node, deliveries))
+}
+
+pub(crate) fn lost(body: Body, _: About) -> Option<Vec<String>> {
+    match body {
+        Body::Ack(reply) => Some(reply.lost),
+        _ => None,
+    }
+}
+
+pub(crate) fn listed(body: Body, _: About) -> Option<Vec<v1::ConsumerStatus>> {
+    match body {
+        Body::Consumers(reply) => Some(reply.consumers),
+        _ => None,
+    }
+}

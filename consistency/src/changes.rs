@@ -1,0 +1,383 @@
+//! Changes as a stream: what happened to a keyspace since a [`Cursor`], read from the logs that every replica keeps.
+//!
+//! A stream is a read that is repeated. Each tells the entries above the cursor and at or below the [resolved times](Resolved), in
+//! the order of their clocks. Everything up to those times is applied and everything later lies above them, so reads cut each region's
+//! entries without gap or overlap. All replicas hold the same entries, so any of them serves the next read, and none remembers a reader.
+//!
+//! A change is a version that a row got. That of a register is told with its own value, once, and is *current* if the row still
+//! shows it. Of the types that merge an entry means nothing to a client: there a change says what the row shows.
+//!
+//! | file | what |
+//! | --- | --- |
+//! | `chosen` | level strong |
+//! | `cursor` | where a reader is, and its portable form |
+//! | `ends` | values whose time to live is over |
+//! | `gather` | one page out of those of several nodes |
+//! | `logs` | the entries between two times, none left out |
+//! | `repeats` | versions that stand in several logs |
+//! | `rows` | the rows themselves, for who begins with them |
+
+mod chosen;
+mod cursor;
+mod ends;
+mod gather;
+mod logs;
+mod repeats;
+mod rows;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use crate::clock::Hlc;
+use crate::codec::Encode;
+use crate::gap::Gap;
+use crate::key::{RegionId, Row, ShardId};
+use crate::limits::ENDS_MAX;
+use crate::port::{Damaged, Family, Reader};
+use crate::record::{Change, Record};
+use crate::replica::{Resolved, damaged, found};
+use crate::request::{Answer, Found};
+use crate::rules::Mutant;
+use crate::session::Context;
+use crate::value::State;
+use crate::version::{Ballot, Stamp};
+
+pub use cursor::{Cursor, CursorError};
+pub use ends::Ends;
+pub use gather::{join, meet};
+
+/// What a change says of its row.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    /// It got a value.
+    Put,
+    /// It holds nothing any more.
+    Delete,
+    /// The time to live of its value is over.
+    End,
+    /// It holds this; nothing has changed.
+    Row,
+}
+
+/// One version of a row.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RowChange {
+    /// What it says.
+    pub kind: Kind,
+    /// Of which row.
+    pub row: Row,
+    /// What the version holds.
+    pub found: Found,
+    /// Its name, as a read tells it.
+    pub etag: Bytes,
+    /// Whether the row showed it when it was read.
+    pub current: bool,
+    /// When its value ends; [`Hlc::ZERO`] for never.
+    pub expires_at: Hlc,
+    /// When it was written; of an end that is told by itself, when that was.
+    pub hlc: Hlc,
+    /// Where.
+    pub region: Option<RegionId>,
+    /// The clock of its entry, by which a page is ordered; the greatest for ends and rows, which follow those.
+    pub logged: Hlc,
+}
+
+impl RowChange {
+    /// The version that a read of a register showed; `None` where it was never written.
+    pub fn of_read(row: &Row, answer: Answer, resolved: &Resolved) -> Option<RowChange> {
+        let Answer::Read {
+            found,
+            etag,
+            expires_at,
+        } = answer
+        else {
+            return None;
+        };
+        let (hlc, writer) = Stamp::written(&etag)?;
+        Some(RowChange {
+            kind: match found {
+                Found::Nothing => Kind::Delete,
+                _ => Kind::Put,
+            },
+            row: row.clone(),
+            found,
+            etag,
+            current: true,
+            expires_at,
+            hlc,
+            region: resolved.topology.region_of(writer),
+            logged: Hlc(u64::MAX),
+        })
+    }
+
+    /// About so many bytes it takes.
+    pub fn size(&self) -> usize {
+        size_of::<RowChange>() + self.row.as_bytes().len() + self.etag.len() + self.found.size()
+    }
+}
+
+/// Which rows are followed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Filter {
+    /// Those of these shards, in order; all among [`Resolved::shards`].
+    pub shards: Vec<ShardId>,
+    /// Those whose storage keys go on like this behind the shard.
+    pub prefix: Bytes,
+}
+
+impl Filter {
+    /// Whether a row is followed.
+    pub fn passes(&self, row: &Row) -> bool {
+        let shard = row.shard();
+        row.as_bytes()[shard.prefix().len()..].starts_with(&self.prefix)
+            && self.shards.binary_search(&shard).is_ok()
+    }
+}
+
+/// What one read tells.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Page {
+    /// Changes in order, then ends, then rows.
+    pub changes: Vec<RowChange>,
+    /// Where to go on.
+    pub cursor: Cursor,
+    /// Whether the next read has something at once.
+    pub more: bool,
+    /// Whether the cursor went back, so that changes may come a second time.
+    pub again: bool,
+    /// Times in which regions lost writes that may have been told. Of a node that was given up nobody knows since when.
+    pub lost: Vec<(RegionId, Gap)>,
+    /// What a session has seen that was told all this.
+    pub seen: Context,
+}
+
+impl Page {
+    /// One that tells nothing.
+    pub fn empty(cursor: Cursor) -> Page {
+        Page {
+            changes: Vec::new(),
+            cursor,
+            more: false,
+            again: false,
+            lost: Vec::new(),
+            seen: Context::new(),
+        }
+    }
+
+    /// Goes on with some rows of the page that begins where this one ends.
+    pub fn append(&mut self, next: &Page, filter: &Filter) {
+        let followed = next.changes.iter().filter(|it| filter.passes(&it.row));
+        let before = self.changes.len();
+        self.changes.extend(followed.cloned());
+        if self.changes.len() > before {
+            self.seen.join(&next.seen);
+        }
+        self.lost.extend(&next.lost);
+        self.cursor.clone_from(&next.cursor);
+    }
+}
+
+/// Why nothing was told.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ChangesError {
+    /// Entries above the cursor are not here.
+    #[error("history does not reach back to the cursor")]
+    TooOld {
+        /// From this clock value on it is whole.
+        oldest: Hlc,
+    },
+    /// More rows end by themselves than are kept in memory.
+    #[error("more than {ENDS_MAX} rows have a time to live")]
+    TooManyEnds,
+    /// A record can not be read.
+    #[error(transparent)]
+    Damaged(#[from] Damaged),
+}
+
+/// One read at work.
+struct Reading<'a> {
+    store: &'a dyn Reader,
+    resolved: &'a Resolved,
+    filter: &'a Filter,
+    from: Cursor,
+    changes: Vec<RowChange>,
+    /// What this read has told: versions of registers, and rows of other types.
+    told: BTreeSet<(Row, Option<Stamp>)>,
+    /// At level strong: the newest version of each row that this read has told, and the clock of its entry.
+    newest: BTreeMap<Row, (Stamp, Hlc)>,
+    /// The places in `changes` of versions that an earlier read may have told.
+    doubtful: Vec<(usize, Stamp)>,
+    seen: Context,
+    /// A version that has ended by then is told as its end.
+    ended_by: Hlc,
+    /// Bytes that may still be read or told.
+    room: usize,
+}
+
+/// Tells what has changed since a cursor, in about `room` bytes. `store` holds all that was written when `resolved` was taken. A cursor
+/// that is not [covered](Cursor::is_covered) goes back: at level stable wait until it is. With `ends`
+/// those are told, too.
+///
+/// # Errors
+/// [`ChangesError`] where something could be left out.
+pub fn read(
+    store: &dyn Reader,
+    resolved: &Resolved,
+    (cursor, filter): (&Cursor, &Filter),
+    ends: Option<&Ends>,
+    room: usize,
+) -> Result<Page, ChangesError> {
+    let from = cursor.within(resolved);
+    let mut reading = Reading {
+        store,
+        resolved,
+        filter,
+        ended_by: ends.map_or(resolved.moment, |_| from.times.newest()),
+        from,
+        changes: Vec::new(),
+        told: BTreeSet::new(),
+        newest: BTreeMap::new(),
+        doubtful: Vec::new(),
+        seen: Context::new(),
+        room,
+    };
+    let cut = ends.map_or(Ok(None), |it| reading.cut_for_ends(it))?;
+    let cut = reading.tell_entries(cut)?.or(cut);
+    reading.leave_out_repeats()?;
+    let mut next = reading.from.advanced(resolved, cut);
+    if let Some(ends) = ends {
+        reading.tell_ends(ends, &next)?;
+    }
+    if cut.is_none() && next.place.is_some() {
+        next.place = reading.tell_rows()?;
+    }
+    Ok(Page {
+        changes: reading.changes,
+        more: cut.is_some() || next.place.is_some(),
+        again: !cursor.is_covered(resolved),
+        lost: cursor.passes_losses(&next, resolved),
+        seen: reading.seen,
+        cursor: next,
+    })
+}
+
+impl Reading<'_> {
+    /// Tells the entries up to the resolved times and to `cut`; the clock value behind which there was no room for them, if so.
+    fn tell_entries(&mut self, cut: Option<Hlc>) -> Result<Option<Hlc>, ChangesError> {
+        let mut entries = logs::Merged::open(self)?;
+        let mut last = None;
+        while let Some(hlc) = entries
+            .next_clock()
+            .filter(|it| cut.is_none_or(|cut| *it <= cut))
+        {
+            // A cursor can not lie between two entries of one clock value.
+            if self.room == 0 && last.is_some_and(|it| it < hlc) {
+                return Ok(last);
+            }
+            let Some((region, entry, bytes)) = entries.take(self.store)? else {
+                break;
+            };
+            last = last.max(Some(hlc));
+            let (told_before, mut told_bytes) = (self.changes.len(), 0);
+            for change in &entry.changes {
+                match self.filter.passes(&change.row) && self.has_row(&change.row) {
+                    true if self.resolved.is_strong => self.tell_chosen(change, (region, hlc)),
+                    true => self.tell(change, (region, hlc))?,
+                    false => {}
+                }
+            }
+            for change in &mut self.changes[told_before..] {
+                change.logged = hlc;
+                told_bytes += change.size();
+                self.seen.raise(region, hlc);
+                self.seen.join(&entry.deps);
+            }
+            self.room = self.room.saturating_sub(bytes.max(told_bytes));
+        }
+        Ok(None)
+    }
+
+    /// Whether the reader has a row, so that it needs its changes. One that is still to come will show them.
+    fn has_row(&self, row: &Row) -> bool {
+        let hidden = self.resolved.rules.broken(Mutant::RowsHideChanges);
+        let place = self.from.place.as_ref();
+        place.is_none_or(|place| row.as_bytes() < place && !hidden)
+    }
+
+    /// Tells one change of an entry, unless it is no news.
+    fn tell(&mut self, change: &Change, (region, hlc): (RegionId, Hlc)) -> Result<(), Damaged> {
+        let (row, stamp) = (&change.row, change.state.stamp().copied());
+        let repeats = self.resolved.rules.broken(Mutant::ToldAtEachEntry);
+        if !self.told.insert((row.clone(), stamp)) && !repeats {
+            return Ok(());
+        }
+        let record = self.record(row)?;
+        let shows = |it: &&Record| it.state.stamp() == stamp.as_ref();
+        let shown = record.as_ref().filter(shows);
+        if shown.is_some_and(|it| self.from.has_told(&it.touched)) && !repeats {
+            return Ok(());
+        }
+        let state = shown.map_or(&change.state, |it| &it.state);
+        let mut told = self.version(row, state, (Some(region), hlc), self.ended_by);
+        if stamp.is_none() {
+            match shown {
+                Some(record) => self.seen.join(&record.context()),
+                None => (told.kind, told.found) = (Kind::Delete, Found::Nothing),
+            }
+        }
+        // A row that is not there was deleted or has ended, and that is forgotten.
+        told.current = shown.is_some() || (record.is_none() && told.kind != Kind::Put);
+        let is_strong =
+            change.chosen > Ballot::ZERO || record.is_none_or(|it| it.chosen > Ballot::ZERO);
+        if let Some(stamp) = stamp.filter(|it| is_strong && self.may_be_told(it) && !repeats) {
+            self.doubtful.push((self.changes.len(), stamp));
+        }
+        self.changes.push(told);
+        Ok(())
+    }
+
+    fn record(&self, row: &Row) -> Result<Option<Record>, Damaged> {
+        let stored = self.store.get(Family::Data, row.as_bytes())?;
+        stored
+            .map(|it| decode(Family::Data, row.as_bytes(), &it))
+            .transpose()
+    }
+
+    /// A state at a moment, as a current change. A register knows when and where it was written; of others that is said beside them.
+    fn version(
+        &self,
+        row: &Row,
+        state: &State,
+        beside: (Option<RegionId>, Hlc),
+        moment: Hlc,
+    ) -> RowChange {
+        // A total beyond 64 bits is shown to nobody.
+        let (kind, found) = match found(Some(state)) {
+            _ if state.is_expired(moment) => (Kind::End, Found::Nothing),
+            Ok(Found::Nothing) => (Kind::Delete, Found::Nothing),
+            found => (Kind::Put, found.unwrap_or(Found::Nothing)),
+        };
+        let written = |it: &Stamp| (self.resolved.topology.region_of(it.writer()), it.hlc);
+        let (region, hlc) = state.stamp().map_or(beside, written);
+        RowChange {
+            kind,
+            row: row.clone(),
+            found,
+            etag: state.etag_of_read(moment),
+            current: true,
+            expires_at: state.expires_at(),
+            hlc,
+            region,
+            logged: Hlc(u64::MAX),
+        }
+    }
+}
+
+/// A stored record.
+fn decode<T: Encode>(family: Family, key: &[u8], stored: &Bytes) -> Result<T, Damaged> {
+    T::from_record(stored).map_err(|error| Damaged {
+        key: Bytes::copy_from_slice(key),
+        ..damaged(family, &error)
+    })
+}

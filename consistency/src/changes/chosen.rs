@@ -1,0 +1,44 @@
+//! Level strong: the versions that entries carry as chosen. Whoever answers a strong operation logs its value so, unless its region knows
+//! it. The entries of two regions may come in either order: a version is left out where the reader has passed a newer one.
+
+use super::Reading;
+use crate::clock::Hlc;
+use crate::key::RegionId;
+use crate::record::Change;
+use crate::rules::{Mutant, Rules};
+use crate::version::{Ballot, Stamp};
+
+/// The version that a change carries as chosen.
+pub(super) fn chosen(change: &Change, rules: Rules) -> Option<Stamp> {
+    let is_chosen = change.chosen > Ballot::ZERO || rules.broken(Mutant::UnchosenTold);
+    change.state.stamp().copied().filter(|_| is_chosen)
+}
+
+/// Whether a chosen version, in an entry of some clock, makes another one no news. Versions begin anew when a deletion is forgotten:
+/// but who logs a later value of a row has taken over the clock of the earlier one.
+pub(super) fn outdoes((told, logged): (Stamp, Hlc), version: &Stamp, rules: Rules) -> bool {
+    match rules.broken(Mutant::OlderChosenTold) {
+        true => told == *version,
+        false => told >= *version && logged >= version.hlc,
+    }
+}
+
+impl Reading<'_> {
+    /// Tells one change of an entry, if it is chosen and news.
+    pub(super) fn tell_chosen(&mut self, change: &Change, (region, hlc): (RegionId, Hlc)) {
+        let (row, rules) = (&change.row, self.resolved.rules);
+        let is_news = |it: &Stamp| {
+            let newest = self.newest.get(row);
+            !newest.is_some_and(|told| outdoes(*told, it, rules))
+        };
+        let Some(stamp) = chosen(change, rules).filter(is_news) else {
+            return;
+        };
+        self.newest.insert(row.clone(), (stamp, hlc));
+        if self.may_be_told(&stamp) {
+            self.doubtful.push((self.changes.len(), stamp));
+        }
+        let told = self.version(row, &change.state, (Some(region), hlc), self.ended_by);
+        self.changes.push(told);
+    }
+}

@@ -1,0 +1,239 @@
+//! Where a reader is: one clock value per region. It names no node, shard or log, so it holds at every replica, whatever comes and goes.
+//!
+//! Portable form, version 1: version u8 | keyspace u16 | length u8 | [session token](crate::session) | while rows are read: 1, place |
+//! check u32.
+
+use bytes::Bytes;
+
+use super::Page;
+use crate::clock::{Hlc, Now};
+use crate::gap::Gap;
+use crate::key::{ClusterId, KeyspaceId, RegionId};
+use crate::replica::Resolved;
+use crate::rules::Mutant;
+use crate::session::{Context, SessionToken, TokenError};
+
+const VERSION: u8 = 1;
+
+/// Stands before a place, which may be empty.
+const ROWS: u8 = 1;
+
+/// Where a reader is.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Cursor {
+    /// Every entry at or below these was told, and none above them; with the stage of moves that was known then.
+    pub times: Context,
+    /// While rows are read: those before this storage key were told.
+    pub place: Option<Bytes>,
+}
+
+/// Why a cursor was refused.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum CursorError {
+    /// What may be wrong with a session token, too.
+    #[error(transparent)]
+    Token(#[from] TokenError),
+    /// It is of another keyspace, or of one that had the same name and was dropped.
+    #[error("the cursor belongs to another keyspace")]
+    OtherKeyspace,
+}
+
+impl Cursor {
+    /// Behind all that can be told now.
+    pub fn now(resolved: &Resolved) -> Cursor {
+        Cursor {
+            times: resolved.times.clone(),
+            place: None,
+        }
+    }
+
+    /// The same, and before the first row.
+    pub fn rows(resolved: &Resolved) -> Cursor {
+        Cursor::now(resolved).with_rows()
+    }
+
+    /// At the same times, and before the first row.
+    #[must_use]
+    pub fn with_rows(self) -> Cursor {
+        let place = Some(Bytes::new());
+        Cursor { place, ..self }
+    }
+
+    /// Before what was written from a moment on. Of a region that is not resolved so far: behind what is.
+    pub fn at(resolved: &Resolved, moment: Hlc) -> Cursor {
+        Cursor::now(resolved).before(moment)
+    }
+
+    /// Back to before what was written from a moment on.
+    #[must_use]
+    pub fn before(self, moment: Hlc) -> Cursor {
+        let (before, mut times) = (Hlc(moment.0.saturating_sub(1)), Context::new());
+        for (region, time) in self.times.iter() {
+            times.raise(region, time.min(before));
+        }
+        times.set_stage(self.times.stage());
+        Cursor { times, ..self }
+    }
+
+    /// Whether a replica has all that was told. One that has not should be given some time.
+    pub fn is_covered(&self, resolved: &Resolved) -> bool {
+        let has = |it: &RegionId| self.times.get(*it) <= resolved.times.get(*it);
+        let has_all =
+            self.times.stage() <= resolved.times.stage() && resolved.writers.iter().all(has);
+        has_all || resolved.rules.broken(Mutant::ResumesUncovered)
+    }
+
+    /// As far as a replica has come. With more, it would call a version current that the reader has seen replaced, and never tell the
+    /// newer one again.
+    pub(super) fn within(&self, resolved: &Resolved) -> Cursor {
+        let mut cursor = self.clone();
+        if !resolved.rules.broken(Mutant::ResumesUncovered) {
+            cursor.times = resolved.each(|region, time| time.min(self.times.get(region)));
+        }
+        cursor
+    }
+
+    /// Behind all that is resolved, or behind a clock value.
+    pub(super) fn advanced(&self, resolved: &Resolved, cut: Option<Hlc>) -> Cursor {
+        let mut cursor = self.clone();
+        let told = resolved.each(|_, time| cut.map_or(time, |it| it.min(time)));
+        cursor.times.join(&told);
+        cursor
+    }
+
+    /// The page up to resolved times that cover it, where there is [no entry](Resolved::has_news) between.
+    pub fn without_news(&self, resolved: &Resolved) -> Page {
+        let mut page = Page::empty(Cursor::now(resolved));
+        page.lost = self.passes_losses(&page.cursor, resolved);
+        page
+    }
+
+    /// Whether entries at or below these clock values were told.
+    pub fn has_told(&self, clocks: &Context) -> bool {
+        let mut clocks = clocks.iter();
+        clocks.all(|(region, hlc)| hlc <= self.times.get(region))
+    }
+
+    /// The losses whose ends lie between this cursor and the next one: so each reader learns of each once.
+    pub(super) fn passes_losses(&self, next: &Cursor, resolved: &Resolved) -> Vec<(RegionId, Gap)> {
+        if resolved.rules.broken(Mutant::LossNotStreamed) {
+            return Vec::new();
+        }
+        let is_passed = |(region, gap): &(RegionId, Gap)| {
+            self.times.get(*region) < gap.to && gap.to <= next.times.get(*region)
+        };
+        let given_up = resolved.given_up.iter();
+        let given_up = given_up.filter(|it| self.times.stage() < *it.1);
+        let given_up = given_up.map(|(region, _)| (*region, self.times.get(*region)));
+        let given_up = given_up.filter(|(_, told)| *told > Hlc::ZERO);
+        let until = |to| Gap {
+            from: Hlc::ZERO,
+            to,
+        };
+        let gaps = resolved.gaps.iter().copied().filter(is_passed);
+        gaps.chain(given_up.map(|(region, told)| (region, until(told))))
+            .collect()
+    }
+
+    /// As clients carry it.
+    pub fn encode(&self, cluster: ClusterId, keyspace: KeyspaceId) -> Bytes {
+        let token = SessionToken::encode(cluster, &self.times);
+        let mut out = vec![VERSION];
+        out.extend(keyspace.0.to_be_bytes());
+        out.push(token.len() as u8);
+        out.extend(token);
+        if let Some(place) = &self.place {
+            out.push(ROWS);
+            out.extend(place);
+        }
+        out.extend(check(&out));
+        out.into()
+    }
+
+    /// Takes a client's cursor back.
+    ///
+    /// # Errors
+    /// [`CursorError`] when it is damaged, newer, from the future, or of another cluster or keyspace.
+    pub fn decode(
+        (cluster, keyspace): (ClusterId, KeyspaceId),
+        now: Now,
+        cursor: &[u8],
+    ) -> Result<Cursor, CursorError> {
+        let whole = cursor.split_last_chunk();
+        let body = whole.and_then(|(body, fits)| (*fits == check(body)).then_some(body));
+        let (named, length, rest) = match body {
+            Some(&[VERSION, high, low, length, ref rest @ ..]) => ([high, low], length, rest),
+            Some(&[found, ..]) if found > VERSION => {
+                return Err(TokenError::NewerVersion { found }.into());
+            }
+            _ => return Err(TokenError::Malformed.into()),
+        };
+        let (token, place) = match rest.split_at_checked(length.into()) {
+            Some((token, [])) => (token, None),
+            Some((token, [ROWS, place @ ..])) => (token, Some(Bytes::copy_from_slice(place))),
+            _ => return Err(TokenError::Malformed.into()),
+        };
+        let times = SessionToken::decode(cluster, now, &Bytes::copy_from_slice(token))?;
+        match named == keyspace.0.to_be_bytes() {
+            true => Ok(Cursor { times, place }),
+            false => Err(CursorError::OtherKeyspace),
+        }
+    }
+}
+
+fn check(body: &[u8]) -> [u8; 4] {
+    (xxhash_rust::xxh3::xxh3_64(body) as u32).to_be_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const OURS: (ClusterId, KeyspaceId) = (ClusterId(7), KeyspaceId(3));
+    const NOW: Now = Now {
+        monotonic: std::time::Duration::ZERO,
+        wall_ms: 1000,
+    };
+
+    fn cursor(place: Option<&'static [u8]>) -> Cursor {
+        let mut times = Context::of(RegionId(2), Hlc::from_ms(900));
+        times.set_stage(4);
+        let place = place.map(Bytes::from_static);
+        Cursor { times, place }
+    }
+
+    #[test]
+    fn a_cursor_comes_back_and_no_damaged_one() {
+        for place in [None, Some(&b""[..]), Some(b"\0\x03\0\x01ada")] {
+            let bytes = cursor(place).encode(OURS.0, OURS.1);
+            assert_eq!(Cursor::decode(OURS, NOW, &bytes), Ok(cursor(place)));
+            for at in 0..bytes.len() {
+                let mut flipped = bytes.to_vec();
+                flipped[at] ^= 1;
+                for wrong in [&flipped[..], &bytes[..at]] {
+                    let refused = Cursor::decode(OURS, NOW, wrong);
+                    assert_eq!(refused, Err(TokenError::Malformed.into()));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_cursor_of_another_cluster_or_keyspace_is_refused() {
+        let of = |cluster, keyspace| cursor(None).encode(cluster, keyspace);
+        let refused = Cursor::decode(OURS, NOW, &of(ClusterId(8), OURS.1));
+        assert_eq!(refused, Err(TokenError::OtherCluster.into()));
+        let refused = Cursor::decode(OURS, NOW, &of(OURS.0, KeyspaceId(4)));
+        assert_eq!(refused, Err(CursorError::OtherKeyspace));
+    }
+
+    proptest! {
+        #[test]
+        fn no_bytes_make_it_panic(mut body in proptest::collection::vec(0u8..6, 0..40)) {
+            body.extend(check(&body));
+            let _ = Cursor::decode(OURS, NOW, &body);
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! The end of a time to live is a change that no entry tells. It is told by the read whose cursor's newest clock passes it, if the row
+//! still has that version and the reader was told so. A version that had ended when its entry is told comes as its end at once.
+//!
+//! No record lists rows by their ends: who follows a keyspace finds them once and keeps them in memory, as [`Ends`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use super::{ChangesError, Cursor, Kind, Reading, RowChange, decode};
+use crate::clock::Hlc;
+use crate::key::Row;
+use crate::limits::ENDS_MAX;
+use crate::port::{Damaged, Family, Reader};
+use crate::record::Record;
+use crate::replica::Resolved;
+use crate::rules::Mutant;
+use crate::topology::ValueType;
+
+/// The rows of a keyspace that end by themselves, as far as they are not forgotten. It may name too many.
+#[derive(Debug, Default)]
+pub struct Ends {
+    by_time: BTreeSet<(Hlc, Row)>,
+    by_row: BTreeMap<Row, Hlc>,
+}
+
+impl Ends {
+    /// Reads all rows to find them.
+    ///
+    /// # Errors
+    /// [`ChangesError`] where they are too many, or one is damaged.
+    pub fn find(store: &dyn Reader, resolved: &Resolved) -> Result<Ends, ChangesError> {
+        let (mut ends, mut outcome) = (Ends::default(), Ok(()));
+        let value_type = resolved
+            .topology
+            .keyspace(resolved.keyspace)
+            .map(|it| it.value_type);
+        let may_end = matches!(
+            value_type,
+            Some(ValueType::Register | ValueType::Map | ValueType::Bundle)
+        );
+        for shard in resolved.shards.iter().filter(|_| may_end) {
+            let end = shard.end();
+            store.scan(
+                Family::Data,
+                &shard.prefix(),
+                end.as_ref().map(|it| &it[..]),
+                &mut |key, stored| {
+                    outcome = ends.take_stored(key, &stored);
+                    match outcome {
+                        Ok(()) => ControlFlow::Continue(()),
+                        Err(_) => ControlFlow::Break(()),
+                    }
+                },
+            )?;
+            outcome.clone()?;
+        }
+        Ok(ends)
+    }
+
+    fn take_stored(&mut self, key: &[u8], stored: &Bytes) -> Result<(), ChangesError> {
+        let ends = decode::<Record>(Family::Data, key, stored)?
+            .state
+            .expires_at();
+        let row = (ends > Hlc::ZERO).then(|| Row::from_bytes(Bytes::copy_from_slice(key)));
+        row.flatten().map_or(Ok(()), |row| self.set(&row, ends))
+    }
+
+    /// Goes on with all changes of the keyspace up to resolved times.
+    ///
+    /// # Errors
+    /// [`ChangesError::TooManyEnds`].
+    pub fn follow(
+        &mut self,
+        changes: &[RowChange],
+        resolved: &Resolved,
+    ) -> Result<(), ChangesError> {
+        while self
+            .by_time
+            .first()
+            .is_some_and(|it| it.0 <= resolved.forgotten)
+            && let Some((_, row)) = self.by_time.pop_first()
+        {
+            self.by_row.remove(&row);
+        }
+        let mut current = changes.iter().filter(|it| it.current);
+        current.try_for_each(|it| self.set(&it.row, it.expires_at))
+    }
+
+    fn set(&mut self, row: &Row, ends: Hlc) -> Result<(), ChangesError> {
+        if let Some((row, before)) = self.by_row.remove_entry(row) {
+            self.by_time.remove(&(before, row));
+        }
+        // The name may lie in the bytes of a whole entry.
+        let own =
+            (ends > Hlc::ZERO).then(|| Row::from_bytes(Bytes::copy_from_slice(row.as_bytes())));
+        if let Some(row) = own.flatten() {
+            self.by_row.insert(row.clone(), ends);
+            self.by_time.insert((ends, row));
+        }
+        match self.by_row.len() <= ENDS_MAX {
+            true => Ok(()),
+            false => Err(ChangesError::TooManyEnds),
+        }
+    }
+
+    /// Those that end after a clock value, the soonest first.
+    fn after(&self, hlc: Hlc) -> impl Iterator<Item = &(Hlc, Row)> {
+        self.by_time
+            .range((Hlc(hlc.0.saturating_add(1)), Row::FIRST)..)
+    }
+
+    /// The first end after a clock value.
+    pub fn next_after(&self, hlc: Hlc) -> Option<Hlc> {
+        self.after(hlc).next().map(|it| it.0)
+    }
+}
+
+impl Reading<'_> {
+    /// The clock value behind which there is no room for ends, if so.
+    pub(super) fn cut_for_ends(&self, ends: &Ends) -> Result<Option<Hlc>, ChangesError> {
+        let (since, forgotten) = (self.from.times.newest(), self.resolved.forgotten);
+        if since < forgotten && !self.resolved.rules.broken(Mutant::ForgottenEndsSkipped) {
+            return Err(ChangesError::TooOld { oldest: forgotten });
+        }
+        let (newest, mut room) = (self.resolved.times.newest(), self.room);
+        let due = ends.after(since).take_while(|it| it.0 < newest);
+        let mut followed = due.filter(|it| self.filter.passes(&it.1));
+        let last = followed.find(|(_, row)| {
+            room = room.saturating_sub(size_of::<RowChange>() + row.as_bytes().len());
+            room == 0
+        });
+        Ok(last.map(|it| it.0))
+    }
+
+    /// Tells the ends between the cursor and the next one.
+    pub(super) fn tell_ends(&mut self, ends: &Ends, next: &Cursor) -> Result<(), Damaged> {
+        let (since, until) = (self.from.times.newest(), next.times.newest());
+        let mut due: BTreeSet<_> = ends
+            .after(since)
+            .take_while(|it| it.0 <= until)
+            .cloned()
+            .collect();
+        let just_told = self
+            .changes
+            .iter()
+            .filter(|it| since < it.expires_at && it.expires_at <= until);
+        due.extend(just_told.map(|it| (it.expires_at, it.row.clone())));
+        due.retain(|it| self.filter.passes(&it.1) && self.has_row(&it.1));
+        for (ends_at, row) in due {
+            let Some(record) = self.record(&row)? else {
+                continue;
+            };
+            let is_told = next.has_told(&record.touched)
+                || self.resolved.rules.broken(Mutant::EndsBeforeTold);
+            if record.state.expires_at() == ends_at && is_told {
+                let end = self.version(&row, &record.state, (None, ends_at), until);
+                self.seen.pass(ends_at);
+                self.changes.push(RowChange {
+                    hlc: ends_at,
+                    kind: Kind::End,
+                    ..end
+                });
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,83 @@
+//! One page from several nodes, each of which holds some shards. All read from the same cursor up to the same times. Where one of them
+//! ends sooner, since it has not come so far or its page is full, the others read again up to there: a page can not be cut afterwards,
+//! because what it tells at one entry stands for later ones, too.
+
+use super::{Cursor, Kind, Page, RowChange};
+use crate::clock::Hlc;
+use crate::key::RegionId;
+use crate::replica::Resolved;
+use crate::rules::{Mutant, Rules};
+use crate::session::Context;
+
+impl Resolved {
+    /// The same for a read that ends at some times at the latest.
+    #[must_use]
+    pub fn between(&self, from: &Context, until: &Context) -> Resolved {
+        let mut resolved = self.clone();
+        resolved.times = Context::new();
+        for (region, time) in until.iter() {
+            // All is here of a region that does not write these shards, and who begins to has taken over this clock.
+            let most = match self.writers.contains(&region) {
+                true => self.times.get(region),
+                false => self.moment,
+            };
+            resolved.times.raise(region, time.min(most));
+        }
+        let stage = until.stage().min(self.times.stage());
+        resolved.times.set_stage(stage);
+        // At level stable no cursor goes back.
+        if self.is_stable {
+            resolved.times.join(from);
+        }
+        resolved
+    }
+}
+
+/// Where a stream is that is at all of these times: at the least of them. But of a region that writes no more each node knows only the
+/// last entry of its own shards: there it is at the greatest.
+pub fn meet(all: &[&Context], writes: impl Fn(RegionId) -> bool) -> Context {
+    let mut met = Context::new();
+    for (region, _) in all.iter().flat_map(|it| it.iter()) {
+        let times = all.iter().map(|it| it.get(region));
+        let time = match writes(region) {
+            true => times.min(),
+            false => times.max(),
+        };
+        met.raise(region, time.unwrap_or(Hlc::ZERO));
+    }
+    met.set_stage(all.iter().map(|it| it.stage()).min().unwrap_or(0));
+    met
+}
+
+/// The page of all shards, out of those of some each.
+///
+/// # Errors
+/// The times up to which all have to be read again, where they do not end at the same.
+pub fn join(pages: Vec<Page>, rules: Rules) -> Result<Page, Context> {
+    let ends: Vec<&Context> = pages.iter().map(|it| &it.cursor.times).collect();
+    let times = meet(&ends, |_| true);
+    if ends.iter().any(|it| **it != times) && !rules.broken(Mutant::JoinedUnequal) {
+        return Err(times);
+    }
+    let places = pages.iter().filter_map(|it| it.cursor.place.clone());
+    let place = places.min();
+    let mut joined = Page::empty(Cursor { times, place });
+    for page in pages {
+        joined.changes.extend(page.changes);
+        joined.more |= page.more;
+        joined.again |= page.again;
+        joined.seen.join(&page.seen);
+        for lost in page.lost {
+            if !joined.lost.contains(&lost) {
+                joined.lost.push(lost);
+            }
+        }
+    }
+    // Rows behind the place come with a later page.
+    let place = joined.cursor.place.as_ref();
+    let is_told =
+        |it: &RowChange| it.kind != Kind::Row || place.is_none_or(|at| it.row.as_bytes() < at);
+    joined.changes.retain(is_told);
+    joined.changes.sort_by_key(|it| it.logged);
+    Ok(joined)
+}

@@ -1,0 +1,176 @@
+//! The entries of several logs between two times, merged by their clocks. Entries are counted: one that is missing is an error.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+use std::ops::ControlFlow;
+
+use super::{ChangesError, Reading, decode};
+use crate::clock::Hlc;
+use crate::key::{RegionId, ShardId};
+use crate::layout;
+use crate::limits::CHANGES_READ_AHEAD_BYTES;
+use crate::port::{Damaged, Family, Reader};
+use crate::record::Entry;
+use crate::replica::{Place, history_begin, log_ends};
+use crate::rules::Mutant;
+use crate::version::{Origin, Seq};
+
+/// One log, read from some entry on.
+pub(super) struct Log {
+    pub(super) shard: ShardId,
+    origin: Origin,
+    pub(super) region: RegionId,
+    /// Its last applied entry.
+    pub(super) end: Place,
+    /// The first entry that was not read from the store.
+    next: Seq,
+    /// Those that were, with their sizes.
+    ahead: VecDeque<(Entry, usize)>,
+}
+
+impl Reading<'_> {
+    /// The logs of the shards that are followed.
+    pub(super) fn logs(&self) -> Result<Vec<Log>, Damaged> {
+        let ends = log_ends(self.store, self.resolved.keyspace)?.into_iter();
+        let followed = ends.filter(|it| self.filter.shards.binary_search(&it.0).is_ok());
+        let log = |(shard, origin, end): (ShardId, Origin, Place)| {
+            Some(Log {
+                shard,
+                origin,
+                region: self.resolved.topology.region_of(origin.node)?,
+                end,
+                next: end.0 + 1,
+                ahead: VecDeque::new(),
+            })
+        };
+        Ok(followed.filter_map(log).collect())
+    }
+}
+
+impl Log {
+    /// Goes to the first entry above a clock value. Where history does not reach so far it goes to the first that there is, and returns
+    /// the clock value from which on none is missing.
+    pub(super) fn enter(&mut self, store: &dyn Reader, above: Hlc) -> Result<Option<Hlc>, Damaged> {
+        let (begin, mut missing) = history_begin(store, self.shard, self.origin)?;
+        // Readers are near the end as a rule: steps back from there double, until one has passed the place.
+        let (mut low, mut high, mut step) = (begin, self.end.0, 1);
+        let mut clock_high = self.end.1;
+        while high > low + 1 {
+            let seq = high.saturating_sub(step).max(low.midpoint(high));
+            step = step.saturating_mul(4);
+            let key = layout::entry(self.shard, self.origin, seq);
+            let stored = store.get(Family::Log, &key)?;
+            let entry = stored.map(|it| decode::<Entry>(Family::Log, &key, &it));
+            match entry.transpose()?.map(|it| it.hlc) {
+                Some(hlc) if hlc > above => (high, clock_high) = (seq, hlc),
+                Some(hlc) => (low, missing) = (seq, hlc),
+                None => (low, missing) = (seq, clock_high),
+            }
+        }
+        self.next = low + 1;
+        Ok((missing > above).then_some(missing))
+    }
+
+    /// The clock of the next entry; `None` at the end.
+    pub(super) fn peek(&mut self, store: &dyn Reader) -> Result<Option<Hlc>, ChangesError> {
+        if self.ahead.is_empty() && self.next <= self.end.0 {
+            self.read_ahead(store)?;
+            if self.ahead.is_empty() {
+                return Err(ChangesError::TooOld { oldest: self.end.1 });
+            }
+        }
+        Ok(self.ahead.front().map(|it| it.0.hlc))
+    }
+
+    /// The entry that was peeked at, and its size.
+    pub(super) fn take(&mut self) -> Option<(Entry, usize)> {
+        self.ahead.pop_front()
+    }
+
+    fn read_ahead(&mut self, store: &dyn Reader) -> Result<(), Damaged> {
+        let key = |seq| layout::entry(self.shard, self.origin, seq);
+        let (from, to) = (key(self.next), key(self.end.0 + 1));
+        let (mut room, mut failed) = (CHANGES_READ_AHEAD_BYTES, None);
+        store.scan(Family::Log, &from, Some(&to), &mut |key, stored| {
+            if layout::entry_of(key).is_none_or(|it| it.2 != self.next) {
+                return ControlFlow::Break(());
+            }
+            match decode(Family::Log, key, &stored) {
+                Ok(entry) => self.ahead.push_back((entry, stored.len())),
+                Err(damage) => failed = Some(damage),
+            }
+            self.next += 1;
+            room = room.saturating_sub(stored.len());
+            match room == 0 || failed.is_some() {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(()),
+            }
+        })?;
+        failed.map_or(Ok(()), Err)
+    }
+}
+
+/// The entries above a cursor and up to the resolved times.
+pub(super) struct Merged {
+    /// Each with the resolved time of its region.
+    logs: Vec<(Log, Hlc)>,
+    /// The next entry of each log that has one: its rank, its writer, and the log's place in `logs`.
+    order: BinaryHeap<Reverse<(Hlc, Origin, usize)>>,
+    by_clock: bool,
+}
+
+impl Merged {
+    pub(super) fn open(reading: &Reading<'_>) -> Result<Merged, ChangesError> {
+        let (store, rules) = (reading.store, reading.resolved.rules);
+        let (mut logs, mut oldest) = (Vec::new(), None);
+        for mut log in reading.logs()? {
+            let above = reading.from.times.get(log.region);
+            let upto = reading.resolved.times.get(log.region);
+            if above < upto.min(log.end.1) {
+                oldest = oldest.max(log.enter(store, above)?);
+                logs.push((log, upto));
+            }
+        }
+        if let Some(oldest) = oldest.filter(|_| !rules.broken(Mutant::HoleSkipped)) {
+            return Err(ChangesError::TooOld { oldest });
+        }
+        let mut merged = Merged {
+            logs,
+            order: BinaryHeap::new(),
+            by_clock: !rules.broken(Mutant::ToldLogByLog),
+        };
+        for index in 0..merged.logs.len() {
+            merged.queue(store, index)?;
+        }
+        Ok(merged)
+    }
+
+    fn queue(&mut self, store: &dyn Reader, index: usize) -> Result<(), ChangesError> {
+        let (log, upto) = &mut self.logs[index];
+        if let Some(hlc) = log.peek(store)?.filter(|it| it <= upto) {
+            let rank = if self.by_clock { hlc } else { Hlc::ZERO };
+            self.order.push(Reverse((rank, log.origin, index)));
+        }
+        Ok(())
+    }
+
+    /// The clock of the next entry; `None` at the end.
+    pub(super) fn next_clock(&self) -> Option<Hlc> {
+        let Reverse((.., index)) = self.order.peek()?;
+        self.logs[*index].0.ahead.front().map(|it| it.0.hlc)
+    }
+
+    /// That entry, the region that logged it, and its size.
+    pub(super) fn take(
+        &mut self,
+        store: &dyn Reader,
+    ) -> Result<Option<(RegionId, Entry, usize)>, ChangesError> {
+        let Some(Reverse((.., index))) = self.order.pop() else {
+            return Ok(None);
+        };
+        let log = &mut self.logs[index].0;
+        let taken = log.take().map(|(entry, bytes)| (log.region, entry, bytes));
+        self.queue(store, index)?;
+        Ok(taken)
+    }
+}

@@ -1,0 +1,83 @@
+//! One version may stand in several logs: a strong write in each region that answered somebody with it, an eventual one once more where
+//! a strong operation absorbed it. It is told at the first of these entries that a cursor passes.
+//!
+//! Whether an entry up to the cursor carries it depends on logs and cursor alone, not on who is asked. A version's own clock below the
+//! cursor proves nothing: its entry may have been void, or lost with a disk. Where history is too short to tell, the version comes again.
+
+use std::collections::BTreeMap;
+
+use super::chosen::{chosen, outdoes};
+use super::{ChangesError, Reading};
+use crate::clock::Hlc;
+use crate::key::{Row, ShardId};
+use crate::record::Change;
+use crate::rules::Mutant;
+use crate::version::Stamp;
+
+/// Versions of the rows of one shard, with their places among the changes.
+type Versions = BTreeMap<Row, Vec<(Stamp, usize)>>;
+
+impl Reading<'_> {
+    /// Whether an entry up to the cursor may carry a version. None does below the version's own clock: who logs a value has taken over
+    /// the clock of who made it.
+    pub(super) fn may_be_told(&self, version: &Stamp) -> bool {
+        let newest = self.from.times.newest();
+        match self.resolved.rules.broken(Mutant::EqualClockIsNews) {
+            true => version.hlc < newest,
+            false => version.hlc <= newest,
+        }
+    }
+
+    /// Whether a version is no news to who has passed a change of its row, in an entry of some clock.
+    fn has_told(&self, (change, logged): (&Change, Hlc), version: &Stamp) -> bool {
+        let rules = self.resolved.rules;
+        match self.resolved.is_strong {
+            true => chosen(change, rules).is_some_and(|it| outdoes((it, logged), version, rules)),
+            false => change.state.stamp() == Some(version),
+        }
+    }
+
+    /// Takes out the doubtful versions that entries up to the cursor carry.
+    pub(super) fn leave_out_repeats(&mut self) -> Result<(), ChangesError> {
+        let mut shards: BTreeMap<ShardId, Versions> = BTreeMap::new();
+        for (place, stamp) in std::mem::take(&mut self.doubtful) {
+            let row = self.changes[place].row.clone();
+            let versions = shards.entry(row.shard()).or_default();
+            versions.entry(row).or_default().push((stamp, place));
+        }
+        if shards.is_empty() {
+            return Ok(());
+        }
+        let mut is_repeat = vec![false; self.changes.len()];
+        for mut log in self.logs()? {
+            let Some(versions) = shards.get_mut(&log.shard) else {
+                continue;
+            };
+            let told = self.from.times.get(log.region);
+            let oldest = versions.values().flatten().map(|it| it.0.hlc).min();
+            let Some(oldest) = oldest.filter(|it| *it <= told.min(log.end.1)) else {
+                continue;
+            };
+            log.enter(self.store, Hlc(oldest.0.saturating_sub(1)))?;
+            while !versions.is_empty() && log.peek(self.store)?.is_some_and(|it| it <= told) {
+                let Some((entry, _)) = log.take() else {
+                    break;
+                };
+                for change in &entry.changes {
+                    let Some(of_row) = versions.get_mut(&change.row) else {
+                        continue;
+                    };
+                    let repeats =
+                        of_row.extract_if(.., |it| self.has_told((change, entry.hlc), &it.0));
+                    repeats.for_each(|(_, place)| is_repeat[place] = true);
+                    if of_row.is_empty() {
+                        versions.remove(&change.row);
+                    }
+                }
+            }
+        }
+        let mut is_repeat = is_repeat.into_iter();
+        self.changes.retain(|_| is_repeat.next() == Some(false));
+        Ok(())
+    }
+}

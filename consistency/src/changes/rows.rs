@@ -1,0 +1,66 @@
+//! Rows first: each read tells the changes of the rows that the reader has, and then a page of further rows. So the cursor stays at the
+//! resolved times however long it takes, and needs no long history.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use super::{Kind, Reading, decode};
+use crate::key::{Row, prefix_end};
+use crate::port::{Damaged, Family};
+use crate::record::Record;
+
+impl Reading<'_> {
+    /// Tells rows from the cursor's place on while there is room, one at least; the next place, or `None` at the end.
+    pub(super) fn tell_rows(&mut self) -> Result<Option<Bytes>, Damaged> {
+        let (store, place) = (self.store, self.from.place.clone().unwrap_or_default());
+        let (mut last, mut next, mut failed) = (Vec::new(), None, None);
+        for shard in &self.filter.shards {
+            let start = [&shard.prefix(), &self.filter.prefix[..]].concat();
+            let (from, to) = (start.as_slice().max(&place), prefix_end(&start));
+            if to.as_deref().is_some_and(|to| from >= to) {
+                continue;
+            }
+            store.scan(Family::Data, from, to.as_deref(), &mut |key, stored| {
+                if self.room == 0 && !last.is_empty() {
+                    next = Some(between(&last, key));
+                    return ControlFlow::Break(());
+                }
+                key.clone_into(&mut last);
+                failed = self.tell_row(key, &stored).err();
+                match failed {
+                    Some(_) => ControlFlow::Break(()),
+                    None => ControlFlow::Continue(()),
+                }
+            })?;
+            if next.is_some() || failed.is_some() {
+                break;
+            }
+        }
+        failed.map_or(Ok(next), Err)
+    }
+
+    fn tell_row(&mut self, key: &[u8], stored: &Bytes) -> Result<(), Damaged> {
+        let record: Record = decode(Family::Data, key, stored)?;
+        let mut bytes = key.len() + stored.len();
+        if let Some(row) = Row::from_bytes(Bytes::copy_from_slice(key)) {
+            let last = record.touched.iter().max_by_key(|it| it.1);
+            let touched = (last.map(|it| it.0), record.touched.newest());
+            let mut told = self.version(&row, &record.state, touched, self.resolved.moment);
+            if told.kind == Kind::Put {
+                told.kind = Kind::Row;
+                bytes = bytes.max(told.size());
+                self.seen.join(&record.context());
+                self.changes.push(told);
+            }
+        }
+        self.room = self.room.saturating_sub(bytes);
+        Ok(())
+    }
+}
+
+/// The shortest beginning of a key that lies behind the one before it.
+fn between(before: &[u8], key: &[u8]) -> Bytes {
+    let common = before.iter().zip(key).take_while(|(a, b)| a == b).count();
+    Bytes::copy_from_slice(&key[..key.len().min(common + 1)])
+}

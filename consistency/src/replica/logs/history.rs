@@ -1,0 +1,375 @@
+//! History: entries that no replica needs any more stay for a while, for those who read [changes](crate::changes).
+//!
+//! A keyspace's history is a row of *segments*. One is closed when it has its part of the time or of the bytes that history may have;
+//! each log then notes how far it had come. The oldest segment goes as a whole, so no entry is read to find out what may go. Where
+//! there are too many bytes, the keyspace that has most gives way: a bulk load costs the others nothing.
+//!
+//! Where a log's history *begins* is stored. Behind that place every applied entry is in the store. At or before it the store may show
+//! anything, void entries too.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use crate::clock::{Hlc, Now};
+use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::effect::Effect;
+use crate::key::{KeyspaceId, ShardId};
+use crate::layout;
+use crate::limits::{HISTORY_ENTRY_BYTES, HISTORY_LEAST_MS, HISTORY_SEGMENTS};
+use crate::port::{Damaged, Family, Reader};
+use crate::rules::Mutant;
+use crate::version::{Origin, Seq};
+
+use crate::replica::Replica;
+use crate::replica::shard::LogStates;
+use crate::replica::stored::{read_meta, read_named};
+use crate::replica::turn::Turn;
+
+/// A place in a log, and a clock value that no entry up to there exceeds.
+pub(crate) type Place = (Seq, Hlc);
+
+/// How far a log had come when a segment was closed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Mark {
+    closed: Hlc,
+    end: Place,
+    /// Of the entries since the mark before.
+    bytes: u64,
+}
+
+/// The history of one log.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct Kept {
+    begin: Place,
+    marks: Vec<Mark>,
+}
+
+impl Kept {
+    /// Up to where closed segments reach.
+    fn marked(&self) -> Seq {
+        self.marks.last().map_or(self.begin.0, |it| it.end.0)
+    }
+}
+
+/// That of each log of a shard, as it is stored.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct ShardHistory(BTreeMap<Origin, Kept>);
+
+/// The segments of one keyspace.
+#[derive(Debug, Default)]
+struct Segments {
+    /// When each was closed, and its bytes; oldest first.
+    closed: VecDeque<(Hlc, u64)>,
+    /// The bytes that each log has in the one that grows.
+    open: BTreeMap<(ShardId, Origin), u64>,
+    open_bytes: u64,
+}
+
+impl Segments {
+    fn add(&mut self, log: (ShardId, Origin), bytes: u64) {
+        *self.open.entry(log).or_default() += bytes;
+        self.open_bytes += bytes;
+    }
+
+    fn bytes(&self) -> u64 {
+        self.open_bytes + self.closed.iter().map(|it| it.1).sum::<u64>()
+    }
+
+    /// Whether the oldest was closed by then.
+    fn has_older(&self, moment: Hlc) -> bool {
+        self.closed.front().is_some_and(|it| it.0 <= moment)
+    }
+}
+
+/// The history of all logs; empty where none is kept.
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    shards: BTreeMap<ShardId, ShardHistory>,
+    keyspaces: BTreeMap<KeyspaceId, Segments>,
+    /// Shards whose history is not stored as it is here.
+    unstored: BTreeSet<ShardId>,
+    /// When the newest segment was closed that has gone since the start.
+    cut: Hlc,
+}
+
+impl History {
+    /// The history of a log, to be changed.
+    fn change(&mut self, shard: ShardId, origin: Origin) -> &mut Kept {
+        self.unstored.insert(shard);
+        let logs = &mut self.shards.entry(shard).or_default().0;
+        logs.entry(origin).or_default()
+    }
+
+    fn of(&self, shard: ShardId, origin: Origin) -> Option<&Kept> {
+        self.shards.get(&shard)?.0.get(&origin)
+    }
+
+    fn store(&mut self, turn: &mut Turn<'_>) {
+        for shard in std::mem::take(&mut self.unstored) {
+            if let Some(logs) = self.shards.get(&shard) {
+                turn.store(Family::Meta, layout::history(shard), logs);
+            }
+        }
+    }
+
+    /// The keyspace that has most, as long as all together have more than this.
+    fn largest_above(&self, most: u64) -> Option<KeyspaceId> {
+        let sizes = || self.keyspaces.iter().map(|(id, it)| (it.bytes(), *id));
+        let is_above = sizes().map(|it| it.0).sum::<u64>() > most;
+        sizes().max().filter(|_| is_above).map(|it| it.1)
+    }
+}
+
+impl Replica {
+    fn keeps_history(&self) -> bool {
+        !self.retention.history.is_zero()
+    }
+
+    /// How far back no segment has gone.
+    pub(crate) fn history_reach(&self, now: Now) -> Duration {
+        let since_cut = now.wall_ms.saturating_sub(self.logs.history.cut.ms());
+        Duration::from_millis(since_cut).min(self.retention.history)
+    }
+
+    /// Takes up the history of earlier starts. That of a log which was truncated without one begins at its end.
+    pub(crate) fn restore_history(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
+        if !self.keeps_history() {
+            return Ok(());
+        }
+        let history = &mut self.logs.history;
+        read_named::<ShardHistory>(reader, layout::HISTORY, |key, logs| {
+            let shard = layout::history_of(key).filter(|it| self.shards.contains_key(it));
+            history.shards.extend(shard.map(|it| (it, logs)));
+        })?;
+        let mut closed: BTreeMap<(KeyspaceId, Hlc), u64> = BTreeMap::new();
+        for (shard, held) in &self.shards {
+            for (origin, log) in held.logs.iter().filter(|it| it.1.dropped > 0) {
+                let Some(kept) = history.of(*shard, *origin) else {
+                    history.change(*shard, *origin).begin = (log.applied, log.hlc);
+                    continue;
+                };
+                for mark in &kept.marks {
+                    *closed.entry((shard.keyspace, mark.closed)).or_default() += mark.bytes;
+                }
+                let open = log.dropped.saturating_sub(kept.marked());
+                if open > 0 {
+                    let segments = history.keyspaces.entry(shard.keyspace).or_default();
+                    segments.add((*shard, *origin), open * HISTORY_ENTRY_BYTES);
+                }
+            }
+        }
+        for ((keyspace, at), bytes) in closed {
+            let segments = history.keyspaces.entry(keyspace).or_default();
+            segments.closed.push_back((at, bytes));
+        }
+        Ok(())
+    }
+
+    /// A start began: the store is told once more what it need not keep.
+    pub(crate) fn tell_dispensable(&mut self, turn: &mut Turn<'_>) {
+        self.logs.history.store(turn);
+        for (shard, held) in &self.shards {
+            for origin in held.logs.keys() {
+                self.let_go(turn, *shard, *origin, 0);
+            }
+        }
+    }
+
+    /// Tells the store how far neither replicas nor readers need a log, if that is beyond what it was `told`.
+    fn let_go(&self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, told: Seq) {
+        let log = self.shards.get(&shard).and_then(|it| it.logs.get(&origin));
+        let mut upto = log.map_or(0, |it| it.dropped);
+        if self.keeps_history() && !self.rules.broken(Mutant::HistoryForgotten) {
+            let kept = self.logs.history.of(shard, origin);
+            upto = upto.min(kept.map_or(0, |it| it.begin.0));
+        }
+        if upto > told {
+            turn.say(Effect::Dispensable {
+                shard,
+                origin,
+                upto,
+            });
+        }
+    }
+
+    /// A log was truncated by so many bytes, behind the place where it was `before`: they are history now.
+    pub(super) fn add_to_history(
+        &mut self,
+        turn: &mut Turn<'_>,
+        (shard, origin): (ShardId, Origin),
+        before: Seq,
+        bytes: u64,
+    ) {
+        if self.keeps_history() {
+            let history = &mut self.logs.history;
+            if history.of(shard, origin).is_none() {
+                history.change(shard, origin);
+                history.store(turn);
+            }
+            let segments = history.keyspaces.entry(shard.keyspace).or_default();
+            segments.add((shard, origin), bytes);
+        }
+        self.let_go(turn, shard, origin, before);
+    }
+
+    /// What a log did up to a place came as rows, without its entries.
+    pub(crate) fn begin_history(
+        &mut self,
+        turn: &mut Turn<'_>,
+        (shard, origin): (ShardId, Origin),
+        begin: Place,
+    ) {
+        if self.keeps_history() && !self.rules.broken(Mutant::CopyKeepsHistory) {
+            let marks = Vec::new();
+            *self.logs.history.change(shard, origin) = Kept { begin, marks };
+            self.logs.history.store(turn);
+        }
+    }
+
+    /// A shard is not held any more.
+    pub(crate) fn forget_history(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+        if self.logs.history.shards.remove(&shard).is_some() {
+            turn.delete(Family::Meta, layout::history(shard));
+        }
+    }
+
+    /// Closes the segments that are due, and lets those go that are too old or too many.
+    pub(crate) fn shorten_history(&mut self, turn: &mut Turn<'_>) {
+        let (age, most) = (self.retention.history, self.retention.history_bytes);
+        let due = turn.now.oldest_kept(age / HISTORY_SEGMENTS);
+        let old = turn.now.oldest_kept(age);
+        let keyspaces: Vec<KeyspaceId> = self.logs.history.keyspaces.keys().copied().collect();
+        for keyspace in keyspaces {
+            let is_due = |it: &Segments| {
+                it.open_bytes >= most / u64::from(HISTORY_SEGMENTS)
+                    || it.closed.back().is_none_or(|last| last.0 <= due)
+            };
+            if self
+                .logs
+                .history
+                .keyspaces
+                .get(&keyspace)
+                .is_some_and(is_due)
+            {
+                self.close_segment(turn, keyspace);
+            }
+            while self.drop_segment(turn, keyspace, old) {}
+        }
+        // Who follows closely must not lose its place to a burst.
+        let recent = Hlc::from_ms(turn.now.wall_ms.saturating_sub(HISTORY_LEAST_MS));
+        while let Some(keyspace) = self.logs.history.largest_above(most) {
+            if !self.drop_segment(turn, keyspace, recent) {
+                self.close_segment(turn, keyspace);
+                break;
+            }
+        }
+        self.logs.history.store(turn);
+    }
+
+    fn close_segment(&mut self, turn: &Turn<'_>, keyspace: KeyspaceId) {
+        let history = &mut self.logs.history;
+        let segments = history.keyspaces.get_mut(&keyspace);
+        let Some(segments) = segments.filter(|it| !it.open.is_empty()) else {
+            return;
+        };
+        let behind_last = segments.closed.back().map(|it| Hlc(it.0.0 + 1));
+        let closed = Hlc::from_ms(turn.now.wall_ms).max(behind_last.unwrap_or_default());
+        let bytes = std::mem::take(&mut segments.open_bytes);
+        segments.closed.push_back((closed, bytes));
+        for ((shard, origin), bytes) in std::mem::take(&mut segments.open) {
+            let log = self.shards.get(&shard).and_then(|it| it.logs.get(&origin));
+            let marked = history.of(shard, origin).map_or(0, Kept::marked);
+            if let Some(log) = log.filter(|it| it.dropped > marked) {
+                let end = (log.dropped, log.hlc);
+                let marks = &mut history.change(shard, origin).marks;
+                marks.push(Mark { closed, end, bytes });
+            }
+        }
+    }
+
+    /// Lets the oldest segment of a keyspace go, if it was closed by a moment; whether it was.
+    fn drop_segment(&mut self, turn: &mut Turn<'_>, keyspace: KeyspaceId, by: Hlc) -> bool {
+        let history = &mut self.logs.history;
+        let segments = history.keyspaces.get_mut(&keyspace);
+        let segments = segments.filter(|it| it.has_older(by));
+        let Some((closed, _)) = segments.and_then(|it| it.closed.pop_front()) else {
+            return false;
+        };
+        history.cut = history.cut.max(closed);
+        let mut shortened = Vec::new();
+        for (shard, logs) in history.shards.range_mut(ShardId::all_of(keyspace)) {
+            for (origin, kept) in &mut logs.0 {
+                if kept.marks.first().is_some_and(|it| it.closed <= closed) {
+                    shortened.push((*shard, *origin, kept.begin.0));
+                    kept.begin = kept.marks.remove(0).end;
+                    history.unstored.insert(*shard);
+                }
+            }
+        }
+        for (shard, origin, before) in shortened {
+            self.let_go(turn, shard, origin, before);
+        }
+        true
+    }
+}
+
+/// Each log of a keyspace with the place up to which it is applied, as a store shows it.
+pub(crate) fn log_ends(
+    reader: &dyn Reader,
+    keyspace: KeyspaceId,
+) -> Result<Vec<(ShardId, Origin, Place)>, Damaged> {
+    let mut ends = Vec::new();
+    let start = [layout::LOGS, &keyspace.0.to_be_bytes()].concat();
+    read_named::<LogStates>(reader, &start, |key, states| {
+        if let Some((first, origin)) = layout::log_states_of(key) {
+            let shard = |index| ShardId { index, ..first };
+            let each = states.0.into_iter();
+            ends.extend(each.map(|(index, log)| (shard(index), origin, (log.applied, log.hlc))));
+        }
+    })?;
+    Ok(ends)
+}
+
+/// Behind which place the history of a log begins, as a store shows it.
+pub(crate) fn history_begin(
+    reader: &dyn Reader,
+    shard: ShardId,
+    origin: Origin,
+) -> Result<Place, Damaged> {
+    let logs: ShardHistory = read_meta(reader, &layout::history(shard))?.unwrap_or_default();
+    Ok(logs.0.get(&origin).map(|it| it.begin).unwrap_or_default())
+}
+
+impl Encode for Mark {
+    fn encode(&self, out: &mut Encoder) {
+        out.put(&self.closed);
+        out.put(&self.end);
+        out.number(self.bytes);
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Mark> {
+        Ok(Mark {
+            closed: input.get()?,
+            end: input.get()?,
+            bytes: input.number("bytes")?,
+        })
+    }
+}
+
+impl Encode for ShardHistory {
+    fn encode(&self, out: &mut Encoder) {
+        for (origin, kept) in &self.0 {
+            out.put(origin);
+            out.put(&kept.begin);
+            out.list(kept.marks.iter().copied());
+        }
+    }
+    fn decode(input: &mut Decoder) -> Decoded<ShardHistory> {
+        let mut logs = BTreeMap::new();
+        while !input.is_empty() {
+            let (origin, begin) = (input.get()?, input.get()?);
+            let marks = input.list("marks")?;
+            logs.insert(origin, Kept { begin, marks });
+        }
+        Ok(ShardHistory(logs))
+    }
+}

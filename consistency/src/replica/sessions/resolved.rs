@@ -1,0 +1,213 @@
+//! Resolved times: up to which clock value everything that a region wrote to a keyspace is applied here. Sessions wait for the same
+//! closed timestamps, shard by shard; who reads [changes](crate::changes) is told up to them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::clock::{Hlc, Now};
+use crate::gap::Gap;
+use crate::key::{KeyspaceId, NodeId, RegionId, ShardId};
+use crate::request::{Reason, Refusal};
+use crate::rules::{Mutant, Rules};
+use crate::session::Context;
+use crate::topology::Topology;
+
+use crate::replica::Replica;
+use crate::replica::shard::Shard;
+use crate::replica::turn::Turn;
+
+/// When a change is told.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum ChangeLevel {
+    /// When this region shows it.
+    Eventual,
+    /// When every replica holds it.
+    Stable,
+    /// When this region knows that it is chosen, unless a newer chosen version of its row was told.
+    Strong,
+}
+
+/// How far a keyspace's changes can be told from a store that durably holds all that the replica has written so far.
+#[derive(Clone, Debug)]
+pub struct Resolved {
+    /// Of which keyspace.
+    pub keyspace: KeyspaceId,
+    /// Its shards that are read here, in order. All else is about these only.
+    pub shards: Vec<ShardId>,
+    /// The resolved time of each region, and the stage of moves.
+    pub times: Context,
+    /// Everything that was acknowledged longer ago than this is within those times; `None` where that is not known.
+    pub staleness: Option<Duration>,
+    /// Whether the times go no further than the stable time.
+    pub is_stable: bool,
+    /// Whether only chosen versions are told.
+    pub is_strong: bool,
+    /// The nodes that hold up stable times, where they are late.
+    pub waits_for: Vec<NodeId>,
+    /// The clock of each region's newest entry that is applied.
+    applied: Context,
+    /// Regions that may write. Of the others all is here.
+    pub(crate) writers: BTreeSet<RegionId>,
+    /// The times in which regions lost writes with a disk.
+    pub(crate) gaps: Vec<(RegionId, Gap)>,
+    /// The stage in which a node of each region was given up last.
+    pub(crate) given_up: BTreeMap<RegionId, u64>,
+    /// What ends by itself is compared with this.
+    pub(crate) moment: Hlc,
+    /// Rows that ended up to then may be forgotten.
+    pub(crate) forgotten: Hlc,
+    pub(crate) topology: Arc<Topology>,
+    /// Those of the replica.
+    pub rules: Rules,
+}
+
+impl Resolved {
+    /// Whether a region may write these shards.
+    pub fn is_written_by(&self, region: RegionId) -> bool {
+        self.writers.contains(&region)
+    }
+
+    /// Whether an entry may lie between some times and these.
+    pub fn has_news(&self, since: &Context) -> bool {
+        let mut times = self.times.iter();
+        times.any(|(region, time)| since.get(region) < time.min(self.applied.get(region)))
+    }
+
+    /// A clock value made of each resolved time, in the same stage.
+    pub(crate) fn each(&self, of: impl Fn(RegionId, Hlc) -> Hlc) -> Context {
+        let mut times = Context::new();
+        for (region, time) in self.times.iter() {
+            times.raise(region, of(region, time));
+        }
+        times.set_stage(self.times.stage());
+        times
+    }
+}
+
+impl Replica {
+    /// The resolved times of a keyspace, for readers at one level.
+    ///
+    /// # Errors
+    /// A refusal where this node has lost data, keeps no history, or reads no shard of the keyspace.
+    pub fn resolved(
+        &self,
+        now: Now,
+        keyspace: KeyspaceId,
+        level: ChangeLevel,
+    ) -> Result<Resolved, Refusal> {
+        let mut resolved = self.resolved_here(now, keyspace)?;
+        resolved.is_strong = level == ChangeLevel::Strong;
+        Ok(match level {
+            ChangeLevel::Stable => self.stable(now, resolved),
+            ChangeLevel::Eventual | ChangeLevel::Strong => resolved,
+        })
+    }
+
+    fn resolved_here(&self, now: Now, keyspace: KeyspaceId) -> Result<Resolved, Refusal> {
+        let held = self.shards.range(ShardId::all_of(keyspace));
+        let read: Vec<(ShardId, &Shard)> = held
+            .filter(|(shard, _)| self.reads_shard(**shard) && !self.lacks_missed(**shard))
+            .map(|(shard, held)| (*shard, held))
+            .collect();
+        if self.is_lost() {
+            let why = "this node has lost data, and is fetching it: ask another node";
+            return Err(Refusal::not_applied(Reason::AwaitingReadmission, why));
+        }
+        if read.is_empty() || self.retention.history.is_zero() {
+            let why = "this node has no history of the keyspace: ask another node";
+            return Err(Refusal::not_applied(Reason::NotHere, why));
+        }
+        let mut times: BTreeMap<RegionId, Hlc> = BTreeMap::new();
+        for (shard, held) in &read {
+            for (region, nodes) in held.placement.writers().regions() {
+                let time = times.entry(*region).or_insert(Hlc(u64::MAX));
+                *time = self.resolved_in((*shard, held), nodes).min(*time);
+            }
+        }
+        let was_here = |node| read.iter().any(|it| self.may_have_written(it.1, node));
+        let gaps = self.gaps().filter(|(node, _)| was_here(*node));
+        let gaps = gaps.filter_map(|(node, gap)| Some((self.topology.region_of(node)?, *gap)));
+        let mut staleness = read.iter().map(|it| self.staleness(now.monotonic, it.0));
+        let retired = read.iter().map(|it| it.1.watermarks.retired).max();
+        let mut resolved = Resolved {
+            keyspace,
+            shards: read.iter().map(|it| it.0).collect(),
+            times: Context::new(),
+            staleness: staleness.try_fold(Duration::ZERO, |most, it| Some(most.max(it?))),
+            is_stable: false,
+            is_strong: false,
+            waits_for: Vec::new(),
+            applied: Context::new(),
+            writers: times.keys().copied().collect(),
+            gaps: gaps.collect(),
+            given_up: self.moves().losses.clone(),
+            moment: self.clock.within_reserve(),
+            forgotten: now
+                .oldest_kept(self.retention.deleted)
+                .min(retired.unwrap_or_default()),
+            topology: self.topology.clone(),
+            rules: self.rules,
+        };
+        // A restart may issue again what lies beyond the reserve. And who begins to write has taken over this clock.
+        let latest = match self.rules.broken(Mutant::ResolvedBeyondReserve) {
+            true => self.clock.moment(now),
+            false => self.clock.within_reserve(),
+        };
+        for (region, time) in times {
+            resolved.times.raise(region, time.min(latest));
+        }
+        self.add_applied(&read, &mut resolved);
+        resolved.times.set_stage(self.moves().since);
+        Ok(resolved)
+    }
+
+    /// Up to when all is applied that the writers of one region wrote to a shard.
+    fn resolved_in(&self, (shard, held): (ShardId, &Shard), writers: &[NodeId]) -> Hlc {
+        let open = writers.iter().filter(|it| !held.is_closed(**it));
+        let closed = open.map(|it| self.closed_timestamp(shard, *it));
+        let applied = |origin| held.logs.get(&origin).map_or(Hlc::ZERO, |it| it.hlc);
+        let unfinished = held.unreached_ends(writers).map(applied);
+        closed.chain(unfinished).min().unwrap_or(Hlc(u64::MAX))
+    }
+
+    /// Notes the newest entries. A region that writes no more is resolved up to the last that is known of it.
+    fn add_applied(&self, read: &[(ShardId, &Shard)], resolved: &mut Resolved) {
+        let mut newest: BTreeMap<NodeId, Hlc> = BTreeMap::new();
+        for (origin, log) in read.iter().flat_map(|it| &it.1.logs) {
+            let hlc = newest.entry(origin.node).or_default();
+            *hlc = log.hlc.max(*hlc);
+        }
+        for (node, hlc) in newest {
+            if let Some(region) = self.topology.region_of(node) {
+                resolved.applied.raise(region, hlc);
+            }
+        }
+        let gaps = resolved.gaps.iter().map(|(region, gap)| (*region, gap.to));
+        for (region, hlc) in resolved.applied.iter().chain(gaps) {
+            if !resolved.writers.contains(&region) || self.rules.broken(Mutant::ToldBeyondResolved)
+            {
+                resolved.times.raise(region, hlc);
+            }
+        }
+    }
+
+    /// Somebody reads changes here from now on, or nobody any more. Said again, it brings the own resolved time up to now.
+    pub(crate) fn on_listening(&mut self, turn: &mut Turn<'_>, listens: bool) {
+        self.sessions.listens = listens;
+        self.clock.read(turn.now);
+        let peers = self.peers.iter();
+        let awaited = peers.filter(|(node, peer)| peer.up && self.listens_to(**node));
+        for node in awaited.map(|it| *it.0).collect::<Vec<_>>() {
+            self.send_heartbeat(turn, node);
+        }
+        self.schedule_heartbeats(turn);
+    }
+
+    /// Whether changes wait for a peer's heartbeats. The only node of a region resolves its entries with the pushes that bring them;
+    /// one of several holds up those of its neighbours.
+    pub(super) fn listens_to(&self, node: NodeId) -> bool {
+        let region = || self.topology.regions.get(&self.topology.region_of(node)?);
+        self.sessions.listens && region().is_some_and(|it| it.len() > 1)
+    }
+}

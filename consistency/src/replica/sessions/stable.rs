@@ -1,0 +1,72 @@
+//! The stable time: up to which clock value every replica of a keyspace durably holds all that any region wrote. Changes up to there
+//! have one order everywhere, and outlive the loss of any region.
+//!
+//! Each heartbeat says up to when its sender has applied everything, in all shards at once.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::clock::{Hlc, Now};
+use crate::key::NodeId;
+use crate::limits::STABLE_LATE_MS;
+use crate::rules::Mutant;
+
+use super::resolved::Resolved;
+use crate::replica::Replica;
+
+impl Replica {
+    /// Up to when this node has applied all that anybody wrote to its shards; `None` where it can not say so.
+    pub(super) fn applied_everywhere(&self) -> Option<Hlc> {
+        if !self.votes() || self.has_missed() {
+            return None;
+        }
+        let peers = self.peers.iter();
+        let writers = peers.filter(|(node, it)| !it.shared.is_empty() && !self.is_outdated(**node));
+        let theirs = writers.map(|(_, it)| it.known_everywhere());
+        let uncommitted = self.logs.uncommitted().oldest().map(|it| Hlc(it.0 - 1));
+        let promised = self.tally.examples().map(|it| self.own_word(it));
+        let own = promised
+            .chain(uncommitted)
+            .chain([self.clock.within_reserve()]);
+        theirs.chain(own).min()
+    }
+
+    /// How far the peer is behind that has applied least, of those that have said it.
+    pub(crate) fn stable_behind(&self) -> Duration {
+        let peers = self.peers.iter();
+        let awaited = peers.filter(|(node, it)| !it.shared.is_empty() && !self.is_outdated(**node));
+        let least = awaited
+            .filter_map(|it| it.1.applied.filter(|it| *it > Hlc::ZERO))
+            .min();
+        let behind = least.map_or(0, |it| self.clock.last().ms().saturating_sub(it.ms()));
+        Duration::from_millis(behind)
+    }
+
+    /// Resolved times that go no further than the stable time.
+    pub(super) fn stable(&self, now: Now, mut resolved: Resolved) -> Resolved {
+        let held = resolved.shards.iter().filter_map(|it| self.shards.get(it));
+        let mut replicas: BTreeSet<NodeId> = BTreeSet::new();
+        held.for_each(|it| replicas.extend(it.placement.readers().nodes()));
+        replicas.retain(|it| !self.is_outdated(*it) && !self.rules.broken(Mutant::StableHere));
+        let peers = || self.peers.iter().filter(|it| replicas.contains(it.0));
+        let theirs = peers().map(|(_, it)| it.applied.unwrap_or_default());
+        let own = resolved.writers.iter().map(|it| resolved.times.get(*it));
+        let time = theirs.chain(own).min().unwrap_or_default();
+        let behind = Duration::from_millis(resolved.moment.ms().saturating_sub(time.ms()));
+        if behind > Duration::from_millis(STABLE_LATE_MS) {
+            // Who is silent holds up all that wait for its writes, too.
+            let silent = self.peers.iter().filter(|(node, it)| {
+                let says_nothing = !it.reachable(now.monotonic) || it.applied.is_none();
+                says_nothing && !it.shared.is_empty() && !self.is_outdated(**node)
+            });
+            resolved.waits_for = silent.map(|it| *it.0).collect();
+            if resolved.waits_for.is_empty() {
+                let last = peers().filter(|it| it.1.applied == Some(time));
+                resolved.waits_for = last.map(|it| *it.0).collect();
+            }
+        }
+        resolved.times = resolved.each(|_, it| it.min(time));
+        (resolved.staleness, resolved.is_stable) = (None, true);
+        resolved
+    }
+}

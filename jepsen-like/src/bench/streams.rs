@@ -1,0 +1,232 @@
+//! How soon changes reach who waits for them, and how fast they are replayed: one node each of Hansa, etcd and Redis.
+
+mod readers;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde::Serialize;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use self::readers::Writer;
+use super::bars::Bar;
+use super::document::{Facts, VERSION};
+use super::figures::median;
+use super::peer::{Database, Peer, Setup};
+
+/// Nothing takes so long.
+const PATIENCE: Duration = Duration::from_secs(120);
+/// Between two puts, for each reader to wait again; and at least.
+const PAUSE: [Duration; 2] = [Duration::from_micros(200), Duration::from_millis(3)];
+/// Puts that are under way at once while history is written.
+const AT_ONCE: usize = 256;
+/// How often it is replayed.
+const REPLAYS: usize = 3;
+/// Of so many puts to one reader, one is made for all of them.
+const FEWER: usize = 50;
+
+/// What is measured.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Streams {
+    /// Puts that one reader waits for.
+    pub puts: usize,
+    /// Readers that wait for the same put.
+    pub readers: usize,
+    /// Changes that are replayed.
+    pub replayed: usize,
+}
+
+/// What came of one database; times in milliseconds from when a put was sent.
+#[derive(Clone, Debug, Serialize)]
+pub struct Measured {
+    /// Until its answer: p50 and p99.
+    pub answer_ms: [f64; 2],
+    /// Until the only reader has it.
+    pub change_ms: [f64; 2],
+    /// Until the last of all readers has it, p50.
+    pub last_reader_ms: f64,
+    /// Changes a second from history; Redis is not asked.
+    pub replayed_per_second: Option<f64>,
+}
+
+/// What `--json` prints.
+#[derive(Clone, Debug, Serialize)]
+pub struct Document {
+    /// Of this format.
+    pub version: u32,
+    /// The machine and the programs.
+    pub facts: Facts,
+    /// What was measured.
+    pub streams: Streams,
+    /// What came of each database, by its name.
+    pub measured: BTreeMap<&'static str, Measured>,
+    /// What was to come of it.
+    pub bars: Vec<Bar>,
+}
+
+impl Document {
+    /// A line for each database.
+    #[must_use]
+    pub fn text(&self) -> String {
+        let line = |(name, it): (&&str, &Measured)| {
+            let replay = it
+                .replayed_per_second
+                .map(|it| format!("; replay {it:.0}/s"));
+            let ([answer, answer_p99], [change, change_p99]) = (it.answer_ms, it.change_ms);
+            format!(
+                "{name:<6}put answered p50 {answer:.2}, p99 {answer_p99:.2} ms; told p50 {change:.2}, p99 {change_p99:.2} ms; \
+                 to the last of {} readers {:.1} ms{}\n",
+                self.streams.readers,
+                it.last_reader_ms,
+                replay.unwrap_or_default()
+            )
+        };
+        self.measured.iter().map(line).collect()
+    }
+}
+
+/// Measures one database after the other.
+///
+/// # Errors
+/// When one does not start, refuses something, or does not tell a change.
+pub async fn measure(
+    setup: &Setup,
+    facts: Facts,
+    databases: &[Database],
+    streams: Streams,
+) -> Result<Document> {
+    let mut measured = BTreeMap::new();
+    for database in databases {
+        let folder = tempfile::tempdir()?;
+        let peer = Peer::start(*database, setup, folder.path()).await?;
+        let outcome = of_peer(&peer, streams).await;
+        peer.stop().await;
+        measured.insert(database.name(), outcome.context(database.name())?);
+    }
+    Ok(Document {
+        version: VERSION,
+        facts,
+        streams,
+        bars: bars(&measured),
+        measured,
+    })
+}
+
+/// Those whose databases were measured.
+fn bars(measured: &BTreeMap<&str, Measured>) -> Vec<Bar> {
+    let [ours, etcd, redis] =
+        [Database::Hansa, Database::Etcd, Database::Redis].map(|it| measured.get(it.name()));
+    let Some(ours) = ours else {
+        return Vec::new();
+    };
+    let replay = etcd.and_then(|it| Some(ours.replayed_per_second? / it.replayed_per_second?));
+    let all = [
+        (
+            "p50 of a change to the put's answer",
+            true,
+            1.5,
+            Some(ours.change_ms[0] / ours.answer_ms[0]),
+        ),
+        (
+            "p99 of a change to the put's answer",
+            true,
+            1.5,
+            Some(ours.change_ms[1] / ours.answer_ms[1]),
+        ),
+        (
+            "p99 of a change to etcd's",
+            true,
+            1.0,
+            etcd.map(|it| ours.change_ms[1] / it.change_ms[1]),
+        ),
+        (
+            "the last reader to that of Redis",
+            true,
+            2.0,
+            redis.map(|it| ours.last_reader_ms / it.last_reader_ms),
+        ),
+        ("replay to etcd's", false, 3.0, replay),
+    ];
+    let bar = |(name, at_most, bound, times): (&str, bool, f64, Option<f64>)| {
+        Some(Bar::new(
+            name.to_owned(),
+            (at_most, bound, "times"),
+            Some(times?),
+            None,
+        ))
+    };
+    all.into_iter().filter_map(bar).collect()
+}
+
+async fn of_peer(peer: &Peer, streams: Streams) -> Result<Measured> {
+    let writer = Writer::connect(peer).await?;
+    let (answers, changes) = tell(&writer, 1, streams.puts).await?;
+    let (_, last) = tell(&writer, streams.readers, streams.puts.div_ceil(FEWER)).await?;
+    Ok(Measured {
+        answer_ms: percentiles(answers),
+        change_ms: percentiles(changes),
+        last_reader_ms: percentiles(last)[0],
+        replayed_per_second: replay(&writer, streams.replayed).await?,
+    })
+}
+
+fn percentiles(mut times: Vec<Duration>) -> [f64; 2] {
+    times.sort_unstable();
+    [50, 99].map(|it| {
+        times
+            .get(times.len() * it / 100)
+            .map_or(f64::NAN, |it| it.as_secs_f64() * 1e3)
+    })
+}
+
+/// One put after the other: how long each took to be answered, and to reach the last of so many readers.
+async fn tell(
+    writer: &Writer,
+    readers: usize,
+    puts: usize,
+) -> Result<(Vec<Duration>, Vec<Duration>)> {
+    let ((to, mut told), mut tasks) = (mpsc::unbounded_channel(), JoinSet::new());
+    for mut reader in writer.readers(readers).await? {
+        let to = to.clone();
+        tasks.spawn(async move {
+            while to.send(reader.next().await.map(|_| Instant::now())).is_ok() {}
+        });
+    }
+    let (mut answers, mut changes) = (Vec::new(), Vec::new());
+    for number in 0..puts {
+        sleep((PAUSE[0] * readers as u32).max(PAUSE[1])).await;
+        let (mut last, sent) = (Instant::now(), Instant::now());
+        writer.put(format!("told/{readers}/{number}")).await?;
+        answers.push(sent.elapsed());
+        for _ in 0..readers {
+            let at = timeout(PATIENCE, told.recv()).await.ok().flatten();
+            last = last.max(at.context("a change is not told")??);
+        }
+        changes.push(last - sent);
+    }
+    Ok((answers, changes))
+}
+
+async fn replay(writer: &Writer, changes: usize) -> Result<Option<f64>> {
+    let Some(begin) = writer.mark().await? else {
+        return Ok(None);
+    };
+    let puts = stream::iter(0..changes).map(|it| writer.put(format!("replayed/{it}")));
+    puts.buffer_unordered(AT_ONCE).try_collect::<()>().await?;
+    let mut rates = Vec::new();
+    for _ in 0..REPLAYS {
+        let (began, mut told) = (Instant::now(), 0);
+        let mut reader = writer.reader_from(&begin).await?;
+        while told < changes {
+            told += timeout(PATIENCE, reader.next())
+                .await
+                .context("history ends early")??;
+        }
+        rates.push(changes as f64 / began.elapsed().as_secs_f64());
+    }
+    Ok(Some(median(rates.into_iter())))
+}

@@ -1,0 +1,96 @@
+//! The nodes that make one page: the one that is asked, or several of its region with some shards each.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use hansa_consistency::changes::{self, ChangesError, Cursor, Filter, Page};
+use hansa_consistency::key::{KeyspaceId, NodeId};
+use hansa_consistency::replica::{ChangeLevel, Resolved};
+use hansa_consistency::session::Context;
+
+use super::{Node, Surroundings, all};
+
+/// Reads after which the nodes have to end at the same times: a node that serves clients gives up then.
+const ROUNDS: usize = 6;
+
+pub(super) struct Shares<'a>(Vec<(&'a Node, Resolved, Filter)>);
+
+impl<'a> Shares<'a> {
+    /// `None` where they lack a shard, or not all that they have is durable.
+    pub(super) fn of(
+        world: &'a Surroundings<'_>,
+        at: NodeId,
+        (keyspace, level): (KeyspaceId, ChangeLevel),
+        gathers: bool,
+    ) -> Option<Shares<'a>> {
+        if let Some((node, resolved)) = world.tip(at, keyspace, level).filter(|_| !gathers) {
+            let filter = all(&resolved);
+            return Some(Shares(vec![(node, resolved, filter)]));
+        }
+        let region = world.nodes.get(&at)?.region;
+        let near = world.nodes.values().filter(|it| it.region == region);
+        let near = near.filter_map(|it| world.some_shards(it.id, keyspace, level));
+        let none = || Filter {
+            shards: Vec::new(),
+            prefix: Bytes::new(),
+        };
+        let mut shares: Vec<_> = near.map(|(node, it)| (node, it, none())).collect();
+        let shards: BTreeSet<_> = shares.iter().flat_map(|it| it.1.shards.clone()).collect();
+        for shard in &shards {
+            let holders = shares.iter_mut().filter(|it| it.1.shards.contains(shard));
+            let least = holders.min_by_key(|it| (it.2.shards.len(), it.0.id != at))?;
+            least.2.shards.push(*shard);
+        }
+        shares.retain(|it| !it.2.shards.is_empty());
+        (shards.len() == (world.shards)(keyspace)).then_some(Shares(shares))
+    }
+
+    fn meet(&self, more: Option<&Context>) -> Context {
+        let times: Vec<&Context> = self.0.iter().map(|it| &it.1.times).chain(more).collect();
+        changes::meet(&times, |region| {
+            self.0.iter().any(|it| it.1.is_written_by(region))
+        })
+    }
+
+    pub(super) fn now(&self) -> Cursor {
+        let times = self.meet(None);
+        Cursor { times, place: None }
+    }
+
+    pub(super) fn cover(&self, cursor: &Cursor) -> bool {
+        self.0.iter().all(|it| cursor.is_covered(&it.1))
+    }
+
+    /// `None` where they come to no common times.
+    pub(super) fn read(&self, cursor: &Cursor, room: usize) -> Option<Result<Page, ChangesError>> {
+        if let [(node, resolved, filter)] = &self.0[..] {
+            return Some(changes::read(
+                &node.disk,
+                resolved,
+                (cursor, filter),
+                None,
+                room,
+            ));
+        }
+        let mut until = cursor.times.clone();
+        match self.cover(cursor) {
+            true => self.0.iter().for_each(|it| until.join(&it.1.times)),
+            false => until = self.meet(Some(&cursor.times)),
+        }
+        for _ in 0..ROUNDS {
+            let read = |(node, resolved, filter): &(&Node, Resolved, Filter)| {
+                let resolved = resolved.between(&cursor.times, &until);
+                changes::read(&node.disk, &resolved, (cursor, filter), None, room)
+            };
+            let pages = match self.0.iter().map(read).collect() {
+                Ok(pages) => pages,
+                Err(error) => return Some(Err(error)),
+            };
+            match changes::join(pages, self.0.first()?.1.rules) {
+                Ok(page) => return Some(Ok(page)),
+                Err(sooner) => until = sooner,
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,221 @@
+//! What a consumer's register holds, as JSON, and how a member changes it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use hansa_proto::v1;
+use hansa_proto::v1::changes_request::From;
+use serde::{Deserialize, Serialize};
+
+use crate::limits::CONSUMER_LEASE;
+
+const FORMAT: u32 = 1;
+
+const LEASE_MS: u64 = CONSUMER_LEASE.as_millis() as u64;
+
+/// What a consumer follows, and what becomes of changes that fail. It never changes.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Spec {
+    pub(crate) keyspace: String,
+    pub(crate) key_prefix: Vec<u8>,
+    pub(crate) without_parts: bool,
+    pub(crate) current_only: bool,
+    /// As `hansa.v1` numbers it.
+    pub(crate) level: i32,
+    pub(crate) slices: u32,
+    pub(crate) tries: u32,
+    /// The keyspace for them; empty = a change is tried for ever.
+    pub(crate) dead_letters: String,
+}
+
+/// Where a slice goes on.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Place {
+    Rows,
+    Time(u64),
+    Cursor(String),
+}
+
+/// How far a slice has come. Times are milliseconds since 1970.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    /// All before this is done.
+    pub(crate) place: Place,
+    /// When the oldest change was written that is not done, or when there was none.
+    pub(crate) done_ms: u64,
+    /// Changes that have failed and are tried again.
+    pub(crate) failing: u32,
+    /// Dead letters that were ever written.
+    pub(crate) dead: u64,
+    /// The last of [`Stored::retries`] that was carried out.
+    pub(crate) retried: u64,
+    /// Why its dead letters are not written or read; else empty.
+    pub(crate) trouble: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Slice {
+    /// The member's name.
+    pub(crate) holder: Option<String>,
+    pub(crate) progress: Progress,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Stored {
+    format: u32,
+    pub(crate) spec: Spec,
+    /// Drawn when it is made or rewound: what a member read under another one counts for nothing.
+    pub(crate) run: u64,
+    /// How often its dead letters were asked for once more.
+    pub(crate) retries: u64,
+    /// When each member has last saved, by its own clock.
+    members: BTreeMap<String, u64>,
+    pub(crate) slices: Vec<Slice>,
+}
+
+impl Spec {
+    /// The call for the changes of one slice; from now without a place.
+    pub(crate) fn changes(&self, slice: u32, place: Option<&Place>) -> v1::ChangesRequest {
+        v1::ChangesRequest {
+            keyspace: self.keyspace.clone(),
+            key_prefix: self.key_prefix.clone().into(),
+            current_only: self.current_only,
+            without_parts: self.without_parts,
+            slice,
+            slices: self.slices,
+            from: place.map(|it| match it {
+                Place::Rows => From::Rows(true),
+                Place::Time(ms) => From::TimeMs(*ms),
+                Place::Cursor(cursor) => From::Cursor(cursor.clone()),
+            }),
+            options: Some(v1::RequestOptions {
+                level: self.level,
+                ..v1::RequestOptions::default()
+            }),
+            ..v1::ChangesRequest::default()
+        }
+    }
+}
+
+impl Stored {
+    pub(crate) fn new(spec: Spec, place: &Place, (run, now_ms): (u64, u64)) -> Stored {
+        let slice = Slice {
+            holder: None,
+            progress: Progress {
+                place: Place::Rows,
+                done_ms: 0,
+                failing: 0,
+                dead: 0,
+                retried: 0,
+                trouble: String::new(),
+            },
+        };
+        let mut stored = Stored {
+            format: FORMAT,
+            slices: vec![slice; spec.slices as usize],
+            spec,
+            run,
+            retries: 0,
+            members: BTreeMap::new(),
+        };
+        stored.rewind(place, (run, now_ms));
+        stored
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Stored, String> {
+        let stored: Stored = serde_json::from_slice(bytes).map_err(|it| it.to_string())?;
+        match stored.format {
+            FORMAT => Ok(stored),
+            newer => Err(format!("it has format {newer}: upgrade this node")),
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        // Texts and numbers always have a form in JSON.
+        serde_json::to_vec(self).unwrap_or_default().into()
+    }
+
+    /// All slices go on at this place. Their holders keep them, and so hand out nothing beside somebody else.
+    pub(crate) fn rewind(&mut self, place: &Place, (run, now_ms): (u64, u64)) {
+        self.run = run;
+        for Slice { progress, .. } in &mut self.slices {
+            (progress.place, progress.failing) = (place.clone(), 0);
+            progress.done_ms = match place {
+                Place::Time(ms) => *ms,
+                Place::Rows | Place::Cursor(_) => now_ms,
+            };
+        }
+    }
+
+    /// Who holds a slice under a lease that is not over, and when it last saved.
+    pub(crate) fn holder<'a>(&self, slice: &'a Slice, now_ms: u64) -> Option<(&'a str, u64)> {
+        let holder = slice.holder.as_deref()?;
+        let saved = *self.members.get(holder)?;
+        (now_ms < saved + LEASE_MS).then_some((holder, saved))
+    }
+
+    /// How far a slice is behind: when it was last saved, or now where nobody holds it.
+    pub(crate) fn lag_ms(&self, slice: &Slice, now_ms: u64) -> u64 {
+        let at = self.holder(slice, now_ms).map_or(now_ms, |it| it.1);
+        at.saturating_sub(slice.progress.done_ms)
+    }
+
+    pub(crate) fn members(&self) -> usize {
+        self.members.len()
+    }
+
+    /// The slices that a member holds, and whether each is more than its share.
+    pub(crate) fn held_by(&self, member: &str) -> Vec<(u32, bool)> {
+        let numbered = (0..).zip(&self.slices);
+        let held = numbered.filter(|(_, it)| it.holder.as_deref() == Some(member));
+        let share = self.share(member);
+        let surplus = |(place, (number, _))| (number, place >= share);
+        held.enumerate().map(surplus).collect()
+    }
+
+    /// Those first by name have one more, where it does not come out even.
+    fn share(&self, member: &str) -> usize {
+        let (slices, members) = (self.slices.len(), self.members.len());
+        let rank = self.members.keys().position(|it| it == member);
+        rank.map_or(0, |it| {
+            slices / members + usize::from(it < slices % members)
+        })
+    }
+
+    /// Notes how far a slice has come, unless the member has lost it; and gives it back where that is asked for.
+    pub(crate) fn save(&mut self, member: &str, number: u32, progress: Progress, gives_back: bool) {
+        let slice = self.slices.get_mut(number as usize);
+        if let Some(slice) = slice.filter(|it| it.holder.as_deref() == Some(member)) {
+            slice.progress = progress;
+            slice.holder.take_if(|_| gives_back);
+        }
+    }
+
+    /// Renews a member's lease and takes free slices up to its share. There are no more members than slices.
+    pub(crate) fn renew(&mut self, member: &str, now_ms: u64) {
+        self.members
+            .retain(|name, saved| name == member || now_ms < *saved + LEASE_MS);
+        if self.members.contains_key(member) || self.members.len() < self.slices.len() {
+            self.members.insert(member.to_owned(), now_ms);
+        }
+        self.free_slices();
+        let lacks = self
+            .share(member)
+            .saturating_sub(self.held_by(member).len());
+        let free = self.slices.iter_mut().filter(|it| it.holder.is_none());
+        free.take(lacks)
+            .for_each(|it| it.holder = Some(member.to_owned()));
+    }
+
+    pub(crate) fn leave(&mut self, member: &str) {
+        self.members.remove(member);
+        self.free_slices();
+    }
+
+    fn free_slices(&mut self) {
+        for slice in &mut self.slices {
+            slice.holder.take_if(|it| !self.members.contains_key(it));
+        }
+    }
+}

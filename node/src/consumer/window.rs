@@ -1,0 +1,326 @@
+//! The changes of one slice that are read and not done. Of each partition key only the oldest is handed out, so its order holds over
+//! failures, and other keys go on meanwhile. Times are those of the monotonic clock.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hansa_consistency::clock::Hlc;
+use hansa_proto::v1;
+use prost::Message as _;
+
+use super::{Place, Progress};
+use crate::limits::{CONSUMER_OPEN_BYTES, CONSUMER_OPEN_MAX, CONSUMER_PAUSES};
+use crate::mutant::{DiskMutant, DiskRules};
+
+/// Names one attempt at one change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Handle {
+    /// Drawn for each window: a node that takes a slice again knows none of the handles from before.
+    pub(crate) window: u64,
+    number: u64,
+    attempt: u32,
+}
+
+impl fmt::Display for Handle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}.{}.{}", self.window, self.number, self.attempt)
+    }
+}
+
+impl FromStr for Handle {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Handle, ()> {
+        let (window, rest) = text.split_once('.').ok_or(())?;
+        let (number, attempt) = rest.split_once('.').ok_or(())?;
+        Ok(Handle {
+            window: u64::from_str_radix(window, 16).map_err(drop)?,
+            number: number.parse().map_err(drop)?,
+            attempt: attempt.parse().map_err(drop)?,
+        })
+    }
+}
+
+/// What the oldest change of a key waits for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Turn {
+    /// To be handed out, from then on.
+    Due(Duration),
+    /// For its answer, until then.
+    Out(Duration),
+    /// For its dead letter, which says why.
+    Dead(String),
+    /// It was a dead letter and is done: for that to be deleted.
+    Revived,
+}
+
+/// Where a change is from.
+#[derive(Debug)]
+enum Source {
+    /// The page behind this place; all was done up to that time before it.
+    Page(Arc<Place>, u64),
+    /// The dead letter of this sort key.
+    Letter(Bytes),
+}
+
+#[derive(Debug)]
+struct Open {
+    change: v1::Change,
+    source: Source,
+    attempt: u32,
+}
+
+/// A write to the dead letters that a change waits for.
+#[derive(Debug)]
+pub(crate) struct Chore {
+    pub(crate) number: u64,
+    /// The sort key of the letter that it came from.
+    pub(crate) sort: Option<Bytes>,
+    /// `None` deletes that.
+    pub(crate) letter: Option<v1::DeadLetter>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Window {
+    pub(crate) id: u64,
+    /// Attempts after which a change is dead; `None` where there is no keyspace for that.
+    tries: Option<u32>,
+    /// By numbers in the order in which they were read.
+    open: BTreeMap<u64, Open>,
+    numbered: u64,
+    bytes: usize,
+    keys: HashMap<Bytes, VecDeque<u64>>,
+    /// The oldest of each key.
+    turns: BTreeMap<u64, Turn>,
+    /// As it would be if all that is read were done.
+    pub(crate) read: Progress,
+    /// It is to be given back, and hands out nothing more.
+    pub(crate) is_surplus: bool,
+}
+
+impl Window {
+    pub(crate) fn new(id: u64, saved: Progress, tries: Option<u32>) -> Window {
+        Window {
+            id,
+            tries,
+            open: BTreeMap::new(),
+            numbered: 0,
+            bytes: 0,
+            keys: HashMap::new(),
+            turns: BTreeMap::new(),
+            read: Progress {
+                trouble: String::new(),
+                ..saved
+            },
+            is_surplus: false,
+        }
+    }
+
+    /// Whether one more page is read.
+    pub(crate) fn has_room(&self) -> bool {
+        self.open.len() < CONSUMER_OPEN_MAX && self.bytes < CONSUMER_OPEN_BYTES
+    }
+
+    /// Takes the page behind what is read. `whole_ms`: all that was written until then is read with it.
+    pub(crate) fn add_page(&mut self, page: v1::ChangesReply, whole_ms: Option<u64>) {
+        let before = std::mem::replace(&mut self.read.place, Place::Cursor(page.cursor));
+        let before = Arc::new(before);
+        for change in page.changes {
+            // A row may have been written long ago.
+            if change.kind() != v1::ChangeKind::Row {
+                self.read.done_ms = Hlc(change.hlc).ms();
+            }
+            self.add(change, Source::Page(Arc::clone(&before), self.read.done_ms));
+        }
+        self.read.done_ms = whole_ms.unwrap_or(self.read.done_ms);
+    }
+
+    /// Takes a dead letter once more.
+    pub(crate) fn add_letter(&mut self, sort: Bytes, change: v1::Change) {
+        self.add(change, Source::Letter(sort));
+    }
+
+    pub(crate) fn has_letters(&self) -> bool {
+        let mut open = self.open.values();
+        open.any(|it| matches!(it.source, Source::Letter(_)))
+    }
+
+    fn add(&mut self, change: v1::Change, source: Source) {
+        self.numbered += 1;
+        self.bytes += change.encoded_len();
+        let of_key = self.keys.entry(change.key.clone()).or_default();
+        if of_key.is_empty() || DiskRules::of_process().broken(DiskMutant::KeyOvertaken) {
+            self.turns.insert(self.numbered, Turn::Due(Duration::ZERO));
+        }
+        of_key.push_back(self.numbered);
+        let attempt = 0;
+        let open = Open {
+            change,
+            source,
+            attempt,
+        };
+        self.open.insert(self.numbered, open);
+    }
+
+    /// Takes back what was not answered in time; whether there was any.
+    pub(crate) fn expire(&mut self, now: Duration) -> bool {
+        let late = self.turns.iter();
+        let late = late.filter(|it| matches!(it.1, Turn::Out(until) if *until <= now));
+        let late: Vec<u64> = late.map(|it| *it.0).collect();
+        for number in &late {
+            self.fail(*number, now, "it was not answered in time");
+        }
+        !late.is_empty()
+    }
+
+    /// The changes whose turn it is, oldest first, with their numbers.
+    pub(crate) fn due(&self, now: Duration) -> impl Iterator<Item = (u64, &v1::Change)> {
+        let turns = self.turns.iter().filter(|_| !self.is_surplus);
+        let due = turns.filter(move |it| matches!(it.1, Turn::Due(at) if *at <= now));
+        due.filter_map(|(number, _)| Some((*number, &self.open.get(number)?.change)))
+    }
+
+    /// Hands out one that is due, to be answered by then.
+    pub(crate) fn hand_out(&mut self, number: u64, until: Duration) -> Option<v1::Delivery> {
+        let open = self.open.get_mut(&number)?;
+        open.attempt = open.attempt.saturating_add(1);
+        self.turns.insert(number, Turn::Out(until));
+        let (window, attempt) = (self.id, open.attempt);
+        let handle = Handle {
+            window,
+            number,
+            attempt,
+        };
+        Some(v1::Delivery {
+            handle: handle.to_string(),
+            attempt,
+            change: Some(open.change.clone()),
+        })
+    }
+
+    /// When a change is due, or late, next.
+    pub(crate) fn next_turn(&self) -> Option<Duration> {
+        let moment = |turn: &Turn| match turn {
+            Turn::Due(at) if !self.is_surplus => Some(*at),
+            Turn::Out(until) => Some(*until),
+            _ => None,
+        };
+        self.turns.values().filter_map(moment).min()
+    }
+
+    /// Whether somebody works on a change of it.
+    pub(crate) fn is_out(&self) -> bool {
+        self.turns.values().any(|it| matches!(it, Turn::Out(_)))
+    }
+
+    /// Takes an answer: done, or failed with perhaps a pause. `false` where the change is in a later attempt: its key must not go on
+    /// beside that. An answer that was taken before changes nothing.
+    pub(crate) fn answer(
+        &mut self,
+        handle: Handle,
+        now: Duration,
+        failed: Option<(Option<Duration>, &str)>,
+    ) -> bool {
+        let Some(open) = self.open.get(&handle.number) else {
+            return handle.number <= self.numbered;
+        };
+        if open.attempt != handle.attempt || open.attempt == 0 {
+            return false;
+        }
+        let is_letter = matches!(open.source, Source::Letter(_));
+        match (self.turns.get(&handle.number), failed) {
+            (Some(Turn::Out(_)), Some((pause, why))) => {
+                let [first, longest] = CONSUMER_PAUSES;
+                let doubled = first.saturating_mul(1 << (handle.attempt - 1).min(20));
+                let again = now + pause.unwrap_or(doubled).min(longest);
+                self.fail(handle.number, again, why);
+            }
+            (Some(Turn::Out(_) | Turn::Due(_)), None) if is_letter => {
+                self.turns.insert(handle.number, Turn::Revived);
+            }
+            (Some(Turn::Out(_) | Turn::Due(_)), None) => self.close(handle.number),
+            _ => {}
+        }
+        true
+    }
+
+    fn fail(&mut self, number: u64, again: Duration, why: &str) {
+        let attempt = self.open.get(&number).map_or(0, |it| it.attempt);
+        let turn = match self.tries {
+            Some(tries) if attempt >= tries => Turn::Dead(why.to_owned()),
+            _ => Turn::Due(again),
+        };
+        self.turns.insert(number, turn);
+    }
+
+    /// What has to be written to the dead letters, or deleted there.
+    pub(crate) fn chores(&self) -> impl Iterator<Item = Chore> {
+        self.turns.iter().filter_map(|(number, turn)| {
+            let why = match turn {
+                Turn::Dead(why) => Some(why),
+                Turn::Revived => None,
+                Turn::Due(_) | Turn::Out(_) => return None,
+            };
+            let open = self.open.get(number)?;
+            Some(Chore {
+                number: *number,
+                sort: match &open.source {
+                    Source::Letter(sort) => Some(sort.clone()),
+                    Source::Page(..) => None,
+                },
+                letter: why.map(|why| v1::DeadLetter {
+                    change: Some(open.change.clone()),
+                    attempts: open.attempt,
+                    why: why.clone(),
+                    is_cut: false,
+                }),
+            })
+        })
+    }
+
+    /// A chore is carried out.
+    pub(crate) fn finish(&mut self, chore: &Chore) {
+        self.read.dead += u64::from(chore.letter.is_some());
+        self.close(chore.number);
+    }
+
+    fn close(&mut self, number: u64) {
+        let Some(Open { change, .. }) = self.open.remove(&number) else {
+            return;
+        };
+        self.turns.remove(&number);
+        self.bytes -= change.encoded_len();
+        let next = self.keys.get_mut(&change.key).and_then(|it| {
+            it.pop_front();
+            it.front().copied()
+        });
+        match next {
+            Some(next) => drop(self.turns.insert(next, Turn::Due(Duration::ZERO))),
+            None => drop(self.keys.remove(&change.key)),
+        }
+    }
+
+    /// What may be saved: the place before the oldest change that is not done.
+    pub(crate) fn progress(&self) -> Progress {
+        let mut progress = self.read.clone();
+        let oldest = self.open.values().find_map(|it| match &it.source {
+            Source::Page(place, ms) => Some((Place::clone(place), *ms)),
+            Source::Letter(_) => None,
+        });
+        if let Some(oldest) = oldest
+            && !DiskRules::of_process().broken(DiskMutant::SavedBeforeDone)
+        {
+            (progress.place, progress.done_ms) = oldest;
+        }
+        let has_failed = |(number, turn): &(&u64, &Turn)| {
+            let attempts = self.open.get(number).map_or(0, |it| it.attempt);
+            attempts > u32::from(matches!(turn, Turn::Out(_) | Turn::Revived))
+        };
+        progress.failing = self.turns.iter().filter(has_failed).count() as u32;
+        progress
+    }
+}

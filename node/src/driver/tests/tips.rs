@@ -1,0 +1,53 @@
+//! What readers of changes are told, and when.
+
+use hansa_consistency::changes::{Cursor, Filter};
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::replica::ChangeLevel;
+
+use super::*;
+
+pub(super) fn with_history() -> Config {
+    let mut config = config();
+    config.retention.history = Duration::from_secs(3600);
+    config
+}
+
+/// How many changes the newest tip has.
+fn told(tips: &watch::Receiver<Newest>) -> usize {
+    let Some(Ok(tip)) = tips.borrow().clone() else {
+        return 0;
+    };
+    let all = Filter {
+        shards: tip.resolved.shards.clone(),
+        prefix: Bytes::new(),
+    };
+    let from = Cursor::at(&tip.resolved, Hlc::ZERO);
+    tip.read((&from, &all), None).unwrap().changes.len()
+}
+
+pub(super) async fn a_change_waits_for_its_sync(fixture: Fixture) {
+    let driver = fixture.start();
+    let handle = driver.handle();
+    let mut tips = handle.listen((KeyspaceId(0), ChangeLevel::Eventual));
+    put(&handle, "first", Level::Eventual).await.unwrap();
+    while told(&tips) < 1 {
+        tips.changed().await.unwrap();
+    }
+    fixture.store.set(Disk::Hangs);
+    let mut write = Box::pin(put(&handle, "second", Level::Eventual));
+    for _ in 0..5 {
+        assert!(is_waiting(&mut write).await);
+    }
+    let before_sync = told(&tips);
+    fixture.store.set(Disk::Works);
+    assert_eq!(before_sync, 1);
+    write.await.unwrap();
+    while told(&tips) < 2 {
+        tips.changed().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn no_change_is_told_before_its_sync() {
+    a_change_waits_for_its_sync(Fixture::with(with_history())).await;
+}

@@ -1,0 +1,190 @@
+//! Tips: the resolved times of a keyspace, with a snapshot in which all of that is durable.
+//!
+//! While somebody listens, the driver's thread adds the times to the group that it hands on. The commit thread takes the snapshot after
+//! that group's sync and before the next batch, and both are said with the group's replies. So no change is told that a crash takes
+//! back, and the driver's thread reads nothing for it.
+
+use std::fmt;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use hansa_consistency::changes::{self, ChangesError, Cursor, Ends, Filter, Page};
+use hansa_consistency::clock::Now;
+use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::port::Reader;
+use hansa_consistency::replica::{ChangeLevel, Replica, Resolved};
+use hansa_consistency::request::Refusal;
+use hansa_consistency::session::Context;
+use tokio::sync::watch;
+
+use super::wanted::Wanted;
+use crate::limits::{PAGE_BYTES_MAX, TIP_IDLE};
+use crate::store::View;
+use crate::store::overlay::{Overlay, Pending};
+
+/// What is listened to: a keyspace, at a level.
+pub(crate) type Source = (KeyspaceId, ChangeLevel);
+
+/// The newest tip, or why there is none; `None` before the first.
+pub(crate) type Newest = Option<Result<Arc<Tip>, Refusal>>;
+
+/// How far changes can be told, and from what.
+pub(crate) struct Tip {
+    pub(crate) resolved: Resolved,
+    /// When those were taken, on the monotonic clock.
+    at: Duration,
+    view: Arc<dyn View>,
+    /// About so many bytes a page has.
+    room: usize,
+}
+
+impl fmt::Debug for Tip {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.resolved.times.fmt(f)
+    }
+}
+
+impl Tip {
+    /// How stale it is by now: a driver that hangs leaves its last one standing.
+    pub(crate) fn staleness(&self, now: Now) -> Option<Duration> {
+        Some(self.resolved.staleness? + now.monotonic.saturating_sub(self.at))
+    }
+
+    /// The same for a share of a page, which ends at some times at the latest.
+    pub(crate) fn between(&self, from: &Context, until: &Context, room: usize) -> Arc<Tip> {
+        let mut resolved = self.resolved.between(from, until);
+        // It is as much older as it ends sooner.
+        let sooner = self.resolved.times.iter();
+        let sooner =
+            sooner.map(|(region, it)| it.ms().saturating_sub(resolved.times.get(region).ms()));
+        let sooner = Duration::from_millis(sooner.max().unwrap_or(0));
+        resolved.staleness = resolved.staleness.map(|it| it + sooner);
+        let (at, view) = (self.at, Arc::clone(&self.view));
+        Arc::new(Tip {
+            resolved,
+            at,
+            view,
+            room,
+        })
+    }
+
+    /// One page of changes. May wait for the disk.
+    pub(crate) fn read(
+        &self,
+        from: (&Cursor, &Filter),
+        ends: Option<&Ends>,
+    ) -> Result<Page, ChangesError> {
+        self.with_store(|store| changes::read(store, &self.resolved, from, ends, self.room))
+    }
+
+    /// The rows that end by themselves. Reads all, for as long as somebody holds `by`.
+    pub(crate) fn find_ends(&self, by: Weak<()>) -> Result<Ends, ChangesError> {
+        self.with_store(|reader| Ends::find(&Wanted { reader, by }, &self.resolved))
+    }
+
+    fn with_store<T>(&self, read: impl FnOnce(&dyn Reader) -> T) -> T {
+        read(&Overlay::new(&*self.view, &Pending::default()))
+    }
+}
+
+/// Resolved times on their way to a listener.
+#[derive(Debug)]
+pub(super) struct Due {
+    to: watch::Sender<Newest>,
+    resolved: Result<Resolved, Refusal>,
+    at: Duration,
+}
+
+impl Due {
+    /// Says them, with the store as it was after their group.
+    pub(super) fn say(self, view: &Result<Arc<dyn View>, Refusal>) {
+        let tip = self.resolved.and_then(|resolved| {
+            let view = view.clone()?;
+            let at = self.at;
+            let room = PAGE_BYTES_MAX;
+            Ok(Arc::new(Tip {
+                resolved,
+                at,
+                view,
+                room,
+            }))
+        });
+        self.to.send_replace(Some(tip));
+    }
+}
+
+struct Listener {
+    source: Source,
+    to: watch::Sender<Newest>,
+    /// The times that it was told last, and when it is told again though no entry lies between.
+    told: Context,
+    idle_until: Duration,
+}
+
+/// Who wants tips.
+#[derive(Default)]
+pub(super) struct Listeners {
+    all: Vec<Listener>,
+    /// Whether a step may have moved resolved times since they were looked at.
+    pub(super) may_have_moved: bool,
+}
+
+impl Listeners {
+    pub(super) fn add(&mut self, source: Source, to: watch::Sender<Newest>) {
+        self.all.push(Listener {
+            source,
+            to,
+            told: Context::new(),
+            idle_until: Duration::ZERO,
+        });
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// Whether anybody is left who does not wait for the stable time: that gains nothing by quick heartbeats.
+    pub(super) fn are_eager(&self) -> bool {
+        self.all.iter().any(|it| it.source.1 != ChangeLevel::Stable)
+    }
+
+    /// What is to be said with the group that holds all steps so far.
+    pub(super) fn due(&mut self, replica: &Replica, now: Now) -> Vec<Due> {
+        self.all.retain(|it| !it.to.is_closed());
+        let may_have_moved = std::mem::take(&mut self.may_have_moved);
+        let due = |listener: &mut Listener| {
+            let ((keyspace, level), is_idle) =
+                (listener.source, now.monotonic >= listener.idle_until);
+            if !is_idle && (level == ChangeLevel::Stable || !may_have_moved) {
+                return None;
+            }
+            let resolved = replica.resolved(now, keyspace, level);
+            if !is_idle
+                && !resolved
+                    .as_ref()
+                    .is_ok_and(|it| it.has_news(&listener.told))
+            {
+                return None;
+            }
+            listener.told = resolved
+                .as_ref()
+                .map(|it| it.times.clone())
+                .unwrap_or_default();
+            listener.idle_until = now.monotonic + TIP_IDLE;
+            let (to, at) = (listener.to.clone(), now.monotonic);
+            Some(Due { to, resolved, at })
+        };
+        self.all.iter_mut().filter_map(due).collect()
+    }
+
+    /// There are no tips while the disk fails.
+    pub(super) fn refuse(&mut self, why: &Refusal) {
+        self.all.retain(|it| !it.to.is_closed());
+        for listener in &self.all {
+            listener.to.send_if_modified(|newest| {
+                let before = newest.replace(Err(why.clone()));
+                !matches!(before, Some(Err(_)))
+            });
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! `Kv.Pull` and `Kv.Ack`: changes are handed out, and answered for.
+
+use std::time::Duration;
+
+use hansa_consistency::session::Context;
+use hansa_proto::v1;
+use prost::Message as _;
+use tokio::time::sleep;
+
+use super::member::{Member, State};
+use crate::consumer::{Handle, Window};
+use crate::grpc::kv::Within;
+use crate::grpc::status::Failure;
+use crate::grpc::{Edge, changes, wire};
+use crate::limits::{
+    CHANGES_WAIT_MAX_MS, CONSUMER_ANSWER_MS, CONSUMER_OPEN_MAX, CONSUMER_WHY_BYTES, PAGE_BYTES_MAX,
+    PULLED_DEFAULT,
+};
+
+/// A pull, for as long as it is open: it may also end by being dropped.
+struct Pulling<'a>(&'a Edge, Member);
+
+impl Drop for Pulling<'_> {
+    fn drop(&mut self) {
+        self.1.send_if_modified(|state| {
+            (state.pulls, state.asked_at) = (state.pulls - 1, self.0.driver.now().monotonic);
+            false
+        });
+    }
+}
+
+/// What a pull wants, on the monotonic clock.
+struct Wanted {
+    most: usize,
+    answer: Duration,
+    /// Until when it waits for a change; for this node to have asked for its slices.
+    waits_until: Duration,
+    deadline: Duration,
+}
+
+/// 0 stands for the default.
+fn bounded(
+    field: &'static str,
+    given: u32,
+    [least, default, most]: [u32; 3],
+) -> Result<u32, Failure> {
+    match given {
+        0 => Ok(default),
+        _ if (least..=most).contains(&given) => Ok(given),
+        _ => Err(Failure::invalid(
+            field,
+            format!("is {given}, allowed are {least} to {most}"),
+        )),
+    }
+}
+
+impl Edge {
+    pub(in crate::grpc) async fn pull(
+        &self,
+        request: v1::PullRequest,
+        within: Within,
+    ) -> Result<v1::PullReply, Failure> {
+        self.target(&request.keyspace)?;
+        super::row(&request.consumer)?;
+        let wanted = self.pull_wanted(&request, within)?;
+        let name = (request.keyspace, request.consumer);
+        loop {
+            let member = self.members.of(&name);
+            member.send_modify(|it| it.pulls += 1);
+            if let Some(reply) = self.pull_from(&Pulling(self, member).1, &wanted).await? {
+                return Ok(reply);
+            }
+        }
+    }
+
+    fn pull_wanted(&self, request: &v1::PullRequest, within: Within) -> Result<Wanted, Failure> {
+        let options = request.options.clone().unwrap_or_default();
+        if options.level != 0 {
+            let message = "a consumer has the level that it was made with: name none";
+            return Err(Failure::level_not_supported(message));
+        }
+        let ms = |it: u32| Duration::from_millis(it.into());
+        let most = [1, PULLED_DEFAULT, CONSUMER_OPEN_MAX as u32];
+        let wait = bounded("wait_ms", request.wait_ms, [0, 0, CHANGES_WAIT_MAX_MS])?;
+        let budget = wire::budget(options.deadline_ms, within)?;
+        // What is found at the end of a wait has to be decrypted yet.
+        let budget = budget - budget / 8;
+        Ok(Wanted {
+            most: bounded("max", request.max, most)? as usize,
+            answer: ms(bounded("answer_ms", request.answer_ms, CONSUMER_ANSWER_MS)?),
+            waits_until: self.after(ms(wait).min(budget)),
+            deadline: self.after(budget),
+        })
+    }
+
+    /// `None` where the member has ended, and another one is to begin.
+    async fn pull_from(
+        &self,
+        member: &Member,
+        wanted: &Wanted,
+    ) -> Result<Option<v1::PullReply>, Failure> {
+        let mut news = member.subscribe();
+        loop {
+            let closing = self.following.closing.notified();
+            self.takes_clients()?;
+            let (now, mut deliveries) = (self.driver.now().monotonic, Vec::new());
+            news.mark_unchanged();
+            member.send_if_modified(|state| {
+                let windows = state.windows.values_mut();
+                let any_late = windows.fold(false, |any, it| it.expire(now) | any);
+                deliveries = state.hand_out(now, wanted);
+                any_late || !deliveries.is_empty()
+            });
+            let until = {
+                let state = member.borrow();
+                if let Some(ended) = state.ended.clone().filter(|_| deliveries.is_empty()) {
+                    return ended.map(|()| None);
+                }
+                // Who waits for nothing is still told that there is no such consumer.
+                let (spec, turns) = (state.spec.as_ref(), state.windows.values());
+                let until = spec.map_or(wanted.deadline, |_| wanted.waits_until);
+                if !deliveries.is_empty() || now >= until {
+                    let level = spec.ok_or_else(changes::late)?.level;
+                    let level = v1::Level::try_from(level).unwrap_or(v1::Level::Eventual);
+                    let header = Some(self.own_header(level, &state.seen));
+                    return Ok(Some(v1::PullReply { header, deliveries }));
+                }
+                let turns = turns.filter_map(Window::next_turn);
+                turns.filter(|it| *it > now).fold(until, Duration::min)
+            };
+            tokio::select! {
+                _ = news.changed() => {}
+                () = closing => {}
+                () = sleep(until - now) => {}
+            }
+        }
+    }
+
+    pub(in crate::grpc) fn ack(&self, request: v1::AckRequest) -> Result<v1::AckReply, Failure> {
+        self.target(&request.keyspace)?;
+        super::row(&request.consumer)?;
+        if request.done.len() + request.failed.len() > CONSUMER_OPEN_MAX {
+            let message = format!("has more than {CONSUMER_OPEN_MAX} handles: send several");
+            return Err(Failure::invalid("done", message));
+        }
+        let failed = request.failed.iter().map(|it| {
+            let pause = it.after_ms.map(|ms| Duration::from_millis(ms.into()));
+            let why = &it.why[..it.why.floor_char_boundary(CONSUMER_WHY_BYTES)];
+            (&it.handle, Some((pause, why)))
+        });
+        let answers = request.done.iter().map(|it| (it, None)).chain(failed);
+        let answers = answers.map(|(text, failed)| Ok((text.parse::<Handle>()?, failed)));
+        let mut answers: Vec<_> = answers.collect::<Result<_, ()>>().map_err(|()| {
+            Failure::invalid("done", "a handle is damaged, and no answer was taken")
+        })?;
+        let now = self.driver.now().monotonic;
+        let name = (request.keyspace.clone(), request.consumer.clone());
+        if let Some(member) = self.members.known(&name) {
+            member.send_modify(|state| {
+                (state.is_busy, state.asked_at) = (true, now);
+                answers.retain(|(handle, failed)| {
+                    let window = state.windows.values_mut().find(|it| it.id == handle.window);
+                    !window.is_some_and(|it| it.answer(*handle, now, *failed))
+                });
+            });
+        }
+        Ok(v1::AckReply {
+            header: Some(self.own_header(v1::Level::Eventual, &Context::new())),
+            lost: answers.iter().map(|it| it.0.to_string()).collect(),
+        })
+    }
+}
+
+impl State {
+    /// The oldest first, whatever their slice: so none starves.
+    fn hand_out(&mut self, now: Duration, wanted: &Wanted) -> Vec<v1::Delivery> {
+        if now >= self.lease_until {
+            return Vec::new();
+        }
+        let mut due = Vec::new();
+        for (slice, window) in &self.windows {
+            let oldest = window.due(now).take(wanted.most);
+            due.extend(oldest.map(|(number, it)| (it.hlc, *slice, number, it.encoded_len())));
+        }
+        due.sort_unstable();
+        let (mut deliveries, mut bytes) = (Vec::new(), 0);
+        for (_, slice, number, size) in due.into_iter().take(wanted.most) {
+            bytes += size;
+            if bytes > PAGE_BYTES_MAX && !deliveries.is_empty() {
+                break;
+            }
+            let window = self.windows.get_mut(&slice);
+            deliveries.extend(window.and_then(|it| it.hand_out(number, now + wanted.answer)));
+        }
+        deliveries
+    }
+}

@@ -1,0 +1,151 @@
+//! `GET /v1/changes/KEYSPACE`: `Kv.Changes` again and again, as [server-sent events](https://html.spec.whatwg.org/multipage/server-sent-events.html).
+//!
+//! Each reply is one event, and its cursor the event's `id`. A browser names the last one when it connects again, so it goes on by itself.
+//! It connects again when a stream ends, and never after a status other than 200: so a refusal that may pass is an event.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::{Extensions, HeaderMap, Uri};
+use axum::response::{IntoResponse as _, Response};
+use futures_util::stream::{self, StreamExt as _};
+use percent_encoding::percent_decode_str;
+use serde_json::{Map, Value, json};
+
+use super::gateway::Gateway;
+use crate::access::Credentials;
+use crate::grpc::serve::Asked;
+use crate::grpc::status::Failure;
+use crate::limits::EVENTS_WAIT_MS;
+
+/// The header in which a browser names the last `id` that it got.
+const LAST_EVENT_ID: &str = "last-event-id";
+
+/// The fields of the request that say where it begins.
+const STARTS: [&str; 3] = ["cursor", "time_ms", "rows"];
+
+type Request = Map<String, Value>;
+
+pub(super) async fn follow(
+    State(gateway): State<Arc<Gateway>>,
+    Path(keyspace): Path<String>,
+    (uri, extensions, headers): (Uri, Extensions, HeaderMap),
+) -> Response {
+    let shown = Arc::new(Credentials::of(&extensions, &headers));
+    let mut request = match request(keyspace, uri.query().unwrap_or_default()) {
+        Ok(request) => request,
+        Err(failure) => return gateway.answer(Err(failure)),
+    };
+    if let Some(cursor) = headers.get(LAST_EVENT_ID).filter(|it| !it.is_empty()) {
+        go_on(
+            &mut request,
+            String::from_utf8_lossy(cursor.as_bytes()).into(),
+        );
+    }
+    let first = match ask(&gateway, &shown, &request).await {
+        Err(failure) if !matches!(failure.http_status(), 429 | 500..) => {
+            return gateway.answer(Err(failure));
+        }
+        first => first,
+    };
+    request.insert("wait_ms".into(), EVENTS_WAIT_MS.into());
+    let (first, request) = event(&gateway, first, request);
+    let next = move |request: Option<Request>| {
+        let (gateway, shown) = (Arc::clone(&gateway), Arc::clone(&shown));
+        async move {
+            let request = request?;
+            Some(event(
+                &gateway,
+                ask(&gateway, &shown, &request).await,
+                request,
+            ))
+        }
+    };
+    let events = stream::iter([first]).chain(stream::unfold(request, next));
+    let head = [
+        (CONTENT_TYPE, "text/event-stream"),
+        (CACHE_CONTROL, "no-store"),
+    ];
+    (head, Body::from_stream(events.map(Ok::<_, Infallible>))).into_response()
+}
+
+async fn ask(gateway: &Gateway, shown: &Credentials, request: &Request) -> Result<Value, Failure> {
+    let asked = Asked::alone(shown, None);
+    gateway.kv("changes", request.clone().into(), asked).await
+}
+
+fn go_on(request: &mut Request, cursor: Value) {
+    request.retain(|name, _| !STARTS.contains(&name.as_str()));
+    request.insert("cursor".into(), cursor);
+}
+
+/// What is sent of an outcome, and the request behind it. JSON in one line holds no line end, whatever users wrote.
+fn event(
+    gateway: &Gateway,
+    outcome: Result<Value, Failure>,
+    mut request: Request,
+) -> (String, Option<Request>) {
+    let reply = match outcome {
+        Ok(reply) => reply,
+        Err(failure) => {
+            return (
+                format!("event: refused\ndata: {}\n\n", gateway.refusal(failure)),
+                None,
+            );
+        }
+    };
+    let cursor = reply["cursor"].as_str().unwrap_or_default();
+    let event = format!("id: {cursor}\ndata: {reply}\n\n");
+    go_on(&mut request, cursor.into());
+    (event, Some(request))
+}
+
+/// The request that an address names.
+fn request(keyspace: String, query: &str) -> Result<Request, Failure> {
+    let mut request = Request::from_iter([("keyspace".to_owned(), keyspace.into())]);
+    for (name, value) in pairs(query)? {
+        let (name, value) = match (name, &*value) {
+            ("from", "now") => continue,
+            ("from", "rows") => ("rows", true.into()),
+            ("from", time) if time.bytes().all(|it| it.is_ascii_digit()) => {
+                ("time_ms", time.into())
+            }
+            ("from", cursor) => ("cursor", cursor.into()),
+            ("level", level) => ("options", json!({ "level": level })),
+            ("key" | "key_prefix" | "sort_prefix" | "slice" | "slices", text) => {
+                (name, text.into())
+            }
+            (
+                "current_only" | "ends" | "keys_only" | "without_parts",
+                word @ ("true" | "false"),
+            ) => (name, (word == "true").into()),
+            _ => {
+                let message = "there are: from, level, key, key_prefix, sort_prefix, slice, slices; and, true or false, current_only, \
+                               ends, keys_only, without_parts";
+                return Err(Failure::invalid("query", message));
+            }
+        };
+        request.insert(name.to_owned(), value);
+    }
+    Ok(request)
+}
+
+/// The names and values of a query. A name alone is `true`.
+pub(super) fn pairs<'a>(query: &'a str) -> Result<Vec<(&'a str, String)>, Failure> {
+    let pair = |text: &'a str| {
+        let (name, value) = text.split_once('=').unwrap_or((text, "true"));
+        let value = value.replace('+', " ");
+        let no_text =
+            |_| Failure::invalid("", "an address holds text: for other keys POST the call");
+        let value = percent_decode_str(&value).decode_utf8().map_err(no_text)?;
+        Ok((name, value.into_owned()))
+    };
+    query
+        .split('&')
+        .filter(|it| !it.is_empty())
+        .map(pair)
+        .collect()
+}

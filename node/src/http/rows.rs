@@ -1,0 +1,69 @@
+//! `GET /v1/rows/KEYSPACE/KEY`: `Kv.Get` for those who cache by HTTP, with `ETag`, `If-None-Match` and 304
+//! ([RFC 9110](https://www.rfc-editor.org/rfc/rfc9110#section-13.1.2)).
+
+use std::sync::Arc;
+
+use axum::extract::{Path, State};
+use axum::http::header::{CACHE_CONTROL, ETAG, IF_NONE_MATCH};
+use axum::http::{Extensions, HeaderMap, StatusCode, Uri};
+use axum::response::{IntoResponse as _, Response};
+use serde_json::{Value, json};
+
+use super::events::pairs;
+use super::gateway::{Gateway, page};
+use crate::access::Credentials;
+use crate::grpc::serve::Asked;
+use crate::grpc::status::Failure;
+
+pub(super) async fn get(
+    State(gateway): State<Arc<Gateway>>,
+    Path((keyspace, key)): Path<(String, String)>,
+    (uri, extensions, headers): (Uri, Extensions, HeaderMap),
+) -> Response {
+    let shown = Credentials::of(&extensions, &headers);
+    let got = async {
+        let request = request(json!({"keyspace": keyspace, "key": key}), &uri)?;
+        gateway.kv("get", request, Asked::alone(&shown, None)).await
+    };
+    let row = match got.await {
+        Ok(row) if row["found"] == true => row,
+        Ok(nothing) => {
+            return (
+                [(CACHE_CONTROL, "no-store")],
+                page(StatusCode::NOT_FOUND, &nothing),
+            )
+                .into_response();
+        }
+        Err(failure) => return gateway.answer(Err(failure)),
+    };
+    let version = xxhash_rust::xxh3::xxh3_128(row["etag"].to_string().as_bytes());
+    let tag = format!("\"{version:032x}\"");
+    let known = headers.get_all(IF_NONE_MATCH).into_iter();
+    let mut known = known.flat_map(|it| it.to_str().unwrap_or_default().split(','));
+    let is_known = known.any(|it| it.trim() == "*" || it.trim().trim_start_matches("W/") == tag);
+    // Weak, since the receipt differs from one reply to the next. A cache has to ask each time: else the level would not hold.
+    let head = [
+        (ETAG, format!("W/{tag}")),
+        (CACHE_CONTROL, "private, no-cache".to_owned()),
+    ];
+    match is_known {
+        true => (StatusCode::NOT_MODIFIED, head).into_response(),
+        false => (head, page(StatusCode::OK, &row)).into_response(),
+    }
+}
+
+fn request(mut request: Value, uri: &Uri) -> Result<Value, Failure> {
+    for (name, value) in pairs(uri.query().unwrap_or_default())? {
+        match name {
+            "sort" => request["sort"] = value.into(),
+            "level" => request["options"] = json!({ "level": value }),
+            _ => {
+                return Err(Failure::invalid(
+                    "query",
+                    "there are: sort, level; for more POST /v1/kv/get",
+                ));
+            }
+        }
+    }
+    Ok(request)
+}

@@ -1,0 +1,71 @@
+//! What is counted of changes, their history and their consumers.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use hansa_consistency::replica::Status;
+use hansa_proto::v1;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use super::{PeerLabels, put};
+
+/// The commands that wait until something happens: their time says nothing of the node.
+pub(crate) const WAITS: [&str; 2] = ["changes", "pull"];
+
+/// [`TABLE`](super::TABLE) says what each one is.
+#[derive(Default)]
+pub(crate) struct StreamMetrics {
+    waiting: Gauge,
+    pub(crate) told: Counter,
+    history: Gauge,
+    stable_behind: Gauge,
+    lag: Family<PeerLabels, Gauge<f64, AtomicU64>>,
+    dead: Family<PeerLabels, Counter>,
+}
+
+/// A call for changes, for as long as it is open.
+pub(crate) struct Follower<'a>(&'a Gauge);
+
+impl Drop for Follower<'_> {
+    fn drop(&mut self) {
+        self.0.dec();
+    }
+}
+
+impl StreamMetrics {
+    pub(super) fn register(&self, registry: &mut Registry) {
+        put(registry, "hansa_changes_waiting", &self.waiting);
+        put(registry, "hansa_changes_told_total", &self.told);
+        put(registry, "hansa_history_seconds", &self.history);
+        put(registry, "hansa_stable_behind_seconds", &self.stable_behind);
+        put(registry, "hansa_consumer_lag_seconds", &self.lag);
+        put(registry, "hansa_consumer_dead_total", &self.dead);
+    }
+
+    pub(crate) fn follower(&self) -> Follower<'_> {
+        self.waiting.inc();
+        Follower(&self.waiting)
+    }
+
+    pub(super) fn status(&self, status: &Status) {
+        self.history.set(status.history.as_secs() as i64);
+        self.stable_behind
+            .set(status.stable_behind.as_secs() as i64);
+    }
+
+    /// These are all that there are.
+    pub(crate) fn consumers(&self, all: &[v1::ConsumerStatus]) {
+        self.lag.clear();
+        self.dead.clear();
+        for consumer in all {
+            let (labels, slices) = (vec![("consumer", consumer.name.clone())], &consumer.slices);
+            let lag_ms = slices.iter().map(|it| it.lag_ms).max().unwrap_or(0);
+            self.lag.get_or_create(&labels).set(lag_ms as f64 / 1000.0);
+            let dead = slices.iter().map(|it| it.dead).sum();
+            let counter = self.dead.get_or_create(&labels);
+            counter.inner().store(dead, Ordering::Relaxed);
+        }
+    }
+}
