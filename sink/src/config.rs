@@ -1,0 +1,106 @@
+//! The file of sinks: read, and checked before anything is started.
+
+mod sink;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow, ensure};
+use serde::Deserialize;
+
+use crate::connect::Reach;
+use crate::follow::Source;
+use sink::Sink;
+pub(crate) use sink::Work;
+
+/// The one format of the file that this version reads.
+const FORMAT: u32 = 1;
+
+/// How long a file of settings or secrets may be: a wrong path must not fill the memory.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+pub(crate) struct Config {
+    pub(crate) reach: Reach,
+    pub(crate) sinks: Vec<(Source, Work)>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    format: u32,
+    endpoints: BTreeMap<String, String>,
+    region: Option<String>,
+    certs: Option<PathBuf>,
+    user: Option<String>,
+    token_file: Option<PathBuf>,
+    #[serde(default)]
+    sink: Vec<Sink>,
+}
+
+impl Config {
+    pub(crate) fn read(path: &Path) -> anyhow::Result<Config> {
+        let text = read_text(path)?;
+        let file: File = toml::from_str(&text).map_err(|error| unparsed(&text, &error))?;
+        ensure!(
+            file.format == FORMAT,
+            "format {} is unknown: this version reads format = {FORMAT}",
+            file.format
+        );
+        ensure!(
+            !file.endpoints.is_empty(),
+            "`endpoints` is empty: name a node, as {{ REGION = \"URL\" }}"
+        );
+        ensure!(
+            !file.sink.is_empty(),
+            "there is nothing to do: add a [[sink]]"
+        );
+        let (mut names, mut sinks) = (BTreeSet::new(), Vec::new());
+        for sink in file.sink {
+            ensure!(
+                names.insert(sink.name.clone()),
+                "two sinks are named {}: rename one",
+                sink.name
+            );
+            let work = sink.work().with_context(|| format!("sink {}", sink.name))?;
+            sinks.push((sink.source(), work));
+        }
+        let endpoints = file.endpoints.iter();
+        let reach = Reach {
+            endpoints: endpoints
+                .map(|(region, url)| format!("{region}={url}"))
+                .collect(),
+            region: file.region,
+            certs: file.certs,
+            user: file.user,
+            token_file: file.token_file,
+        };
+        Ok(Config { reach, sinks })
+    }
+}
+
+/// The parser's own text quotes the line, and a value of the wrong type: either may be a secret that was put there by mistake.
+fn unparsed(text: &str, error: &toml::de::Error) -> anyhow::Error {
+    let before = error.span().map_or(0, |span| span.start);
+    let line = 1 + text.bytes().take(before).filter(|&it| it == b'\n').count();
+    match error.message().rsplit_once(", expected ") {
+        Some((found, wanted)) if found.starts_with("invalid type: ") => {
+            anyhow!("line {line}: a value of the wrong type, expected {wanted}")
+        }
+        _ => anyhow!("line {line}: {}", error.message()),
+    }
+}
+
+/// A small file, without the byte order mark that editors of Windows put first.
+pub(crate) fn read_text(path: &Path) -> anyhow::Result<String> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)
+        .and_then(|it| it.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .context("can not be read")?;
+    ensure!(
+        bytes.len() as u64 <= FILE_BYTES_MAX,
+        "has more than {FILE_BYTES_MAX} bytes: is it the right file?"
+    );
+    let text = str::from_utf8(&bytes).context("is no UTF-8 text: save it as that")?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}

@@ -1,0 +1,246 @@
+//! One `[[sink]]` of the file: which kind it is, and whether its settings fit that.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use hansa_client::{ConsumerSpec, Start};
+use serde::Deserialize;
+
+use crate::detect::Rule;
+use crate::follow::Source;
+use crate::kafka::Topic;
+use crate::lake::{Lake, Place};
+use crate::member::Membership;
+use crate::webhook::{Filter, Secrets, Webhook};
+
+/// How often a lake commits unless told: files of some size, and still fresh enough for reports.
+const EVERY: Duration = Duration::from_secs(300);
+
+/// The times of `every` and `window`. Level stable moves on about once a second; a restart reads that far back, and nodes keep a day
+/// of history by default.
+const SPANS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(12 * 3600);
+
+/// How long an answer is waited for unless told: the least that Standard Webhooks recommends.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The times of `timeout`: well within the ten minutes that a node waits for an answer at most.
+const TIMEOUTS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(300);
+
+/// How many changes a request has at most unless told: small orders then stay near the 20 kB that Standard Webhooks recommends.
+const BATCH: u32 = 20;
+
+/// How many changes a node hands out at once.
+const BATCH_MAX: u32 = 1000;
+
+/// The settings of every sink that is a member of a consumer.
+const OF_MEMBERS: &[&str] = &[
+    "batch",
+    "timeout",
+    "dead_letters",
+    "tries",
+    "start",
+    "slices",
+];
+
+/// What a sink does with its changes.
+pub(crate) enum Work {
+    Lake(Lake),
+    Detect(Rule),
+    Webhook(Membership, Webhook),
+    Kafka(Membership, Topic),
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Sink {
+    pub(super) name: String,
+    from: Followed,
+    to: Option<String>,
+    every: Option<String>,
+    count: Option<Count>,
+    alerts: Option<String>,
+    secret_file: Option<PathBuf>,
+    batch: Option<u32>,
+    timeout: Option<String>,
+    dead_letters: Option<String>,
+    tries: Option<u32>,
+    kafka: Option<toml::Table>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Followed {
+    keyspace: String,
+    #[serde(default)]
+    key_prefix: String,
+    #[serde(rename = "match")]
+    fields: Option<BTreeMap<String, serde_json::Value>>,
+    start: Option<Beginning>,
+    slices: Option<u32>,
+}
+
+#[derive(Deserialize, Clone, Copy)]
+#[serde(rename_all = "lowercase")]
+enum Beginning {
+    Now,
+    Rows,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Count {
+    by: String,
+    window: String,
+    above: u64,
+}
+
+impl Sink {
+    pub(super) fn source(&self) -> Source {
+        Source {
+            name: self.name.clone(),
+            keyspace: self.from.keyspace.clone(),
+            key_prefix: self.from.key_prefix.clone(),
+        }
+    }
+
+    pub(super) fn work(&self) -> anyhow::Result<Work> {
+        let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_".contains(it);
+        ensure!(
+            !self.name.is_empty() && self.name.chars().all(is_plain),
+            "a name is made of letters, digits, `-` and `_`"
+        );
+        let to = match (&self.to, &self.count, &self.alerts) {
+            (Some(to), None, None) => to,
+            (None, Some(count), Some(alerts)) => return self.rule(count, alerts),
+            _ => bail!("give either `to`, or `count` and `alerts`"),
+        };
+        match to.split_once("://") {
+            Some(("http" | "https", _)) => self.webhook(to),
+            Some(("kafka", address)) => self.kafka(address),
+            Some(("file" | "s3", _)) => self.lake(to),
+            _ => bail!("`to` has to begin with https://, http://, kafka://, file:// or s3://"),
+        }
+    }
+
+    /// Refuses the settings of other kinds, which would do nothing.
+    fn takes_only(&self, kind: &str, own: &[&[&str]]) -> anyhow::Result<()> {
+        for (setting, is_given) in [
+            ("every", self.every.is_some()),
+            ("secret_file", self.secret_file.is_some()),
+            ("batch", self.batch.is_some()),
+            ("timeout", self.timeout.is_some()),
+            ("dead_letters", self.dead_letters.is_some()),
+            ("tries", self.tries.is_some()),
+            ("kafka", self.kafka.is_some()),
+            ("match", self.from.fields.is_some()),
+            ("start", self.from.start.is_some()),
+            ("slices", self.from.slices.is_some()),
+        ] {
+            ensure!(
+                !is_given || own.iter().any(|it| it.contains(&setting)),
+                "`{setting}` is not for {kind}: leave it out"
+            );
+        }
+        Ok(())
+    }
+
+    fn lake(&self, to: &str) -> anyhow::Result<Work> {
+        self.takes_only("a table", &[&["every"]])?;
+        let every = self.every.as_ref();
+        Ok(Work::Lake(Lake {
+            place: Place::parse(to)?,
+            every: every.map_or(Ok(EVERY), |it| time("every", it, SPANS))?,
+        }))
+    }
+
+    fn rule(&self, count: &Count, alerts: &str) -> anyhow::Result<Work> {
+        self.takes_only("alerts", &[])?;
+        let (own, prefix) = (format!("{}/", self.name), &self.from.key_prefix);
+        let overlaps = own.starts_with(prefix) || prefix.starts_with(&own);
+        ensure!(
+            alerts != self.from.keyspace || !overlaps,
+            "it would count its own alerts: name another keyspace in `alerts`"
+        );
+        let field = match count.by.strip_prefix("value.") {
+            Some(field) if !field.is_empty() => Some(field.to_owned()),
+            None if count.by == "key" => None,
+            _ => bail!("`by` is \"key\" or \"value.FIELD\", not {:?}", count.by),
+        };
+        Ok(Work::Detect(Rule {
+            field,
+            window: time("window", &count.window, SPANS)?,
+            above: count.above,
+            alerts: alerts.to_owned(),
+        }))
+    }
+
+    fn webhook(&self, to: &str) -> anyhow::Result<Work> {
+        self.takes_only("a webhook", &[OF_MEMBERS, &["secret_file", "match"]])?;
+        let membership = self.membership(Beginning::Now, BATCH)?;
+        let filter = Filter::new(self.from.fields.as_ref().unwrap_or(&BTreeMap::new()))?;
+        let file = self.secret_file.as_ref();
+        let secrets = Secrets::read(file.context("requests are signed: give a `secret_file`")?)?;
+        let webhook = Webhook::new(&self.from.keyspace, to, secrets, filter, membership.timeout)?;
+        Ok(Work::Webhook(membership, webhook))
+    }
+
+    fn kafka(&self, address: &str) -> anyhow::Result<Work> {
+        self.takes_only("Kafka", &[OF_MEMBERS, &["kafka"]])?;
+        let mut membership = self.membership(Beginning::Rows, BATCH_MAX)?;
+        // A write that has lost must not be the last message of its key.
+        membership.spec = membership.spec.current_only();
+        let more = self.kafka.clone().unwrap_or_default();
+        let topic = Topic::new(address, &more, membership.timeout)?;
+        Ok(Work::Kafka(membership, topic))
+    }
+
+    /// With the kind's defaults for `start` and `batch`.
+    fn membership(&self, start: Beginning, batch: u32) -> anyhow::Result<Membership> {
+        let (from, batch) = (&self.from, self.batch.unwrap_or(batch));
+        ensure!(
+            (1..=BATCH_MAX).contains(&batch),
+            "`batch` is {batch}: give a number from 1 to {BATCH_MAX}"
+        );
+        ensure!(
+            self.tries != Some(0) && from.slices != Some(0),
+            "`tries` and `slices` are at least 1"
+        );
+        ensure!(
+            self.tries.is_none() || self.dead_letters.is_some(),
+            "`tries` needs `dead_letters`: without them a change is tried for ever"
+        );
+        let start = match from.start.unwrap_or(start) {
+            Beginning::Now => Start::Now,
+            Beginning::Rows => Start::Rows,
+        };
+        let mut spec = ConsumerSpec::new(&from.keyspace)
+            .key_prefix(from.key_prefix.clone())
+            .from(start);
+        if let Some(slices) = from.slices {
+            spec = spec.slices(slices);
+        }
+        if let Some(tries) = self.tries {
+            spec = spec.tries(tries);
+        }
+        if let Some(keyspace) = &self.dead_letters {
+            spec = spec.dead_letters(keyspace);
+        }
+        let timeout = self.timeout.as_ref();
+        Ok(Membership {
+            spec,
+            batch,
+            timeout: timeout.map_or(Ok(TIMEOUT), |it| time("timeout", it, TIMEOUTS))?,
+        })
+    }
+}
+
+fn time(setting: &str, text: &str, range: RangeInclusive<Duration>) -> anyhow::Result<Duration> {
+    let [least, most] = [*range.start(), *range.end()].map(humantime::format_duration);
+    let time = humantime::parse_duration(text).ok();
+    time.filter(|it| range.contains(it)).with_context(|| {
+        format!("`{setting}` is {text:?}: give a time from {least} to {most}, like \"1m\"")
+    })
+}

@@ -1,0 +1,70 @@
+//! From addresses and credentials to a client.
+
+use std::path::PathBuf;
+
+use anyhow::{Context as _, ensure};
+use hansa_client::{Certs, Client};
+
+use crate::config::read_text;
+
+/// How the cluster is reached.
+#[derive(clap::Args)]
+pub(crate) struct Reach {
+    /// Nodes to ask, each URL or REGION=URL
+    #[arg(long, env = "HANSA_ENDPOINTS", value_delimiter = ',', required = true)]
+    pub(crate) endpoints: Vec<String>,
+    /// The region to ask first
+    #[arg(long, env = "HANSA_REGION")]
+    pub(crate) region: Option<String>,
+    /// The folder with ca.crt of a secure cluster
+    #[arg(long, env = "HANSA_CERTS")]
+    pub(crate) certs: Option<PathBuf>,
+    /// Show USER.crt and USER.key of that folder
+    #[arg(long, env = "HANSA_USER")]
+    pub(crate) user: Option<String>,
+    /// A file with a token, in place of a user's certificate
+    #[arg(long)]
+    pub(crate) token_file: Option<PathBuf>,
+}
+
+impl Reach {
+    pub(crate) async fn client(&self) -> anyhow::Result<Client> {
+        let mut builder = Client::builder();
+        for endpoint in &self.endpoints {
+            builder = match endpoint.split_once('=') {
+                Some((region, url)) => builder.endpoint(region.trim(), self.url(url)),
+                None => builder.endpoint_anywhere(self.url(endpoint)),
+            };
+        }
+        if let Some(region) = &self.region {
+            builder = builder.region(region);
+        }
+        ensure!(
+            self.user.is_none() || self.certs.is_some(),
+            "a user needs `certs`: name the folder with its certificate"
+        );
+        ensure!(
+            self.user.is_none() || self.token_file.is_none(),
+            "both a user and a token are given: leave one out"
+        );
+        if let Some(folder) = &self.certs {
+            builder = builder.certs(self.user.iter().fold(Certs::new(folder), Certs::user));
+        }
+        if let Some(file) = &self.token_file {
+            let token =
+                read_text(file).with_context(|| format!("token file {}", file.display()))?;
+            builder = builder.token(token.trim());
+        }
+        Ok(builder.build().await?)
+    }
+
+    /// An address without a scheme speaks TLS where there are certificates, as for `hansa`.
+    fn url(&self, address: &str) -> String {
+        let address = address.trim();
+        match (address.contains("://"), &self.certs) {
+            (true, _) => address.to_owned(),
+            (false, Some(_)) => format!("https://{address}"),
+            (false, None) => format!("http://{address}"),
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! A change as a CloudEvent, by "Context Attributes" and "Type System" of CloudEvents 1.0 (cloudevents/spec, `cloudevents/spec.md`).
+
+use std::fmt::Write as _;
+use std::time::SystemTime;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use hansa_client::{Bytes, Change, ChangeKind, Value};
+use serde_json::{Value as Json, json};
+use uuid::Uuid;
+
+use crate::follow::milliseconds;
+
+/// The last millisecond of the year 9999, behind which RFC 3339 has no spelling.
+const TIME_MS_MAX: i64 = 253_402_300_799_999;
+
+/// What a change holds, by the media type that its bytes allow.
+pub(crate) enum Data {
+    Json(Bytes),
+    Text(Bytes),
+    Binary(Bytes),
+}
+
+impl Data {
+    /// Nothing for a delete, an end, and a row that only is there: an element of a set, a flag.
+    pub(crate) fn of(change: &Change) -> Option<Data> {
+        let json = |it: Json| Some(Data::Json(it.to_string().into()));
+        match &change.value {
+            _ if !change.registers.is_empty() => {
+                let registers = change.registers.iter();
+                let registers = registers.map(|(sort, it)| (text(sort), STANDARD.encode(it)));
+                json(json!({"registers": registers.collect::<Json>()}))
+            }
+            Some(Value::Bytes(bytes)) => Some(Data::of_bytes(bytes.clone())),
+            Some(Value::Total(total)) => json(json!(total)),
+            Some(Value::Siblings(values)) => {
+                let values = values.iter().map(|it| STANDARD.encode(it));
+                json(json!({"siblings": values.collect::<Json>()}))
+            }
+            Some(Value::Member) | None => None,
+        }
+    }
+
+    /// JSON is what a strict parser takes whole: one value that is nested without end must not spoil its batch at the receiver.
+    fn of_bytes(bytes: Bytes) -> Data {
+        if serde_json::from_slice::<Json>(&bytes).is_ok() {
+            Data::Json(bytes)
+        } else if str::from_utf8(&bytes).is_ok() {
+            Data::Text(bytes)
+        } else {
+            Data::Binary(bytes)
+        }
+    }
+
+    pub(crate) fn media_type(&self) -> &'static str {
+        match self {
+            Data::Json(_) => "application/json",
+            Data::Text(_) => "text/plain; charset=utf-8",
+            Data::Binary(_) => "application/octet-stream",
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> &[u8] {
+        let (Data::Json(bytes) | Data::Text(bytes) | Data::Binary(bytes)) = self;
+        bytes
+    }
+}
+
+/// A map's field as `TYPE:NAME`.
+pub(crate) fn field(change: &Change) -> Option<Bytes> {
+    let (holds, name) = change.field.as_ref()?.parts();
+    Some([holds.as_bytes(), b":", name].concat().into())
+}
+
+/// Whether the row holds nothing after the change.
+pub(crate) fn is_gone(change: &Change) -> bool {
+    matches!(change.kind, ChangeKind::Delete | ChangeKind::End)
+}
+
+/// A hash of row, version and time of the write, none of which depends on where it is read.
+///
+/// The time tells apart writes of a type that merges, which were read as one version. A value that was erased keeps its version, so
+/// it counts whether the row is gone.
+pub(crate) fn id(change: &Change) -> Uuid {
+    hash([
+        &change.key.partition[..],
+        &change.key.sort,
+        &field(change).unwrap_or_default(),
+        change.element.as_deref().unwrap_or_default(),
+        &change.etag.0,
+        &milliseconds(change.written_at).to_be_bytes(),
+        &[change.element.is_some().into(), is_gone(change).into()],
+    ])
+}
+
+/// A name for these parts in this order.
+pub(crate) fn hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Uuid {
+    let mut name = Vec::new();
+    for part in parts {
+        name.extend((part.len() as u64).to_be_bytes());
+        name.extend_from_slice(part);
+    }
+    Uuid::new_v5(&Uuid::NAMESPACE_OID, &name)
+}
+
+/// The attributes but `datacontenttype`: each a string, or a boolean.
+pub(crate) fn attributes(keyspace: &str, change: &Change) -> Vec<(&'static str, Json)> {
+    let mut all = vec![
+        ("specversion", json!("1.0")),
+        ("id", json!(id(change).to_string())),
+        ("source", json!(format!("/keyspaces/{keyspace}"))),
+        ("type", json!(format!("hansa.{}", change.kind.name()))),
+        ("subject", json!(text(&change.key.partition))),
+        ("time", json!(time(change.written_at))),
+        ("region", json!(change.region)),
+        ("etag", json!(change.etag.to_string())),
+        ("current", json!(change.current)),
+    ];
+    let sort = Some(&change.key.sort).filter(|it| !it.is_empty());
+    all.extend(sort.map(|it| ("sort", json!(text(it)))));
+    all.extend(field(change).map(|it| ("field", json!(text(&it)))));
+    all.extend(change.element.iter().map(|it| ("element", json!(text(it)))));
+    all.extend(change.expires_at.map(|it| ("expires", json!(time(it)))));
+    all
+}
+
+fn time(time: SystemTime) -> String {
+    let ms = milliseconds(time).clamp(0, TIME_MS_MAX).unsigned_abs();
+    let time = SystemTime::UNIX_EPOCH + std::time::Duration::from_millis(ms);
+    humantime::format_rfc3339_millis(time).to_string()
+}
+
+/// Any bytes as a string that the type system allows, and that percent-decoding turns back into them.
+pub(crate) fn text(bytes: &[u8]) -> String {
+    let escape = |text: &mut String, bytes: &[u8]| {
+        for byte in bytes {
+            let _ = write!(text, "%{byte:02X}");
+        }
+    };
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for it in chunk.valid().chars() {
+            let is_noncharacter =
+                ('\u{fdd0}'..='\u{fdef}').contains(&it) || u32::from(it) & 0xfffe == 0xfffe;
+            if it == '%' || it.is_control() || is_noncharacter {
+                escape(&mut text, it.encode_utf8(&mut [0; 4]).as_bytes());
+            } else {
+                text.push(it);
+            }
+        }
+        escape(&mut text, chunk.invalid());
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_escapes_only_what_it_must() {
+        assert_eq!(text("eu/G\u{f6}ta 1".as_bytes()), "eu/G\u{f6}ta 1");
+        assert_eq!(text(b"5%\0\n\xff\xc3"), "5%25%00%0A%FF%C3");
+        assert_eq!(text("\u{85}\u{ffff}".as_bytes()), "%C2%85%EF%BF%BF");
+    }
+
+    #[test]
+    fn what_a_parser_may_choke_on_is_no_json() {
+        let deep = "[".repeat(500) + &"]".repeat(500);
+        for text in ["", "{} {}", "1e999", r#""\ud800""#, &deep] {
+            let data = Data::of_bytes(text.to_owned().into());
+            assert!(matches!(data, Data::Text(_)), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_time_behind_the_year_9999_is_its_end() {
+        let far = SystemTime::UNIX_EPOCH + std::time::Duration::from_millis(1 << 48);
+        assert_eq!(time(far), "9999-12-31T23:59:59.999Z");
+    }
+}

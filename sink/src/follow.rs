@@ -1,0 +1,98 @@
+//! The changes that a sink reads: at level stable, so in one order everywhere, and each once.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use anyhow::Context as _;
+use hansa_client::{ChangePage, Changes, Client, Start};
+
+/// How often a sink says what holds it up: an outage of hours must not fill the log.
+const SAY_EVERY: Duration = Duration::from_secs(30);
+
+/// How long to pause before a call is made again: as long as a stream does.
+pub(crate) const PAUSE: Duration = Duration::from_millis(500);
+
+/// A sink's name, and what it follows.
+#[derive(Clone)]
+pub(crate) struct Source {
+    pub(crate) name: String,
+    pub(crate) keyspace: String,
+    pub(crate) key_prefix: String,
+}
+
+/// Pages of changes, over errors that pass.
+pub(crate) struct Follower<'a> {
+    name: &'a str,
+    changes: Changes,
+    voice: Voice,
+}
+
+/// Says what holds a sink up, but not too often.
+pub(crate) struct Voice {
+    name: String,
+    said_at: Mutex<Option<Instant>>,
+}
+
+impl Voice {
+    pub(crate) fn new(name: &str) -> Voice {
+        Voice {
+            name: name.to_owned(),
+            said_at: Mutex::new(None),
+        }
+    }
+
+    pub(crate) fn say(&self, what: &str) {
+        let mut said_at = self.said_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if said_at.is_none_or(|it| it.elapsed() >= SAY_EVERY) {
+            eprintln!("sink {}: {what}", self.name);
+            *said_at = Some(Instant::now());
+        }
+    }
+}
+
+impl Source {
+    pub(crate) fn follow(&self, client: &Client, start: Start) -> Follower<'_> {
+        let changes = client
+            .changes(&self.keyspace)
+            .key_prefix(self.key_prefix.clone());
+        Follower {
+            name: &self.name,
+            changes: changes.stable().from(start),
+            voice: Voice::new(&self.name),
+        }
+    }
+}
+
+impl Follower<'_> {
+    /// The next page. Loses nothing when the future is dropped.
+    pub(crate) async fn next(&mut self) -> anyhow::Result<ChangePage> {
+        loop {
+            match self.changes.next().await.context("the stream has ended")? {
+                Ok(page) => {
+                    for lost in &page.lost {
+                        let until = humantime::format_rfc3339_seconds(lost.to);
+                        eprintln!(
+                            "sink {}: region {} has lost writes from before {until}",
+                            self.name, lost.region
+                        );
+                    }
+                    if !page.waits_for.is_empty() {
+                        self.voice
+                            .say(&format!("waits for {}", page.waits_for.join(", ")));
+                    }
+                    return Ok(page);
+                }
+                Err(error) if Changes::goes_on_after(&error) => {
+                    self.voice.say(&format!("tries again: {error}"))
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+}
+
+/// Milliseconds since 1970, before which no clock of a node lies.
+pub(crate) fn milliseconds(time: SystemTime) -> i64 {
+    time.duration_since(UNIX_EPOCH)
+        .map_or(0, |it| it.as_millis() as i64)
+}

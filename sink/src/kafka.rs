@@ -1,0 +1,142 @@
+//! Kafka: a message for each current change, in the "Binary Content Mode" of CloudEvents 1.0 (cloudevents/spec,
+//! `cloudevents/bindings/kafka-protocol-binding.md`, section 3.2).
+
+mod settings;
+
+use std::time::Duration;
+
+use anyhow::anyhow;
+use hansa_client::{Change, Delivery};
+use rdkafka::ClientContext;
+use rdkafka::error::KafkaError;
+use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::producer::{DeliveryFuture, FutureProducer, FutureRecord, Producer as _};
+use serde_json::{Value as Json, json};
+use tokio::time::{Instant, timeout_at};
+
+use crate::event::{self, Data};
+use crate::follow::{Source, Voice};
+use crate::member::{Carrier, Outcome};
+pub(crate) use settings::Topic;
+
+/// How the key of a row of several parts begins.
+const PARTS_BEGIN: &[u8] = b"[\"";
+
+/// Why a message has failed whose time is over.
+const UNCONFIRMED: &str = "Kafka did not confirm it within `timeout`";
+
+pub(crate) struct Kafka {
+    keyspace: String,
+    topic: String,
+    timeout: Duration,
+    producer: FutureProducer<Troubles>,
+}
+
+/// Says why brokers are not reached: a message only learns that its time is over.
+struct Troubles(Voice);
+
+impl ClientContext for Troubles {
+    fn error(&self, _: KafkaError, reason: &str) {
+        self.0.say(&format!("Kafka: {reason}"));
+    }
+}
+
+impl Kafka {
+    pub(crate) fn open(source: &Source, topic: Topic) -> anyhow::Result<Kafka> {
+        let troubles = Troubles(Voice::new(&source.name));
+        let producer = topic.settings.create_with_context(troubles);
+        Ok(Kafka {
+            keyspace: source.keyspace.clone(),
+            topic: topic.name,
+            timeout: topic.timeout,
+            producer: producer.map_err(settings::refusal)?,
+        })
+    }
+
+    fn send(&self, change: &Change) -> Result<DeliveryFuture, KafkaError> {
+        let data = Data::of(change);
+        let mut headers = OwnedHeaders::new();
+        for (name, value) in event::attributes(&self.keyspace, change) {
+            let value = match value {
+                Json::String(text) => text,
+                other => other.to_string(),
+            };
+            let (key, value) = (&format!("ce_{name}"), Some(&value));
+            headers = headers.insert(Header { key, value });
+        }
+        if let Some(data) = &data {
+            let (key, value) = ("content-type", Some(data.media_type()));
+            headers = headers.insert(Header { key, value });
+        }
+        let (row, field) = (&change.key, event::field(change));
+        let rest = [
+            Some(&row.sort[..]).filter(|it| !it.is_empty()),
+            field.as_deref(),
+            change.element.as_deref(),
+        ];
+        let key = key(&row.partition, rest);
+        let mut record = FutureRecord::to(&self.topic).key(&key).headers(headers);
+        // A message without a value deletes its key, so an element of a set gets an empty one.
+        if !event::is_gone(change) {
+            record = record.payload(data.as_ref().map_or(&[][..], Data::bytes));
+        }
+        self.producer.send_result(record).map_err(|it| it.0)
+    }
+}
+
+/// The partition key as it is, or a JSON list of the row's parts. No two rows share one, so compaction keeps each.
+fn key(partition: &[u8], rest: [Option<&[u8]>; 3]) -> Vec<u8> {
+    let count = rest
+        .iter()
+        .rposition(Option::is_some)
+        .map_or(0, |it| it + 1);
+    if count == 0 && !partition.starts_with(PARTS_BEGIN) {
+        return partition.to_vec();
+    }
+    let parts = [Some(partition)].into_iter().chain(rest).take(1 + count);
+    let parts: Json = parts.map(|it| json!(it.map(event::text))).collect();
+    parts.to_string().into_bytes()
+}
+
+impl Carrier for Kafka {
+    async fn carry(&self, deliveries: Vec<Delivery>) -> Outcome {
+        let (mut outcome, due) = (Outcome::default(), Instant::now() + self.timeout);
+        let sent: Vec<_> = deliveries
+            .into_iter()
+            .map(|it| (self.send(&it.change), it.handle))
+            .collect();
+        for (sent, handle) in sent {
+            // A message that is given up here may still arrive, but not behind a later one: this producer keeps their order.
+            let error = match sent {
+                Err(error) => Some(error),
+                Ok(report) => match timeout_at(due, report).await {
+                    Ok(Ok(Ok(_))) => {
+                        outcome.done.push(handle);
+                        continue;
+                    }
+                    Ok(Ok(Err((error, _)))) => Some(error),
+                    Ok(Err(_)) | Err(_) => None,
+                },
+            };
+            let why = error.map_or(UNCONFIRMED.to_owned(), |it| format!("Kafka: {it}"));
+            outcome.fail(handle, &why, None);
+        }
+        let fatal = self.producer.client().fatal_error();
+        outcome.end = fatal.map(|(_, why)| anyhow!("Kafka's producer can not go on: {why}"));
+        outcome
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_two_rows_share_a_key() {
+        let (b, none) = (Some(&b"b"[..]), [None; 3]);
+        assert_eq!(key(b"\0a\xff", none), b"\0a\xff");
+        assert_eq!(key(b"a\xff", [b, None, None]), br#"["a%FF","b"]"#);
+        assert_eq!(key(b"a", [None, None, b]), br#"["a",null,null,"b"]"#);
+        assert_eq!(key(br#"["a","b"]"#, none), br#"["[\"a\",\"b\"]"]"#);
+    }
+}

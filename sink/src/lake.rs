@@ -1,0 +1,109 @@
+//! Files for analytics: changes as Parquet files of a Delta table.
+//!
+//! A file counts once a commit names it, and that commit holds the cursor. So whatever ends a sink, and however many run, each change
+//! is in the table once: who fails to make the next commit drops what it has read and goes on behind the newest one.
+
+mod columns;
+mod log;
+mod place;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::ensure;
+use hansa_client::{Change, Client, Cursor, Start};
+use tokio::time::{Instant, timeout_at};
+
+use crate::follow::Source;
+use log::{Mark, Table};
+pub(crate) use place::Place;
+
+/// How many bytes of changes wait for a commit before it is made early: they are in memory, and make files of a good size.
+const WAITING_BYTES_MAX: usize = 64 << 20;
+
+/// How often the cursor is committed while nothing changes, so that it stays within the nodes' history.
+const IDLE_EVERY: Duration = Duration::from_secs(600);
+
+/// Where a table is, and how often it gets a commit.
+pub(crate) struct Lake {
+    pub(crate) place: Place,
+    pub(crate) every: Duration,
+}
+
+/// Feeds the table until an error that does not pass.
+pub(crate) async fn run(client: &Client, source: &Source, lake: &Lake) -> anyhow::Result<()> {
+    let mut table = Table::new(lake.place.open()?);
+    loop {
+        feed(client, source, lake.every, &mut table).await?;
+        eprintln!(
+            "sink {}: another writer has committed first; goes on behind it",
+            source.name
+        );
+    }
+}
+
+/// Goes on from the newest commit. Returns when another writer was first.
+async fn feed(
+    client: &Client,
+    source: &Source,
+    every: Duration,
+    table: &mut Table,
+) -> anyhow::Result<()> {
+    let mark = table.newest_mark().await?;
+    if let Some(mark) = &mark {
+        ensure!(
+            mark.keyspace == source.keyspace && mark.key_prefix == source.key_prefix,
+            "the table holds keyspace {:?} with key prefix {:?}: give this sink another `to`",
+            mark.keyspace,
+            mark.key_prefix
+        );
+    }
+    let mut position = mark.as_ref().map_or(0, |it| it.position);
+    // A new table is committed with the first page, so that readers find it at once.
+    let mut due = Instant::now()
+        + if mark.is_some() {
+            every
+        } else {
+            Duration::ZERO
+        };
+    let mut follower = source.follow(
+        client,
+        mark.map_or(Start::Rows, |it| Start::Cursor(Cursor::new(it.cursor))),
+    );
+    let mut page = follower.next().await?;
+    let mut committed_at = None::<Instant>;
+    let (mut days, mut bytes) = (BTreeMap::<String, Vec<(i64, Change)>>::new(), 0);
+    loop {
+        for change in page.changes.drain(..) {
+            (position, bytes) = (position + 1, bytes + columns::bytes(&change));
+            days.entry(columns::day(&change))
+                .or_default()
+                .push((position, change));
+        }
+        if bytes < WAITING_BYTES_MAX && Instant::now() < due {
+            if let Ok(next) = timeout_at(due, follower.next()).await {
+                page = next?;
+            }
+            continue;
+        }
+        if !days.is_empty() || committed_at.is_none_or(|it| it.elapsed() >= IDLE_EVERY) {
+            let mut files = Vec::new();
+            for (day, changes) in std::mem::take(&mut days) {
+                let file =
+                    tokio::task::spawn_blocking(move || columns::parquet(&changes)).await??;
+                files.push(table.write(&day, file).await?);
+            }
+            let mark = Mark {
+                keyspace: source.keyspace.clone(),
+                key_prefix: source.key_prefix.clone(),
+                cursor: page.cursor.to_string(),
+                position,
+            };
+            if !table.commit(files, &mark).await? {
+                return Ok(());
+            }
+            committed_at = Some(Instant::now());
+        }
+        (due, bytes) = (Instant::now() + every, 0);
+    }
+}

@@ -1,0 +1,124 @@
+//! The log of a Delta table, as the Delta Transaction Log Protocol describes it under "Delta Log Entries": one file of JSON lines for
+//! each version, named by 20 digits.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use anyhow::{Context as _, ensure};
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt as _, PutMode};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value as Json, json};
+use uuid::Uuid;
+
+use super::columns;
+use crate::follow::milliseconds;
+
+const LOG: &str = "_delta_log";
+
+/// How far a table has come; stands in a commit as `commitInfo.hansa`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Mark {
+    pub(super) keyspace: String,
+    pub(super) key_prefix: String,
+    pub(super) cursor: String,
+    /// The number of changes in the table.
+    pub(super) position: i64,
+}
+
+pub(super) struct Table {
+    store: Arc<dyn ObjectStore>,
+    /// The version that the next commit gets.
+    next: u64,
+}
+
+fn entry(version: u64) -> Path {
+    Path::from(format!("{LOG}/{version:020}.json"))
+}
+
+impl Table {
+    pub(super) fn new(store: Arc<dyn ObjectStore>) -> Table {
+        Table { store, next: 0 }
+    }
+
+    /// Reads the log anew; `None` where there is no table yet. Commits of other programs, which compact files, are passed over.
+    pub(super) async fn newest_mark(&mut self) -> anyhow::Result<Option<Mark>> {
+        let listed = self
+            .store
+            .list_with_delimiter(Some(&LOG.into()))
+            .await
+            .context("the table's log can not be listed")?;
+        let names = listed
+            .objects
+            .iter()
+            .filter_map(|it| it.location.filename());
+        let mut versions: Vec<u32> = names
+            .filter_map(|it| it.strip_suffix(".json")?.parse().ok())
+            .collect();
+        versions.sort_unstable();
+        self.next = versions.last().map_or(0, |&it| u64::from(it) + 1);
+        for &version in versions.iter().rev() {
+            let path = entry(version.into());
+            let damaged =
+                || format!("{path} is damaged: restore it, or give this sink another `to`");
+            let bytes = self.store.get(&path).await?.bytes().await?;
+            for action in serde_json::Deserializer::from_slice(&bytes).into_iter::<Json>() {
+                if let Some(mark) = action.with_context(damaged)?.pointer("/commitInfo/hansa") {
+                    return Mark::deserialize(mark).map(Some).with_context(damaged);
+                }
+            }
+        }
+        ensure!(
+            listed.objects.is_empty(),
+            "there is a table without a commit of hansa-sink: give this sink another `to`"
+        );
+        Ok(None)
+    }
+
+    /// Stores a file under a name that nobody else takes, and gives the action that adds it to the table.
+    pub(super) async fn write(&self, day: &str, file: Vec<u8>) -> anyhow::Result<Json> {
+        let (path, size) = (
+            format!("day={day}/{:020}-{}.parquet", self.next, Uuid::new_v4()),
+            file.len(),
+        );
+        self.store
+            .put(&Path::from(&*path), file.into())
+            .await
+            .context("a file was not stored; the table is as it was")?;
+        Ok(json!({"add": {
+            "path": path, "partitionValues": {"day": day}, "size": size,
+            "modificationTime": milliseconds(SystemTime::now()), "dataChange": true,
+        }}))
+    }
+
+    /// Makes the next version, if it is absent. False when it is there: the log has to be read anew then.
+    pub(super) async fn commit(&mut self, files: Vec<Json>, mark: &Mark) -> anyhow::Result<bool> {
+        let now = milliseconds(SystemTime::now());
+        let mut actions = vec![
+            json!({"commitInfo": {"timestamp": now, "operation": "STREAMING UPDATE", "hansa": mark}}),
+        ];
+        if self.next == 0 {
+            actions.push(json!({"protocol": {"minReaderVersion": 1, "minWriterVersion": 2}}));
+            actions.push(json!({"metaData": {
+                "id": Uuid::new_v4().to_string(), "format": {"provider": "parquet", "options": {}},
+                "schemaString": columns::delta_schema().to_string(), "partitionColumns": ["day"],
+                "configuration": {}, "createdTime": now,
+            }}));
+        }
+        actions.extend(files);
+        let lines: String = actions.iter().map(|it| format!("{it}\n")).collect();
+        match self
+            .store
+            .put_opts(&entry(self.next), lines.into(), PutMode::Create.into())
+            .await
+        {
+            Ok(_) => {
+                self.next += 1;
+                Ok(true)
+            }
+            Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+            Err(error) => Err(error)
+                .context("a commit may not have been made; the next start finds out and goes on"),
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! `hansa-sink`: carries the changes of Hansa to other systems, and files back into it. The manual is docs/sink.md.
+
+mod config;
+mod connect;
+mod detect;
+mod event;
+mod follow;
+mod import;
+mod kafka;
+mod lake;
+mod member;
+mod webhook;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use clap::Parser;
+use hansa_client::Client;
+use tokio::task::JoinSet;
+
+use config::{Config, Work};
+use follow::Source;
+use kafka::Kafka;
+
+/// The exit code when every sink was told to stop: a supervisor should not start the program again.
+const ALL_STOPPED: u8 = 3;
+
+/// Carries the changes of Hansa to other systems, and files back into it
+#[derive(Parser)]
+#[command(version)]
+enum Command {
+    /// Run the sinks of a file until one of them fails, or the process is ended
+    Run {
+        /// The sinks, as TOML
+        file: PathBuf,
+    },
+    /// Put the rows of a Parquet file into a keyspace; may be repeated
+    Import(Box<import::Options>),
+}
+
+#[tokio::main]
+async fn main() -> ExitCode {
+    let outcome = match Command::parse() {
+        Command::Run { file } => run(&file).await,
+        Command::Import(options) => import::run(*options).await.map(|()| ExitCode::SUCCESS),
+    };
+    match outcome {
+        Ok(code) => code,
+        Err(error) => {
+            eprintln!("error: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// No signal is handled: every sink may be killed at any moment, and goes on from what it has saved.
+async fn run(file: &Path) -> anyhow::Result<ExitCode> {
+    let config = Config::read(file).with_context(|| file.display().to_string())?;
+    let client = config.reach.client().await?;
+    let mut running = JoinSet::new();
+    for (source, work) in config.sinks {
+        let client = client.clone();
+        running.spawn(async move {
+            let outcome = serve(&client, &source, work).await;
+            outcome.with_context(|| format!("sink {}", source.name))
+        });
+    }
+    while let Some(ended) = running.join_next().await {
+        match ended? {
+            // One receiver's wish does not end the other sinks.
+            Err(error) if error.is::<webhook::Gone>() => eprintln!("{error:#}"),
+            outcome => outcome?,
+        }
+    }
+    Ok(ALL_STOPPED.into())
+}
+
+async fn serve(client: &Client, source: &Source, work: Work) -> anyhow::Result<()> {
+    match work {
+        Work::Lake(lake) => lake::run(client, source, &lake).await,
+        Work::Detect(rule) => detect::run(client, source, &rule).await,
+        Work::Webhook(membership, webhook) => {
+            member::run(client, source, &membership, webhook).await
+        }
+        Work::Kafka(membership, topic) => {
+            member::run(client, source, &membership, Kafka::open(source, topic)?).await
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! A sink as a member of a named consumer: it pulls changes, carries them away, and answers what became of each.
+//!
+//! Order per key, tries and dead letters are the node's work. The member keeps nothing, so it may be killed at any moment.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use hansa_client::{Applied, Changes, Client, ConsumerSpec, Delivery, Failed, Handle};
+use tokio::task::JoinSet;
+
+use crate::follow::{PAUSE, Source, Voice};
+
+/// How many pulls are worked on at once, so that a slow answer does not hold up other keys.
+const PULLS: usize = 4;
+
+/// How long a pull waits for a change: as long as a stream's call does.
+const WAIT: Duration = Duration::from_secs(10);
+
+/// How much longer than the timeout a node waits for the answer: for the pull's way here, and the answer's way back.
+const ANSWER_MARGIN: Duration = Duration::from_secs(5);
+
+/// The consumer, and how its changes are taken.
+pub(crate) struct Membership {
+    pub(crate) spec: ConsumerSpec,
+    /// How many changes a pull brings at most.
+    pub(crate) batch: u32,
+    /// How long carrying them away may take.
+    pub(crate) timeout: Duration,
+}
+
+/// What became of the changes of one pull.
+#[derive(Default)]
+pub(crate) struct Outcome {
+    pub(crate) done: Vec<Handle>,
+    pub(crate) failed: Vec<Failed>,
+    /// How long to wait before the next pull.
+    pub(crate) rest: Duration,
+    /// Why the sink ends, once the others are answered.
+    pub(crate) end: Option<anyhow::Error>,
+}
+
+impl Outcome {
+    pub(crate) fn fail(&mut self, handle: Handle, why: &str, after: Option<Duration>) {
+        let why = why.to_owned();
+        self.failed.push(Failed { handle, after, why });
+    }
+}
+
+/// Where changes are carried to.
+pub(crate) trait Carrier: Send + Sync + 'static {
+    /// Takes no longer than the membership's timeout.
+    fn carry(&self, deliveries: Vec<Delivery>) -> impl Future<Output = Outcome> + Send;
+}
+
+/// Makes the consumer if it is missing, and serves it until an error that does not pass.
+pub(crate) async fn run(
+    client: &Client,
+    source: &Source,
+    membership: &Membership,
+    carrier: impl Carrier,
+) -> anyhow::Result<()> {
+    let voice = Voice::new(&source.name);
+    create(client, &source.name, &membership.spec, &voice).await?;
+    eprintln!("sink {}: follows {}", source.name, source.keyspace);
+    let member = Arc::new(Member {
+        client: client.clone(),
+        source: source.clone(),
+        batch: membership.batch,
+        answer_within: membership.timeout + ANSWER_MARGIN,
+        carrier,
+        of_cluster: voice,
+        of_carrier: Voice::new(&source.name),
+    });
+    let mut pulls = JoinSet::new();
+    for _ in 0..PULLS {
+        pulls.spawn(Arc::clone(&member).serve());
+    }
+    pulls.join_next().await.context("nothing pulls")??
+}
+
+async fn create(
+    client: &Client,
+    name: &str,
+    spec: &ConsumerSpec,
+    voice: &Voice,
+) -> anyhow::Result<()> {
+    loop {
+        match client.create_consumer(name, spec).await {
+            Err(error) if Changes::goes_on_after(&error) || error.applied() == Applied::Maybe => {
+                voice.say(&format!("tries again: {error}"));
+                tokio::time::sleep(PAUSE).await;
+            }
+            Err(error) if error.reason() == "CONSUMER_EXISTS" => bail!(
+                "a consumer of this name has other settings: rename the sink, or give up its place by `hansa consumer delete`"
+            ),
+            outcome => return outcome.context("its consumer can not be made"),
+        }
+    }
+}
+
+struct Member<C> {
+    client: Client,
+    source: Source,
+    batch: u32,
+    answer_within: Duration,
+    carrier: C,
+    /// A voice for each side, so that the troubles of one do not hide those of the other.
+    of_cluster: Voice,
+    of_carrier: Voice,
+}
+
+impl<C: Carrier> Member<C> {
+    async fn serve(self: Arc<Self>) -> anyhow::Result<()> {
+        let consumer = self
+            .client
+            .consumer(&self.source.keyspace, &self.source.name);
+        let mut consumer = consumer.answer_within(self.answer_within);
+        loop {
+            let deliveries = match consumer.pull(self.batch, WAIT).await {
+                Ok(deliveries) if deliveries.is_empty() => continue,
+                Ok(deliveries) => deliveries,
+                Err(error) => {
+                    self.bear(error).await?;
+                    continue;
+                }
+            };
+            let outcome = self.carrier.carry(deliveries).await;
+            if let (Some(first), None) = (outcome.failed.first(), &outcome.end) {
+                let (count, why) = (outcome.failed.len(), &first.why);
+                self.of_carrier
+                    .say(&format!("not delivered, {count} in all: {why}"));
+            }
+            match consumer.ack(outcome.done, outcome.failed).await {
+                Ok(lost) if lost.is_empty() => {}
+                Ok(_) => self
+                    .of_cluster
+                    .say("an answer came too late: its changes will come again"),
+                Err(error) => self.bear(error).await?,
+            }
+            if let Some(end) = outcome.end {
+                return Err(end);
+            }
+            if !outcome.rest.is_zero() {
+                tokio::time::sleep(outcome.rest).await;
+            }
+        }
+    }
+
+    /// Pauses after an error that may pass. Nothing has to be repeated: what was not answered comes again.
+    async fn bear(&self, error: hansa_client::Error) -> anyhow::Result<()> {
+        if !Changes::goes_on_after(&error) && error.applied() != Applied::Maybe {
+            return Err(error.into());
+        }
+        self.of_cluster.say(&format!("tries again: {error}"));
+        tokio::time::sleep(PAUSE).await;
+        Ok(())
+    }
+}

@@ -1,0 +1,146 @@
+//! What a receiver's answer means, by "Delivery success and failure" of Standard Webhooks.
+
+use std::collections::HashSet;
+use std::time::{Duration, SystemTime};
+
+use reqwest::header::RETRY_AFTER;
+use reqwest::{Response, StatusCode};
+use serde_json::Value as Json;
+use uuid::Uuid;
+
+/// How much of a body is read: many times the ids of the largest batch.
+const BODY_BYTES_MAX: usize = 1 << 20;
+
+/// The least wait that `Retry-After` brings about: without one, all tries would be used up at once.
+const AFTER_MIN: Duration = Duration::from_secs(1);
+
+/// The longest wait that a node takes.
+const AFTER_MAX: Duration = Duration::from_secs(300);
+
+/// The answer to one request.
+pub(super) struct Answer {
+    pub(super) status: Option<StatusCode>,
+    pub(super) after: Option<Duration>,
+    /// The ids that have failed, or why all have. Nothing that the receiver wrote is in that text: it goes into logs.
+    pub(super) failed: Result<HashSet<Uuid>, String>,
+}
+
+impl Answer {
+    pub(super) async fn read(response: reqwest::Result<Response>, sent: &[Uuid]) -> Answer {
+        let response = match response {
+            Ok(response) => response,
+            Err(error) => return Answer::none(unanswered(error)),
+        };
+        let (status, after) = (response.status(), response.headers().get(RETRY_AFTER));
+        let after = after.and_then(|it| retry_after(it.to_str().ok()?, SystemTime::now()));
+        let failed = if status.is_success() {
+            body(response).await.and_then(|it| named(&it, sent))
+        } else if status.is_redirection() {
+            Err(format!(
+                "the webhook answered {status}; redirects are not followed: put the new address into `to`"
+            ))
+        } else {
+            Err(format!("the webhook answered {status}"))
+        };
+        Answer {
+            status: Some(status),
+            after,
+            failed,
+        }
+    }
+
+    pub(super) fn none(why: String) -> Answer {
+        Answer {
+            status: None,
+            after: None,
+            failed: Err(why),
+        }
+    }
+}
+
+/// Without the address, whose path and query may be secrets.
+fn unanswered(error: reqwest::Error) -> String {
+    if error.is_timeout() {
+        return "the webhook did not answer within `timeout`".to_owned();
+    }
+    let error = anyhow::Error::new(error.without_url());
+    format!("the webhook did not answer: {}", error.root_cause())
+}
+
+async fn body(mut response: Response) -> Result<Vec<u8>, String> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(unanswered)? {
+        if body.len() + chunk.len() > BODY_BYTES_MAX {
+            return Err(format!(
+                "the webhook's answer has more than {BODY_BYTES_MAX} bytes"
+            ));
+        }
+        body.extend_from_slice(&chunk);
+    }
+    Ok(body)
+}
+
+/// The ids in `{"failed":[..]}`. A list that can not be understood fails all: the receiver meant to refuse something.
+fn named(body: &[u8], sent: &[Uuid]) -> Result<HashSet<Uuid>, String> {
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    let body = serde_json::from_slice::<Json>(body).unwrap_or_default();
+    let id = |it: &Json| it.as_str()?.parse().ok().filter(|it| sent.contains(it));
+    let ids = match body.get("failed") {
+        None | Some(Json::Null) => Some(HashSet::new()),
+        Some(Json::Array(ids)) => ids.iter().map(id).collect(),
+        Some(_) => None,
+    };
+    ids.ok_or_else(|| "`failed` in the webhook's answer is no list of ids that it was sent".into())
+}
+
+/// Seconds or a date, as RFC 9110 says in 10.2.3.
+fn retry_after(header: &str, now: SystemTime) -> Option<Duration> {
+    let after = if !header.is_empty() && header.bytes().all(|it| it.is_ascii_digit()) {
+        header.parse().map_or(AFTER_MAX, Duration::from_secs)
+    } else {
+        let date = httpdate::parse_http_date(header).ok()?;
+        date.duration_since(now).unwrap_or_default()
+    };
+    Some(after.clamp(AFTER_MIN, AFTER_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date_within_bounds() {
+        let now = httpdate::parse_http_date("Fri, 31 Dec 1999 23:59:00 GMT").unwrap();
+        for (header, seconds) in [
+            ("7", Some(7)),
+            ("0", Some(1)),
+            ("301", Some(300)),
+            ("99999999999999999999999", Some(300)),
+            ("Fri, 31 Dec 1999 23:59:59 GMT", Some(59)),
+            ("Fri, 31 Dec 1999 23:00:00 GMT", Some(1)),
+            ("-1", None),
+            ("", None),
+        ] {
+            let after = retry_after(header, now);
+            assert_eq!(after, seconds.map(Duration::from_secs), "{header}");
+        }
+    }
+
+    #[test]
+    fn only_a_list_of_sent_ids_fails_some() {
+        let sent = [Uuid::new_v4(), Uuid::new_v4()];
+        let failed = |body: &str| named(body.as_bytes(), &sent).ok();
+        for body in ["", "OK", "[]", "{}", r#"{"failed":null}"#] {
+            assert_eq!(failed(body), Some(HashSet::new()), "{body}");
+        }
+        let listing = |id: Uuid| format!("\u{feff}{{\"failed\":[\"{id}\"]}}");
+        assert_eq!(failed(&listing(sent[1])), Some([sent[1]].into()));
+        for body in [
+            &listing(Uuid::new_v4()),
+            r#"{"failed":[0]}"#,
+            r#"{"failed":true}"#,
+        ] {
+            assert_eq!(failed(body), None, "{body}");
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! The setting `match`: which values a webhook is called for.
+
+use std::collections::BTreeMap;
+
+use anyhow::ensure;
+use serde_json::Value as Json;
+
+/// For each top-level field, the values of which it has to equal one.
+pub(crate) struct Filter(Vec<(String, Vec<Json>)>);
+
+impl Filter {
+    pub(crate) fn new(fields: &BTreeMap<String, Json>) -> anyhow::Result<Filter> {
+        let mut filter = Vec::new();
+        for (field, wanted) in fields {
+            let wanted = match wanted {
+                Json::Array(several) => several.clone(),
+                one => vec![one.clone()],
+            };
+            let is_plain = |it: &Json| it.is_string() || it.is_number() || it.is_boolean();
+            ensure!(
+                !wanted.is_empty() && wanted.iter().all(is_plain),
+                "`match` of {field:?}: give a text, a number or a boolean, or a list of one or more of them"
+            );
+            filter.push((field.clone(), wanted));
+        }
+        Ok(Filter(filter))
+    }
+
+    /// Without fields everything passes; else only a JSON object, so no delete.
+    pub(super) fn passes(&self, value: Option<&[u8]>) -> bool {
+        if self.0.is_empty() {
+            return true;
+        }
+        let Some(value) = value.and_then(|it| serde_json::from_slice::<Json>(it).ok()) else {
+            return false;
+        };
+        self.0.iter().all(|(field, wanted)| {
+            let there = value.get(field);
+            there.is_some_and(|there| wanted.iter().any(|it| equals(it, there)))
+        })
+    }
+}
+
+/// JSON has one type of numbers, so 1.0 is 1. Whole ones are compared as such: a float does not tell large ones apart.
+fn equals(wanted: &Json, there: &Json) -> bool {
+    match wanted.is_f64() || there.is_f64() {
+        true => wanted.as_f64() == there.as_f64(),
+        false => wanted == there,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_field_has_to_equal_one_of_its_values() {
+        let fields = toml::from_str("status = ['paid', true]\nn = [1, 9007199254740993]").unwrap();
+        let filter = Filter::new(&fields).unwrap();
+        for (value, passes) in [
+            (r#"{"status":"paid","n":1}"#, true),
+            (r#"{"status":true,"n":1.0,"more":[]}"#, true),
+            (r#"{"status":"paid","n":9007199254740992}"#, false),
+            (r#"{"status":"paid","n":"1"}"#, false),
+            (r#"{"status":["paid"],"n":1}"#, false),
+            (r#"{"status":"paid"}"#, false),
+            (r#"{"in":{"status":"paid","n":1}}"#, false),
+            ("paid", false),
+        ] {
+            assert_eq!(filter.passes(Some(value.as_bytes())), passes, "{value}");
+        }
+        assert!(!filter.passes(None));
+        assert!(Filter::new(&BTreeMap::new()).unwrap().passes(None));
+    }
+}

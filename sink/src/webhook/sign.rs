@@ -1,0 +1,97 @@
+//! Signatures, by "Signature scheme" and "Webhook headers" of Standard Webhooks (standard-webhooks/standard-webhooks,
+//! `spec/standard-webhooks.md`).
+
+use std::ops::RangeInclusive;
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use aws_lc_rs::hmac;
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, STANDARD_PAD_INDIFFERENT};
+
+use crate::config::read_text;
+
+/// How long a secret is, in bytes, by the specification.
+const SECRET_BYTES: RangeInclusive<usize> = 24..=64;
+
+/// How many secrets sign at once: a change of secrets needs two, and each makes the header longer.
+const SECRETS_MAX: usize = 4;
+
+/// The secrets of one webhook.
+pub(crate) struct Secrets(Vec<hmac::Key>);
+
+impl Secrets {
+    pub(crate) fn read(file: &Path) -> anyhow::Result<Secrets> {
+        // The path is not repeated: somebody may have written the secret in its place.
+        let secrets = read_text(file).and_then(|it| Secrets::parse(&it));
+        secrets.context("`secret_file`")
+    }
+
+    fn parse(text: &str) -> anyhow::Result<Secrets> {
+        let (least, most) = SECRET_BYTES.into_inner();
+        let form = format!("write `whsec_` and the Base64 of {least} to {most} random bytes");
+        let mut keys = Vec::new();
+        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+            if line.is_empty() {
+                continue;
+            }
+            let secret = line
+                .strip_prefix("whsec_")
+                .and_then(|it| STANDARD_PAD_INDIFFERENT.decode(it).ok())
+                .filter(|it| SECRET_BYTES.contains(&it.len()))
+                .with_context(|| format!("line {number} is no secret: {form}"))?;
+            keys.push(hmac::Key::new(hmac::HMAC_SHA256, &secret));
+        }
+        ensure!(!keys.is_empty(), "it is empty: {form}");
+        ensure!(
+            keys.len() <= SECRETS_MAX,
+            "it has more than {SECRETS_MAX} secrets: remove the old ones"
+        );
+        Ok(Secrets(keys))
+    }
+
+    /// The header `webhook-signature`: one signature for each secret.
+    pub(super) fn sign(&self, id: &str, seconds: i64, body: &[u8]) -> String {
+        let sign = |key| {
+            let mut signed = hmac::Context::with_key(key);
+            signed.update(format!("{id}.{seconds}.").as_bytes());
+            signed.update(body);
+            format!("v1,{}", STANDARD.encode(signed.sign()))
+        };
+        self.0.iter().map(sign).collect::<Vec<_>>().join(" ")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn secret(bytes: usize) -> String {
+        format!("whsec_{}\n", STANDARD.encode(vec![7; bytes]))
+    }
+
+    /// The vector that libraries of Standard Webhooks are tested with.
+    #[test]
+    fn each_secret_signs_as_the_known_vector_says() {
+        let known = concat!("whsec", "_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw");
+        let secrets = Secrets::parse(&format!("{}\r\n {known} ", secret(32))).unwrap();
+        let body = br#"{"test": 2432232314}"#;
+        let header = secrets.sign("msg_p5jXN8AQM9LWM0D4loKWxJek", 1_614_265_330, body);
+        let (other, known) = header.split_once(' ').unwrap();
+        assert_eq!(known, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
+        assert!(other.starts_with("v1,") && other != known);
+    }
+
+    #[test]
+    fn secrets_are_bounded_in_length_and_number() {
+        let is_taken = |text: String| Secrets::parse(&text).is_ok();
+        assert_eq!(
+            [23, 24, 64, 65].map(secret).map(is_taken),
+            [false, true, true, false]
+        );
+        assert_eq!(
+            [0, 4, 5].map(|it| is_taken(secret(32).repeat(it))),
+            [false, true, false]
+        );
+    }
+}

@@ -1,0 +1,88 @@
+//! Alerts, from a secure cluster.
+
+use std::fs;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use serde_json::Value as Json;
+
+use crate::world::{World, recipe, until};
+
+#[tokio::test]
+async fn a_burst_is_alerted_once_though_the_sink_is_killed_within_it() {
+    // The manual's windows are hours, and the test has to lie within one.
+    let left = 3600
+        - SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap()
+            .as_secs()
+            % 3600;
+    if left < 60 {
+        tokio::time::sleep(Duration::from_secs(left + 1)).await;
+    }
+    let world = World::start(true).await;
+    let by_key = recipe("toml", "\"bursts\"");
+    let by_field = by_key
+        .replace("bursts", "towns")
+        .replace("by = \"key\"", "by = \"value.town\"");
+    let sinks = by_key + &by_field;
+    let logins = async |user: &str, value: &str, count| {
+        for _ in 0..count {
+            world.put(&format!("logins/{user}"), value).await;
+        }
+    };
+    let there = async |key: &str| until(key, async || world.get(key).await.is_some()).await;
+    let printed = || fs::read_to_string(world.folder.path().join("printed")).unwrap();
+
+    let running = world.run(&sinks);
+    there("bursts").await;
+    there("towns").await;
+    logins("ada", "no JSON", 3).await;
+    logins("bob", r#"{"town":"Visby"}"#, 5).await;
+    logins("eve", "{}", 9).await;
+    until("the first alert", async || printed().contains("eve")).await;
+    drop(running);
+
+    logins("cem", r#"{"town":"Visby"}"#, 1).await;
+    logins("ada", "no JSON", 3).await;
+    let _running = world.run(&sinks);
+    until("the other alerts", async || {
+        printed().contains("ada") && printed().contains("Visby")
+    })
+    .await;
+    let alerts: Vec<Json> = printed()
+        .lines()
+        .map(|it| serde_json::from_str(it).unwrap())
+        .collect();
+    let mut subjects: Vec<&str> = alerts
+        .iter()
+        .map(|it| it["subject"].as_str().unwrap())
+        .collect();
+    subjects.sort_unstable();
+    assert_eq!(subjects, ["Visby", "logins/ada", "logins/eve"]);
+    there("towns/Visby").await;
+    let row = world
+        .client
+        .get("profiles", "bursts/logins/ada")
+        .await
+        .unwrap();
+    assert!(row.found.expires_at.is_some());
+}
+
+#[tokio::test]
+async fn writes_of_different_windows_are_not_added_up() {
+    let world = World::start(false).await;
+    let _running = world.run(&recipe("toml", "\"bursts\"").replace("1h", "1s"));
+    until("the cursor", async || world.get("bursts").await.is_some()).await;
+    for _ in 0..2 {
+        for _ in 0..5 {
+            world.put("logins/slow", "").await;
+        }
+        tokio::time::sleep(Duration::from_millis(1100)).await;
+    }
+    until("an alert", async || {
+        world.put("logins/fast", "").await;
+        world.get("bursts/logins/fast").await.is_some()
+    })
+    .await;
+    assert_eq!(world.get("bursts/logins/slow").await, None);
+}

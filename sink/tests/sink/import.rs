@@ -1,0 +1,80 @@
+//! Files that DuckDB wrote, imported.
+
+use crate::world::{World, has_python, python, recipe, sink};
+
+#[tokio::test]
+async fn a_file_is_imported_whole_or_refused_whole() {
+    if !has_python("import") {
+        return;
+    }
+    let world = World::start(false).await;
+    let folder = world.folder.path();
+    let import = |select: &str, compression: &str, keyspace: &str| {
+        python(
+            folder,
+            &format!(
+                "import duckdb; duckdb.sql(\"COPY (SELECT {select} FROM range(600) t(i)) TO 'segments.parquet' (COMPRESSION {compression})\")"
+            ),
+        );
+        let line = recipe("sh", "import").replace("profiles", keyspace);
+        let output = sink(folder)
+            .args(line.split_whitespace().skip(1))
+            .env("HANSA_ENDPOINTS", &world.url)
+            .output()
+            .unwrap();
+        (
+            output.status.code(),
+            String::from_utf8(output.stderr).unwrap(),
+        )
+    };
+
+    for (select, compression, why) in [
+        (
+            "i AS user, nullif(i, 599) AS segment",
+            "snappy",
+            "row 600: column \"segment\" is null",
+        ),
+        (
+            "i AS usr, 'a' AS segment",
+            "snappy",
+            "name one of usr, segment",
+        ),
+        ("i AS user, [1] AS segment", "snappy", "cast it to text"),
+        ("i / 2 AS user, 'a' AS segment", "snappy", "cast it to text"),
+        ("'' AS user, 'a' AS segment", "snappy", "is empty"),
+        ("i AS user, 'a' AS segment", "gzip", "Snappy or Zstandard"),
+    ] {
+        let (code, said) = import(select, compression, "profiles");
+        assert!(
+            code == Some(1) && said.contains(why) && said.contains("nothing was imported"),
+            "{said}"
+        );
+    }
+    assert_eq!(world.get("0").await, None);
+
+    let select = "i // 2 AS user, 's' || i AS segment, [i] AS other";
+    let (code, said) = import(select, "snappy", "nowhere");
+    assert!(code == Some(1) && said.contains("nowhere"), "{said}");
+    for compression in ["snappy", "zstd"] {
+        assert_eq!(
+            import(select, compression, "profiles"),
+            (Some(0), "imported 600 rows into profiles\n".to_owned())
+        );
+    }
+    for user in 0..300 {
+        assert_eq!(
+            world.get(&user.to_string()).await,
+            Some(format!("s{}", 2 * user + 1))
+        );
+    }
+    assert!(
+        world
+            .client
+            .get("profiles", "0")
+            .await
+            .unwrap()
+            .found
+            .expires_at
+            .is_some()
+    );
+}

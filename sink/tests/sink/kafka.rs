@@ -1,0 +1,173 @@
+//! A topic of librdkafka's mock brokers on loopback, read by a Kafka consumer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::message::{Headers as _, OwnedMessage};
+use rdkafka::mocking::MockCluster;
+use rdkafka::producer::DefaultProducerContext;
+use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
+use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
+
+use crate::world::{World, recipe, until};
+
+const PARTITIONS: i32 = 3;
+
+struct Topic {
+    reader: BaseConsumer,
+    messages: Vec<OwnedMessage>,
+    brokers: MockCluster<'static, DefaultProducerContext>,
+}
+
+impl Topic {
+    fn start() -> Topic {
+        let brokers = MockCluster::new(2).unwrap();
+        brokers.create_topic("orders", PARTITIONS, 2).unwrap();
+        let reader: BaseConsumer = ClientConfig::new()
+            .set("bootstrap.servers", brokers.bootstrap_servers())
+            .set("group.id", "test")
+            .set("enable.auto.commit", "false")
+            .set("fetch.wait.max.ms", "20")
+            // A mock broker that was down may leave a request of the reader unanswered.
+            .set("socket.timeout.ms", "1500")
+            .create()
+            .unwrap();
+        let mut all = TopicPartitionList::new();
+        all.add_partition_range("orders", 0, PARTITIONS - 1);
+        all.set_all_offsets(Offset::Beginning).unwrap();
+        reader.assign(&all).unwrap();
+        Topic {
+            reader,
+            messages: Vec::new(),
+            brokers,
+        }
+    }
+
+    /// The manual's sink for these brokers, which know no TLS.
+    fn sink(&self) -> String {
+        let sink = recipe("toml", "kafka://")
+            .replace("k1:9092,k2:9092", &self.brokers.bootstrap_servers());
+        sink.replace("SASL_SSL", "PLAINTEXT") + "timeout = '1s'\n"
+    }
+
+    fn read(&mut self) -> &[OwnedMessage] {
+        while let Some(message) = self.reader.poll(Duration::ZERO) {
+            // An error tells of a broker that a test has taken down.
+            self.messages.extend(message.map(|it| it.detach()));
+        }
+        &self.messages
+    }
+
+    /// What compaction leaves.
+    fn compacted(&mut self) -> BTreeMap<Vec<u8>, Vec<u8>> {
+        let mut rows = BTreeMap::new();
+        for message in self.read() {
+            let key = message.key().unwrap().to_vec();
+            match message.payload() {
+                Some(value) => rows.insert(key, value.to_vec()),
+                None => rows.remove(&key),
+            };
+        }
+        rows
+    }
+}
+
+fn header(message: &OwnedMessage, name: &str) -> Option<String> {
+    let header = message.headers()?.iter().find(|it| it.key == name)?;
+    String::from_utf8(header.value?.to_vec()).ok()
+}
+
+#[tokio::test]
+async fn the_topic_ends_as_the_database_though_the_sink_is_killed_twenty_times() {
+    let (world, mut topic) = (World::start(false).await, Topic::start());
+    // Slow confirmations, so that kills find messages on their way.
+    let slow = Duration::from_millis(30);
+    topic.brokers.broker_round_trip_time(1, slow).unwrap();
+    world.put("orders/old", "before").await;
+    let mut keys = BTreeSet::from(["orders/old".to_owned()]);
+    let sink = |region: &str| format!("region = '{region}'\n{}", topic.sink());
+    let (first, second) = (sink("us-east"), sink("eu-central"));
+    for round in 0..20 {
+        let (_running, before) = (world.run(&first), topic.read().len());
+        for order in 0..10 {
+            for key in [format!("orders/{round}/{order}"), format!("orders/{order}")] {
+                world.put(&key, &format!("{round}/{order}")).await;
+                keys.insert(key);
+            }
+        }
+        let gone = format!("orders/{}", round % 10);
+        world.client.delete("profiles", gone).await.unwrap();
+        until("a message", async || topic.read().len() > before).await;
+    }
+    // The last one runs in another region, whose node has to take over.
+    let _running = world.run(&second);
+    let (mut database, mut versions) = (BTreeMap::new(), BTreeSet::new());
+    for key in keys {
+        let got = world.client.get("profiles", &*key).await.unwrap();
+        versions.insert(got.found.etag.to_string());
+        database.extend(got.bytes().map(|it| (key.into_bytes(), it.to_vec())));
+    }
+    assert_eq!(database.len(), 1 + 200 + 9);
+    until("each row's last version", async || {
+        let told = topic.read().iter().filter_map(|it| header(it, "ce_etag"));
+        versions.is_subset(&told.collect()) && topic.compacted() == database
+    })
+    .await;
+
+    let mut ids = BTreeMap::new();
+    for message in topic.read() {
+        let (id, etag) = (
+            header(message, "ce_id").unwrap(),
+            header(message, "ce_etag"),
+        );
+        assert_eq!(ids.entry(etag).or_insert_with(|| id.clone()), &id);
+    }
+    assert_eq!(ids.values().collect::<BTreeSet<_>>().len(), ids.len());
+    println!("{} messages, {} ids", topic.read().len(), ids.len());
+}
+
+#[tokio::test]
+async fn what_brokers_refuse_or_miss_comes_again_and_each_row_has_its_key() {
+    let (world, mut topic) = (World::start(false).await, Topic::start());
+    let refusal = RDKafkaRespErr::RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE;
+    topic
+        .brokers
+        .request_errors(RDKafkaApiKey::Produce, &[refusal]);
+    let sets = topic
+        .sink()
+        .replace("\"topic\"", "\"sets\"")
+        .replace("profiles", "carts");
+    let _running = world.run(&(topic.sink() + &sets));
+    let (client, large) = (&world.client, vec![0xfe; 1 << 20]);
+    client
+        .put("profiles", b"orders/\xff", large.clone())
+        .await
+        .unwrap();
+    world.says("MessageSizeTooLarge").await;
+    until("the refused one", async || !topic.read().is_empty()).await;
+    let first = &topic.read()[0];
+    for (name, value) in [
+        ("ce_specversion", "1.0"),
+        ("ce_subject", "orders/%FF"),
+        ("ce_current", "true"),
+        ("content-type", "application/octet-stream"),
+    ] {
+        assert_eq!(header(first, name).as_deref(), Some(value));
+    }
+
+    (1..=2).for_each(|it| topic.brokers.broker_down(it).unwrap());
+    client.put("profiles", ("orders/1", "a"), "").await.unwrap();
+    for element in ["tea", "rum"] {
+        client.add("carts", "orders/1", element).await.unwrap();
+    }
+    world.says("sink sets: not delivered").await;
+    (1..=2).for_each(|it| topic.brokers.broker_up(it).unwrap());
+    let mut rows = BTreeMap::from([(b"orders/\xff".to_vec(), large)]);
+    for rest in [r#""a""#, r#"null,null,"tea""#, r#"null,null,"rum""#] {
+        rows.insert(format!("[\"orders/1\",{rest}]").into_bytes(), Vec::new());
+    }
+    until("the missed ones", async || topic.compacted() == rows).await;
+    client.remove("carts", "orders/1", "rum").await.unwrap();
+    until("a deletion", async || topic.compacted().len() == 3).await;
+}

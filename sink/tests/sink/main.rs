@@ -1,0 +1,16 @@
+//! `hansa-sink` as a user runs it, against real nodes, with the recipes of docs/sink.md.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    reason = "a test fails by panicking"
+)]
+
+mod detect;
+mod import;
+mod kafka;
+mod lake;
+mod receiver;
+mod refusals;
+mod webhook;
+mod world;

@@ -1,0 +1,145 @@
+//! Files that are refused before any node is asked.
+
+use std::fs;
+use std::net::TcpListener;
+
+use tempfile::TempDir;
+
+use crate::world::{SECRET, recipe, sink};
+
+fn refusal(content: &str, words: &str) -> String {
+    let folder = TempDir::new().unwrap();
+    fs::write(folder.path().join("file"), content).unwrap();
+    fs::write(folder.path().join("mails.secret"), SECRET).unwrap();
+    fs::write(folder.path().join("plain"), "hush").unwrap();
+    let output = sink(folder.path()).args(words.split(' ')).output().unwrap();
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(1), "{said}");
+    said
+}
+
+#[test]
+fn a_wrong_configuration_says_what_to_do_and_shows_no_secret() {
+    let good =
+        recipe("toml", "endpoints") + &recipe("toml", "\"lake\"") + &recipe("toml", "\"bursts\"");
+    for (right, wrong, advice) in [
+        ("format = 1", "format = 2", "reads format = 1"),
+        (
+            "format = 1",
+            "format = 1\ntoken = \"hush\"",
+            "line 2: unknown field `token`",
+        ),
+        ("format = 1", "format = 1\nuser = \"root\"", "needs `certs`"),
+        (
+            "format = 1",
+            "format = 1\ntoken_file = \"gone\"",
+            "token file gone",
+        ),
+        ("\"bursts\"", "\"lake\"", "rename one"),
+        ("\"bursts\"", "\"a/b\"", "letters, digits"),
+        ("file:///data", "file://data", "write file:///FOLDER"),
+        (
+            "file:///data",
+            "s3://me:hush@data",
+            "write s3://BUCKET/PREFIX",
+        ),
+        ("\"5m\"", "\"0s\"", "from 1s to 12h"),
+        ("\"1h\"", "\"soon\"", "from 1s to 12h"),
+        ("by = \"key\"", "by = \"town\"", "value.FIELD"),
+        ("alerts =", "every =", "give either"),
+        ("logins/", "", "its own alerts"),
+    ] {
+        let said = refusal(&good.replace(right, wrong), "run file");
+        assert!(
+            said.contains(advice) && !said.contains("hush"),
+            "{wrong}: {said}"
+        );
+    }
+    assert!(refusal(&recipe("toml", "endpoints"), "run file").contains("add a [[sink]]"));
+    assert!(refusal("", "run gone").contains("gone: can not be read"));
+}
+
+/// Each row changes these sinks by one replacement. All addresses lead to a port of the test, at which nobody answers.
+fn are_refused(sinks: &str, rows: &[(&str, &str, &str)]) {
+    let deaf = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = deaf.local_addr().unwrap().to_string();
+    for (right, wrong, advice) in rows {
+        let mut file = recipe("toml", "endpoints") + &sinks.replace(right, wrong);
+        for named in [
+            "127.0.0.1:7101",
+            "127.0.0.1:7102",
+            "127.0.0.1:8080",
+            "k1:9092",
+            "k2:9092",
+        ] {
+            file = file.replace(named, &address);
+        }
+        let said = refusal(&file, "run file");
+        assert!(
+            said.contains(advice) && !said.contains("hush"),
+            "{wrong}: {said}"
+        );
+    }
+}
+
+#[test]
+fn a_wrong_webhook_says_what_to_do_and_shows_no_secret() {
+    let rows = [
+        ("http://", "ftp://me:hush@", "has to begin with https://"),
+        ("http://", "http://me:hush@[", "write https://HOST/PATH"),
+        ("secret_file =", "#", "give a `secret_file`"),
+        (
+            "mails.secret",
+            "whsec_hush",
+            "`secret_file`: can not be read",
+        ),
+        ("mails.secret", "plain", "line 1 is no secret"),
+        ("mails.secret", "/dev/zero", "more than 1048576 bytes"),
+        ("#more", "batch = 0", "from 1 to 1000"),
+        ("#more", "batch = 1001", "from 1 to 1000"),
+        ("#more", "batch = 'hush'", "of the wrong type"),
+        ("#more", "timeout = '301s'", "from 1s to 5m"),
+        ("#more", "timeout = '999ms'", "from 1s to 5m"),
+        ("#more", "tries = 0", "at least 1"),
+        ("#more", "every = '1s'", "`every` is not for a webhook"),
+        ("dead_letters =", "tries = 3 #", "needs `dead_letters`"),
+        ("[\"paid\"]", "[]", "one or more"),
+        ("[\"paid\"]", "{ a = 1 }", "give a text"),
+        ("match =", "start = 'then', match =", "`now` or `rows`"),
+    ];
+    are_refused(&(recipe("toml", "\"mails\"") + "#more"), &rows);
+}
+
+#[test]
+fn a_wrong_topic_says_what_to_do_and_shows_no_secret() {
+    let (form, long) = ("write kafka://HOST:PORT", format!("/{}\"", "a".repeat(250)));
+    let rows = [
+        ("kafka://", "kafka://me:hush@", form),
+        ("k2:9092", "", form),
+        ("/orders\"", "\"", form),
+        ("/orders\"", &long, form),
+        ("#more", "kafka.acks = 1", "acks is the sink's own"),
+        ("#more", "kafka.'topic.acks' = 1", "acks is the sink's own"),
+        ("#more", "kafka.pasword = 'hush'", "has no setting pasword"),
+        ("#more", "kafka.debug = ['hush']", "takes a text"),
+        ("SASL_SSL", "hush", "value for security.protocol"),
+        ("#more", "kafka.retries = 0", "`retries` must be"),
+        (
+            "\"orders/\"",
+            "'', match = { a = 1 }",
+            "`match` is not for Kafka",
+        ),
+    ];
+    are_refused(&(recipe("toml", "kafka://") + "#more"), &rows);
+}
+
+#[test]
+fn what_is_no_parquet_file_is_not_imported() {
+    for content in ["", "user,segment\n1,a\n", "PAR1\0\0\0\0PAR1"] {
+        let said = refusal(
+            content,
+            "import file --into a --key b --value c --endpoints 127.0.0.1:1",
+        );
+        assert!(said.contains("no whole Parquet file"), "{said}");
+    }
+}

@@ -1,0 +1,258 @@
+//! Webhooks, at receivers that behave well and badly.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use serde_json::{Value as Json, json};
+
+use crate::receiver::{Answer, Receiver, Request, status};
+use crate::world::{Running, SECRET, World, has_python, recipe, until};
+
+/// A sink that calls the path of its name, for the keys below its name.
+fn hook(name: &str, receiver: &Receiver, more: &str) -> String {
+    format!(
+        "[[sink]]\nname = '{name}'\nfrom = {{ keyspace = 'profiles', key_prefix = '{name}/' }}\n\
+         to = 'http://me:hush@{}/{name}?token=hush'\nsecret_file = 'mails.secret'\n{more}\n",
+        receiver.address
+    )
+}
+
+async fn start() -> World {
+    let world = World::start(false).await;
+    fs::write(world.folder.path().join("mails.secret"), SECRET).unwrap();
+    world
+}
+
+async fn dead_letters(world: &World, sink: &str) -> Vec<String> {
+    let page = world.client.scan_key("dead", sink).await.unwrap();
+    page.rows.iter().map(|it| format!("{it:?}")).collect()
+}
+
+/// The steps of each order that a receiver has taken, as they came.
+type Taken = Arc<Mutex<BTreeMap<String, Vec<u64>>>>;
+
+/// Refuses each third change once, and every request with the first step of order 13.
+fn choosy(taken: &Taken, request: &Request, earlier: &[Request]) -> Answer {
+    let is_bad = |it: &Json| it["subject"] == "orders/13" && it["data"]["step"] == 0;
+    if request.events.iter().any(is_bad) {
+        return status("500 Internal Server Error");
+    }
+    let mut failed = Vec::new();
+    for event in &request.events {
+        let number = |field: &str| event["data"][field].as_u64().unwrap();
+        let mut known = earlier.iter().flat_map(|it| &it.events);
+        if (number("order") + number("step")) % 3 == 0 && !known.any(|it| it["id"] == event["id"]) {
+            failed.push(&event["id"]);
+        } else {
+            let (mut taken, key) = (taken.lock().unwrap(), event["subject"].as_str().unwrap());
+            taken.entry(key.into()).or_default().push(number("step"));
+        }
+    }
+    Some(("200 OK", json!({"failed": failed}).to_string()))
+}
+
+#[tokio::test]
+async fn orders_come_in_order_past_refusals_and_a_kill_and_one_is_a_dead_letter() {
+    let (world, taken) = (World::start(false).await, Taken::default());
+    world.shell(&recipe("sh", "whsec_"));
+    let noted = Arc::clone(&taken);
+    let receiver = Receiver::start(move |request, earlier| choosy(&noted, request, earlier));
+    let sinks = recipe("toml", "\"mails\"").replace("127.0.0.1:8080", &receiver.address)
+        + "tries = 5\ntimeout = '2s'\n";
+    let mut running = world.run(&sinks);
+    world.says("sink mails: follows").await;
+    for step in 0..3 {
+        for order in 0..30 {
+            let mut value = json!({"order": order, "step": step, "status": "paid"});
+            let key = format!("orders/{order}");
+            world.put(&key, &value.to_string()).await;
+            value["status"] = "open".into();
+            world.put(&key, &value.to_string()).await;
+        }
+        if step == 1 {
+            until("a request", async || !receiver.events("/").is_empty()).await;
+            drop(running);
+            running = world.run(&sinks);
+        }
+    }
+    let have_ended = || {
+        let taken = taken.lock().unwrap();
+        taken.values().filter(|it| it.contains(&2)).count()
+    };
+    until("all other orders", async || have_ended() >= 29).await;
+    assert_eq!(dead_letters(&world, "mails").await, [""; 0], "they waited");
+    until("the order behind its dead letter", async || {
+        have_ended() == 30
+    })
+    .await;
+    let dead = dead_letters(&world, "mails").await;
+    assert!(dead.len() == 1 && dead[0].contains("500"), "{dead:?}");
+
+    for (key, steps) in taken.lock().unwrap().iter() {
+        let mut known = BTreeSet::new();
+        let firsts: Vec<u64> = steps
+            .iter()
+            .copied()
+            .filter(|it| known.insert(*it))
+            .collect();
+        let from = usize::from(key == "orders/13");
+        assert_eq!(firsts, [0, 1, 2][from..], "{key}: {steps:?}");
+    }
+    let events = receiver.events("/");
+    assert!(events.iter().all(|it| it["data"]["status"] == "paid"));
+    let ids: BTreeSet<_> = events.iter().map(|it| it["id"].as_str()).collect();
+    assert_eq!(ids.len(), 90);
+    assert!(
+        receiver
+            .requests("/")
+            .iter()
+            .all(|it| it.events.len() <= 20)
+    );
+}
+
+#[tokio::test]
+async fn answers_that_are_no_success_are_heeded_and_no_secret_is_said() {
+    let world = start().await;
+    let receiver = Receiver::start(|request, earlier| {
+        let is_first = earlier.iter().all(|it| it.path != request.path);
+        match request.path.split(['/', '?']).nth(1).unwrap() {
+            "gone" => status("410 Gone"),
+            "moved" => status("307 Temporary Redirect\r\nlocation: /elsewhere?hush"),
+            "busy" if is_first => status("429 Too Many Requests\r\nretry-after: 3"),
+            "silent" if is_first => None,
+            "wordy" if is_first => Some(("200 OK", " ".repeat((1 << 20) + 1))),
+            _ => status("204 No Content"),
+        }
+    });
+    let names = ["gone", "moved", "busy", "silent", "wordy"];
+    let sinks = names.map(|it| hook(it, &receiver, "timeout = '2s'"));
+    let running = world.run(&sinks.concat());
+    for name in names {
+        world.says(&format!("sink {name}: follows")).await;
+        world.put(&format!("{name}/1"), "").await;
+    }
+    for name in &names[1..] {
+        let path = format!("/{name}");
+        until(name, async || receiver.requests(&path).len() >= 2).await;
+    }
+    let busy = receiver.requests("/busy");
+    assert!(busy[1].at - busy[0].at >= Duration::from_secs(3));
+    assert_eq!(busy[0].headers["webhook-id"], busy[1].headers["webhook-id"]);
+    assert_eq!(busy[0].headers["authorization"], "Basic bWU6aHVzaA==");
+    assert_eq!(receiver.requests("/gone").len(), 1);
+    assert_eq!(receiver.requests("/elsewhere").len(), 0);
+    for words in [
+        "410 Gone",
+        "are not followed",
+        "within `timeout`",
+        "1048576 bytes",
+    ] {
+        world.says(words).await;
+    }
+    drop(running);
+
+    // The change that was answered with 410 has kept its place.
+    assert_eq!(world.run(&sinks[0]).code().await, Some(3));
+    assert_eq!(receiver.requests("/gone").len(), 2);
+    let other = sinks[0].replace("'gone/'", "'other/'");
+    assert_eq!(world.run(&other).code().await, Some(1));
+    world.says("has other settings").await;
+    let unknown = sinks[0].replace("'profiles'", "'none'");
+    assert_eq!(world.run(&unknown).code().await, Some(1));
+    assert!(!world.said().contains("hush"));
+}
+
+#[tokio::test]
+async fn any_bytes_survive_and_ids_are_the_same_in_each_region() {
+    let (world, receiver) = (start().await, Receiver::start(|_, _| status("200 OK")));
+    let client = &world.client;
+    world.put("any/old", "before").await;
+    let rows = hook("any", &receiver, "").replace(" }", ", start = 'rows', slices = 2 }");
+    let counts = |name| hook(name, &receiver, "").replace(&format!("'{name}/'"), "'n/'");
+    let counts = |name| counts(name).replace("'profiles'", "'counters'");
+    let _here = world.run(&format!("region = 'us-east'\n{rows}{}", counts("us")));
+    let _there = world.run(&format!("region = 'eu-central'\n{}", counts("eu")));
+    world.says("sink us: follows").await;
+    world.says("sink eu: follows").await;
+    until("the row", async || !receiver.events("/any").is_empty()).await;
+
+    let large = r#"{"n": 123456789012345678901234567890}"#;
+    let put = client.put("profiles", (b"any/\xff%", b"\0"), &b"\xfe"[..]);
+    put.ttl(Duration::from_secs(600)).await.unwrap();
+    world.put("any/json", large).await;
+    client.delete("profiles", "any/old").await.unwrap();
+    let find = async |path: &str, member: &str, value: Json| {
+        let found = || {
+            receiver
+                .events(path)
+                .into_iter()
+                .find(|it| it[member] == value)
+        };
+        until(&format!("{path}: {value}"), async || found().is_some()).await;
+        found().unwrap()
+    };
+    let row = find("/any", "type", json!("hansa.row")).await;
+    assert_eq!(
+        [&row["data"], &row["source"]],
+        ["before", "/keyspaces/profiles"]
+    );
+    let binary = find("/any", "subject", json!("any/%FF%25")).await;
+    assert_eq!([&binary["sort"], &binary["data_base64"]], ["%00", "/g=="]);
+    assert!(binary["expires"].as_str() > binary["time"].as_str());
+    let delete = find("/any", "type", json!("hansa.delete")).await;
+    assert!(delete.get("data").is_none() && delete["id"] != row["id"]);
+    find("/any", "subject", json!("any/json")).await;
+    assert!(
+        receiver
+            .requests("/any")
+            .iter()
+            .any(|it| it.body.contains(large))
+    );
+
+    let mut ids = BTreeSet::new();
+    for total in 1..=3 {
+        client.increment("counters", "n/1", 1).await.unwrap();
+        let here = find("/us", "data", json!(total)).await;
+        assert_eq!(here, find("/eu", "data", json!(total)).await);
+        assert!(ids.insert(here["id"].to_string()));
+    }
+}
+
+#[tokio::test]
+async fn the_manuals_receiver_verifies_requests_over_https() {
+    if !has_python("the signatures") {
+        return;
+    }
+    let world = World::start(true).await;
+    let folder = world.folder.path();
+    let identity = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout hook.key -out authorities.crt \
+        -subj /CN=hook -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE";
+    world.shell(&(recipe("sh", "whsec_") + identity));
+    let over_tls = "import ssl\ntls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)\ntls.load_cert_chain('authorities.crt', 'hook.key')\n\
+        server.socket = tls.wrap_socket(server.socket, server_side=True)\nprint(server.server_port)\nserver.serve_forever()";
+    let program = recipe("python", "standardwebhooks")
+        .replace("8080", "0")
+        .replace("server.serve_forever()", over_tls);
+    let mut python = Command::new(std::env::var_os("HANSA_SINK_PYTHON").unwrap());
+    python.current_dir(folder).args(["-u", "-c", &program]);
+    python.stdout(fs::File::create(folder.join("mailed")).unwrap());
+    let _receiver = Running(python.spawn().unwrap());
+    let mailed = || fs::read_to_string(folder.join("mailed")).unwrap();
+    until("the receiver", async || mailed().ends_with('\n')).await;
+
+    let address = format!("127.0.0.1:{}", mailed().trim());
+    let sinks =
+        recipe("toml", "\"mails\"").replace("http://127.0.0.1:8080", &format!("https://{address}"));
+    let stranger = sinks
+        .replace("\"mails\"", "\"stranger\"")
+        .replace("127.0.0.1", "localhost");
+    let _running = world.run(&(sinks + &stranger));
+    world.says("sink mails: follows").await;
+    world.says("sink stranger: follows").await;
+    world.put("orders/1", r#"{"status":"paid"}"#).await;
+    until("the order", async || mailed().contains("orders/1")).await;
+    world.says("invalid peer certificate").await;
+}

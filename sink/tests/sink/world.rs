@@ -1,0 +1,249 @@
+//! A demo cluster on loopback, sinks beside it, and the recipes of the manual.
+
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::time::{Duration, Instant};
+use std::{env, fs};
+
+use hansa_client::{Certs, Client};
+use tempfile::TempDir;
+
+/// How long a test waits for anything: long, since the machine may be busy.
+const PATIENCE: Duration = Duration::from_secs(90);
+
+/// How many ports a demo spreads over.
+const PORTS: u16 = 300;
+
+/// A secret for webhooks: 24 bytes of zero.
+pub(crate) const SECRET: &str = "whsec_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA\n";
+
+/// The block of the manual, in this language, that holds a word.
+pub(crate) fn recipe(language: &str, word: &str) -> String {
+    let blocks = include_str!("../../../docs/sink.md").split("```");
+    let mut blocks = blocks.filter_map(|it| it.strip_prefix(language)?.strip_prefix('\n'));
+    blocks.find(|it| it.contains(word)).unwrap().to_owned()
+}
+
+pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let began = Instant::now();
+    while !holds().await {
+        assert!(began.elapsed() < PATIENCE, "waited in vain for {what}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// The database's binary.
+fn hansa() -> PathBuf {
+    let built = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/debug/hansa");
+    env::var_os("HANSA_BIN").unwrap_or(built.into()).into()
+}
+
+/// The binary, with nothing of the environment.
+pub(crate) fn sink(folder: &Path) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_hansa-sink"));
+    command.env_clear().current_dir(folder);
+    command
+}
+
+/// Whether a Python with DuckDB, delta-rs and the library of Standard Webhooks is there; says so if not.
+pub(crate) fn has_python(test: &str) -> bool {
+    let is_there = env::var_os("HANSA_SINK_PYTHON").is_some();
+    if !is_there {
+        println!(
+            "not run: {test}: HANSA_SINK_PYTHON names no Python with duckdb, deltalake and standardwebhooks"
+        );
+    }
+    is_there
+}
+
+pub(crate) fn python(folder: &Path, program: &str) -> String {
+    let mut python = Command::new(env::var_os("HANSA_SINK_PYTHON").unwrap());
+    let output = python
+        .current_dir(folder)
+        .args(["-c", program])
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// A sink, which is killed when this is dropped.
+pub(crate) struct Running(pub(crate) Child);
+
+impl Running {
+    /// The code with which it ends by itself.
+    pub(crate) async fn code(mut self) -> Option<i32> {
+        until("its end", async || self.0.try_wait().unwrap().is_some()).await;
+        self.0.wait().unwrap().code()
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// A demo, which is asked to end when this is dropped, so that it ends its nodes.
+struct Demo(Child);
+
+impl Drop for Demo {
+    fn drop(&mut self) {
+        let pid = rustix::process::Pid::from_child(&self.0);
+        let _ = rustix::process::kill_process(pid, rustix::process::Signal::INT);
+        let _ = self.0.wait();
+    }
+}
+
+pub(crate) struct World {
+    _demo: Demo,
+    pub(crate) folder: TempDir,
+    pub(crate) client: Client,
+    pub(crate) url: String,
+    pub(crate) certs: Option<PathBuf>,
+}
+
+impl Drop for World {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("the sinks said:\n{}", self.said());
+        }
+    }
+}
+
+/// The first of a range of free ports, below those that the system hands out.
+fn free_ports() -> u16 {
+    static NEXT: AtomicU16 = AtomicU16::new(24_000);
+    loop {
+        let base = NEXT.fetch_add(PORTS, Ordering::Relaxed);
+        if (base..base + PORTS).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
+            return base;
+        }
+    }
+}
+
+impl World {
+    pub(crate) async fn start(is_secure: bool) -> World {
+        let (folder, base) = (TempDir::new().unwrap(), free_ports());
+        let (data, said) = (folder.path().join("demo"), folder.path().join("demo.out"));
+        let mut command = Command::new(hansa());
+        command
+            .args(["demo", "--port-base", &base.to_string(), "--data-dir"])
+            .arg(&data);
+        command
+            .args(is_secure.then_some("--secure"))
+            .stdout(fs::File::create(&said).unwrap());
+        let demo = Demo(
+            command
+                .stdin(Stdio::null())
+                .spawn()
+                .expect("build `hansa`, or name it in HANSA_BIN"),
+        );
+        until("the demo", async || {
+            fs::read_to_string(&said)
+                .unwrap()
+                .contains("regions are up")
+        })
+        .await;
+        let certs = is_secure.then(|| data.join("certs"));
+        let url = format!(
+            "{}://127.0.0.1:{}",
+            if is_secure { "https" } else { "http" },
+            base + 1
+        );
+        let builder = Client::builder()
+            .endpoint("us-east", &url)
+            .deadline(Duration::from_secs(20));
+        let builder = certs.iter().fold(builder, |it, certs| {
+            it.certs(Certs::new(certs).user("root"))
+        });
+        World {
+            _demo: demo,
+            folder,
+            client: builder.build().await.unwrap(),
+            url,
+            certs,
+        }
+    }
+
+    /// Runs these sinks under the manual's head. What they print is added to the file `printed`, and they trust `authorities.crt` if it is there.
+    pub(crate) fn run(&self, sinks: &str) -> Running {
+        let (_, port) = self.url.rsplit_once(':').unwrap();
+        let second = self
+            .url
+            .replace(port, &(port.parse::<u16>().unwrap() + 1).to_string());
+        let head = recipe("toml", "endpoints")
+            .replace("http://127.0.0.1:7101", &self.url)
+            .replace("http://127.0.0.1:7102", &second);
+        let certs = self
+            .certs
+            .as_ref()
+            .map(|it| format!("certs = {it:?}\nuser = \"root\"\n"))
+            .unwrap_or_default();
+        let folder = self.folder.path();
+        let file = tempfile::NamedTempFile::new_in(folder)
+            .unwrap()
+            .keep()
+            .unwrap()
+            .1;
+        fs::write(&file, format!("{head}{certs}{sinks}")).unwrap();
+        let [printed, said] = ["printed", "said"].map(|name| {
+            let mut options = fs::File::options();
+            options
+                .create(true)
+                .append(true)
+                .open(folder.join(name))
+                .unwrap()
+        });
+        let mut command = sink(folder);
+        command.env("SSL_CERT_FILE", "authorities.crt");
+        command.arg("run").arg(file).stdout(printed).stderr(said);
+        Running(command.spawn().unwrap())
+    }
+
+    /// Runs commands in the folder, with `hansa` for this cluster.
+    pub(crate) fn shell(&self, commands: &str) {
+        let mut shell = Command::new("sh");
+        shell.args([
+            "-ec",
+            &format!("hansa() {{ \"$HANSA_BIN\" \"$@\"; }}\n{commands}"),
+        ]);
+        shell.env("HANSA_BIN", std::path::absolute(hansa()).unwrap());
+        shell.env("HANSA_ENDPOINTS", &self.url);
+        if let Some(certs) = &self.certs {
+            shell.env("HANSA_CERTS", certs).env("HANSA_USER", "root");
+        }
+        let output = shell.current_dir(self.folder.path()).output().unwrap();
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{commands}: {said}");
+    }
+
+    /// What all sinks have written to their standard error.
+    pub(crate) fn said(&self) -> String {
+        fs::read_to_string(self.folder.path().join("said")).unwrap_or_default()
+    }
+
+    pub(crate) async fn says(&self, words: &str) {
+        until(words, async || self.said().contains(words)).await;
+    }
+
+    pub(crate) async fn put(&self, key: &str, value: &str) {
+        self.client
+            .put("profiles", key, value.to_owned())
+            .await
+            .unwrap();
+    }
+
+    pub(crate) async fn get(&self, key: &str) -> Option<String> {
+        let got = self.client.get("profiles", key).await.unwrap();
+        got.bytes()
+            .map(|it| String::from_utf8(it.to_vec()).unwrap())
+    }
+}
