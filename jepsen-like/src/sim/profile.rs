@@ -264,8 +264,8 @@ impl Profile {
     }
 }
 
-/// A history that is longer than any run.
-pub const WHOLE_HISTORY: Duration = Duration::from_secs(3600);
+/// A history that is longer than any run, also by clocks that are all set ahead (seed 91 with readers).
+pub const WHOLE_HISTORY: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// In two of three runs logs keep little, so that whoever was away gets rows, in several pages.
 fn retention(seed: u64) -> Retention {
