@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, ensure};
 use hansa_client::{Certs, Client};
 
-use crate::config::read_text;
+use crate::file::read_text;
 
 /// How the cluster is reached.
 #[derive(clap::Args)]

@@ -1,4 +1,4 @@
-//! A change as a CloudEvent, by "Context Attributes" and "Type System" of CloudEvents 1.0 (cloudevents/spec, `cloudevents/spec.md`).
+//! A change as a CloudEvent, by "Context Attributes" and "Type System" of CloudEvents 1.0.
 
 use std::fmt::Write as _;
 use std::time::SystemTime;

@@ -1,5 +1,5 @@
-//! Kafka: a message for each current change, in the "Binary Content Mode" of CloudEvents 1.0 (cloudevents/spec,
-//! `cloudevents/bindings/kafka-protocol-binding.md`, section 3.2).
+//! Kafka: a message for each current change, in the "Binary Content Mode" of CloudEvents 1.0 ("Kafka Protocol Binding",
+//! section 3.2).
 
 mod settings;
 

@@ -4,6 +4,7 @@ mod config;
 mod connect;
 mod detect;
 mod event;
+mod file;
 mod follow;
 mod import;
 mod kafka;

@@ -1,5 +1,5 @@
-//! Webhooks: changes as signed requests, in the "JSON Batch Format" of CloudEvents 1.0 (cloudevents/spec,
-//! `cloudevents/formats/json-format.md`, sections 3.1 and 4).
+//! Webhooks: changes as signed requests, in the "JSON Batch Format" of CloudEvents 1.0 ("JSON Event Format",
+//! sections 3.1 and 4).
 
 mod answer;
 mod filter;

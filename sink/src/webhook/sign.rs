@@ -1,5 +1,4 @@
-//! Signatures, by "Signature scheme" and "Webhook headers" of Standard Webhooks (standard-webhooks/standard-webhooks,
-//! `spec/standard-webhooks.md`).
+//! Signatures, by "Signature scheme" and "Webhook headers" of the specification of Standard Webhooks.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -9,7 +8,7 @@ use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_PAD_INDIFFERENT};
 
-use crate::config::read_text;
+use crate::file::read_text;
 
 /// How long a secret is, in bytes, by the specification.
 const SECRET_BYTES: RangeInclusive<usize> = 24..=64;
