@@ -281,7 +281,7 @@ impl Reading<'_> {
             last = last.max(Some(hlc));
             let (told_before, mut told_bytes) = (self.changes.len(), 0);
             for change in &entry.changes {
-                match self.filter.passes(&change.row) && self.has_row(&change.row) {
+                match self.filter.passes(&change.row) {
                     true if self.resolved.is_strong => self.tell_chosen(change, (region, hlc)),
                     true => self.tell(change, (region, hlc))?,
                     false => {}
@@ -298,7 +298,7 @@ impl Reading<'_> {
         Ok(None)
     }
 
-    /// Whether the reader has a row, so that it needs its changes. One that is still to come will show them.
+    /// Whether the reader has a row, so that it needs all its changes.
     fn has_row(&self, row: &Row) -> bool {
         let hidden = self.resolved.rules.broken(Mutant::RowsHideChanges);
         let place = self.from.place.as_ref();
@@ -328,6 +328,11 @@ impl Reading<'_> {
         }
         // A row that is not there was deleted or has ended, and that is forgotten.
         told.current = shown.is_some() || (record.is_none() && told.kind != Kind::Put);
+        // A row that is still to come will show its value. But none shows that it is gone, and who goes on from a cursor a second
+        // time may have been told rows behind its place.
+        if !self.has_row(row) && (told.kind == Kind::Put || !told.current) {
+            return Ok(());
+        }
         let is_strong =
             change.chosen > Ballot::ZERO || record.is_none_or(|it| it.chosen > Ballot::ZERO);
         if let Some(stamp) = stamp.filter(|it| is_strong && self.may_be_told(it) && !repeats) {

@@ -28,11 +28,10 @@ pub(crate) struct Spec {
     pub(crate) dead_letters: String,
 }
 
-/// Where a slice goes on.
+/// Where a slice goes on. It means the same however late it is read, as "with the rows" would not: that is a cursor, too.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Place {
-    Rows,
     Time(u64),
     Cursor(String),
 }
@@ -85,7 +84,6 @@ impl Spec {
             slice,
             slices: self.slices,
             from: place.map(|it| match it {
-                Place::Rows => From::Rows(true),
                 Place::Time(ms) => From::TimeMs(*ms),
                 Place::Cursor(cursor) => From::Cursor(cursor.clone()),
             }),
@@ -103,7 +101,7 @@ impl Stored {
         let slice = Slice {
             holder: None,
             progress: Progress {
-                place: Place::Rows,
+                place: place.clone(),
                 done_ms: 0,
                 failing: 0,
                 dead: 0,
@@ -143,7 +141,7 @@ impl Stored {
             (progress.place, progress.failing) = (place.clone(), 0);
             progress.done_ms = match place {
                 Place::Time(ms) => *ms,
-                Place::Rows | Place::Cursor(_) => now_ms,
+                Place::Cursor(_) => now_ms,
             };
         }
     }

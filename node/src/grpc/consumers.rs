@@ -157,22 +157,33 @@ impl Edge {
         use v1::consumers_request::From as Asked;
         let (names, source) = (self.names(), self.target(&spec.keyspace)?.id);
         let is_restricted = names.keyspace_names(source).is_some_and(|it| it.restricted);
-        let place = match from {
-            None | Some(Asked::Rows(false)) => None,
-            Some(Asked::TimeMs(ms)) => Some(Place::Time(*ms)),
+        let with_rows = from == Some(&Asked::Rows(true));
+        let refused = match with_rows {
             // While rows are read a cursor holds a key, and consumers are stored in other regions, too.
-            Some(Asked::Rows(true)) if is_restricted => {
-                let message =
-                    "keys of a restricted keyspace would leave its regions: begin now or at a time";
-                return Err(Failure::invalid("rows", message));
+            true if is_restricted => Some("keys of a restricted keyspace would leave its regions"),
+            true if spec.level == v1::Level::Strong as i32 => {
+                Some("ranges are not read at level strong, a row is the unit")
             }
-            Some(Asked::Rows(true)) => Some(Place::Rows),
+            _ => None,
         };
-        let mut request = spec.changes(0, place.as_ref());
+        if let Some(why) = refused {
+            return Err(Failure::invalid(
+                "rows",
+                format!("{why}: begin now or at a time"),
+            ));
+        }
+        let time = match from {
+            Some(Asked::TimeMs(ms)) => Some(Place::Time(*ms)),
+            None | Some(Asked::Rows(_)) => None,
+        };
+        let mut request = spec.changes(0, time.as_ref());
         (request.slices, request.keys_only) = (1, true);
         let left = deadline.saturating_sub(self.driver.now().monotonic);
-        let page = self.changes(request, Some(left)).await?;
-        Ok(place.unwrap_or(Place::Cursor(page.cursor)))
+        let mut cursor = self.changes(request, Some(left)).await?.cursor;
+        if with_rows {
+            cursor = self.with_rows(&spec.keyspace, cursor)?;
+        }
+        Ok(time.unwrap_or(Place::Cursor(cursor)))
     }
 
     /// Rewinds, retries or deletes; what is left of it.

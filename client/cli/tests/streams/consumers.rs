@@ -248,3 +248,15 @@ fn what_is_wrong_with_a_consumer_is_named_and_its_output_is_as_described() {
         assert!(refused.message().contains("256 consumers"), "{refused}");
     });
 }
+
+/// A node that takes over while rows are read begins at a saved place, and the one before it may have handed out the row.
+#[test]
+fn a_consumer_of_rows_is_told_the_deletion_of_one_that_it_has_not_come_to() {
+    let cluster = Cluster::start(ALONE);
+    run(&cluster, "kv put orders ada Lyon");
+    run(&cluster, "consumer create copy orders --from rows");
+    run(&cluster, "kv delete orders ada");
+    let mut worker = cluster.client(0).consumer("orders", "copy");
+    let told = cluster.runtime.block_on(take(&mut worker, 1));
+    assert_eq!(told[0].change.kind, hansa_client::ChangeKind::Delete);
+}

@@ -114,6 +114,20 @@ impl Edge {
         }
     }
 
+    /// A cursor at the same times, and before the first row.
+    pub(in crate::grpc) fn with_rows(
+        &self,
+        keyspace: &str,
+        cursor: String,
+    ) -> Result<String, Failure> {
+        let target = self.target(keyspace)?;
+        let Start::Cursor(cursor) = self.start(target, Some(&From::Cursor(cursor)))? else {
+            return Err(Failure::internal("a cursor was read as something else"));
+        };
+        let cursor = cursor.with_rows().encode(self.names().cluster(), target.id);
+        Ok(URL_SAFE_NO_PAD.encode(cursor))
+    }
+
     pub(super) fn cursor_text(&self, asked: &Asked, cursor: &Cursor) -> String {
         URL_SAFE_NO_PAD.encode(cursor.encode(self.names().cluster(), asked.target.id))
     }
