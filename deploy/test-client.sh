@@ -246,6 +246,13 @@ run_prometheus() {
     step="prometheus"
     command -v prometheus >/dev/null || not_run "prometheus is missing" || return 0
     local port target targets=''
+    # Only a consumer that exists has metrics, a few seconds after it is made.
+    env -i "$binary" consumer create watched profiles --endpoint "${clients[0]}" >"$work/put.out" 2>&1 || fail "$(cat "$work/put.out")"
+    for _ in $(seq 100); do
+        "${python:-python3}" -c 'import sys, urllib.request as it; sys.exit(b"hansa_consumer_lag_seconds{" not in it.urlopen(sys.argv[1]).read())' \
+            "http://${pages[0]}/metrics" && break
+        sleep 0.2
+    done
     port=$(free_ports 1)
     for target in "${pages[@]}"; do targets+="\"$target\", "; done
     sed -e 's/interval: .*/interval: 1s/' -e "s/targets: .*/targets: [${targets%, }]/" \

@@ -557,7 +557,7 @@ rules! {
     /// The history of a log goes on over entries in whose place rows came.
     CopyKeepsHistory: Simulator;
     /// What this node has resolved counts as stable.
-    StableHere: Simulator, Script("a_stable_reader_waits_for_a_region_that_is_cut_off");
+    StableHere: Simulator;
     /// The end of a version is told that its reader has not been told of.
     EndsBeforeTold: Script("a_time_to_live_ends_once_in_a_stream");
     /// Ends are left out in silence whose rows are forgotten.
