@@ -3,7 +3,7 @@
 use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use hansa_proto::v1;
@@ -125,11 +125,10 @@ impl fmt::Debug for Changes {
 impl Changes {
     /// Where to begin.
     pub fn from(mut self, start: impl Into<Start>) -> Changes {
-        let ms = |it: Duration| u64::try_from(it.as_millis()).unwrap_or(u64::MAX);
         self.request.from = match start.into() {
             Start::Now => None,
             Start::Rows => Some(From::Rows(true)),
-            Start::Time(time) => Some(From::TimeMs(time.duration_since(UNIX_EPOCH).map_or(0, ms))),
+            Start::Time(time) => Some(From::TimeMs(wire::changes::unix_ms(time))),
             Start::Cursor(cursor) => Some(From::Cursor(cursor.0)),
         };
         self

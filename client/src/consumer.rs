@@ -1,7 +1,7 @@
 //! Named consumers: changes that come until they are answered as done, from a place that the cluster keeps.
 
 use std::fmt;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_proto::v1;
@@ -252,11 +252,10 @@ impl Client {
     }
 
     async fn change_consumer(&self, name: &str, action: Action, from: &Start) -> Result<(), Error> {
-        let ms = |it: Duration| u64::try_from(it.as_millis()).unwrap_or(u64::MAX);
         let from = match from {
             Start::Now => None,
             Start::Rows => Some(From::Rows(true)),
-            Start::Time(time) => Some(From::TimeMs(time.duration_since(UNIX_EPOCH).map_or(0, ms))),
+            Start::Time(time) => Some(From::TimeMs(wire::changes::unix_ms(*time))),
             Start::Cursor(_) => {
                 let message = "a consumer begins now, with the rows or at a time, not at a cursor";
                 return Err(Error::invalid(message));

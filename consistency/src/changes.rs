@@ -165,6 +165,11 @@ impl Page {
         }
     }
 
+    /// Whether it tells a reader more than a newer cursor.
+    pub fn has_news(&self) -> bool {
+        !self.changes.is_empty() || self.again || !self.lost.is_empty()
+    }
+
     /// Goes on with some rows of the page that begins where this one ends.
     pub fn append(&mut self, next: &Page, filter: &Filter) {
         let followed = next.changes.iter().filter(|it| filter.passes(&it.row));

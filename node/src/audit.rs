@@ -13,7 +13,7 @@ mod verify;
 use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId};
 use tokio::sync::watch;
@@ -23,6 +23,7 @@ pub use self::line::timestamp;
 pub(crate) use self::line::{Event, Head};
 pub use self::verify::{Summary, Verdict, verify};
 use crate::limits::{AUDIT_COUNTS_MAX, AUDIT_FILE_BYTES};
+use crate::lock::lock;
 use crate::metrics::Metrics;
 use crate::settings::Names;
 
@@ -50,11 +51,6 @@ pub(crate) struct Audit {
     files: Mutex<Files>,
     /// Apart from the files, so that nobody who asks for it waits for the disk.
     head: Mutex<Head>,
-}
-
-/// A panic elsewhere leaves whole values.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Audit {

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use tokio::sync::Notify;
 
 use crate::driver::{DriverHandle, Newest, Source, Tip};
 use crate::limits::{FEED_BELLS, FEED_LINGER, FEED_PAGES_MAX, FEED_TAIL_BYTES, PAGE_BYTES_MAX};
+use crate::lock::lock;
 
 /// What tells feeds apart: their source, and whether they tell ends.
 type Name = (Source, bool);
@@ -49,11 +50,6 @@ struct Tail {
     /// Each with the times at which it begins: those at which the one before ends.
     pages: VecDeque<(Context, Arc<Page>)>,
     bytes: usize,
-}
-
-/// Nothing panics while these locks are held.
-fn lock<T>(it: &Mutex<T>) -> MutexGuard<'_, T> {
-    it.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn size(page: &Page) -> usize {

@@ -17,6 +17,7 @@ pub mod identity;
 pub mod json;
 mod late;
 pub mod limits;
+mod lock;
 mod maintenance;
 pub mod metrics;
 pub mod mutant;

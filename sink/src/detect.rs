@@ -6,13 +6,11 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use hansa_client::{
-    Applied, Bytes, Call, Change, ChangeKind, Changes, Client, Consistency, Cursor, Start, Value,
-};
+use hansa_client::{Bytes, Call, Change, ChangeKind, Client, Consistency, Cursor, Start, Value};
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
-use crate::follow::{PAUSE, Source, milliseconds};
+use crate::follow::{PAUSE, Source, may_pass, milliseconds};
 
 /// How many subjects one window may have: some 100 MB with keys of usual length.
 const SUBJECTS_MAX: usize = 1_000_000;
@@ -192,7 +190,7 @@ async fn insist<R: Send + 'static>(
     let mut has_said = false;
     loop {
         match call().await {
-            Err(error) if Changes::goes_on_after(&error) || error.applied() == Applied::Maybe => {
+            Err(error) if may_pass(&error) => {
                 if !std::mem::replace(&mut has_said, true) {
                     eprintln!("sink {}: tries again: {error}", source.name);
                 }

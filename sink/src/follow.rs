@@ -4,7 +4,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
-use hansa_client::{ChangePage, Changes, Client, Start};
+use hansa_client::{Applied, ChangePage, Changes, Client, Error, Start};
 
 /// How often a sink says what holds it up: an outage of hours must not fill the log.
 const SAY_EVERY: Duration = Duration::from_secs(30);
@@ -89,6 +89,11 @@ impl Follower<'_> {
             }
         }
     }
+}
+
+/// Whether a call that may be repeated is made again after this error.
+pub(crate) fn may_pass(error: &Error) -> bool {
+    Changes::goes_on_after(error) || error.applied() == Applied::Maybe
 }
 
 /// Milliseconds since 1970, before which no clock of a node lies.

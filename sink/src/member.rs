@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use hansa_client::{Applied, Changes, Client, ConsumerSpec, Delivery, Failed, Handle};
+use hansa_client::{Client, ConsumerSpec, Delivery, Failed, Handle};
 use tokio::task::JoinSet;
 
-use crate::follow::{PAUSE, Source, Voice};
+use crate::follow::{PAUSE, Source, Voice, may_pass};
 
 /// How many pulls are worked on at once, so that a slow answer does not hold up other keys.
 const PULLS: usize = 4;
@@ -87,7 +87,7 @@ async fn create(
 ) -> anyhow::Result<()> {
     loop {
         match client.create_consumer(name, spec).await {
-            Err(error) if Changes::goes_on_after(&error) || error.applied() == Applied::Maybe => {
+            Err(error) if may_pass(&error) => {
                 voice.say(&format!("tries again: {error}"));
                 tokio::time::sleep(PAUSE).await;
             }
@@ -149,7 +149,7 @@ impl<C: Carrier> Member<C> {
 
     /// Pauses after an error that may pass. Nothing has to be repeated: what was not answered comes again.
     async fn bear(&self, error: hansa_client::Error) -> anyhow::Result<()> {
-        if !Changes::goes_on_after(&error) && error.applied() != Applied::Maybe {
+        if !may_pass(&error) {
             return Err(error.into());
         }
         self.of_cluster.say(&format!("tries again: {error}"));

@@ -1,6 +1,6 @@
 //! Replies with changes.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hansa_proto::v1;
 use hansa_proto::v1::change::Content;
@@ -16,6 +16,12 @@ pub(crate) const TOO_OLD: &str = "CURSOR_TOO_OLD";
 
 /// The lower bits of a clock value tell apart those of one millisecond.
 const COUNTER_BITS: u32 = 16;
+
+/// A moment as a request names it.
+pub(crate) fn unix_ms(time: SystemTime) -> u64 {
+    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
 
 pub(crate) fn page(body: Body, about: About) -> Option<ChangePage> {
     let Body::Changes(reply) = body else {

@@ -6,7 +6,6 @@ mod wire;
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hansa_consistency::changes::{ChangesError, Cursor, Filter, Kind, Page, RowChange};
@@ -131,13 +130,6 @@ impl Edge {
         }
     }
 
-    /// Calls that wait look at this whenever [`Following::closing`] is rung.
-    pub(super) fn takes_clients(&self) -> Result<(), Failure> {
-        let closed = [(&self.stopping, "stopping"), (&self.drained, "drained")];
-        let closed = closed.iter().find(|it| it.0.load(Ordering::SeqCst));
-        closed.map_or(Ok(()), |it| Err(Failure::closed(it.1)))
-    }
-
     /// The first page that has something to say, or an empty one when the wait is over.
     async fn next_page(
         &self,
@@ -166,9 +158,8 @@ impl Edge {
                 Look::Behind(..) => (moved, wanted.waits_until),
                 Look::Page(mut page, tip) => {
                     page.changes.retain(|it| it.current || !wanted.current_only);
-                    let has_news = !page.changes.is_empty() || page.again || !page.lost.is_empty();
                     let has_read_rows = wanted.start.reads_rows();
-                    if has_news || has_read_rows || now >= wanted.waits_until {
+                    if page.has_news() || has_read_rows || now >= wanted.waits_until {
                         return Ok((page, tip));
                     }
                     wanted.start = Start::Cursor(page.cursor);

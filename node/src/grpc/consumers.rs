@@ -16,7 +16,7 @@ use std::time::Duration;
 use hansa_consistency::key::{KeyspaceId, Row, prefix_end, sort_prefix};
 use hansa_consistency::limits::SCAN_ROWS_MAX;
 use hansa_consistency::register::Expect;
-use hansa_consistency::request::{Answer, Command, Found, Level, Reason, Receipt, Scan};
+use hansa_consistency::request::{Answer, Command, Found, Level, Reason, Scan};
 use hansa_consistency::session::Context;
 use hansa_proto::v1;
 use hansa_proto::v1::consumers_request::Action;
@@ -64,20 +64,9 @@ impl Edge {
         };
         let now_ms = self.driver.now().wall_ms;
         Ok(v1::ConsumersReply {
-            header: Some(self.own_header(level, &Context::new())),
+            header: Some(self.own_header(level, &Context::new(), None)),
             consumers: found.into_iter().map(|it| described(it, now_ms)).collect(),
         })
-    }
-
-    /// Of a reply that is made here, and of no one read.
-    fn own_header(&self, level: v1::Level, seen: &Context) -> v1::ReplyHeader {
-        let receipt = Receipt {
-            replicas: vec![self.node],
-            regions: vec![self.region()],
-            ..Receipt::default()
-        };
-        let hlc = super::now(&self.driver);
-        wire::header(&self.names(), self.node, level, seen, hlc, &receipt)
     }
 
     /// Who only repeats what is there changes nothing, and needs no more rights than to pull.

@@ -227,14 +227,10 @@ impl Edge {
         let began = Instant::now();
         // Counted first: whoever drains the node sees it, or it sees that.
         let _serving = Serving::begin(&self.serving);
-        let closed = [(&self.stopping, "stopping"), (&self.drained, "drained")];
-        let closed = closed
-            .iter()
-            .find(|(is_closed, _)| is_closed.load(Ordering::SeqCst));
-        let result = match closed.filter(|_| !self.is_awaited(options)) {
-            Some((_, why)) => Err(Failure::closed(why)),
-            None if self.is_witness(&names) => Err(Failure::closed("a witness")),
-            None => request.await,
+        let result = match self.takes_clients() {
+            Err(closed) if !self.is_awaited(options) => Err(closed),
+            _ if self.is_witness(&names) => Err(Failure::closed("a witness")),
+            _ => request.await,
         };
         let outcome = outcome(&result);
         let header = result.as_ref().ok().and_then(header_of);
@@ -263,6 +259,13 @@ impl Edge {
             self.traces.tell(&context, traced);
         }
         result
+    }
+
+    /// Looked at when a request comes, and by those that wait whenever the node closes.
+    pub(super) fn takes_clients(&self) -> Result<(), Failure> {
+        let closed = [(&self.stopping, "stopping"), (&self.drained, "drained")];
+        let closed = closed.iter().find(|it| it.0.load(Ordering::SeqCst));
+        closed.map_or(Ok(()), |it| Err(Failure::closed(it.1)))
     }
 
     /// A node that has just started has yet to meet the others. Who asks it for a majority waits that long, and is not refused: for

@@ -120,7 +120,7 @@ pub(crate) const LAYERS: &[Layers] = &[
     (
         "hansa-node",
         &[
-            &["cipher", "format", "limits", "mutant", "provider"],
+            &["cipher", "format", "limits", "lock", "mutant", "provider"],
             &["consumer", "identity", "json", "store"],
             &["driver", "maintenance", "settings"],
             &[

@@ -2,7 +2,7 @@
 //! [joins](hansa_consistency::changes::join) their pages. Each is asked twice: whether it has something, and then up to common times.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use futures_util::future::{select_all, try_join_all};
 use hansa_consistency::changes::{self, Cursor};
@@ -25,6 +25,7 @@ use crate::grpc::wire::Served;
 use crate::limits::{
     GATHERED_CALLS_MAX, GATHERED_ROUNDS, GATHERED_WITHIN, MESSAGE_BYTES_MAX, PAGE_BYTES_MAX,
 };
+use crate::lock::lock;
 use crate::mutant::core_rules;
 
 /// The peers to which a link stands.
@@ -43,16 +44,11 @@ impl Default for Neighbours {
 }
 
 impl Neighbours {
-    /// Nothing panics while this lock is held.
-    fn channels(&self) -> MutexGuard<'_, BTreeMap<NodeId, Channel>> {
-        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A link stands on this connection, or none does.
     pub(crate) fn set(&self, peer: NodeId, channel: Option<Channel>) {
         match channel {
-            Some(channel) => self.channels().insert(peer, channel),
-            None => self.channels().remove(&peer),
+            Some(channel) => lock(&self.channels).insert(peer, channel),
+            None => lock(&self.channels).remove(&peer),
         };
     }
 }
@@ -71,11 +67,6 @@ struct Gathering<'a> {
 
 fn not_here(why: &str) -> Failure {
     Failure::refused(Reason::NotHere, format!("{why}: ask another node"))
-}
-
-fn has_news(served: &Served) -> bool {
-    let page = &served.page;
-    !page.changes.is_empty() || page.again || !page.lost.is_empty()
 }
 
 impl Edge {
@@ -201,7 +192,7 @@ impl Edge {
         }
         let names = self.names();
         let failed = |why: &str| not_here(&format!("node `{}` {why}", names.node_name(node)));
-        let channel = self.neighbours().channels().get(&node).cloned();
+        let channel = lock(&self.neighbours().channels).get(&node).cloned();
         let mut peer = PeerClient::new(channel.ok_or_else(|| failed("has no link"))?)
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
         let reply = peer.changes(share).await;
@@ -243,7 +234,7 @@ impl Gathering<'_> {
         loop {
             let until = self.until(&cursor).await?;
             let served = self.read(&cursor, until).await?;
-            if has_news(&served)
+            if served.page.has_news()
                 || cursor.place.is_some()
                 || Instant::now() >= self.wanted.waits_until
             {
@@ -267,7 +258,7 @@ impl Gathering<'_> {
         if looks.iter().any(|it| it.page.again) {
             return Ok(self.meet(&looks, &[&cursor.times]));
         }
-        let is_quiet = !looks.iter().any(|it| has_news(it) || it.page.more);
+        let is_quiet = !looks.iter().any(|it| it.page.has_news() || it.page.more);
         if is_quiet && cursor.place.is_none() && Instant::now() < self.wanted.waits_until {
             let wait = |it: &NodeId| self.ask(*it, request.clone(), self.wanted.waits_until, None);
             let waits = self.shares.keys().map(|it| Box::pin(wait(it)));

@@ -132,6 +132,23 @@ impl Edge {
         URL_SAFE_NO_PAD.encode(cursor.encode(self.names().cluster(), asked.target.id))
     }
 
+    /// Of a reply that is made here, and of no one request to the core.
+    pub(in crate::grpc) fn own_header(
+        &self,
+        level: v1::Level,
+        seen: &Context,
+        staleness: Option<Duration>,
+    ) -> v1::ReplyHeader {
+        let receipt = Receipt {
+            staleness,
+            replicas: vec![self.node],
+            regions: vec![self.region()],
+            ..Receipt::default()
+        };
+        let hlc = crate::grpc::now(&self.driver);
+        wire::header(&self.names(), self.node, level, seen, hlc, &receipt)
+    }
+
     pub(super) fn changes_reply(
         &self,
         asked: &Asked,
@@ -143,18 +160,12 @@ impl Edge {
             ChangeLevel::Stable => v1::Level::Stable,
             ChangeLevel::Strong => v1::Level::Strong,
         };
-        let receipt = Receipt {
-            staleness: served.staleness.filter(|_| !page.more),
-            replicas: vec![self.node],
-            regions: vec![self.region()],
-            ..Receipt::default()
-        };
+        let staleness = served.staleness.filter(|_| !page.more);
         page.seen.join(&asked.seen);
         if !page.seen.is_empty() {
             page.seen
                 .set_stage(page.seen.stage().max(page.cursor.times.stage()));
         }
-        let hlc = crate::grpc::now(&self.driver);
         let change = |it: RowChange| {
             let region = it.region.map_or("", |it| names.region_name(it)).to_owned();
             Ok(v1::Change {
@@ -168,9 +179,7 @@ impl Edge {
             to_ms: wire::unix_ms(gap.to),
         });
         let reply = v1::ChangesReply {
-            header: Some(wire::header(
-                &names, self.node, level, &page.seen, hlc, &receipt,
-            )),
+            header: Some(self.own_header(level, &page.seen, staleness)),
             changes: page
                 .changes
                 .into_iter()

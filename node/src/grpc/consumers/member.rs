@@ -2,7 +2,7 @@
 //! far they are done.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{select_all, try_join_all};
@@ -17,6 +17,7 @@ use crate::consumer::{Spec, Stored, Window};
 use crate::grpc::Edge;
 use crate::grpc::status::Failure;
 use crate::limits::{CONSUMER_LEASE, CONSUMER_RENEWED_EVERY, CONSUMER_SAVED_EVERY};
+use crate::lock::lock;
 
 /// A consumer's keyspace and name. Who pulls is permitted for the keyspace, so with another one it makes no member of the consumer.
 pub(super) type Name = (String, String);
@@ -54,11 +55,6 @@ pub(super) struct State {
     pub(super) seen: Context,
     /// It is a member no more: by a failure, or so that the next pull begins anew.
     pub(super) ended: Option<Result<(), Failure>>,
-}
-
-/// Nothing panics while these locks are held.
-fn lock<T>(it: &Mutex<T>) -> MutexGuard<'_, T> {
-    it.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Members {
@@ -202,10 +198,7 @@ impl Edge {
             let pause = (CONSUMER_SAVED_EVERY * members as u32).min(CONSUMER_RENEWED_EVERY);
             sleep(pause.mul_f64(0.75 + rand::random::<f64>() / 4.0)).await;
             let now = self.driver.now().monotonic;
-            member.send_if_modified(|state| {
-                let windows = state.windows.values_mut();
-                windows.fold(false, |any, it| it.expire(now) | any)
-            });
+            member.send_if_modified(|state| state.expire(now));
             let state = member.borrow();
             let is_out = state.windows.values().any(Window::is_out);
             if state.pulls == 0 && !is_out && now > state.asked_at + CONSUMER_RENEWED_EVERY {
@@ -321,6 +314,12 @@ impl Edge {
 }
 
 impl State {
+    /// Takes back what was not answered in time; whether there was any.
+    pub(super) fn expire(&mut self, now: Duration) -> bool {
+        let windows = self.windows.values_mut();
+        windows.fold(false, |any, it| it.expire(now) | any)
+    }
+
     /// Has a window for each slice that is held. One goes on only where the slice was held before, too.
     fn hold(&mut self, me: &str, (before, stored): (&Stored, &Stored)) {
         let mut old = std::mem::take(&mut self.windows);

@@ -106,8 +106,7 @@ impl Edge {
             let (now, mut deliveries) = (self.driver.now().monotonic, Vec::new());
             news.mark_unchanged();
             member.send_if_modified(|state| {
-                let windows = state.windows.values_mut();
-                let any_late = windows.fold(false, |any, it| it.expire(now) | any);
+                let any_late = state.expire(now);
                 deliveries = state.hand_out(now, wanted);
                 any_late || !deliveries.is_empty()
             });
@@ -122,7 +121,7 @@ impl Edge {
                 if !deliveries.is_empty() || now >= until {
                     let level = spec.ok_or_else(changes::late)?.level;
                     let level = v1::Level::try_from(level).unwrap_or(v1::Level::Eventual);
-                    let header = Some(self.own_header(level, &state.seen));
+                    let header = Some(self.own_header(level, &state.seen, None));
                     return Ok(Some(v1::PullReply { header, deliveries }));
                 }
                 let turns = turns.filter_map(Window::next_turn);
@@ -165,7 +164,7 @@ impl Edge {
             });
         }
         Ok(v1::AckReply {
-            header: Some(self.own_header(v1::Level::Eventual, &Context::new())),
+            header: Some(self.own_header(v1::Level::Eventual, &Context::new(), None)),
             lost: answers.iter().map(|it| it.0.to_string()).collect(),
         })
     }
