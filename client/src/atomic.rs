@@ -86,7 +86,7 @@ impl Atomic {
         self.and(sort, Change::Put(value.into()))
     }
 
-    /// Deletes the register at this sort key. For a counter, subtracts the value that the write
+    /// Deletes the register at this sort key. For a counter, cancels the increments that the write
     /// observes.
     pub fn delete(self, sort: impl AsRef<[u8]>) -> Atomic {
         self.and(sort, Change::Delete(true))

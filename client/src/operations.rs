@@ -73,8 +73,10 @@ macro_rules! operations {
 
             /// Deletes a row. Deleting an absent row is not an error.
             ///
-            /// For a counter, this subtracts the value that the write observes, so concurrent
-            /// increments survive. In a multi keyspace, it deletes the siblings that the serving
+            /// For a counter, this cancels the increments that the write observes, so concurrent
+            /// increments survive. A deleted counter reads 0, and scans omit it.
+            ///
+            /// In a multi keyspace, this deletes the siblings that the serving
             /// node sees, or only the siblings named by [`context`](Call::context).
             pub fn delete(
                 &self,

@@ -6,8 +6,8 @@
 //! is itself a state (a delta, Almeida et al. 2018), so applying it twice is harmless.
 //!
 //! * register: last writer wins by [`Stamp`], over `crdts::LWWReg`;
-//! * counter: absolute totals of increments and decrements per actor, over
-//!   `crdts::VClock`; strong operations share one reserved actor;
+//! * counter: absolute totals of increments and decrements per actor, and the totals that
+//!   deletes observed (`value/counter.rs`); strong operations share one reserved actor;
 //! * quota: a counter that never goes below zero, with a share of it for each node (`value/quota.rs`);
 //! * distinct: the highest rank of each place that items were hashed to (`value/distinct.rs`);
 //! * element of a set: the newest live add per origin and what was removed, over
@@ -26,6 +26,7 @@ use crate::version::{Ballot, Dot, Origin, Stamp};
 
 mod causal_history;
 mod chains;
+mod counter;
 mod distinct;
 mod quota;
 mod siblings;
@@ -33,6 +34,7 @@ mod siblings;
 pub use causal_history::CausalHistory;
 #[doc(hidden)]
 pub use causal_history::CausalHistory as Lineage;
+pub use counter::Counter;
 pub use distinct::Distinct;
 pub use quota::Quota;
 pub use siblings::{Seen, Siblings, Unwritable};
@@ -55,13 +57,6 @@ pub enum Actor {
     Strong,
     /// One origin's own entries.
     Origin(Origin),
-}
-
-/// A counter: absolute totals per actor.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Counter {
-    up: VClock<Actor>,
-    down: VClock<Actor>,
 }
 
 /// The name of a strong add: the strong version it made, its ballot, its index in the group.
@@ -300,16 +295,30 @@ impl State {
         }
     }
 
+    /// Whether this is a counter that holds a reset, which requires stored format 3.
+    pub(crate) fn has_reset(&self) -> bool {
+        matches!(self, State::Counter(counter) if counter.has_reset())
+    }
+
+    /// The change that deletes a counter whose row is in state `observed`.
+    pub(crate) fn counter_reset(observed: Option<&State>) -> State {
+        State::Counter(match observed {
+            Some(State::Counter(counter)) => counter.reset_observed(),
+            _ => Counter::default().reset_observed(),
+        })
+    }
+
     /// Whether an element is in the set; `false` for other types.
     pub fn present(&self) -> bool {
         matches!(self, State::Element(element) if element.is_live())
     }
 
-    /// Whether a reader finds something at this moment: a value, a counter, a live element.
+    /// Whether listings show the row at this moment: it holds a value, a counter that is not deleted, or a live element.
     pub fn is_found(&self, at: Hlc) -> bool {
         match self {
             State::Register(register) => register.val.value.is_some() && !self.is_expired(at),
-            State::Counter(_) | State::Distinct(_) | State::Quota(_) => true,
+            State::Counter(counter) => !counter.is_deleted(),
+            State::Distinct(_) | State::Quota(_) => true,
             State::Element(element) => element.is_live(),
             State::Siblings(siblings) => !siblings.is_empty(),
         }
@@ -337,59 +346,6 @@ fn join<A: Ord + Clone + std::fmt::Debug>(mine: &mut VClock<A>, theirs: &VClock<
         mine.merge(theirs.clone());
     }
     grows
-}
-
-impl Counter {
-    /// One actor's totals of increments and decrements.
-    pub fn totals(&self, actor: Actor) -> (u64, u64) {
-        (self.up.get(&actor), self.down.get(&actor))
-    }
-
-    /// A counter that knows one actor's absolute totals only: what an entry carries.
-    pub fn of(actor: Actor, (up, down): (u64, u64)) -> Counter {
-        let mut counter = Counter::default();
-        raise(&mut counter.up, actor, up);
-        raise(&mut counter.down, actor, down);
-        counter
-    }
-
-    /// The totals after adding `amount` to `totals`.
-    ///
-    /// # Errors
-    /// [`Overflow`] when one of them would.
-    pub fn plus((up, down): (u64, u64), amount: i64) -> Result<(u64, u64), Overflow> {
-        let by = amount.unsigned_abs();
-        let (up, down) = if amount >= 0 {
-            (up.checked_add(by), Some(down))
-        } else {
-            (Some(up), down.checked_add(by))
-        };
-        up.zip(down).ok_or(Overflow)
-    }
-
-    /// The value.
-    ///
-    /// # Errors
-    /// [`Overflow`] when it is outside 64 bits.
-    pub fn total(&self) -> Result<i64, Overflow> {
-        let sum = |clock: &VClock<Actor>| clock.dots.values().map(|t| i128::from(*t)).sum::<i128>();
-        i64::try_from(sum(&self.up) - sum(&self.down)).map_err(|_| Overflow)
-    }
-
-    /// Adds the other's totals onto these: what an additive entry would do. Only mutants call it.
-    pub fn add_totals(&mut self, other: &Counter) {
-        for (mine, theirs) in [(&mut self.up, &other.up), (&mut self.down, &other.down)] {
-            for (actor, total) in &theirs.dots {
-                let sum = mine.get(actor).saturating_add(*total);
-                raise(mine, *actor, sum);
-            }
-        }
-    }
-
-    fn merge(&mut self, other: &Counter) -> bool {
-        let up = join(&mut self.up, &other.up);
-        join(&mut self.down, &other.down) || up
-    }
 }
 
 impl Element {
@@ -502,7 +458,14 @@ impl Encode for Actor {
         }
     }
     fn decode(input: &mut Decoder) -> Decoded<Actor> {
-        match input.u8("actor")? {
+        Actor::decode_tagged(input.u8("actor")?, input)
+    }
+}
+
+impl Actor {
+    /// Decodes the rest of an actor whose tag was already read. Tag 2 is taken by the encoding of [`Counter`].
+    fn decode_tagged(tag: u8, input: &mut Decoder) -> Decoded<Actor> {
+        match tag {
             0 => Ok(Actor::Strong),
             1 => Ok(Actor::Origin(input.get()?)),
             _ => Err(DecodeError::Malformed { what: "actor" }),
@@ -520,19 +483,6 @@ fn get_clock<A: Encode + Ord + Clone + std::fmt::Debug>(input: &mut Decoder) -> 
         raise(&mut clock, actor, total);
     }
     Ok(clock)
-}
-
-impl Encode for Counter {
-    fn encode(&self, out: &mut Encoder) {
-        put_clock(out, &self.up);
-        put_clock(out, &self.down);
-    }
-    fn decode(input: &mut Decoder) -> Decoded<Counter> {
-        Ok(Counter {
-            up: get_clock(input)?,
-            down: get_clock(input)?,
-        })
-    }
 }
 
 impl Encode for Element {
@@ -625,4 +575,4 @@ impl Encode for State {
 }
 
 #[cfg(test)]
-crate::codec::round_trip::round_trip_tests!(Actor, Counter, Element, State);
+crate::codec::round_trip::round_trip_tests!(Actor, Element, State);

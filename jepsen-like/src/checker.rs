@@ -12,6 +12,7 @@ pub mod bundles;
 mod causality;
 pub mod convergence;
 pub mod counter_bounds;
+pub mod counter_deletes;
 pub mod distincts;
 pub mod durability;
 pub mod edn;
@@ -154,6 +155,10 @@ pub const ALL: &[Property] = &[
     Property {
         name: counter_bounds::NAME,
         check: counter_bounds::check,
+    },
+    Property {
+        name: counter_deletes::NAME,
+        check: counter_deletes::check,
     },
     Property {
         name: atomic::NAME,

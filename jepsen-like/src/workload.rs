@@ -23,6 +23,9 @@ pub use keyspaces::{COUNTERS, QUOTAS, REGISTERS, SETS};
 const EVENTUAL_BITS: u64 = 19;
 /// What one strong increment adds.
 const STRONG_UNIT: i64 = 1 << 40;
+/// Clients delete one counter in this many, with one in this many of the operations on it. The other counters only grow, which
+/// most checkers require.
+const COUNTER_DELETE_PERIOD: u64 = 4;
 /// Elements a set can have: `e0` to `e3`.
 pub const ELEMENTS: u64 = 4;
 /// The rows of a register key that has some, by their sort keys.
@@ -369,6 +372,8 @@ pub struct Generator {
     /// What all keys begin with.
     prefix: String,
     made: u64,
+    /// Whether some counters are deleted.
+    deletes_counters: bool,
     /// Eventual increments given out, by key.
     bits: BTreeMap<String, u64>,
     /// The number of the newest value seen or written, and its version, by key.
@@ -392,6 +397,23 @@ impl Generator {
         }
     }
 
+    /// Sets whether the generator also deletes counters and counter fields. Enable this only if the cluster writes stored format 3
+    /// throughout the run, because earlier formats do not make those deletes idempotent.
+    #[must_use]
+    pub fn with_counter_deletes(mut self, enabled: bool) -> Generator {
+        self.deletes_counters = enabled;
+        self
+    }
+
+    /// Replaces some operations on counters with deletes. `serial` is the number in the key's name.
+    fn or_counter_delete(&self, act: Act, serial: u64) -> Act {
+        let deletes = self.deletes_counters
+            && matches!(act.0, Op::Incr | Op::Read)
+            && (serial + 1).is_multiple_of(COUNTER_DELETE_PERIOD)
+            && self.made.is_multiple_of(COUNTER_DELETE_PERIOD);
+        if deletes { (Op::Delete, None) } else { act }
+    }
+
     /// The next operation of whoever asks.
     pub fn next(&mut self, random: &mut Random, recipe: &Recipe, mix: Mix) -> Intent {
         self.made += 1;
@@ -399,11 +421,11 @@ impl Generator {
         let generation = self.made / recipe.rotate_after;
         let number = random.below(recipe.keys);
         let prefix = &self.prefix;
-        let key = generation * recipe.keys + number;
-        let key = |space: &str| format!("{space}/{prefix}k{key}");
+        let serial = generation * recipe.keys + number;
+        let key = |space: &str| format!("{space}/{prefix}k{serial}");
         let first = recipe.registers + recipe.counters + recipe.sets;
         let kind = random.below(first + recipe.further());
-        let (key, (op, value)) = match kind {
+        let (key, act) = match kind {
             kind if kind >= first => {
                 let key = key(recipe.space(random, kind - first));
                 self.on_further(random, level, recipe, key)
@@ -430,6 +452,7 @@ impl Generator {
             }
             _ => (key(SETS), on_set(random, level, recipe.whole)),
         };
+        let (op, value) = self.or_counter_delete(act, serial);
         let level = further::offered(op, level);
         let writes = op.is_write();
         let identified = recipe.identified.unwrap_or(match level {

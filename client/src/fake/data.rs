@@ -16,6 +16,8 @@ type Name = (String, Bytes, Bytes, Option<Bytes>);
 enum Content {
     Bytes(Bytes),
     Total(i64),
+    /// Reads return 0, and scans omit the row.
+    DeletedCounter,
     Member,
 }
 
@@ -178,7 +180,7 @@ impl Data {
                 check(&r.keyspace, &["register", "counter"])?;
                 let name = (r.keyspace.clone(), r.key.clone(), r.sort.clone(), None);
                 let counter = type_of(&r.keyspace) == Some("counter");
-                let etag = self.write(name, counter.then_some(Content::Total(0)));
+                let etag = self.write(name, counter.then_some(Content::DeletedCounter));
                 Ok(Reply::Delete(v1::DeleteReply { header: None, etag }))
             }
             Request::CompareAndSet(r) => self.compare_and_set(r),
@@ -249,6 +251,7 @@ impl Data {
             content: stored.and_then(|stored| match &stored.content {
                 Content::Bytes(bytes) => Some(v1::get_reply::Content::Value(bytes.clone())),
                 Content::Total(total) => Some(v1::get_reply::Content::Total(*total)),
+                Content::DeletedCounter => Some(v1::get_reply::Content::Total(0)),
                 Content::Member => None,
             }),
             etag: stored
@@ -356,6 +359,7 @@ impl Data {
                 content: stored.and_then(|stored| match &stored.content {
                     Content::Bytes(bytes) => Some(v1::batch_row::Content::Value(bytes.clone())),
                     Content::Total(total) => Some(v1::batch_row::Content::Total(*total)),
+                    Content::DeletedCounter => Some(v1::batch_row::Content::Total(0)),
                     Content::Member => None,
                 }),
                 etag: stored
@@ -378,6 +382,7 @@ impl Data {
             .rows
             .range((Bound::Included(from), Bound::Unbounded))
             .take_while(|(name, _)| name.0 == r.keyspace)
+            .filter(|(_, stored)| stored.content != Content::DeletedCounter)
             .filter(|(name, _)| r.key.is_empty() || name.1 == r.key)
             .filter(|(name, _)| name.2.starts_with(&r.sort_prefix));
         let row = |(name, stored): (&Name, &Stored)| v1::ScanRow {
@@ -388,7 +393,7 @@ impl Data {
             content: match &stored.content {
                 Content::Bytes(bytes) => Some(v1::scan_row::Content::Value(bytes.clone())),
                 Content::Total(total) => Some(v1::scan_row::Content::Total(*total)),
-                Content::Member => None,
+                Content::Member | Content::DeletedCounter => None,
             },
             etag: etag(stored.version),
             expires_at_ms: stored.expires_at_ms,

@@ -72,7 +72,7 @@ pub enum Action {
     Read,
     /// Writes a register.
     Put(Bytes),
-    /// Deletes a register, or takes a counter's observed value off.
+    /// Deletes a register or siblings. Before stored format 3, it also deletes a counter by subtracting the observed value.
     Delete,
     /// Writes (or with `None` deletes) a register if the expectation holds.
     CompareAndSet(Expect, Option<Bytes>),
@@ -82,7 +82,7 @@ pub enum Action {
     Increment(i64),
     /// Adds the row's element to its set.
     AddElement,
-    /// Removes the row's element from its set.
+    /// Cancels the observed updates: removes the row's element from its set or, from stored format 3 on, resets a counter.
     RemoveElement,
     /// Counts an item.
     AddItem(Bytes),
@@ -386,6 +386,13 @@ impl StrongValue {
             Action::Alter(alteration) => {
                 let after = self.bundle().ok()?.written(&alteration.writes)?;
                 register(after.stored())
+            }
+            // An existing reset proves that all nodes read format 3, even if the coordinator has not learned that yet.
+            Action::Delete if self.state.as_ref().is_some_and(State::has_reset) => {
+                Some(State::counter_reset(self.state.as_ref()))
+            }
+            Action::RemoveElement if place.value_type == ValueType::Counter => {
+                Some(State::counter_reset(self.state.as_ref()))
             }
             Action::Delete if place.value_type == ValueType::Counter => {
                 let observed = self.state.as_ref().map_or(Ok(0), State::total).ok()?;

@@ -15,14 +15,19 @@ pub(crate) const OTHER_LEVEL: &str =
 /// What a reader is told of a row in this state, at this moment.
 pub(crate) fn answer_at(state: Option<&State>, at: Hlc) -> Result<Answer, Refusal> {
     let shown = state.filter(|state| !state.is_expired(at));
+    let found = match shown {
+        // A deleted counter reads 0, although listings omit it.
+        Some(State::Counter(counter)) => counter.total().map(Found::Total),
+        _ => found(shown),
+    };
     Ok(Answer::Read {
-        found: found(shown).map_err(overflow)?,
+        found: found.map_err(overflow)?,
         etag: state.map_or_else(Bytes::new, |state| state.etag_of_read(at)),
         expires_at: shown.map_or(Hlc::ZERO, State::expires_at),
     })
 }
 
-/// What a state holds that has not expired.
+/// What listings and change streams show of a state that has not expired.
 pub(crate) fn found(state: Option<&State>) -> Result<Found, Overflow> {
     Ok(match state {
         None => Found::Nothing,
@@ -30,6 +35,7 @@ pub(crate) fn found(state: Option<&State>) -> Result<Found, Overflow> {
             Some(bytes) => Found::Value(bytes.clone()),
             None => Found::Nothing,
         },
+        Some(State::Counter(counter)) if counter.is_deleted() => Found::Nothing,
         Some(state @ (State::Counter(_) | State::Quota(_) | State::Distinct(_))) => {
             Found::Total(state.total()?)
         }

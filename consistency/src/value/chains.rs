@@ -14,7 +14,7 @@ use crdts::VClock;
 use crate::key::{ClusterId, NodeId};
 use crate::version::{Ballot, Origin};
 
-use super::{Actor, Counter, Element, State, raise};
+use super::{Actor, Element, State, raise};
 
 /// No node has a number as high as this: a topology names far fewer.
 const NODES_END: u16 = 1 << 15;
@@ -42,7 +42,9 @@ impl State {
             State::Distinct(_) => self,
             // Nothing is ever done to it strongly.
             State::Quota(_) => self,
-            State::Counter(counter) => State::Counter(counter.moved(theirs, ours)),
+            State::Counter(counter) => {
+                State::Counter(counter.with_actors(|actor| moved(actor, theirs, ours)))
+            }
             State::Element(element) => State::Element(element.moved(theirs, ours)),
             State::Siblings(siblings) => {
                 State::Siblings(siblings.with_actors(|actor| moved(actor, theirs, ours)))
@@ -57,22 +59,6 @@ fn moved(actor: Actor, theirs: Origin, ours: Origin) -> Actor {
         Actor::Strong => Actor::Origin(theirs),
         Actor::Origin(origin) if origin == ours => Actor::Strong,
         other => other,
-    }
-}
-
-impl Counter {
-    fn moved(self, theirs: Origin, ours: Origin) -> Counter {
-        let renamed = |totals: VClock<Actor>| {
-            let mut renamed = VClock::default();
-            for (actor, total) in totals.dots {
-                raise(&mut renamed, moved(actor, theirs, ours), total);
-            }
-            renamed
-        };
-        Counter {
-            up: renamed(self.up),
-            down: renamed(self.down),
-        }
     }
 }
 
@@ -106,6 +92,7 @@ impl Element {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::value::Counter;
 
     const HOME: ClusterId = ClusterId(0x1111_2222_3333_4444);
     const AWAY: ClusterId = ClusterId(0x5555_6666_7777_8888);
@@ -149,6 +136,16 @@ mod tests {
         // Back at home nothing counts twice, and what was counted away comes along.
         let home = merged(counter(6), &once.moved(AWAY, HOME));
         assert_eq!(home.total(), Ok(6 + 2 + 2));
+    }
+
+    #[test]
+    fn counter_reset_of_another_cluster_cancels_only_that_clusters_increments() {
+        let deleted = State::counter_reset(Some(&counter(5))).moved(HOME, AWAY);
+        let there = State::Counter(Counter::of(Actor::Strong, (3, 0)));
+        let there = merged(merged(there, &deleted), &counter(5).moved(HOME, AWAY));
+        assert_eq!(there.total(), Ok(3));
+        let home = merged(counter(6), &there.moved(AWAY, HOME));
+        assert_eq!(home.total(), Ok(3 + 1));
     }
 
     #[test]

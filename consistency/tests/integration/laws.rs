@@ -78,15 +78,30 @@ fn registers() -> impl Strategy<Value = State> {
     stamps().prop_map(|stamp| State::register(stamp, written(&stamp)))
 }
 
+fn as_counter(state: &State) -> &Counter {
+    let State::Counter(counter) = state else {
+        unreachable!()
+    };
+    counter
+}
+
+/// The change that deletes a counter in this state.
+fn reset(state: &State) -> State {
+    State::Counter(as_counter(state).reset_observed())
+}
+
+/// Totals of origins and of strong operations, with deletes in between.
 fn counters() -> impl Strategy<Value = State> {
-    vec((0..=NODES, 0u64..5, 0u64..5), 0..5).prop_map(|totals| {
+    vec((0..=NODES + 1, 0u64..5, 0u64..5), 0..6).prop_map(|steps| {
         let mut counter = State::Counter(Counter::default());
-        for (actor, up, down) in totals {
-            let actor = match actor {
-                NODES => Actor::Strong,
-                node => Actor::Origin(origin(node)),
+        for (what, up, down) in steps {
+            let totals = |actor| State::Counter(Counter::of(actor, (up, down)));
+            let change = match what {
+                NODES => totals(Actor::Strong),
+                node if node < NODES => totals(Actor::Origin(origin(node))),
+                _ => reset(&counter),
             };
-            counter.merge(&State::Counter(Counter::of(actor, (up, down))));
+            counter.merge(&change);
         }
         counter
     })
@@ -333,6 +348,54 @@ proptest! {
     }
 }
 
+// --- deleting counters
+
+proptest! {
+    #![proptest_config(config())]
+
+    #[test]
+    fn counter_delete_is_idempotent(counter in counters(), other in counters()) {
+        let deleted = joined(&counter, &reset(&counter));
+        prop_assert_eq!((deleted.total(), deleted.is_found(Hlc::ZERO)), (Ok(0), false));
+        prop_assert_eq!(&joined(&deleted, &reset(&deleted)), &deleted);
+        // Two concurrent deletes have the effect of one delete that observed both states.
+        prop_assert_eq!(joined(&reset(&counter), &reset(&other)), reset(&joined(&counter, &other)));
+    }
+
+    /// The model keeps the set of increments that each replica knows, and the subset that it knows to be deleted.
+    #[test]
+    fn counter_is_the_sum_of_the_increments_that_no_delete_observed(
+        steps in vec((0..NODES, 0..NODES + 3, -3i64..4), 0..60),
+    ) {
+        let mut ours = vec![State::Counter(Counter::default()); usize::from(NODES)];
+        let mut model = vec![(BTreeSet::<usize>::new(), BTreeSet::<usize>::new()); usize::from(NODES)];
+        for (step, &(node, what, amount)) in steps.iter().enumerate() {
+            let at = usize::from(node);
+            let change = if what < NODES {
+                let (known, deleted) = model[usize::from(what)].clone();
+                model[at].0.extend(known);
+                model[at].1.extend(deleted);
+                ours[usize::from(what)].clone()
+            } else if what == NODES {
+                model[at].1 = model[at].0.clone();
+                reset(&ours[at])
+            } else {
+                model[at].0.insert(step);
+                let actor = Actor::Origin(origin(node));
+                let totals = Counter::plus(as_counter(&ours[at]).totals(actor), amount).unwrap();
+                State::Counter(Counter::of(actor, totals))
+            };
+            ours[at].merge(&change);
+            let (known, deleted) = &model[at];
+            let sum: i64 = known.difference(deleted).map(|step| steps[*step].2).sum();
+            prop_assert_eq!(ours[at].total(), Ok(sum));
+            if !known.is_empty() {
+                prop_assert_eq!(ours[at].is_found(Hlc::ZERO), known != deleted);
+            }
+        }
+    }
+}
+
 // --- encodings
 
 fn comes_back<T: Encode + PartialEq + std::fmt::Debug>(value: &T) -> Result<(), TestCaseError> {
@@ -478,6 +541,7 @@ fn change(row: Row, before: Option<&State>, dot: Dot, time: u64, number: u8) -> 
             };
             State::register(stamp, written(&stamp))
         }
+        (1, Some(counter)) if number == 8 => reset(counter),
         (1, Some(State::Counter(counter))) => {
             let totals = Counter::plus(counter.totals(actor), i64::from(number) - 4).unwrap();
             State::Counter(Counter::of(actor, totals))

@@ -129,7 +129,10 @@ fn completion(record: &Record) -> u64 {
 #[derive(Debug)]
 pub(super) struct KeyIndex<'h> {
     pub(super) key: &'h str,
+    /// `None` if the key has a checker of its own.
     pub(super) kind: Option<Kind>,
+    /// Whether the key is a counter that a client tried to delete. [`super::counter_deletes`] judges such keys.
+    pub(super) is_deleted_counter: bool,
     /// Client operations by time of first invocation.
     pub(super) operations: Vec<Operation<'h>>,
     /// Positions of the final reads.
@@ -177,6 +180,7 @@ pub(super) fn by_key(history: &History) -> Vec<KeyIndex<'_>> {
         let index = keys.entry(key).or_insert_with(|| KeyIndex {
             key,
             kind: None,
+            is_deleted_counter: false,
             operations: Vec::new(),
             finals: Vec::new(),
         });
@@ -210,7 +214,19 @@ pub(super) fn by_key(history: &History) -> Vec<KeyIndex<'_>> {
             complete: completion(record),
         });
     }
+    for key in keys.values_mut() {
+        if is_deleted_counter(history, key) {
+            (key.kind, key.is_deleted_counter) = (None, true);
+        }
+    }
     keys.into_values().collect()
+}
+
+/// A delete looks the same for registers and counters, so the key's other operations and final reads decide.
+fn is_deleted_counter(history: &History, key: &KeyIndex<'_>) -> bool {
+    let has = |op: Op| key.operations.iter().any(|it| it.op() == op);
+    let is_total = |&line: &usize| history.records[line].integer().is_some();
+    has(Op::Delete) && (has(Op::Incr) || has(Op::Read) || key.finals.iter().any(is_total))
 }
 
 /// Who wrote which value and which version of one register. Numbers are positions in `operations`.

@@ -90,6 +90,13 @@ fn kinds(history: &History) -> BTreeMap<&str, Kind> {
                 let changes = changes.iter();
                 kinds.extend(changes.map(|(row, change)| (row.as_str(), kind(change))));
             }
+            // A delete also applies to counters, so it decides the type only if no other line does.
+            (_, Some(key), Some(kind)) if record.op == Op::Delete => {
+                kinds.entry(key).or_insert(kind);
+            }
+            (Some(Datum::Integer(_)), Some(key), _) if record.op == Op::Final => {
+                kinds.entry(key).and_modify(|kind| *kind = Kind::Counter);
+            }
             (_, Some(key), Some(kind)) => drop(kinds.insert(key, kind)),
             _ => {}
         }

@@ -115,7 +115,11 @@ fn key_fault(history: &History, key: &KeyIndex<'_>) -> Option<String> {
     let mut values: BTreeMap<&str, usize> = BTreeMap::new();
     for operation in &key.operations {
         let line = operation.lines[0];
-        if Kind::of(operation.op()) != key.kind {
+        let fits = match key.is_deleted_counter {
+            true => matches!(operation.op(), Op::Incr | Op::Read | Op::Delete),
+            false => Kind::of(operation.op()) == key.kind,
+        };
+        if !fits {
             return Some(format!("line {}: {} has two types", line + 1, key.key));
         }
         let retries = operation.lines.iter().map(|&line| &history.records[line]);

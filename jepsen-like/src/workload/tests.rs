@@ -46,6 +46,21 @@ fn a_workload_keeps_to_its_types_levels_and_keys() {
 }
 
 #[test]
+fn workload_deletes_counters_only_when_enabled() {
+    for workload in [Workload::Counter, Workload::Map] {
+        for enabled in [false, true] {
+            let (mut random, recipe) = (Random::new(7), workload.recipe());
+            let mut generator = Generator::default().with_counter_deletes(enabled);
+            let counter = Some(hansa_consistency::topology::ValueType::Counter);
+            let deletes = (0..2000)
+                .map(|_| generator.next(&mut random, &recipe, Levels::Mixed.mix()))
+                .any(|it| it.op == Op::Delete && keyspaces::holds(&it.key) == counter);
+            assert_eq!(deletes, enabled);
+        }
+    }
+}
+
+#[test]
 fn increments_carry_request_ids_or_not_as_the_workload_says() {
     let writes = |workload| {
         let intents = made(workload, Levels::Mixed, 300).into_iter();

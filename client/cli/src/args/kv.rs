@@ -115,7 +115,7 @@ values written since.")]
     },
     /// Delete a register or its siblings, or reset a counter
     #[command(after_help = "\
-Deleting a counter subtracts the value that the node currently sees, so concurrent increments are kept.
+Deleting a counter cancels the increments that the node has seen, so concurrent increments are kept.
 
 Example:
   hansa kv delete profiles alice --level strong")]

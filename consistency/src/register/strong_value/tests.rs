@@ -269,6 +269,23 @@ fn a_deleted_counter_keeps_increments_it_had_not_seen() {
 }
 
 #[test]
+fn strong_counter_delete_and_a_concurrent_eventual_delete_cancel_an_increment_once() {
+    let mut value = StrongValue::default();
+    increment(&mut value, 1, None);
+    let eventual = State::counter_reset(value.state.as_ref());
+    let reset = [operation(Action::RemoveElement, None)];
+    apply(&mut value, &reset, place(2, ValueType::Counter));
+    value.absorb(&eventual, &Context::new(), Rules::default());
+    assert_eq!(value.state.as_ref(), Some(&eventual));
+    increment(&mut value, 3, None);
+    assert_eq!(total(&value), 1);
+    // A coordinator that has not learned of format 3 yet still resets this counter.
+    let delete = [operation(Action::Delete, None)];
+    apply(&mut value, &delete, place(4, ValueType::Counter));
+    assert!(!value.state.unwrap().is_found(Hlc::ZERO));
+}
+
+#[test]
 fn a_strong_remove_takes_away_what_it_saw_and_no_more() {
     let mut value = StrongValue::default();
     let add = |seq| {

@@ -315,9 +315,7 @@ impl Replica {
         Ok(match &request.command {
             Command::Put(_, value) => register(Some(value.clone())),
             Command::Delete(row) if value_type == Some(ValueType::Counter) => {
-                let observed = before.map_or(Ok(0), State::total).map_err(overflow)?;
-                let amount = observed.checked_neg().ok_or(Overflow).map_err(overflow)?;
-                self.count(before, row, amount, dot.origin)?
+                self.delete_counter(before, row, dot.origin)?
             }
             Command::Delete(_) => register(None),
             Command::Increment(row, amount) if value_type == Some(ValueType::Quota) => {
@@ -357,6 +355,27 @@ impl Replica {
             removal.remove_unseen();
         }
         removal
+    }
+
+    /// Whether a delete of a counter writes a reset. Until all nodes can read resets, it subtracts the observed value.
+    pub(crate) fn resets_counters(&self) -> bool {
+        self.writes_format_3() && !self.rules.broken(Mutant::CounterDeleteSubtracts)
+    }
+
+    /// The change that cancels the increments that this replica has applied.
+    fn delete_counter(
+        &self,
+        before: Option<&State>,
+        row: &Row,
+        origin: Origin,
+    ) -> Result<State, Refusal> {
+        // An existing reset proves that all nodes read format 3, even if this node has not learned that yet.
+        if self.resets_counters() || before.is_some_and(State::has_reset) {
+            return Ok(State::counter_reset(before));
+        }
+        let observed = before.map_or(Ok(0), State::total).map_err(overflow)?;
+        let amount = observed.checked_neg().ok_or(Overflow).map_err(overflow)?;
+        self.count(before, row, amount, origin)
     }
 
     /// The origin's new absolute totals of a counter row.

@@ -20,6 +20,21 @@ use crate::replica::turn::Turn;
 const STRONG_VERSION_MAX: u32 = u32::MAX / 2;
 
 impl Replica {
+    /// Rejects a row of another cluster that some nodes of this cluster cannot decode yet. Such a row must not be logged or
+    /// forwarded.
+    pub(crate) fn check_merge_format(&self, command: &Command) -> Result<(), Refusal> {
+        if let Command::Merge(_, cluster, state) = command
+            && *cluster != self.topology.cluster
+            && state.has_reset()
+            && !self.writes_format_3()
+        {
+            let message = "the backup contains a counter that was deleted, which requires stored format 3, so the row was not \
+                restored; upgrade and start every node of this cluster, then run the restore again";
+            return Err(Refusal::not_applied(Reason::Invalid, message));
+        }
+        Ok(())
+    }
+
     /// Whether a row of a backup may come in; any other command may. Later writes of this node lie above its stamp.
     pub(crate) fn admit_merge(&mut self, command: &Command) -> Result<(), Refusal> {
         let Command::Merge(_, _, state) = command else {

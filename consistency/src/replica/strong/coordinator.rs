@@ -185,12 +185,12 @@ impl Replica {
 
     /// Takes operations nobody waits for out of a group that was not proposed yet.
     pub(crate) fn prune_group(&mut self, row: &Row) {
-        let (jobs, topology) = (&self.jobs, &self.topology);
+        let (jobs, topology, resets) = (&self.jobs, &self.topology, self.resets_counters());
         let coordinator = self.strong.coordinators.get_mut(row);
         let group = coordinator.and_then(|c| c.group.as_mut());
         if let Some(group) = group.filter(|g| !g.proposed) {
             group.jobs.retain(|id| jobs.contains_key(id));
-            let operation = |id: &JobId| operation_of(topology, &jobs.get(id)?.request);
+            let operation = |id: &JobId| operation_of(topology, &jobs.get(id)?.request, resets);
             group.operations = group.jobs.iter().filter_map(operation).collect();
         }
     }
@@ -547,7 +547,8 @@ impl Replica {
             return None;
         }
         let id = self.strong.coordinators.get_mut(row)?.queue.pop_front()?;
-        let operation = operation_of(&self.topology, &self.jobs.get(&id)?.request)?;
+        let request = &self.jobs.get(&id)?.request;
+        let operation = operation_of(&self.topology, request, self.resets_counters())?;
         let batch = Batch {
             proposer: place.ballot.origin,
             group: place.ballot.n,
@@ -747,10 +748,14 @@ fn payload(command: &Command) -> usize {
     }
 }
 
-fn operation_of(topology: &Topology, request: &Request) -> Option<Operation> {
+/// The strong operation of a request. `resets` selects how a counter is deleted.
+fn operation_of(topology: &Topology, request: &Request, resets: bool) -> Option<Operation> {
     let action = match &request.command {
         Command::Get(_) => Action::Read,
         Command::Put(_, value) => Action::Put(value.clone()),
+        Command::Delete(row) if resets && topology.holds(row) == Some(ValueType::Counter) => {
+            Action::RemoveElement
+        }
         Command::Delete(_) => Action::Delete,
         Command::Replace(_, seen, value) => Action::Replace(seen.clone(), value.clone()),
         Command::CompareAndSet(_, expect, update) => {

@@ -1,0 +1,228 @@
+//! A counter that can be deleted: a PN-counter (Shapiro et al., 2011) with observed resets.
+//!
+//! Each actor has two totals that only grow, one of its increments and one of its decrements. A delete records the totals that
+//! it observed as the counter's *reset*. The value is the part of the totals that lies above the reset.
+//!
+//! Totals and resets both merge by taking the maximum for each actor. Two deletes that observed the same increment therefore
+//! cancel it once, and an increment that no delete observed survives.
+//!
+//! The reset is never garbage-collected. An actor continues from its old totals, and a backup may contain them, so removing the
+//! reset would bring the deleted increments back.
+
+use crdts::VClock;
+
+use super::{Actor, Overflow, get_clock, join, put_clock, raise};
+use crate::codec::{Decoded, Decoder, Encode, Encoder};
+
+/// Takes the place of an actor's tag in the encoding, and introduces the reset. It exists from stored format 3 on.
+const RESET_TAG: u8 = 2;
+
+/// The sums of each actor's increments and decrements.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct Totals {
+    up: VClock<Actor>,
+    down: VClock<Actor>,
+}
+
+impl Totals {
+    fn sum(&self) -> i128 {
+        let sum = |clock: &VClock<Actor>| clock.dots.values().map(|t| i128::from(*t)).sum::<i128>();
+        sum(&self.up) - sum(&self.down)
+    }
+
+    fn merge(&mut self, other: &Totals) -> bool {
+        let up = join(&mut self.up, &other.up);
+        join(&mut self.down, &other.down) || up
+    }
+
+    fn with_actors(&self, rename: impl Fn(Actor) -> Actor) -> Totals {
+        let renamed = |totals: &VClock<Actor>| {
+            let mut renamed = VClock::default();
+            for (actor, total) in &totals.dots {
+                raise(&mut renamed, rename(*actor), *total);
+            }
+            renamed
+        };
+        Totals {
+            up: renamed(&self.up),
+            down: renamed(&self.down),
+        }
+    }
+}
+
+/// A counter: absolute totals per actor, and the part of them that was deleted.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Counter {
+    totals: Totals,
+    /// The totals that deletes have observed, or `None` before the first delete. It never exceeds `totals`.
+    reset: Option<Box<Totals>>,
+}
+
+impl Counter {
+    /// One actor's totals of increments and decrements, including those that were deleted.
+    pub fn totals(&self, actor: Actor) -> (u64, u64) {
+        (self.totals.up.get(&actor), self.totals.down.get(&actor))
+    }
+
+    /// A counter that knows one actor's absolute totals only: what an entry carries.
+    pub fn of(actor: Actor, (up, down): (u64, u64)) -> Counter {
+        let mut counter = Counter::default();
+        raise(&mut counter.totals.up, actor, up);
+        raise(&mut counter.totals.down, actor, down);
+        counter
+    }
+
+    /// The totals after adding `amount` to `totals`.
+    ///
+    /// Adding 0 raises both totals by 1. The value stays the same, but a deleted counter exists again.
+    ///
+    /// # Errors
+    /// [`Overflow`] when one of the totals would overflow.
+    pub fn plus((up, down): (u64, u64), amount: i64) -> Result<(u64, u64), Overflow> {
+        let by = amount.unsigned_abs();
+        let (up, down) = match amount {
+            0 => (up.checked_add(1), down.checked_add(1)),
+            1.. => (up.checked_add(by), Some(down)),
+            _ => (Some(up), down.checked_add(by)),
+        };
+        up.zip(down).ok_or(Overflow)
+    }
+
+    /// The change that deletes every increment and decrement that `self` holds.
+    ///
+    /// The change includes the totals, so it is correct on a replica that receives it before the increments. Only nodes that read
+    /// stored format 3 can decode it.
+    #[must_use]
+    pub fn reset_observed(&self) -> Counter {
+        Counter {
+            totals: self.totals.clone(),
+            reset: Some(Box::new(self.totals.clone())),
+        }
+    }
+
+    /// Whether the counter was deleted, and every update was observed by a delete.
+    pub fn is_deleted(&self) -> bool {
+        self.reset.as_deref() == Some(&self.totals)
+    }
+
+    /// Whether the counter holds a reset, which requires stored format 3.
+    pub(crate) fn has_reset(&self) -> bool {
+        self.reset.is_some()
+    }
+
+    /// The value.
+    ///
+    /// # Errors
+    /// [`Overflow`] when it is outside 64 bits.
+    pub fn total(&self) -> Result<i64, Overflow> {
+        let deleted = self.reset.as_deref().map_or(0, Totals::sum);
+        i64::try_from(self.totals.sum() - deleted).map_err(|_| Overflow)
+    }
+
+    /// Adds the other's totals onto these: what an additive entry would do. Only mutants call it.
+    pub fn add_totals(&mut self, other: &Counter) {
+        let (Totals { up, down }, other) = (&mut self.totals, &other.totals);
+        for (mine, theirs) in [(up, &other.up), (down, &other.down)] {
+            for (actor, total) in &theirs.dots {
+                let sum = mine.get(actor).saturating_add(*total);
+                raise(mine, *actor, sum);
+            }
+        }
+    }
+
+    /// The same counter with its actors renamed.
+    pub(super) fn with_actors(&self, rename: impl Fn(Actor) -> Actor) -> Counter {
+        let reset = self.reset.as_ref();
+        Counter {
+            totals: self.totals.with_actors(&rename),
+            reset: reset.map(|reset| Box::new(reset.with_actors(&rename))),
+        }
+    }
+
+    pub(super) fn merge(&mut self, other: &Counter) -> bool {
+        let mut changed = self.totals.merge(&other.totals);
+        if let Some(theirs) = &other.reset {
+            changed |= self.reset.is_none();
+            changed |= self.reset.get_or_insert_default().merge(theirs);
+        }
+        changed
+    }
+}
+
+/// The list of increments by actor, then the list of decrements. A reset is an additional item at the end of the first list, so
+/// a counter without a reset has the same bytes in every stored format.
+impl Encode for Counter {
+    fn encode(&self, out: &mut Encoder) {
+        let up = &self.totals.up.dots;
+        out.number(up.len() as u64 + u64::from(self.has_reset()));
+        for (actor, total) in up {
+            out.put(actor);
+            out.number(*total);
+        }
+        if let Some(reset) = &self.reset {
+            out.u8(RESET_TAG);
+            put_clock(out, &reset.up);
+            put_clock(out, &reset.down);
+        }
+        put_clock(out, &self.totals.down);
+    }
+
+    fn decode(input: &mut Decoder) -> Decoded<Counter> {
+        let mut counter = Counter::default();
+        let items: u32 = input.small("clock")?;
+        for item in 1..=items {
+            let tag = input.u8("actor")?;
+            if tag == RESET_TAG && item == items {
+                let (up, down) = (get_clock(input)?, get_clock(input)?);
+                counter.reset = Some(Box::new(Totals { up, down }));
+            } else {
+                let actor = Actor::decode_tagged(tag, input)?;
+                raise(&mut counter.totals.up, actor, input.get()?);
+            }
+        }
+        counter.totals.down = get_clock(input)?;
+        // The input may come from a backup file, so it is not trusted to keep the reset within the totals.
+        if let Some(reset) = &counter.reset {
+            counter.totals.merge(reset);
+        }
+        Ok(counter)
+    }
+}
+
+#[cfg(test)]
+crate::codec::round_trip::round_trip_tests!(Counter);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counter_without_a_reset_keeps_the_encoding_of_format_1() {
+        let counter = Counter::of(Actor::Strong, (5, 2));
+        assert_eq!(counter.to_record()[..], [1, 1, 0, 5, 1, 0, 2]);
+        assert_eq!(Counter::default().to_record()[..], [1, 0, 0]);
+    }
+
+    #[test]
+    fn counter_with_a_reset_has_a_fixed_encoding() {
+        let deleted = Counter::of(Actor::Strong, (5, 0)).reset_observed();
+        assert_eq!(deleted.to_record()[..], [1, 2, 0, 5, 2, 1, 0, 5, 0, 0]);
+    }
+
+    #[test]
+    fn counter_exists_again_after_adding_zero() {
+        let mut counter = Counter::default().reset_observed();
+        assert!(counter.is_deleted() && !Counter::default().is_deleted());
+        let totals = Counter::plus(counter.totals(Actor::Strong), 0).unwrap();
+        counter.merge(&Counter::of(Actor::Strong, totals));
+        assert_eq!((counter.is_deleted(), counter.total()), (false, Ok(0)));
+    }
+
+    #[test]
+    fn counter_that_overflowed_can_be_deleted() {
+        let mut counter = Counter::of(Actor::Strong, (u64::MAX, 0));
+        assert_eq!(counter.total(), Err(Overflow));
+        counter.merge(&counter.reset_observed());
+        assert_eq!(counter.total(), Ok(0));
+    }
+}
