@@ -4,6 +4,7 @@
 //! meta   clock | agreed | format | sequence | sure | lost | readmitted | remembers | late | origins | safe | seen/<node u16> | epoch/<shard> | logs/<shards><origin>
 //!        snapshot/<shard> | forgotten/<shard> | evicted/<region u8> | renewed/<node u16>
 //!        vouched | seals/<shard> | roster/<set> | fence/<set> | configuration | chain | stage | leaving/<shard> | history/<shard>
+//!        unrecoverable/<shard>
 //! data   <row>
 //! slot   <row> p (promised)        <row> a (accepted)
 //! log    <shard><origin><seq u64>
@@ -36,6 +37,8 @@ pub const STAGE: &[u8] = b"stage";
 pub const LEAVING: &[u8] = b"leaving/";
 /// First byte string of the keys under which stands where the history of a shard's logs begins.
 pub const HISTORY: &[u8] = b"history/";
+/// The key prefix of the shards that this node could not recover after a data loss. Format 3.
+pub(crate) const UNRECOVERABLE: &[u8] = b"unrecoverable/";
 /// Under which the store sequence stands.
 pub const SEQUENCE: &[u8] = b"sequence";
 /// Under which stands up to where the store is known to have lost nothing.
@@ -239,6 +242,16 @@ pub fn leaving_of(key: &[u8]) -> Option<ShardId> {
 /// The shard of a key made by [`history`].
 pub fn history_of(key: &[u8]) -> Option<ShardId> {
     shard_of(key.strip_prefix(HISTORY)?)
+}
+
+/// The key that records a shard as unrecoverable.
+pub(crate) fn unrecoverable(shard: ShardId) -> Bytes {
+    named(&[UNRECOVERABLE, &shard.prefix()])
+}
+
+/// The shard of a key made by [`unrecoverable`].
+pub(crate) fn unrecoverable_of(key: &[u8]) -> Option<ShardId> {
+    shard_of(key.strip_prefix(UNRECOVERABLE)?)
 }
 
 fn shard_of(name: &[u8]) -> Option<ShardId> {

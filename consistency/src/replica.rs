@@ -75,6 +75,7 @@ use jobs::{JobId, Jobs};
 pub(crate) use logs::history::{Place, history_begin, log_ends};
 pub use logs::truncation::Retention;
 pub use membership::lost::obstacle::Obstacle;
+pub use membership::lost::unrecoverable::KEYSPACE_LOST;
 pub use membership::moving::MoveStatus;
 pub use membership::start::{Standing, next_start};
 pub use membership::stores::outliving;

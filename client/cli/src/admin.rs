@@ -45,6 +45,10 @@ async fn readmit(output: Output, args: &ReadmitArgs) -> Result<Code, Failure> {
         true => (true, Code::Ok),
         false => (false, Code::No),
     };
+    let lost = status.iter().flat_map(|it| &it.lost_keyspaces);
+    let (keyspaces, messages): (Vec<String>, Vec<String>) = lost
+        .map(|it| (it.keyspace.clone(), it.message.clone()))
+        .unzip();
     let why = match status {
         Some(status) if !status.awaiting.is_empty() => status.awaiting,
         Some(_) => "it has not reached a majority of regions since it started".to_owned(),
@@ -53,16 +57,26 @@ async fn readmit(output: Output, args: &ReadmitArgs) -> Result<Code, Failure> {
                 .to_owned()
         }
     };
-    told(print_readmitted(output, &args.node, votes, &why), code)
-}
-
-fn print_readmitted(output: Output, node: &str, votes: bool, why: &str) -> Result<(), Failure> {
-    match (output.is_json(), votes) {
-        (true, true) => output.json(&json!({"node": node, "votes": true})),
-        (true, false) => output.json(&json!({"node": node, "votes": false, "awaiting": why})),
-        (false, true) => output.value(format!("{node} is voting\n").as_bytes()),
-        (false, false) => output.value(format!("{node} is not voting: {why}\n").as_bytes()),
+    let node = &args.node;
+    let (mut json, state) = match votes {
+        true => (
+            json!({"node": node, "votes": true}),
+            format!("{node} is voting"),
+        ),
+        false => (
+            json!({"node": node, "votes": false, "awaiting": why}),
+            format!("{node} is not voting: {why}"),
+        ),
+    };
+    if !keyspaces.is_empty() {
+        json["lost_keyspaces"] = json!(keyspaces);
     }
+    let lines: Vec<String> = std::iter::once(state).chain(messages).collect();
+    let printed = match output.is_json() {
+        true => output.json(&json),
+        false => output.value(format!("{}\n", lines.join("\n")).as_bytes()),
+    };
+    told(printed, code)
 }
 
 /// Asks the first endpoint that answers and is not of the region itself.

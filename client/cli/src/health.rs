@@ -230,7 +230,9 @@ fn of_node(reply: &StatusReply, role: Role, stale: Duration) -> Vec<(Severity, S
         }
     }
     let warning = |what| (Severity::Warning, what);
-    wrong.into_iter().map(warning).collect()
+    let lost = reply.lost_keyspaces.iter();
+    let lost = lost.map(|it| (Severity::Critical, it.message.clone()));
+    lost.chain(wrong.into_iter().map(warning)).collect()
 }
 
 #[cfg(test)]
@@ -304,6 +306,18 @@ mod tests {
         let found = Health::of(&cut, STALE).findings;
         let expected = "node-2 cannot reach a majority of regions".to_owned();
         assert!(found.contains(&(Severity::Warning, expected)), "{found:?}");
+    }
+
+    #[test]
+    fn a_lost_keyspace_is_critical_although_its_node_votes() {
+        let (url, reply) = says(0, &[1, 2]);
+        let mut reply = reply.unwrap();
+        let message = "keyspace drafts is lost".to_owned();
+        reply.lost_keyspaces.push(Default::default());
+        reply.lost_keyspaces[0].message.clone_from(&message);
+        let health = Health::of(&[(url, Ok(reply))], STALE);
+        assert_eq!(health.findings, [(Severity::Critical, message)]);
+        assert_eq!(health.nodes_up, 3);
     }
 
     #[test]

@@ -77,6 +77,9 @@ fn print(output: Output, answers: &[Answer]) -> Result<(), Failure> {
                         let (node, why) = (&reply.node, &reply.awaiting);
                         output.value(format!("\n{node} is not voting: {why}\n").as_bytes())?;
                     }
+                    for lost in &reply.lost_keyspaces {
+                        output.value(format!("\n{}\n", lost.message).as_bytes())?;
+                    }
                 }
             }
             Ok(())
@@ -96,6 +99,12 @@ fn standing(reply: &StatusReply, membership: &Membership<'_>) -> &'static str {
         (Standing::Voting, Role::Leaving) => "leaving",
         (Standing::Voting, Role::Unlisted) => "unlisted",
     }
+}
+
+/// Returns the names of the keyspaces that a node could not recover.
+fn lost_keyspaces(reply: &StatusReply) -> Vec<&str> {
+    let lost = reply.lost_keyspaces.iter();
+    lost.map(|it| it.keyspace.as_str()).collect()
 }
 
 fn votes(peer: &PeerStatus, membership: &Membership<'_>) -> bool {
@@ -194,6 +203,7 @@ fn node_json((url, answer): &Answer, membership: &Membership<'_>) -> Json {
         "sessions_waiting": reply.sessions_waiting,
         "unsettled": reply.unsettled,
         "awaiting": reply.awaiting,
+        "lost_keyspaces": lost_keyspaces(reply),
         "damage": reply.damage,
         "disk_trouble": reply.disk_trouble,
         "clock_trouble": reply.clock_trouble,

@@ -62,6 +62,7 @@ pub(super) struct Membership {
     held_back: start::HeldBack,
     /// How far it has come back, if it has lost data.
     loss: Option<lost::Loss>,
+    unrecoverable: lost::unrecoverable::Unrecoverable,
     evicted: stores::Evicted,
     hearsay: format1::evictions::Hearsay,
     rosters: format1::rosters::Rosters,
@@ -91,6 +92,7 @@ impl Membership {
             opened_newest: stored.newest.min(stored.sure.newest),
             held_back: start::HeldBack::default(),
             loss: None,
+            unrecoverable: lost::unrecoverable::Unrecoverable::load(reader)?,
             evicted: stores::Evicted::default(),
             hearsay: format1::evictions::Hearsay::default(),
             rosters: format1::rosters::Rosters::default(),

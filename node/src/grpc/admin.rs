@@ -1,5 +1,7 @@
 //! What operators ask: status, topology, digests, backups. And the links of a demo, which is no node.
 
+mod lost;
+
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -88,6 +90,7 @@ impl NodeAdmin {
                 Some(obstacle) => self.awaiting(obstacle),
                 None => String::new(),
             },
+            lost_keyspaces: edge.lost_keyspaces(),
             damage: status.damage.clone().unwrap_or_default(),
             disk_trouble: match disk {
                 Condition::Serving if answers => String::new(),
@@ -144,8 +147,10 @@ impl NodeAdmin {
             ),
             Obstacle::TooManyLost(nodes) => format!(
                 "too many nodes lost their data ({}), so no majority can confirm which strong \
-                 writes were committed; back up the data and restore it into a new cluster with \
-                 a different cluster ID",
+                 writes were committed; if shards are being rebalanced, run `hansa topology \
+                 back`; if only some keyspaces depend on these nodes, drop and purge those \
+                 keyspaces; otherwise, back up the data and restore it into a new cluster with a \
+                 different cluster ID",
                 named(nodes)
             ),
         }

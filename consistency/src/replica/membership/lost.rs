@@ -14,10 +14,12 @@
 //! | `gaps` | what is lost for good, and who is told |
 //! | `obstacle` | whose word it needs, and why it does not vote yet |
 //! | `own_logs` | how its logs come back, end, and begin again |
+//! | `unrecoverable` | the shards that it cannot recover, because it was their only voter |
 
 mod gaps;
 pub(crate) mod obstacle;
 mod own_logs;
+pub(crate) mod unrecoverable;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -208,6 +210,7 @@ impl Replica {
 
     /// Goes on coming back, if this node has lost data; votes again when nothing is missing any more.
     pub(crate) fn come_back(&mut self, turn: &mut Turn<'_>) {
+        self.forget_released_unrecoverable(turn);
         let Some(obstacle) = self.obstacle(turn.now.monotonic) else {
             return;
         };

@@ -123,6 +123,7 @@ impl Replica {
             .filter(|(shard, _)| self.reads_shard(**shard) && !self.lacks_missed(**shard))
             .map(|(shard, held)| (*shard, held))
             .collect();
+        self.admit_stream_if_recoverable(keyspace)?;
         if self.is_lost() {
             let why = "this node lost its data and is copying it from its peers; try another node";
             return Err(Refusal::not_applied(Reason::AwaitingReadmission, why));

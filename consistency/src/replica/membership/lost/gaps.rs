@@ -16,8 +16,10 @@ impl Replica {
     /// The time in which it may have lost writes; `None` where it is nowhere the only replica of its region.
     pub(crate) fn own_gap(&mut self, turn: &Turn<'_>) -> Option<Gap> {
         let (me, votes) = (self.me.node, self.membership.taking_over()?);
+        // A shard without other replicas is unrecoverable and serves no session, so it needs no gap.
         let is_alone = |held: &Shard| {
             held.placement.writers().contains(me)
+                && held.holders().nodes().any(|it| it != me)
                 && held.placement.sets().any(|it| it.nodes == [me])
         };
         if votes.gap.is_none() {

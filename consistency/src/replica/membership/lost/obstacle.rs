@@ -86,7 +86,9 @@ impl Replica {
                 && (!self.remembers(node) || (self.moves().gives_up(node) && voters.contains(me)))
         };
         let region = self.me.region;
-        let mut all = self.all_voters();
+        let examples = self.tally.examples().filter_map(|it| self.shards.get(&it));
+        let needed = examples.filter(|held| !self.may_recover_without(held));
+        let mut all = needed.map(|held| held.placement.servers());
         let voters =
             all.find(|voters| voters.may_know_alone(region, lost, |it| forgetful(voters, it)))?;
         Some(voters.nodes().filter(|node| lost(*node)).collect())

@@ -51,6 +51,7 @@ impl Replica {
             .flat_map(|it| &it.shards);
         let told = shards.flat_map(|(shard, told)| told.logs.iter().map(|it| (*shard, *it)));
         let told: Vec<(ShardId, Origin)> = told.collect();
+        self.record_unrecoverable(turn);
         self.find_own_logs(turn, told.iter().map(|it| it.1).collect());
         // Entries that others had of them and that are not known to be committed are this node's to finish.
         if let Err(damage) = self.restore_uncommitted(turn.reader) {

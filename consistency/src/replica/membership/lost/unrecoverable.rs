@@ -1,0 +1,156 @@
+//! Shards that a node cannot recover after a data loss, because it was their only voter.
+//!
+//! No other node knows the votes or the latest writes of such a shard. The node recovers all other shards and votes again, but it
+//! records these shards as unrecoverable in the same batch. The record lasts until an operator purges the keyspace. Until then:
+//!
+//! - The node rejects writes, strong reads, session reads and change streams of the shard.
+//! - The node serves eventual reads only if some data of the keyspace survived, in an old store or in a read-only region. An operator
+//!   can then save that data. Without any data, the keyspace would look empty, so the node rejects eventual reads too.
+//! - Rebalancing cannot finish a stage that moves the shard, because the new replicas would serve it as complete.
+
+use std::collections::BTreeMap;
+
+use crate::key::{KeyspaceId, ShardId};
+use crate::layout;
+use crate::port::{Damaged, Family, Reader};
+use crate::replica::Replica;
+use crate::replica::shard::Shard;
+use crate::replica::stored::read_named;
+use crate::replica::turn::Turn;
+use crate::request::{Level, Reason, Refusal, Request};
+use crate::rules::Mutant;
+use crate::version::Origin;
+
+/// The message of the [`Reason::Damaged`] refusal for a shard whose only voter lost its data.
+pub const KEYSPACE_LOST: &str = "the keyspace lost data that no other node can restore, because it had only one voting \
+    replica; nothing was applied. Run `hansa check` for the steps that make the keyspace available again";
+
+/// The recorded shards, each with whether any data of its keyspace survived.
+#[derive(Debug, Default)]
+pub(crate) struct Unrecoverable(BTreeMap<ShardId, bool>);
+
+impl Unrecoverable {
+    pub(crate) fn load(reader: &dyn Reader) -> Result<Unrecoverable, Damaged> {
+        let mut shards = BTreeMap::new();
+        read_named::<u64>(reader, layout::UNRECOVERABLE, |key, has_data| {
+            shards.extend(layout::unrecoverable_of(key).map(|shard| (shard, has_data != 0)));
+        })?;
+        Ok(Unrecoverable(shards))
+    }
+}
+
+fn keyspace_lost() -> Refusal {
+    Refusal::not_applied(Reason::Damaged, KEYSPACE_LOST)
+}
+
+impl Replica {
+    /// The shards of which this node was the only voter when it lost data, in order.
+    pub fn unrecoverable_shards(&self) -> Vec<ShardId> {
+        let is_unrecoverable = |shard: &ShardId| self.is_unrecoverable(*shard);
+        if self.membership.loss.is_some() {
+            let held = self.shards.keys().copied();
+            return held.filter(is_unrecoverable).collect();
+        }
+        let recorded = self.membership.unrecoverable.0.keys().copied();
+        recorded.filter(is_unrecoverable).collect()
+    }
+
+    /// Whether this node holds a shard and was its only voter when it lost data.
+    pub(crate) fn is_unrecoverable(&self, shard: ShardId) -> bool {
+        let is_recorded = self.membership.unrecoverable.0.contains_key(&shard);
+        let is_lost = |held: &Shard| is_recorded || self.is_only_voter(held);
+        (is_recorded || self.membership.loss.is_some())
+            && self.shards.get(&shard).is_some_and(is_lost)
+            && !self.rules.broken(Mutant::LostKeyspaceServed)
+    }
+
+    fn is_only_voter(&self, held: &Shard) -> bool {
+        held.placement.servers().nodes().eq([self.me.node])
+    }
+
+    /// Whether this node may vote again without the votes of a shard, which it then records as unrecoverable.
+    ///
+    /// The new replicas of a moving shard may already depend on the lost votes. A version that reads only an older format would
+    /// ignore the record. A cluster of one node has nothing to recover.
+    pub(super) fn may_recover_without(&self, held: &Shard) -> bool {
+        self.is_only_voter(held)
+            && held.placement.stage().is_none()
+            && self.writes_format_3()
+            && !self.peers.is_empty()
+            && !self.rules.broken(Mutant::LostKeyspaceBlocksNode)
+    }
+
+    /// Whether any data of a keyspace survived the current loss. Writes that an empty store accepted before it learned of the loss
+    /// do not count.
+    fn has_surviving_data(&self, keyspace: KeyspaceId) -> bool {
+        let was_empty = self.membership.opened_sequence <= 1;
+        let is_new = |origin: &Origin| was_empty && self.logs.origins().contains(origin);
+        let held = self.shards.range(ShardId::all_of(keyspace));
+        let mut logs = held.flat_map(|(_, held)| &held.logs);
+        logs.any(|(origin, log)| log.applied > 0 && !is_new(origin))
+    }
+
+    /// Rejects a request that an unrecoverable shard cannot serve.
+    pub(crate) fn admit_if_recoverable(&self, request: &Request) -> Result<(), Refusal> {
+        let shard = request.command.shard();
+        if !self.is_unrecoverable(shard) {
+            return Ok(());
+        }
+        let has_data = || match self.membership.unrecoverable.0.get(&shard) {
+            Some(has_data) => *has_data,
+            None => self.has_surviving_data(shard.keyspace),
+        };
+        let is_plain_read = request.command.is_read()
+            && request.level == Level::Eventual
+            && request.max_staleness.is_none();
+        // A hidden shard is still being copied from a read-only region, and the caller rejects the read for that reason.
+        match is_plain_read && (self.is_hidden(shard) || has_data()) {
+            true => Ok(()),
+            false => Err(keyspace_lost()),
+        }
+    }
+
+    /// Rejects a change stream of a keyspace that has an unrecoverable shard on this node.
+    pub(crate) fn admit_stream_if_recoverable(&self, keyspace: KeyspaceId) -> Result<(), Refusal> {
+        let mut held = self.shards.range(ShardId::all_of(keyspace));
+        match held.any(|(shard, _)| self.is_unrecoverable(*shard)) {
+            true => Err(keyspace_lost()),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether the current rebalancing would give an unrecoverable shard to other replicas or voters.
+    pub(crate) fn moves_unrecoverable_shard(&self) -> bool {
+        let recorded = self.membership.unrecoverable.0.keys();
+        let mut held = recorded.filter_map(|shard| self.shards.get(shard));
+        held.any(|it| it.placement.has_other_replicas())
+            && !self.rules.broken(Mutant::LostKeyspaceMoved)
+    }
+
+    /// Records the unrecoverable shards. Must run in the step in which the node starts to vote again.
+    pub(super) fn record_unrecoverable(&mut self, turn: &mut Turn<'_>) {
+        let mut surviving = BTreeMap::new();
+        for shard in self.unrecoverable_shards() {
+            let found = *surviving
+                .entry(shard.keyspace)
+                .or_insert_with(|| self.has_surviving_data(shard.keyspace));
+            let recorded = &mut self.membership.unrecoverable.0;
+            let has_data = u64::from(*recorded.entry(shard).or_insert(found));
+            if !self.rules.broken(Mutant::LostKeyspaceForgotten) {
+                turn.store(Family::Meta, layout::unrecoverable(shard), &has_data);
+            }
+        }
+    }
+
+    /// Deletes the records of shards that this node no longer holds.
+    pub(super) fn forget_released_unrecoverable(&mut self, turn: &mut Turn<'_>) {
+        let shards = &self.shards;
+        self.membership.unrecoverable.0.retain(|shard, _| {
+            let is_held = shards.contains_key(shard);
+            if !is_held {
+                turn.delete(Family::Meta, layout::unrecoverable(*shard));
+            }
+            is_held
+        });
+    }
+}
