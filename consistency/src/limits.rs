@@ -183,6 +183,22 @@ pub const COLLECT_ROUND_MS: u64 = 30_000;
 /// Who holds a part of a quota and did not give it is asked again after this long, milliseconds.
 pub const SHARES_AGAIN_MS: u64 = 1000;
 
+/// Time between a change of a quota and the check whether its shares need spreading, in milliseconds. One check covers all changes
+/// in that time, and earlier transfers have arrived by then.
+pub(crate) const SPREAD_DELAY_MS: u64 = 3000;
+
+/// Changed quota rows that wait for that check. The limit bounds memory: a scan finds the rows that did not fit.
+pub(crate) const SPREAD_QUEUE_MAX: usize = 2048;
+
+/// Quota rows that one maintenance step checks, so that requests do not wait long behind the step.
+pub(crate) const SPREAD_ROWS_AT_ONCE: usize = 1024;
+
+/// Bytes of quota rows that one maintenance step scans. A page of this size has fewer than [`SPREAD_ROWS_AT_ONCE`] rows.
+pub(crate) const SPREAD_SCAN_BYTES: usize = 16 * 1024;
+
+/// Shards that one maintenance step scans for quota rows, because an empty shard also costs a read.
+pub(crate) const SPREAD_SCAN_SHARDS: usize = 64;
+
 /// How long a peer that sends a shard's rows may take for a page before others are asked for the next one, milliseconds.
 pub const TRANSFER_ROWS_MS: u64 = 10_000;
 #[doc(hidden)]

@@ -23,6 +23,8 @@ pub mod readers;
 pub mod repair;
 pub mod scenario;
 pub mod several;
+mod shares;
+mod unrecoverable;
 pub mod world;
 
 use std::cell::RefCell;

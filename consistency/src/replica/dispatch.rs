@@ -254,6 +254,7 @@ impl Replica {
         self.ask_overdue(turn);
         self.come_back(turn);
         self.recover_some(turn);
+        self.spread_shares(turn);
         self.shorten_conflict_log(turn);
         self.drop_some(turn);
         self.shorten_history(turn);

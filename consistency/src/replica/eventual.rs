@@ -8,6 +8,7 @@
 //! | `merge` | rows of a backup |
 //! | `retries` | requests that were taken, for who repeats them |
 //! | `siblings` | writes to rows that keep concurrent values |
+//! | `spreading` | quotas: spreading shares across regions in the background |
 
 pub(super) mod atomic;
 pub(super) mod escrow;
@@ -15,6 +16,7 @@ pub(super) mod local;
 pub(super) mod merge;
 pub(super) mod retries;
 pub(super) mod siblings;
+mod spreading;
 
 use crate::clock::Hlc;
 
@@ -26,6 +28,7 @@ pub(super) struct Eventual {
     /// Writes that wait for other nodes' shares of a quota.
     takers: escrow::Takers,
     recent: retries::Recent,
+    spreading: spreading::Spreading,
 }
 
 impl Eventual {
@@ -34,6 +37,7 @@ impl Eventual {
         Eventual {
             takers: escrow::Takers::new(),
             recent: retries::Recent::new(clock),
+            spreading: spreading::Spreading::default(),
         }
     }
 

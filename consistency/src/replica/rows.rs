@@ -72,6 +72,8 @@ impl Replica {
             self.note_deleted(row.shard(), since);
         }
         if before.as_ref() != Some(&joined) {
+            let now = turn.now.monotonic;
+            self.eventual.note_row_changed(row, &joined, now);
             turn.store(Family::Data, row.as_bytes().clone(), &joined);
         }
         before.is_none_or(|before| before.state != joined.state)

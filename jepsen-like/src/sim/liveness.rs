@@ -8,8 +8,8 @@ use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::replica::Standing;
 use hansa_consistency::topology::ValueType;
 
-use super::client;
 use super::world::{PATIENCE_US, World, too_many_lost};
+use super::{client, shares, unrecoverable};
 use crate::history::{Datum, Level, Op, Record, Status};
 use crate::workload::keyspaces::holds;
 
@@ -22,6 +22,7 @@ const WAIT_US: u64 = 100_000;
 /// the history, so that the checkers judge them too. Returns what was violated.
 pub fn demand(world: &mut World) -> Vec<String> {
     let mut violations = standings(world);
+    violations.extend(unrecoverable::check(world));
     let readers = readers(world);
     let regions = world.topology().regions.len();
     if readers.len() <= regions / 2 {
@@ -78,11 +79,15 @@ fn wait(world: &mut World) {
     world.give_up_reads_at_end();
 }
 
-/// Takes all that is left of each quota, here of one and there of another. What nodes hold that never vote again nobody gets.
+/// Waits until the shares are spread, then takes all that is left of each quota, here of one and there of another. What nodes hold that never vote again nobody gets.
 fn take_what_is_left(world: &mut World, finals: &[Record], mut process: u64) -> Vec<String> {
     let statuses = world.statuses();
     if statuses.iter().any(|it| it.standing != Standing::Voting) {
         return Vec::new();
+    }
+    let uneven = shares::demand(world);
+    if !uneven.is_empty() {
+        return uneven;
     }
     let left: BTreeMap<&str, i64> = finals
         .iter()

@@ -182,6 +182,10 @@ fn setting_for(mutant: Mutant) -> fn(&mut Profile) {
         Mutant::TakesForeignShares | Mutant::GivesWhatItLacks | Mutant::SharesTakenInDoubt => {
             |profile| profile.recipe = Workload::Quota.recipe()
         }
+        Mutant::QuotaNotSpread => |profile| profile.recipe = Workload::Quota.recipe(),
+        Mutant::LostKeyspaceBlocksNode | Mutant::LostKeyspaceServed => {
+            |profile| profile.idle_regions = 1
+        }
         Mutant::PutReplacesUnread | Mutant::ReplacesUnread | Mutant::StrongPutReplacesUnread => {
             |profile| profile.recipe = Workload::Siblings.recipe()
         }
@@ -279,6 +283,7 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
             Some(Shape::Away)
         }
         Mutant::SharesTakenInDoubt => Some(Shape::Forgetful),
+        Mutant::LostKeyspaceBlocksNode | Mutant::LostKeyspaceServed => Some(Shape::Homes),
         Mutant::ForgottenWhenAgreed
         | Mutant::RetiredTooEarly
         | Mutant::RetiredWins

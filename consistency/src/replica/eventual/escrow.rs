@@ -4,6 +4,7 @@
 //! enough. Who is asked gives that, and of the rest so much that both have the same, so that the next write need not ask. A gift is an entry like any
 //! other: once it is applied here the write goes on. One round trip between regions, as a rule, and none where the share
 //! does. What nodes hold that do not answer is not to be had: nobody can tell how much of it they take meanwhile.
+//! `spreading` limits how much that can be.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -78,7 +79,7 @@ impl Replica {
         takes.then(|| (row, amount.unsigned_abs()))
     }
 
-    fn quota(&self, turn: &Turn<'_>, row: &Row) -> Result<Quota, Damaged> {
+    pub(super) fn quota(&self, turn: &Turn<'_>, row: &Row) -> Result<Quota, Damaged> {
         let record = self.record(turn, row)?;
         Ok(self.logged_quota(row, record.as_ref().map(|it| &it.state)))
     }
@@ -98,7 +99,7 @@ impl Replica {
     }
 
     /// How much of a quota this node may take by itself.
-    fn own_share(&self, row: &Row, quota: &Quota) -> u64 {
+    pub(super) fn own_share(&self, row: &Row, quota: &Quota) -> u64 {
         if self.rules.broken(Mutant::TakesForeignShares) {
             return quota.share(|_| true);
         }
@@ -146,7 +147,7 @@ impl Replica {
 
     /// Who holds the share that a node's entries make: that node. Where it is none of the row's replicas, since it was one
     /// or a backup came from another cluster, one of them stands in for it.
-    fn holder(&self, row: &Row, node: NodeId) -> Option<NodeId> {
+    pub(super) fn holder(&self, row: &Row, node: NodeId) -> Option<NodeId> {
         let voters = self.shards.get(&row.shard())?.placement.servers();
         if voters.contains(node) {
             return Some(node);
@@ -227,6 +228,12 @@ impl Replica {
         shares.into_iter().map(|(_, node, it)| (node, it)).collect()
     }
 
+    /// Whether a write on this node is waiting for shares of a quota.
+    pub(super) fn is_collecting_shares(&self, row: &Row) -> bool {
+        let mut takers = self.eventual.takers.values();
+        takers.any(|taker| taker.wanted.0 == *row)
+    }
+
     /// Entries of a shard came, or with `None` some time has passed: writes go on that need not wait any more, or have waited
     /// long enough to ask again.
     pub(crate) fn serve_takers(&mut self, turn: &mut Turn<'_>, shard: Option<ShardId>) {
@@ -270,7 +277,7 @@ impl Replica {
         if !shared || !is_quota || self.is_lost() {
             return;
         }
-        let origin = self.open_origin(turn);
+        self.open_origin(turn);
         let quota = match self.quota(turn, &row) {
             Ok(quota) => quota,
             Err(damage) => {
@@ -285,9 +292,31 @@ impl Replica {
             false => amount.min(share),
         };
         let gift = asked + share.saturating_sub(asked).saturating_sub(theirs) / 2;
-        let change = quota.giving(origin, from, gift);
-        let change = change.and_then(|it| self.with_inherited(it, (&row, &quota), origin));
-        let Some(change) = change.ok().filter(|_| gift > 0) else {
+        if gift > 0 {
+            self.give_shares(turn, row, &quota, &[(from, gift)]);
+        }
+    }
+
+    /// Transfers parts of this node's share to distinct other nodes, in one log entry. Transfers nothing if a total would overflow.
+    pub(super) fn give_shares(
+        &mut self,
+        turn: &mut Turn<'_>,
+        row: Row,
+        quota: &Quota,
+        gifts: &[(NodeId, u64)],
+    ) {
+        if gifts.is_empty() {
+            return;
+        }
+        let origin = self.open_origin(turn);
+        let mut change = Quota::default();
+        for (to, amount) in gifts {
+            let Ok(gift) = quota.giving(origin, *to, *amount) else {
+                return;
+            };
+            change.merge(&gift);
+        }
+        let Ok(change) = self.with_inherited(change, (&row, quota), origin) else {
             return;
         };
         let shard = row.shard();

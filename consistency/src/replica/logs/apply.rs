@@ -211,6 +211,8 @@ impl Replica {
             self.note_deleted(change.row.shard(), since);
         }
         if changed || record.chosen > chosen {
+            let now = turn.now.monotonic;
+            self.eventual.note_row_changed(&change.row, &record, now);
             turn.store(Family::Data, change.row.as_bytes().clone(), &record);
         }
     }
