@@ -473,7 +473,9 @@ impl Encode for Row {
         out.bytes(self.as_bytes());
     }
     fn decode(input: &mut Decoder) -> Decoded<Row> {
-        Row::from_bytes(input.bytes("row")?).ok_or(DecodeError::Malformed { what: "row" })
+        // Copied, because a row's name often outlives the message or record that it came in.
+        let name = Bytes::copy_from_slice(&input.bytes("row")?);
+        Row::from_bytes(name).ok_or(DecodeError::Malformed { what: "row" })
     }
 }
 

@@ -182,7 +182,7 @@ impl Target {
     ) -> Result<Command, Failure> {
         if self.policy.value_type == ValueType::Distinct {
             let row = self.row(key, sort, None, field)?;
-            return Ok(Command::AddItem(row, added.clone()));
+            return Ok(Command::AddItem(row, detach(added)));
         }
         let row = self.row(key, sort, Some(added), field)?;
         Ok(Command::AddElement(row))
@@ -262,14 +262,20 @@ pub(super) fn field_to_wire(field: Field) -> v1::Field {
     v1::Field { of: Some(of) }
 }
 
-/// Checks a register's bytes.
+/// Copies bytes out of a received message. They are a slice of the connection's receive buffer, which may hold megabytes of other
+/// messages. A slice that the node keeps would keep the whole buffer alive, while the node's limits count only the slice.
+fn detach(bytes: &Bytes) -> Bytes {
+    Bytes::copy_from_slice(bytes)
+}
+
+/// Checks a register's bytes, and copies them out of the request.
 pub(super) fn value(field: &'static str, bytes: Bytes) -> Result<Bytes, Failure> {
     if bytes.len() > VALUE_BYTES_MAX {
         let (is, most) = (bytes.len(), VALUE_BYTES_MAX);
         let message = format!("the value is {is} bytes long, but at most {most} bytes are allowed");
         return Err(Failure::invalid(field, message));
     }
-    Ok(bytes)
+    Ok(detach(&bytes))
 }
 
 /// A time to live; 0 names none.

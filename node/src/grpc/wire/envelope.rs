@@ -15,11 +15,11 @@ use hansa_consistency::register::{Promise, Promises, ReadAnswer, StrongValue};
 use hansa_consistency::version::{Ballot, Origin, ShardEpoch};
 use hansa_proto::v1::{self, envelope::Message as Body};
 
-use super::WireError;
 use super::forward::{request_from, request_to, result_from, result_to};
 use super::handover::{handover_from, handover_to, readmit_from, readmit_to};
 use super::heartbeat::{heartbeat_from, heartbeat_to};
 use super::snapshot::{snapshot_from, snapshot_to};
+use super::{WireError, detach};
 
 /// A result of reading a peer's message.
 pub(super) type Read<T> = Result<T, WireError>;
@@ -36,12 +36,12 @@ pub(super) fn small<T: TryFrom<u32>>(number: u32, what: &'static str) -> Read<T>
 
 /// A thing in its stored form.
 pub(super) fn stored<T: Encode>(bytes: &Bytes, what: &'static str) -> Read<T> {
-    T::from_record(bytes).map_err(|_| WireError { what })
+    T::from_record(&detach(bytes)).map_err(|_| WireError { what })
 }
 
 /// A row's storage key.
 pub(super) fn row(bytes: Bytes) -> Read<Row> {
-    need(Row::from_bytes(bytes), "row")
+    need(Row::from_bytes(detach(&bytes)), "row")
 }
 
 /// A message as it goes over a link.
@@ -731,7 +731,7 @@ pub(super) fn run_from(run: v1::Run) -> Read<Run> {
     Ok(Run {
         origin: origin_from(run.origin)?,
         first: run.first,
-        entries: run.entries,
+        entries: run.entries.iter().map(detach).collect(),
     })
 }
 

@@ -20,7 +20,7 @@ use hansa_proto::v1::{
 };
 
 use super::envelope::{Read, need, node, row, small, stored};
-use super::{WireError, ttl_from_ms};
+use super::{WireError, detach, ttl_from_ms};
 
 /// A request as it goes to another node; its deadline is the time left.
 pub(super) fn request_to(request: Request) -> v1::ForwardedRequest {
@@ -129,7 +129,7 @@ fn command_to(command: Command) -> WireCommand {
 fn command_from(command: WireCommand) -> Read<Command> {
     Ok(match command {
         WireCommand::Get(key) => Command::Get(row(key)?),
-        WireCommand::Put(put) => Command::Put(row(put.row)?, put.value),
+        WireCommand::Put(put) => Command::Put(row(put.row)?, detach(&put.value)),
         WireCommand::Delete(key) => Command::Delete(row(key)?),
         WireCommand::CompareAndSet(body) => {
             let expect = match need(body.expect, "condition")? {
@@ -138,11 +138,11 @@ fn command_from(command: WireCommand) -> Read<Command> {
                 WireExpect::Etag(etag) => Expect::Etag(etag),
                 WireExpect::Value(value) => Expect::Value(value),
             };
-            Command::CompareAndSet(row(body.row)?, expect, body.new_value)
+            Command::CompareAndSet(row(body.row)?, expect, body.new_value.as_ref().map(detach))
         }
         WireCommand::Replace(body) => {
             let seen = stored(&body.seen, "context")?;
-            Command::Replace(row(body.row)?, seen, body.value)
+            Command::Replace(row(body.row)?, seen, body.value.as_ref().map(detach))
         }
         WireCommand::Alter(body) => {
             let alteration = stored(&body.alteration, "alteration")?;
@@ -151,7 +151,7 @@ fn command_from(command: WireCommand) -> Read<Command> {
         WireCommand::Increment(body) => Command::Increment(row(body.row)?, body.amount),
         WireCommand::AddElement(key) => Command::AddElement(row(key)?),
         WireCommand::RemoveElement(key) => Command::RemoveElement(row(key)?),
-        WireCommand::AddItem(body) => Command::AddItem(row(body.row)?, body.item),
+        WireCommand::AddItem(body) => Command::AddItem(row(body.row)?, detach(&body.item)),
         WireCommand::Atomic(body) => {
             let change =
                 |change: v1::ForwardedRequest| command_from(need(change.command, "command")?);

@@ -1073,3 +1073,27 @@ fn rows_are_checked_against_the_keyspace() {
     // A state's stored form is what the messages carry: a change of it changes the wire.
     assert_eq!(state().to_record()[0], 1);
 }
+
+#[test]
+fn decoded_requests_and_entries_do_not_keep_the_receive_buffer_alive() {
+    let forward = |command| Message::Forward {
+        id: 1,
+        start: 2,
+        request: request(command),
+    };
+    let put = Command::Put(a_row(), Bytes::from_static(b"value"));
+    let entries = Message::Entries {
+        shard: shard(),
+        runs: vec![run()],
+        statements: Vec::new(),
+        more: false,
+    };
+    for message in [forward(put), entries] {
+        let buffer = Bytes::from(envelope_to_wire(envelope(message)).encode_to_vec());
+        let decoded = envelope_from_wire(v1::Envelope::decode(buffer.clone()).unwrap()).unwrap();
+        assert!(buffer.is_unique(), "{decoded:?}");
+    }
+    let buffer = Bytes::from(vec![7; 100]);
+    let kept = value("value", buffer.slice(..1)).unwrap();
+    assert!(buffer.is_unique() && kept == buffer[..1]);
+}
