@@ -2,6 +2,7 @@
 
 pub(crate) mod changes;
 pub(crate) mod consumers;
+pub(crate) mod unanswered;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -356,6 +356,19 @@ impl DriverHandle {
         self.mailbox.put(Mail::Event(Event::LinkDown(node)));
     }
 
+    /// Makes the replica reject requests that peers forward from now on.
+    pub(crate) fn begin_shutdown(&self) {
+        self.mailbox.put(Mail::BeginShutdown);
+    }
+
+    /// Waits until the driver has handled all earlier events and peer messages, has sent the resulting replies and messages, and
+    /// has published its status. Returns `false` if the driver ended or the disk failed first. The caller bounds the time.
+    pub(crate) async fn flush(&self) -> bool {
+        let (done, flushed) = oneshot::channel();
+        self.mailbox.put(Mail::Flush(done));
+        flushed.await.is_ok()
+    }
+
     /// All rows are to be compared with those of every peer now; what differs is made equal or only counted.
     pub fn repair(&self, mend: bool) {
         self.mailbox.put(Mail::Event(Event::Repair { mend }));

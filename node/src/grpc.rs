@@ -13,6 +13,7 @@
 //! | `consumers` | changes that are handed out until they are done |
 //! | `overlap` | what two sets share |
 //! | `pipe` | all of that over one stream |
+//! | `closing` | the orderly end of Pipes and peer links at shutdown |
 //! | `admin` | status, topology, digests; a demo's links |
 //! | `topology`, `joining` | changes of the topology; nodes that wait for one |
 //! | `security` | statements of residency, data keys |
@@ -38,6 +39,7 @@ mod audited;
 pub mod backup;
 mod bundle;
 mod changes;
+pub(crate) mod closing;
 mod conflicts;
 mod consumers;
 mod deciding;
@@ -143,6 +145,10 @@ pub struct Edge {
     joining: joining::Joining,
     /// Requests of clients under way.
     serving: AtomicUsize,
+    /// The open Pipes of clients.
+    pub(crate) pipes: closing::Streams,
+    /// The links that peers have opened to this node.
+    pub(crate) incoming_links: closing::Streams,
     /// Of the unary batches; a `Pipe` has its own.
     batch_room: kv::BatchRoom,
     /// Held by the digest that is being computed.
@@ -235,6 +241,8 @@ impl Edge {
             drained: AtomicBool::new(false),
             joining: joining::Joining::default(),
             serving: AtomicUsize::new(0),
+            pipes: closing::Streams::default(),
+            incoming_links: closing::Streams::default(),
             batch_room: kv::BatchRoom::default(),
             digest_turn: tokio::sync::Mutex::default(),
             backup_room: Arc::new(Semaphore::new(BACKUP_CALLS_MAX)),

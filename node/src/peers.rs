@@ -241,6 +241,15 @@ impl Peers {
         (a, b, c, d, e).start(runtime)
     }
 
+    /// Ends every link after its queued messages, and returns when the peers have read them. The caller bounds the time.
+    pub(crate) async fn finish(&self) {
+        let boxes = self.outboxes.boxes.borrow().clone();
+        let streams: Vec<u64> = boxes.values().map(|outbox| outbox.finish()).collect();
+        for (outbox, stream) in boxes.values().zip(streams) {
+            outbox.closed(stream).await;
+        }
+    }
+
     /// Breaks all links and returns when none is left.
     pub async fn stop(mut self) {
         for outbox in self.outboxes.boxes.borrow().values() {

@@ -1,13 +1,20 @@
 //! A node from start to stop, top to bottom.
 //!
-//! | start | stop |
-//! | --- | --- |
-//! | 1. listeners bound: a port in use is told before anything else is touched | 8. listeners closed |
-//! | 2. data directory locked and looked at ([`crate::open`]) | 7. store closed, directory unlocked |
-//! | 3. driver | 6. driver stopped: everything acknowledged is durable, what is open is refused |
-//! | 4. RPC runtime | 5. connections cut |
-//! | 5. links to the peers | 4. links broken |
-//! | 6. services for peers, clients and metrics | 1. health says NOT_SERVING; 2. no connection is accepted; 3. open requests end, for [`DRAIN_WITHIN`](crate::limits::DRAIN_WITHIN) at most |
+//! Startup:
+//!
+//! 1. The listeners are bound, so that a port in use is reported before anything is changed.
+//! 2. The data directory is locked and checked ([`crate::open`]).
+//! 3. The driver, the RPC runtime, the links to the peers and the services start, in that order.
+//!
+//! Shutdown answers every request that the node has received, or reports it as not applied:
+//!
+//! 1. Health checks report `NOT_SERVING`. New requests from clients and peers are rejected as not applied.
+//! 2. Requests in progress finish, within [`DRAIN_WITHIN`].
+//! 3. Pipes end with a status that tells clients to resend their unanswered requests. Then the listeners close.
+//! 4. The peers end their links to this node, so no more forwarded requests are in transit.
+//! 5. The node sends its last replies and log entries, and ends its own links.
+//! 6. The driver stops. Everything acknowledged is durable, and requests that are still open fail.
+//! 7. The remaining connections are cut, the store is closed, and the directory is unlocked.
 //!
 //! A node whose region was evicted stops like that when it hears of it, but for its sockets, and starts anew on them with an
 //! empty store. So does one without data whose file does not fit the cluster's configuration. For its supervisor it runs all the time.
@@ -32,6 +39,7 @@ use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::{Opened, Retention};
 use sd_notify::NotifyState;
+use tokio::time::timeout;
 
 use self::rpc::{Health, Rpc};
 use crate::certs::Certs;
@@ -42,6 +50,7 @@ use crate::greeting::{Formats, Greeting};
 use crate::grpc::{self, Edge, Safeguards};
 use crate::identity::Identity;
 use crate::late::Late;
+use crate::limits::DRAIN_WITHIN;
 use crate::maintenance::Maintenance;
 use crate::metrics::Metrics;
 use crate::open::renewal::Renewal;
@@ -54,6 +63,10 @@ use crate::traces::Traces;
 
 /// How long the driver may take to make everything acknowledged durable.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
+
+/// How long shutdown waits for each kind of stream to end. This covers a round trip between regions. A client or peer that hangs, or
+/// a peer of an older version, uses all of it.
+const CLOSE_STREAMS_WITHIN: Duration = Duration::from_secs(1);
 
 /// Why a node did not start, or did not go on.
 #[derive(Debug, thiserror::Error)]
@@ -320,7 +333,7 @@ async fn serve_store(
     let end = running
         .end((settings, &*store), &mut maintenance, shutdown)
         .await;
-    // Closed before the node stops: who connects to it then is refused.
+    // Dropped now, so that connections are refused as soon as the listeners close.
     let sockets = end.announce(&settings.node).then_some(sockets);
     running.stop(driver).await?;
     match end {
@@ -328,7 +341,7 @@ async fn serve_store(
         End::Outdated(eviction) => begin_renewal(settings, store, me, eviction).await?,
         End::Offered(offered) => take_offered(settings, store, offered).await?,
         End::Told => {
-            let merged = tokio::time::timeout(STOP_WITHIN, maintenance.ended()).await;
+            let merged = timeout(STOP_WITHIN, maintenance.ended()).await;
             if merged.is_err() {
                 tracing::warn!("compaction did not finish before the shutdown timeout");
             }
@@ -497,16 +510,26 @@ impl Running {
         }
     }
 
-    /// Stops the node, in the order that the table above shows.
-    async fn stop(mut self, driver: Driver) -> Result<(), Stuck> {
+    /// Stops the node, in the order that the module comment lists. A step that times out does not prevent the next one.
+    async fn stop(self, driver: Driver) -> Result<(), Stuck> {
         self.reporter.stop().await;
-        self.rpc.drain(self.handle).await;
-        self.edge.finish_traces().await;
+        self.handle.begin_shutdown();
+        let _ = timeout(DRAIN_WITHIN, self.edge.requests_finished()).await;
+        // Pipes end first. A connection closes only after the client has acknowledged the GOAWAY frame, and so has read their ends.
+        let _ = timeout(CLOSE_STREAMS_WITHIN, self.edge.pipes.close()).await;
+        self.rpc.stop_accepting();
+        let _ = timeout(CLOSE_STREAMS_WITHIN, self.edge.incoming_links.close()).await;
+        let send_last_messages = async {
+            self.handle.flush().await;
+            self.links.finish().await;
+        };
+        let _ = timeout(CLOSE_STREAMS_WITHIN, send_last_messages).await;
         self.links.stop().await;
+        self.edge.finish_traces().await;
         let stopped = driver.stop(STOP_WITHIN).await;
         self.rpc.stop().await;
         // A disk that does not answer must not keep the node from ending.
-        let _ = tokio::time::timeout(STOP_WITHIN, self.edge.finish_audit()).await;
+        let _ = timeout(STOP_WITHIN, self.edge.finish_audit()).await;
         stopped
     }
 }

@@ -41,5 +41,9 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/hansa.v1.bin");
 /// `/eventual`, `/session` or `/strong` behind.
 pub const KV_SERVICE: &str = "hansa.v1.Kv";
 
+/// The name and value of the trailer with which a node ends a `Pipe` after it has answered every request that it read. Requests
+/// without a reply were not applied, and can be sent to any node.
+pub const UNANSWERED_TRAILER: (&str, &str) = ("hansa-unanswered", "not-applied");
+
 /// Longest encoded message either side accepts, bytes: the largest value, its key and a page of slack.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;

@@ -3,6 +3,7 @@
 //! | file | what |
 //! | --- | --- |
 //! | `heartbeat` | liveness, closed timestamps |
+//! | `leaving` | forwarded requests at a node that leaves or shuts down |
 //! | `resolved` | the same for all shards of a keyspace, for who reads changes |
 //! | `stable` | the same at all replicas |
 //! | `time` | the time that a node goes by |
@@ -10,6 +11,7 @@
 //! | `waiting` | waiting for a session's causes, or forwarding |
 
 pub(super) mod heartbeat;
+mod leaving;
 pub(super) mod resolved;
 mod stable;
 pub(super) mod time;
@@ -30,6 +32,10 @@ pub(super) struct Sessions {
     waiting: BTreeMap<ShardId, BTreeSet<JobId>>,
     /// Requests forwarded, and to whom: our number for it is the job's.
     forwarded: BTreeMap<JobId, NodeId>,
+    /// Whether this node rejects forwarded requests because it is shutting down.
+    is_shutting_down: bool,
+    /// Peers that have reported a shutdown, each with the start number that it had then.
+    stopping_peers: BTreeMap<NodeId, u64>,
     closed_timestamps: heartbeat::ClosedTimestamps,
     vouched: vouching::Vouched,
     /// Whether anybody waits for changes here.

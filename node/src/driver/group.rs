@@ -7,6 +7,7 @@ use hansa_consistency::message::{Envelope, Message};
 use hansa_consistency::port::Write;
 use hansa_consistency::request::{Refusal, Reply};
 use hansa_consistency::version::{Origin, Seq};
+use tokio::sync::oneshot;
 
 use super::failure::{Failure, Open};
 use super::tips::Due;
@@ -24,6 +25,8 @@ pub(super) enum Say {
     },
     /// To who follows changes.
     Tip(Box<Due>),
+    /// To a task that waits until everything before this has been sent.
+    Flushed(oneshot::Sender<()>),
     /// To the store: nobody reads these log entries any more.
     Forget {
         /// The key of the first one.

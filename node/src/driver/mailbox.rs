@@ -48,6 +48,10 @@ pub(super) enum Mail {
     Listen(Source, tokio::sync::watch::Sender<Newest>),
     /// A group could not be made durable.
     Failed(Failure),
+    /// The replica is to reject forwarded requests from now on.
+    BeginShutdown,
+    /// The sender is notified when the effects of all earlier events have been carried out.
+    Flush(oneshot::Sender<()>),
     /// End: everything acknowledged is to be durable.
     Stop,
 }

@@ -305,6 +305,10 @@ impl Release {
                         due.say(view);
                     }
                 }
+                Say::Flushed(done) => {
+                    // The task may have stopped waiting.
+                    let _ = done.send(());
+                }
                 Say::Forget { from, to } => self.around.store.forget(Family::Log, from, to),
             }
         }

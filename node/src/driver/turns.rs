@@ -192,6 +192,16 @@ impl Turns {
             Mail::Event(event) => self.on_event(event),
             Mail::Listen(source, to) => self.listeners.add(source, to),
             Mail::Failed(failure) => self.on_failed(failure),
+            Mail::BeginShutdown => {
+                if let Some(replica) = &mut self.replica {
+                    replica.begin_shutdown();
+                }
+            }
+            Mail::Flush(done) => {
+                // The status is published at the end of this turn, before the group is handed over.
+                self.publish_at = Duration::ZERO;
+                self.open.says.push(Say::Flushed(done));
+            }
             Mail::Stop => self.stopping = true,
         }
     }

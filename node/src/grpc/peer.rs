@@ -2,7 +2,7 @@
 //!
 //! A peer that dials says hello; if it is one of ours it hears our hello, and from then on only speaks. What it
 //! says goes to the driver one message after the other: while the driver has too much to do the stream is not
-//! read, and flow control slows the peer down.
+//! read, and flow control slows the peer down. A node that shuts down sends `closing`, and reads until the peer ends the stream.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -264,6 +264,22 @@ struct Inbound {
 }
 
 impl Inbound {
+    /// The frames that this node sends after its handshake. Polling them also reads the peer's frames, so both streams end together
+    /// and no task is needed.
+    fn replies(self) -> impl Stream<Item = Result<PeerFrame, Status>> + Send {
+        let signal = self.edge.incoming_links.register();
+        let open = Some((Box::pin(self.drain()), signal));
+        stream::unfold(open, |open| async move {
+            let (mut reading, mut signal) = open?;
+            tokio::select! {
+                end = &mut reading => return end.map(|status| (Err(status), None)),
+                () = &mut signal => {}
+            }
+            let body = Some(Body::Closing(v1::PeerClosing {}));
+            Some((Ok(PeerFrame { body }), Some((reading, signal))))
+        })
+    }
+
     /// Hands messages to the driver until the link ends; why it ended, if the peer shall know.
     async fn drain(mut self) -> Option<Status> {
         let names = self.edge.names();
@@ -300,7 +316,7 @@ impl Inbound {
                     self.edge.heard.said(self.peer, known);
                 }
                 // A frame of a later version.
-                Some(Body::Hello(_)) | None => {}
+                Some(Body::Hello(_) | Body::Closing(_)) | None => {}
             }
         }
     }
@@ -413,9 +429,7 @@ impl Peer for PeerService {
             frames,
             traffic: self.edge.metrics.traffic(peer, Direction::Received),
         };
-        // The stream of our frames drives the reading of theirs: no task, and both end together.
-        let rest = stream::once(inbound.drain()).filter_map(|end| async move { end.map(Err) });
-        let link = stream::once(async move { Ok(greeting) }).chain(rest);
+        let link = stream::once(async move { Ok(greeting) }).chain(inbound.replies());
         Ok(Response::new(Box::pin(link)))
     }
 }

@@ -27,6 +27,9 @@ use crate::settings::LiveNames;
 /// The first pause after a link broke.
 const RECONNECT_PAUSE_MIN: Duration = Duration::from_millis(50);
 
+/// How long a link to a peer that is shutting down waits for the driver's last messages.
+const FLUSH_WITHIN: Duration = Duration::from_secs(1);
+
 /// The link to one peer.
 pub(super) struct Link {
     pub(super) me: NodeId,
@@ -176,7 +179,10 @@ impl Link {
         tracing::info!(peer = self.peer_name(), "peer link is up");
         let broken = loop {
             match incoming.message().await {
-                // The other side says nothing after its hello; a later version may.
+                Ok(Some(PeerFrame {
+                    body: Some(peer_frame::Body::Closing(_)),
+                })) => self.finish().await,
+                // A frame of a later version.
                 Ok(Some(_)) => {}
                 Ok(None) => break Broken::Ended,
                 Err(status) => break status.into(),
@@ -184,6 +190,15 @@ impl Link {
         };
         drop(standing);
         broken
+    }
+
+    /// Ends the stream to a peer that is shutting down, after every request that the core has forwarded to it. The peer answers
+    /// those requests on its own link.
+    async fn finish(&self) {
+        self.driver.link_down(self.peer);
+        // A disk that hangs must not keep the link from ending and reconnecting.
+        let _ = tokio::time::timeout(FLUSH_WITHIN, self.driver.flush()).await;
+        self.outbox.finish();
     }
 
     /// Dials and greets.

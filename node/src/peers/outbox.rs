@@ -49,6 +49,8 @@ struct Inner {
     /// Which stream takes from it; 0 = none.
     stream: u64,
     streams: u64,
+    /// Whether the stream ends after the queued parcels.
+    is_finishing: bool,
 }
 
 impl Outbox {
@@ -62,6 +64,7 @@ impl Outbox {
         let mut inner = self.lock();
         inner.parcels.clear();
         inner.bytes = 0;
+        inner.is_finishing = false;
         inner.streams += 1;
         inner.stream = inner.streams;
         self.filled.notify_waiters();
@@ -77,6 +80,27 @@ impl Outbox {
         self.filled.notify_waiters();
     }
 
+    /// Accepts no more parcels, and ends the current stream once it has taken the queued ones. Returns the stream's number.
+    pub(super) fn finish(&self) -> u64 {
+        let mut inner = self.lock();
+        inner.is_finishing = true;
+        self.filled.notify_waiters();
+        inner.stream
+    }
+
+    /// Returns when the link of a stream is down. After [`Outbox::finish`], that means that the peer has read the whole stream, unless
+    /// the connection broke.
+    pub(super) async fn closed(&self, stream: u64) {
+        loop {
+            // Created before the check, so that a change after the check is not missed.
+            let changed = self.filled.notified();
+            if stream == 0 || self.lock().stream != stream {
+                return;
+            }
+            changed.await;
+        }
+    }
+
     pub(super) fn is_open(&self) -> bool {
         self.lock().stream != 0
     }
@@ -86,7 +110,7 @@ impl Outbox {
         let mut inner = self.lock();
         let full = inner.parcels.len() >= OUTBOX_MESSAGES_MAX
             || inner.bytes + parcel.bytes > OUTBOX_BYTES_MAX;
-        if inner.stream == 0 || full {
+        if inner.stream == 0 || inner.is_finishing || full {
             return false;
         }
         inner.bytes += parcel.bytes;
@@ -96,7 +120,7 @@ impl Outbox {
         true
     }
 
-    /// The next parcel for a stream; `None` when another stream has taken its place, or the link is down.
+    /// The next parcel for a stream; `None` when another stream has taken its place, the link is down, or the outbox is finished.
     pub(super) async fn next(&self, stream: u64) -> Option<Parcel> {
         loop {
             let filled = self.filled.notified();
@@ -111,6 +135,9 @@ impl Outbox {
                 if let Some(parcel) = inner.parcels.pop_front() {
                     inner.bytes -= parcel.bytes;
                     return Some(parcel);
+                }
+                if inner.is_finishing {
+                    return None;
                 }
             }
             filled.await;
@@ -145,6 +172,21 @@ mod tests {
             "taken by the old stream"
         );
         assert_eq!(outbox.next(second).await.unwrap().bytes, 7);
+    }
+
+    #[tokio::test]
+    async fn a_finished_outbox_delivers_its_queue_and_then_ends_the_stream() {
+        let outbox = Outbox::default();
+        let stream = outbox.open();
+        assert!(outbox.push(parcel(3)));
+        assert_eq!(outbox.finish(), stream);
+        assert!(!outbox.push(parcel(4)));
+        assert_eq!(outbox.next(stream).await.unwrap().bytes, 3);
+        assert!(outbox.next(stream).await.is_none());
+        outbox.close();
+        outbox.closed(stream).await;
+        outbox.open();
+        assert!(outbox.push(parcel(5)));
     }
 
     #[tokio::test]

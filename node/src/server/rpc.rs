@@ -23,14 +23,13 @@ use super::connections::{Bounded, Entrance, Room};
 use super::{Listeners, ServeError, start_error};
 use crate::access::Credentials;
 use crate::certs::Certs;
-use crate::driver::DriverHandle;
 use crate::greeting::Greeting;
 use crate::grpc::health::{self, Reporter};
 use crate::grpc::{Edge, client_routes, peer_routes};
 use crate::http;
 use crate::limits::{
-    CONNECTION_WINDOW_BYTES, DRAIN_WITHIN, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT,
-    STREAM_WINDOW_BYTES, STREAMS_PER_CONNECTION_MAX, STREAMS_PER_PEER_MAX,
+    CONNECTION_WINDOW_BYTES, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES,
+    STREAMS_PER_CONNECTION_MAX, STREAMS_PER_PEER_MAX,
 };
 use crate::metrics::{self, Metrics};
 use crate::settings::Settings;
@@ -227,22 +226,9 @@ impl Rpc {
         self.servers.join_next().await;
     }
 
-    /// Accepts nothing any more, and gives what is open time to end: until every connection is closed, or no
-    /// request is open, and for [`DRAIN_WITHIN`] at most.
-    pub(super) async fn drain(&mut self, mut driver: DriverHandle) {
+    /// Closes the listeners, and tells all connections to start no new calls. Open calls continue.
+    pub(super) fn stop_accepting(&self) {
         self.stopping.send_replace(true);
-        let closed = async { while self.servers.join_next().await.is_some() {} };
-        let idle = async {
-            // The first status may be older than the last request.
-            driver.status_changed().await;
-            driver.status_changed().await;
-            while driver.status().open_requests > 0 && driver.next_status().await {}
-        };
-        tokio::select! {
-            () = closed => {}
-            () = idle => {}
-            () = tokio::time::sleep(DRAIN_WITHIN) => {}
-        }
     }
 
     /// Cuts every connection that is left.

@@ -35,6 +35,9 @@ const LOST: &str = "a region lost its disk and its most recently acknowledged wr
 
 const REMOVED: &str = "this node was removed from the cluster; try another node";
 
+const LEAVING: &str =
+    "this node is leaving the cluster and no longer accepts writes; try another node";
+
 const READ_ONLY: &str = "this region is read-only for the keyspace and cannot reach a region that accepts writes; try \
     another region, or read at level session or eventual";
 
@@ -356,7 +359,8 @@ impl Replica {
         let peer = self.peers.get(&node)?;
         // Before its first word nobody knows which start would serve the request.
         let heard = peer.last_ping.is_some();
-        (peer.reachable(now) && heard && !peer.lost).then(|| peer.round_trip())
+        let stops = self.sessions.stopping_peers.get(&node) == Some(&peer.start);
+        (peer.reachable(now) && heard && !peer.lost && !stops).then(|| peer.round_trip())
     }
 
     /// Entries or closed timestamps of a shard arrived: whoever waits may be served now.
@@ -440,6 +444,7 @@ impl Replica {
             .min();
         let why = match target.filter(|_| job.may_forward) {
             _ if self.is_removed() => REMOVED,
+            _ if self.is_about_to_leave(self.me.node) && !job.request.command.is_read() => LEAVING,
             Some((_, _, node)) => return self.forward(turn, id, node),
             None if placement.readers().contains(self.me.node) => READ_ONLY,
             None => {
@@ -532,8 +537,12 @@ impl Replica {
         }
         let bound = Duration::from_millis(DEADLINE_MAX_MS);
         request.deadline = turn.now.monotonic + request.deadline.min(bound);
+        let refusal = self.shutdown_refusal(&request);
         let id = self.open_job(Asker::Peer(from, number), request);
-        turn.tell(News::Ready(id));
+        match refusal {
+            Some(refusal) => self.finish(turn, id, Err(refusal)),
+            None => turn.tell(News::Ready(id)),
+        }
     }
 
     /// A request that another node surely did not apply may be tried again here.
@@ -571,10 +580,9 @@ impl Replica {
         }
         self.sessions.forwarded.remove(&id);
         self.forget_elsewhere(id, &result);
-        if result
-            .as_ref()
-            .is_err_and(|it| it.reason == Reason::NotHere)
-            && self.has_moved_on(id, from)
+        let is_not_there = |it: &Refusal| it.reason == Reason::NotHere;
+        if self.note_shutdown(from, &result)
+            || (result.as_ref().is_err_and(is_not_there) && self.has_moved_on(id, from))
         {
             if let Some(job) = self.jobs.get_mut(&id) {
                 job.stage = Stage::Clean;

@@ -212,3 +212,34 @@ async fn a_forwarded_write_is_answered_after_its_sync_also_when_it_is_asked_agai
         }
     }
 }
+
+#[tokio::test]
+async fn a_flush_returns_after_a_forwarded_write_was_handed_back_at_shutdown() {
+    let fixture = Fixture::with(pair(false));
+    let driver = fixture.start();
+    let handle = driver.handle();
+    handle.link_up(PEER);
+    handle.begin_shutdown();
+    let put = Command::Put(row("late"), Bytes::from_static(b"value"));
+    let forward = Message::Forward {
+        id: 1,
+        start: handle.status().start,
+        request: Request::new(put, Level::Eventual, Duration::from_secs(20)),
+    };
+    handle.received(from_peer(forward), 0).await;
+    assert!(handle.flush().await);
+    let refusal = fixture
+        .said
+        .0
+        .borrow()
+        .iter()
+        .find_map(|it| match &it.message {
+            Message::Forwarded { result, .. } => result.clone().err(),
+            _ => None,
+        });
+    let refusal = refusal.map(|it| (it.reason, it.applied));
+    assert_eq!(refusal, Some((Reason::ShuttingDown, Applied::No)));
+    assert_eq!(get(&handle, "late", Level::Eventual).await.unwrap(), None);
+    driver.stop(Duration::from_secs(5)).await.unwrap();
+    assert!(!handle.flush().await);
+}

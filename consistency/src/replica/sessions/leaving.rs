@@ -1,0 +1,81 @@
+//! Forwarded requests at a node that leaves the cluster or shuts down.
+//!
+//! The reply to a forwarded write is lost if the link between the two nodes closes first. The write cannot be sent elsewhere then,
+//! because it may have been applied. Planned changes avoid this as follows:
+//!
+//! * The end of a move closes the links of the nodes that leave. From stage moved on, no new write is forwarded to or from such a node,
+//!   and no node completes the stage while it waits for the reply to an earlier one.
+//! * A node that shuts down rejects forwarded requests as not applied. The forwarding node serves the request again, and forwards
+//!   nothing to that node until it has restarted.
+
+use std::time::Duration;
+
+use crate::configuration::Stage;
+use crate::key::NodeId;
+use crate::request::{Applied, Level, Reason, Refusal, Reply, Request};
+use crate::rules::Mutant;
+
+use crate::replica::Replica;
+use crate::replica::jobs::{Job, JobId};
+
+const SHUTTING_DOWN: &str =
+    "the node that holds the key is shutting down and did not apply the request; try another node";
+
+impl Replica {
+    /// Makes the replica reject forwarded requests from now on, so that its peers send them to other replicas.
+    ///
+    /// Requests in progress continue, and the replica still replicates and votes.
+    pub fn begin_shutdown(&mut self) {
+        self.sessions.is_shutting_down = true;
+    }
+
+    /// Whether a node will be removed when the current stage ends.
+    pub(crate) fn is_about_to_leave(&self, node: NodeId) -> bool {
+        self.stage() == Some(Stage::Moved) && !self.topology.has(node)
+    }
+
+    /// Whether ending the move now would lose the reply to a write. Each write delays the move until its deadline at most.
+    pub(crate) fn stage_needs_replies(&self, now: Duration) -> bool {
+        self.stage() == Some(Stage::Moved)
+            && !self.rules.broken(Mutant::MoveDropsReplies)
+            && self
+                .jobs
+                .iter()
+                .any(|(id, job)| self.reply_depends_on_move(now, *id, job))
+    }
+
+    fn reply_depends_on_move(&self, now: Duration, id: JobId, job: &Job) -> bool {
+        let request = &job.request;
+        let Some(&target) = self.sessions.forwarded.get(&id) else {
+            // The write waits for acknowledgements of an entry in a shard that this node is about to release.
+            let shard = request.command.shard();
+            return job.entry.is_some()
+                && !self.placement_of(shard).target().contains(self.me.node);
+        };
+        // Reads and retries are taken back when a link closes.
+        !request.command.is_read()
+            && self.first_taken_by(request).is_none()
+            && self.peers.get(&target).is_some_and(|it| it.reachable(now))
+            && (self.is_about_to_leave(self.me.node) || self.is_about_to_leave(target))
+    }
+
+    /// The error for a forwarded request, if this node is shutting down and another replica can serve the request.
+    pub(super) fn shutdown_refusal(&self, request: &Request) -> Option<Refusal> {
+        // Below level strong, only the node that received the first attempt knows its outcome.
+        let needs_this_node = request.retry_of.is_some() && request.level != Level::Strong;
+        (self.sessions.is_shutting_down && !needs_this_node)
+            .then(|| Refusal::not_applied(Reason::ShuttingDown, SHUTTING_DOWN))
+    }
+
+    /// Records that a peer is shutting down, if its reply to a forwarded request says so. Returns whether it does.
+    pub(super) fn note_shutdown(&mut self, from: NodeId, result: &Result<Reply, Refusal>) -> bool {
+        let says_so = |it: &Refusal| it.reason == Reason::ShuttingDown && it.applied == Applied::No;
+        match self.peers.get(&from) {
+            Some(peer) if result.as_ref().is_err_and(says_so) => {
+                self.sessions.stopping_peers.insert(from, peer.start);
+                true
+            }
+            _ => false,
+        }
+    }
+}
