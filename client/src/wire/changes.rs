@@ -15,7 +15,7 @@ use crate::reply::{Change, ChangeKind, ChangePage, Cursor, Lost, Value};
 pub(crate) const TOO_OLD: &str = "CURSOR_TOO_OLD";
 
 /// The lower bits of a clock value tell apart those of one millisecond.
-const COUNTER_BITS: u32 = 16;
+pub(crate) const COUNTER_BITS: u32 = 16;
 
 /// A moment as a request names it.
 pub(crate) fn unix_ms(time: SystemTime) -> u64 {

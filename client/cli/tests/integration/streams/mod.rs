@@ -1,8 +1,10 @@
 //! Streams of real nodes, followed by the binary and by the SDK.
 
+mod cache;
 mod changes;
 mod consumers;
 mod shards;
+mod shutdown;
 
 use std::time::Duration;
 
