@@ -15,6 +15,7 @@ mod fields;
 mod file;
 mod filter;
 mod fleet;
+mod history;
 pub(crate) mod lines;
 mod live;
 mod names;
@@ -418,6 +419,7 @@ impl Settings {
 fn build(partial: &Partial, described: Described) -> Result<Settings, SettingsError> {
     let address = "use ip:port, for example 127.0.0.1:7101";
     let metrics = partial.text("metrics_listen")?;
+    let engine = partial.parse("engine", "use fjall, sled or memory")?;
     let given = |name| {
         partial
             .text(name)
@@ -446,7 +448,7 @@ fn build(partial: &Partial, described: Described) -> Result<Settings, SettingsEr
                 Some(provider.within(partial.folder("keys")))
             }
         },
-        engine: partial.parse("engine", "use fjall, sled or memory")?,
+        engine,
         log_bytes: partial
             .parse::<Size>("log_bytes", "use a size such as 512MiB")?
             .0,
@@ -456,9 +458,7 @@ fn build(partial: &Partial, described: Described) -> Result<Settings, SettingsEr
         history: partial
             .parse::<Span>("history", "use a duration such as 24h")?
             .0,
-        history_bytes: partial
-            .parse::<Size>("history_bytes", "use a size such as 64MiB")?
-            .0,
+        history_bytes: history::history_bytes(partial, engine)?,
         format_max: partial
             .parse::<FormatMax>("format_max", "use a format number (1 or higher) or newest")?
             .0,

@@ -541,7 +541,7 @@ pub(crate) struct NodeArgs {
     /// 24h]
     #[arg(long, value_name = "TIME")]
     history: Option<String>,
-    /// Maximum total size of the change stream history, such as 4GiB [env: HANSA_HISTORY_BYTES] [default: 64MiB]
+    /// Maximum total size of the change stream history, such as 4GiB, or auto for a tenth of the data disk [env: HANSA_HISTORY_BYTES] [default: auto]
     #[arg(long, value_name = "SIZE")]
     history_bytes: Option<String>,
     /// Highest format version to write: a number, or newest. Set it to the older format during an upgrade to keep a

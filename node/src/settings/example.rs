@@ -50,8 +50,9 @@ log_age = "72h"
 
 # Maximum age and total size of the change history that change streams read.
 # Deleted values stay on disk for as long as they are in the history.
+# The size is "auto", which is a tenth of the data disk, or a value such as "4GiB".
 history = "24h"
-history_bytes = "64MiB"
+history_bytes = "auto"
 
 # Newest stored format that this node may write. Set it to the current format before an upgrade to keep a
 # downgrade possible. Otherwise leave it unset.

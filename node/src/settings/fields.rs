@@ -111,8 +111,9 @@ pub const FIELDS: [Field; 24] = [
     Field {
         name: "history_bytes",
         environment: "HANSA_HISTORY_BYTES",
-        default: Some("64MiB"),
-        help: "Maximum size of the change history across all keyspaces. Use a whole number with `KiB`, `MiB`, `GiB` or `TiB`.",
+        default: Some("auto"),
+        help: "Maximum size of the change history across all keyspaces. Use a whole number with `KiB`, `MiB`, `GiB` or `TiB`. \
+               `auto` is a tenth of the disk that holds `data_dir`.",
     },
     Field {
         name: "format_max",
