@@ -4,12 +4,17 @@
 //! reads their changes, and saves by compare-and-set the cursor before the oldest one that is not done. Safety rests on that, and on no
 //! clock: for a moment two nodes may hand out the same change, and none is left out.
 //!
+//! The changes of failing keys are *parked*: they are copied into a snapshot that the register refers to, so that the cursor can move
+//! past them and does not fall out of the change history.
+//!
 //! Nothing here waits, or reads a clock or a disk: `grpc/consumers` does.
 
+mod parked;
 mod stored;
 #[cfg(test)]
 mod tests;
 mod window;
 
+pub(crate) use parked::{Manifest, Parked, Usage};
 pub(crate) use stored::{Place, Progress, Slice, Spec, Stored};
-pub(crate) use window::{Chore, Handle, Window};
+pub(crate) use window::{Chore, Handle, Parking, Window};

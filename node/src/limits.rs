@@ -306,6 +306,18 @@ pub const PULLED_DEFAULT: u32 = 100;
 /// Of the reason of a failure so many bytes are kept.
 pub const CONSUMER_WHY_BYTES: usize = 1024;
 
+/// How long a failing change may hold back a slice's position before it is parked. The change history is never shorter than 5 s.
+pub const PARKED_AFTER: Duration = Duration::from_secs(2);
+
+/// The size in bytes of the rows that hold a snapshot of parked changes. One change can be larger than the largest value.
+pub const PARKED_CHUNK_BYTES: usize = 512 << 10;
+
+/// The deadline for writing all rows of one snapshot.
+pub const PARKED_WRITTEN_WITHIN: Duration = Duration::from_secs(30);
+
+/// How often a node looks for snapshots that no consumer needs.
+pub const PARKED_SWEPT_EVERY: Duration = Duration::from_secs(10);
+
 /// Dead letters that a slice writes at once.
 pub const DEAD_LETTERS_AT_ONCE: usize = 32;
 

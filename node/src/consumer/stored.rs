@@ -7,9 +7,13 @@ use hansa_proto::v1;
 use hansa_proto::v1::changes_request::From;
 use serde::{Deserialize, Serialize};
 
+use super::Parked;
 use crate::limits::CONSUMER_LEASE;
 
 const FORMAT: u32 = 1;
+
+/// The format of a consumer that has parked changes. An older node would skip those changes, so it must reject the register.
+const FORMAT_PARKED: u32 = 3;
 
 const LEASE_MS: u64 = CONSUMER_LEASE.as_millis() as u64;
 
@@ -39,9 +43,9 @@ pub(crate) enum Place {
 /// How far a slice has come. Times are milliseconds since 1970.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Progress {
-    /// All before this is done.
+    /// Every change before this place is done or parked.
     pub(crate) place: Place,
-    /// When the oldest change was written that is not done, or when there was none.
+    /// When the oldest change that is neither done nor parked was written, or the last time at which there was no such change.
     pub(crate) done_ms: u64,
     /// Changes that have failed and are tried again.
     pub(crate) failing: u32,
@@ -49,8 +53,18 @@ pub(crate) struct Progress {
     pub(crate) dead: u64,
     /// The last of [`Stored::retries`] that was carried out.
     pub(crate) retried: u64,
-    /// Why its dead letters are not written or read; else empty.
+    /// The error that prevents access to the slice's dead letters or parked changes, or an empty string.
     pub(crate) trouble: String,
+    /// The changes that must be delivered before those after `place`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) parked: Option<Parked>,
+    /// The number of the last snapshot that the slice's holder wrote or tried to write.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) parked_sequence: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -107,6 +121,8 @@ impl Stored {
                 dead: 0,
                 retried: 0,
                 trouble: String::new(),
+                parked: None,
+                parked_sequence: 0,
             },
         };
         let mut stored = Stored {
@@ -124,7 +140,7 @@ impl Stored {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Stored, String> {
         let stored: Stored = serde_json::from_slice(bytes).map_err(|it| it.to_string())?;
         match stored.format {
-            FORMAT => Ok(stored),
+            FORMAT | FORMAT_PARKED => Ok(stored),
             newer => Err(format!(
                 "the state is stored in format {newer}, which this version cannot read; upgrade \
                  this node"
@@ -141,7 +157,7 @@ impl Stored {
     pub(crate) fn rewind(&mut self, place: &Place, (run, now_ms): (u64, u64)) {
         self.run = run;
         for Slice { progress, .. } in &mut self.slices {
-            (progress.place, progress.failing) = (place.clone(), 0);
+            (progress.place, progress.failing, progress.parked) = (place.clone(), 0, None);
             progress.done_ms = match place {
                 Place::Time(ms) => *ms,
                 Place::Cursor(_) => now_ms,
@@ -159,7 +175,20 @@ impl Stored {
     /// How far a slice is behind: when it was last saved, or now where nobody holds it.
     pub(crate) fn lag_ms(&self, slice: &Slice, now_ms: u64) -> u64 {
         let at = self.holder(slice, now_ms).map_or(now_ms, |it| it.1);
-        at.saturating_sub(slice.progress.done_ms)
+        let Progress {
+            done_ms, parked, ..
+        } = &slice.progress;
+        let parked_ms = parked.as_ref().map_or(u64::MAX, |it| it.oldest_ms);
+        at.saturating_sub(parked_ms.min(*done_ms))
+    }
+
+    /// How much change history the consumer needs. This is the lag of its slowest slice, ignoring parked changes.
+    pub(crate) fn position_lag_ms(&self, now_ms: u64) -> u64 {
+        let lag = |slice: &Slice| {
+            let at = self.holder(slice, now_ms).map_or(now_ms, |it| it.1);
+            at.saturating_sub(slice.progress.done_ms)
+        };
+        self.slices.iter().map(lag).max().unwrap_or(0)
     }
 
     pub(crate) fn members(&self) -> usize {
@@ -188,6 +217,9 @@ impl Stored {
     pub(crate) fn save(&mut self, member: &str, number: u32, progress: Progress, gives_back: bool) {
         let slice = self.slices.get_mut(number as usize);
         if let Some(slice) = slice.filter(|it| it.holder.as_deref() == Some(member)) {
+            if progress.parked_sequence > 0 {
+                self.format = FORMAT_PARKED;
+            }
             slice.progress = progress;
             slice.holder.take_if(|_| gives_back);
         }
@@ -256,6 +288,12 @@ mod tests {
                 slice.progress.dead = random.random();
                 slice.progress.retried = random.random();
                 slice.progress.trouble.clone_from(&text);
+                slice.progress.parked_sequence = random.random_range(0..3);
+                slice.progress.parked = random.random::<bool>().then(|| Parked {
+                    id: random.random(),
+                    chunks: random.random(),
+                    oldest_ms: random.random(),
+                });
             }
             assert_eq!(Stored::decode(&stored.encode()), Ok(stored));
         }

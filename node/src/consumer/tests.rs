@@ -1,5 +1,7 @@
 //! Members and workers that come, fail and go at random, against one register.
 
+mod parking;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -51,7 +53,7 @@ fn pull(window: &mut Window, now: Duration) -> Vec<(Handle, u64)> {
     window.expire(now);
     let due: Vec<u64> = window.due(now).map(|it| it.0).collect();
     let out = due.into_iter();
-    let out = out.map(|it| window.hand_out(it, now + 10 * SECOND).unwrap());
+    let out = out.map(|it| window.hand_out(it, 0, now + 10 * SECOND).unwrap());
     out.map(|it| (it.handle.parse().unwrap(), it.change.unwrap().hlc))
         .collect()
 }
@@ -179,6 +181,6 @@ fn what_was_stored_in_format_1_is_read() {
     let stored = Stored::decode(text.as_bytes()).unwrap();
     let lags = [10_000, 30_000].map(|now_ms| stored.lag_ms(&stored.slices[0], now_ms));
     assert_eq!(lags, [1000, 22_000]);
-    let newer = Stored::decode(text.replace(r#""format":1"#, r#""format":2"#).as_bytes());
+    let newer = Stored::decode(text.replace(r#""format":1"#, r#""format":4"#).as_bytes());
     assert!(newer.unwrap_err().contains("upgrade"));
 }

@@ -1,6 +1,8 @@
 //! The changes of one slice that are read and not done. Of each partition key only the oldest is handed out, so its order holds over
 //! failures, and other keys go on meanwhile. Times are those of the monotonic clock.
 
+mod parking;
+
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fmt;
 use std::str::FromStr;
@@ -16,18 +18,23 @@ use super::{Place, Progress};
 use crate::limits::{CONSUMER_OPEN_BYTES, CONSUMER_OPEN_MAX, CONSUMER_PAUSES};
 use crate::mutant::{DiskMutant, DiskRules};
 
-/// Names one attempt at one change.
+pub(crate) use self::parking::Parking;
+
+/// A place in the change stream, and the Unix time in milliseconds up to which all changes lie before that place.
+type Position = (Arc<Place>, u64);
+
+/// Names one delivery of one change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Handle {
     /// Drawn for each window: a node that takes a slice again knows none of the handles from before.
     pub(crate) window: u64,
     number: u64,
-    attempt: u32,
+    delivery: u32,
 }
 
 impl fmt::Display for Handle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}.{}.{}", self.window, self.number, self.attempt)
+        write!(f, "{:x}.{}.{}", self.window, self.number, self.delivery)
     }
 }
 
@@ -36,11 +43,11 @@ impl FromStr for Handle {
 
     fn from_str(text: &str) -> Result<Handle, ()> {
         let (window, rest) = text.split_once('.').ok_or(())?;
-        let (number, attempt) = rest.split_once('.').ok_or(())?;
+        let (number, delivery) = rest.split_once('.').ok_or(())?;
         Ok(Handle {
             window: u64::from_str_radix(window, 16).map_err(drop)?,
             number: number.parse().map_err(drop)?,
-            attempt: attempt.parse().map_err(drop)?,
+            delivery: delivery.parse().map_err(drop)?,
         })
     }
 }
@@ -65,13 +72,20 @@ enum Source {
     Page(Arc<Place>, u64),
     /// The dead letter of this sort key.
     Letter(Bytes),
+    /// The slice's snapshot of parked changes. The change was written at this time.
+    Parked(u64),
 }
 
 #[derive(Debug)]
 struct Open {
     change: v1::Change,
     source: Source,
+    /// The number of deliveries that count as tries, which excludes released deliveries.
     attempt: u32,
+    /// The number of all deliveries.
+    delivery: u32,
+    /// The ID of the pull that received the last delivery, or 0 if that pull had no ID.
+    pull: u64,
 }
 
 /// A write to the dead letters that a change waits for.
@@ -100,6 +114,12 @@ pub(crate) struct Window {
     pub(crate) read: Progress,
     /// It is to be given back, and hands out nothing more.
     pub(crate) is_surplus: bool,
+    /// Whether the window contains the changes that an earlier holder of the slice parked.
+    is_restored: bool,
+    /// The position at which the snapshot of parked changes became outdated. No later position may be saved with that snapshot.
+    stopped_at: Option<Position>,
+    /// The reason why changes cannot be parked or restored, or an empty string.
+    pub(crate) parking_trouble: String,
 }
 
 impl Window {
@@ -112,6 +132,9 @@ impl Window {
             bytes: 0,
             keys: HashMap::new(),
             turns: BTreeMap::new(),
+            is_restored: saved.parked.is_none(),
+            stopped_at: None,
+            parking_trouble: String::new(),
             read: Progress {
                 trouble: String::new(),
                 ..saved
@@ -122,7 +145,7 @@ impl Window {
 
     /// Whether one more page is read.
     pub(crate) fn has_room(&self) -> bool {
-        self.open.len() < CONSUMER_OPEN_MAX && self.bytes < CONSUMER_OPEN_BYTES
+        self.is_restored && self.open.len() < CONSUMER_OPEN_MAX && self.bytes < CONSUMER_OPEN_BYTES
     }
 
     /// Takes the page behind what is read. `whole_ms`: all that was written until then is read with it.
@@ -157,11 +180,12 @@ impl Window {
             self.turns.insert(self.numbered, Turn::Due(Duration::ZERO));
         }
         of_key.push_back(self.numbered);
-        let attempt = 0;
         let open = Open {
             change,
             source,
-            attempt,
+            attempt: 0,
+            delivery: 0,
+            pull: 0,
         };
         self.open.insert(self.numbered, open);
     }
@@ -184,22 +208,54 @@ impl Window {
         due.filter_map(|(number, _)| Some((*number, &self.open.get(number)?.change)))
     }
 
-    /// Hands out one that is due, to be answered by then.
-    pub(crate) fn hand_out(&mut self, number: u64, until: Duration) -> Option<v1::Delivery> {
+    /// Delivers a change that is due to the pull with the ID `pull`. The change must be acknowledged by `until`.
+    pub(crate) fn hand_out(
+        &mut self,
+        number: u64,
+        pull: u64,
+        until: Duration,
+    ) -> Option<v1::Delivery> {
         let open = self.open.get_mut(&number)?;
         open.attempt = open.attempt.saturating_add(1);
+        (open.delivery, open.pull) = (open.delivery.saturating_add(1), pull);
         self.turns.insert(number, Turn::Out(until));
-        let (window, attempt) = (self.id, open.attempt);
         let handle = Handle {
-            window,
+            window: self.id,
             number,
-            attempt,
+            delivery: open.delivery,
         };
         Some(v1::Delivery {
             handle: handle.to_string(),
-            attempt,
+            attempt: open.attempt,
             change: Some(open.change.clone()),
         })
+    }
+
+    /// Undoes a delivery that reached no worker: the change is due again and has not used a try. Repeating the call has no effect.
+    pub(crate) fn release(&mut self, handle: Handle) {
+        let open = self.open.get(&handle.number);
+        if open.is_some_and(|it| it.delivery == handle.delivery) {
+            self.undo_delivery(handle.number);
+        }
+    }
+
+    /// Releases all unacknowledged deliveries of a pull.
+    pub(crate) fn release_pull(&mut self, pull: u64) {
+        let is_of_pull = |number: &u64| self.open.get(number).is_some_and(|it| it.pull == pull);
+        let numbers: Vec<u64> = self.turns.keys().copied().filter(is_of_pull).collect();
+        for number in numbers {
+            self.undo_delivery(number);
+        }
+    }
+
+    fn undo_delivery(&mut self, number: u64) {
+        if let Some(turn) = self.turns.get_mut(&number)
+            && matches!(turn, Turn::Out(_))
+            && let Some(open) = self.open.get_mut(&number)
+        {
+            *turn = Turn::Due(Duration::ZERO);
+            open.attempt = open.attempt.saturating_sub(1);
+        }
     }
 
     /// When a change is due, or late, next.
@@ -228,14 +284,14 @@ impl Window {
         let Some(open) = self.open.get(&handle.number) else {
             return handle.number <= self.numbered;
         };
-        if open.attempt != handle.attempt || open.attempt == 0 {
+        if open.delivery != handle.delivery || open.delivery == 0 {
             return false;
         }
-        let is_letter = matches!(open.source, Source::Letter(_));
+        let (is_letter, attempt) = (matches!(open.source, Source::Letter(_)), open.attempt);
         match (self.turns.get(&handle.number), failed) {
             (Some(Turn::Out(_)), Some((pause, why))) => {
                 let [first, longest] = CONSUMER_PAUSES;
-                let doubled = first.saturating_mul(1 << (handle.attempt - 1).min(20));
+                let doubled = first.saturating_mul(1 << attempt.saturating_sub(1).min(20));
                 let again = now + pause.unwrap_or(doubled).min(longest);
                 self.fail(handle.number, again, why);
             }
@@ -270,7 +326,7 @@ impl Window {
                 number: *number,
                 sort: match &open.source {
                     Source::Letter(sort) => Some(sort.clone()),
-                    Source::Page(..) => None,
+                    Source::Page(..) | Source::Parked(_) => None,
                 },
                 letter: why.map(|why| v1::DeadLetter {
                     change: Some(open.change.clone()),
@@ -289,6 +345,11 @@ impl Window {
     }
 
     fn close(&mut self, number: u64) {
+        let open = self.open.get(&number);
+        let is_parked = open.is_some_and(|it| matches!(it.source, Source::Parked(_)));
+        if is_parked {
+            self.stopped_at = Some(self.position());
+        }
         let Some(Open { change, .. }) = self.open.remove(&number) else {
             return;
         };
@@ -302,25 +363,50 @@ impl Window {
             Some(next) => drop(self.turns.insert(next, Turn::Due(Duration::ZERO))),
             None => drop(self.keys.remove(&change.key)),
         }
+        if is_parked {
+            self.drop_finished_snapshot();
+        }
     }
 
-    /// What may be saved: the place before the oldest change that is not done.
+    /// The position after the last page that was read.
+    fn read_position(&self) -> Position {
+        (Arc::new(self.read.place.clone()), self.read.done_ms)
+    }
+
+    /// The position from which another node would have to read, after it has restored the parked changes.
+    fn position(&self) -> Position {
+        let oldest = || {
+            self.open.values().find_map(|it| match &it.source {
+                Source::Page(place, ms) => Some((Arc::clone(place), *ms)),
+                Source::Letter(_) | Source::Parked(_) => None,
+            })
+        };
+        let position = self.stopped_at.clone().or_else(oldest);
+        position.unwrap_or_else(|| self.read_position())
+    }
+
+    /// Whether a change is the oldest of its key and has failed at least once.
+    fn has_failed(&self, number: u64) -> bool {
+        let found = self.turns.get(&number).zip(self.open.get(&number));
+        found.is_some_and(|(turn, open)| {
+            open.attempt > u32::from(matches!(turn, Turn::Out(_) | Turn::Revived))
+        })
+    }
+
+    /// The progress that may be saved: the place before the oldest change that is neither done nor parked.
     pub(crate) fn progress(&self) -> Progress {
         let mut progress = self.read.clone();
-        let oldest = self.open.values().find_map(|it| match &it.source {
-            Source::Page(place, ms) => Some((Place::clone(place), *ms)),
-            Source::Letter(_) => None,
-        });
-        if let Some(oldest) = oldest
-            && !DiskRules::of_process().broken(DiskMutant::SavedBeforeDone)
-        {
-            (progress.place, progress.done_ms) = oldest;
+        if !DiskRules::of_process().broken(DiskMutant::SavedBeforeDone) {
+            let (place, done_ms) = self.position();
+            (progress.place, progress.done_ms) = (Arc::unwrap_or_clone(place), done_ms);
         }
-        let has_failed = |(number, turn): &(&u64, &Turn)| {
-            let attempts = self.open.get(number).map_or(0, |it| it.attempt);
-            attempts > u32::from(matches!(turn, Turn::Out(_) | Turn::Revived))
-        };
-        progress.failing = self.turns.iter().filter(has_failed).count() as u32;
+        if self.is_restored {
+            let failing = self.turns.keys().filter(|it| self.has_failed(**it));
+            progress.failing = failing.count() as u32;
+        }
+        if progress.trouble.is_empty() && (!self.is_restored || self.obstacle().is_some()) {
+            progress.trouble.clone_from(&self.parking_trouble);
+        }
         progress
     }
 }

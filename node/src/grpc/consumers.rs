@@ -5,14 +5,17 @@
 //! | `pull` | `Kv.Pull` and `Kv.Ack` |
 //! | `member` | what a node does while it is pulled from: its lease, and the changes of its slices |
 //! | `letters` | dead letters |
+//! | `parked` | the stored copies of failing changes |
 
 mod letters;
 mod member;
+mod parked;
 mod pull;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use hansa_consistency::key::{KeyspaceId, Row, prefix_end, sort_prefix};
 use hansa_consistency::limits::SCAN_ROWS_MAX;
 use hansa_consistency::register::Expect;
@@ -276,7 +279,21 @@ impl Edge {
 
     /// As this region knows them, by name.
     async fn all_consumers(&self, deadline: Duration) -> Result<Vec<(String, Stored)>, Failure> {
-        let first = sort_prefix(KeyspaceId::SYSTEM, 1, KEY, b"");
+        let consumer = |(sort, value): (Bytes, Bytes)| {
+            let name = String::from_utf8_lossy(&sort).into_owned();
+            decode(&name, &value).map(|stored| (name, stored))
+        };
+        let rows = self.system_rows(KEY, deadline).await?;
+        rows.into_iter().map(consumer).collect()
+    }
+
+    /// Returns the sort keys and values under a partition key of the system keyspace, as this region knows them.
+    async fn system_rows(
+        &self,
+        key: &[u8],
+        deadline: Duration,
+    ) -> Result<Vec<(Bytes, Bytes)>, Failure> {
+        let first = sort_prefix(KeyspaceId::SYSTEM, 1, key, b"");
         let to = prefix_end(&first).ok_or_else(|| {
             Failure::internal(
                 "internal error: the key range of the consumer list has no upper bound",
@@ -298,8 +315,7 @@ impl Edge {
             };
             for row in rows {
                 if let (Some(parts), Found::Value(value)) = (row.row.parts(), row.found) {
-                    let name = String::from_utf8_lossy(&parts.sort).into_owned();
-                    all.push((name.clone(), decode(&name, &value)?));
+                    all.push((parts.sort, value));
                 }
             }
             from = next;
@@ -307,8 +323,12 @@ impl Edge {
         Ok(all)
     }
 
-    /// Keeps the metrics of all consumers, until the future is dropped. Each node does: one that nobody pulls from has no member.
+    /// Runs the maintenance of all consumers until the future is dropped. Every node does this, because an idle consumer has no member.
     pub(super) async fn watch_consumers(&self) {
+        tokio::join!(self.update_consumer_metrics(), self.sweep_parked());
+    }
+
+    async fn update_consumer_metrics(&self) {
         loop {
             tokio::time::sleep(CONSUMERS_WATCHED_EVERY).await;
             match self
@@ -317,7 +337,11 @@ impl Edge {
             {
                 Ok(all) => {
                     let now_ms = self.driver.now().wall_ms;
-                    let all: Vec<_> = all.into_iter().map(|it| described(it, now_ms)).collect();
+                    let measured = |it: (String, Stored)| {
+                        let position_lag_ms = it.1.position_lag_ms(now_ms);
+                        (described(it, now_ms), position_lag_ms)
+                    };
+                    let all: Vec<_> = all.into_iter().map(measured).collect();
                     self.metrics.streams.consumers(&all);
                 }
                 Err(Failure { message, .. }) => {

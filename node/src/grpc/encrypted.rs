@@ -181,13 +181,22 @@ impl Edge {
                 let changes = page.changes.iter_mut().collect();
                 self.decrypt_changes(id, changes, deadline).await?;
             }
-            (_, Reply::Pull(page)) => {
+            (Ask::Pull(request), Reply::Pull(page)) => {
+                let unsent = self.unsent(request, page);
                 let changes = page
                     .deliveries
                     .iter_mut()
                     .filter_map(|it| it.change.as_mut());
-                self.decrypt_changes(id, changes.collect(), deadline)
-                    .await?;
+                let outcome = self.decrypt_changes(id, changes.collect(), deadline).await;
+                // A damaged value must use up its tries, or it would make every later pull fail.
+                if outcome
+                    .as_ref()
+                    .err()
+                    .is_none_or(|it| it.is(Reason::Damaged))
+                {
+                    unsent.keep();
+                }
+                outcome?;
             }
             _ => {}
         }

@@ -23,6 +23,7 @@ pub(crate) struct StreamMetrics {
     history: Gauge,
     stable_behind: Gauge,
     lag: Family<PeerLabels, Gauge<f64, AtomicU64>>,
+    position_lag: Family<PeerLabels, Gauge<f64, AtomicU64>>,
     dead: Family<PeerLabels, Counter>,
 }
 
@@ -43,6 +44,11 @@ impl StreamMetrics {
         put(registry, "hansa_history_seconds", &self.history);
         put(registry, "hansa_stable_behind_seconds", &self.stable_behind);
         put(registry, "hansa_consumer_lag_seconds", &self.lag);
+        put(
+            registry,
+            "hansa_consumer_position_lag_seconds",
+            &self.position_lag,
+        );
         put(registry, "hansa_consumer_dead_total", &self.dead);
     }
 
@@ -66,14 +72,18 @@ impl StreamMetrics {
             .set(status.stable_behind.as_secs() as i64);
     }
 
-    /// These are all that there are.
-    pub(crate) fn consumers(&self, all: &[v1::ConsumerStatus]) {
+    /// Replaces the metrics of all consumers. Each consumer comes with the lag of its position in milliseconds.
+    pub(crate) fn consumers(&self, all: &[(v1::ConsumerStatus, u64)]) {
+        self.position_lag.clear();
         self.lag.clear();
         self.dead.clear();
-        for consumer in all {
+        for (consumer, position_lag_ms) in all {
             let (labels, slices) = (vec![("consumer", consumer.name.clone())], &consumer.slices);
             let lag_ms = slices.iter().map(|it| it.lag_ms).max().unwrap_or(0);
             self.lag.get_or_create(&labels).set(lag_ms as f64 / 1000.0);
+            self.position_lag
+                .get_or_create(&labels)
+                .set(*position_lag_ms as f64 / 1000.0);
             let dead = slices.iter().map(|it| it.dead).sum();
             let counter = self.dead.get_or_create(&labels);
             counter.inner().store(dead, Ordering::Relaxed);

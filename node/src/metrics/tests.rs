@@ -40,7 +40,7 @@ fn fill(metrics: &Metrics) {
     });
     metrics.status(&status());
     let consumer = hansa_proto::v1::ConsumerStatus::default();
-    metrics.streams.consumers(&[consumer]);
+    metrics.streams.consumers(&[(consumer, 0)]);
     metrics.streams.count_stalled("profiles", "stable");
 }
 

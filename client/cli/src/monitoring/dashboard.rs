@@ -59,6 +59,7 @@ const TITLES: &[(&str, &str)] = &[
     ("hansa_history_seconds", "Time covered by the change history"),
     ("hansa_stable_behind_seconds", "Lag of stable change streams"),
     ("hansa_consumer_lag_seconds", "Consumer lag"),
+    ("hansa_consumer_position_lag_seconds", "Change history that consumers need"),
     ("hansa_consumer_dead_total", "Dead letters per second"),
     ("hansa_pipes", "Open Pipe streams"),
     ("hansa_connections", "Open connections"),

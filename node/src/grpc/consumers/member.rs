@@ -1,7 +1,7 @@
 //! A node is a member of a consumer for as long as it is pulled from: it keeps a lease, reads the changes of its slices, and saves how
 //! far they are done.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use futures_util::future::{select_all, try_join_all};
 use hansa_consistency::limits::DEADLINE_DEFAULT_MS;
 use hansa_consistency::request::Reason;
 use hansa_consistency::session::{Context, SessionToken};
+use hansa_proto::v1;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -18,6 +19,9 @@ use crate::grpc::Edge;
 use crate::grpc::status::Failure;
 use crate::limits::{CONSUMER_LEASE, CONSUMER_RENEWED_EVERY, CONSUMER_SAVED_EVERY};
 use crate::lock::lock;
+
+/// How often a slice repeats a read that fails with `NOT_HERE` before the node leaves the consumer to other nodes.
+const NOT_HERE_RETRIES: u32 = 3;
 
 /// A consumer's keyspace and name. Who pulls is permitted for the keyspace, so with another one it makes no member of the consumer.
 pub(super) type Name = (String, String);
@@ -44,6 +48,8 @@ pub(super) struct State {
     /// Nothing is handed out from then on.
     pub(super) lease_until: Duration,
     saved_at: Duration,
+    /// As [`Stored::run`].
+    pub(super) run: u64,
     /// As [`Stored::retries`].
     pub(super) retries: u64,
     /// Whether an answer has come since the last save.
@@ -51,6 +57,8 @@ pub(super) struct State {
     /// Pulls that are open, and when the last call ended.
     pub(super) pulls: usize,
     pub(super) asked_at: Duration,
+    /// The IDs of the open pulls that are not canceled. A retried pull keeps its ID, so the value identifies the latest attempt.
+    pub(super) waiting: HashMap<u64, u64>,
     /// What a session has seen that was told all that is read.
     pub(super) seen: Context,
     /// It is a member no more: by a failure, or so that the next pull begins anew.
@@ -114,7 +122,18 @@ async fn until<T>(member: &Member, find: impl Fn(&State) -> Option<T>) -> T {
     }
 }
 
-fn with_way_out(mut failure: Failure, name: &str) -> Failure {
+/// Converts the failure that ended a member into the error for its workers.
+fn for_workers(mut failure: Failure, name: &str, is_rebalancing: bool) -> Failure {
+    // Workers stop at both of these errors, but neither is permanent here.
+    if failure.is(Reason::UnknownOutcome) {
+        let why = "this node could not confirm its lease on the consumer; pull again";
+        return Failure::refused(Reason::QuorumUnreachable, why);
+    }
+    if failure.is_cursor_too_old() && is_rebalancing {
+        let why = "this node does not have the change history for the consumer's position while \
+                   shards are being rebalanced; pull again, or send the request to another node";
+        return Failure::refused(Reason::NotHere, why);
+    }
     if failure.reason.starts_with("CURSOR_") {
         failure.message += &format!(
             ". To restart this consumer from the existing rows, run `hansa consumer rewind \
@@ -146,7 +165,8 @@ impl Edge {
                 let edge = Arc::clone(&self);
                 tasks.spawn(async move {
                     let outcome = edge.be_member(&name, &member).await;
-                    let outcome = outcome.map_err(|it| with_way_out(it, &name.1));
+                    let is_rebalancing = edge.names().under_way().is_some();
+                    let outcome = outcome.map_err(|it| for_workers(it, &name.1, is_rebalancing));
                     lock(&edge.members.all).remove(&name);
                     member.send_modify(|it| it.ended = Some(outcome));
                 });
@@ -230,13 +250,19 @@ impl Edge {
             };
             let (mut stored, now, mut is_due) = (before.clone(), self.driver.now(), false);
             member.send_if_modified(|state| {
+                // Before the write, whose outcome may be unknown: if it takes a slice back, the old window must not overwrite the
+                // progress of the holders in between.
+                let (held, count) = (before.held_by(&me), state.windows.len());
+                state
+                    .windows
+                    .retain(|number, _| held.iter().any(|it| it.0 == *number));
                 for (number, it) in &state.windows {
                     stored.save(&me, *number, it.progress(), it.is_surplus && !it.is_out());
                 }
                 let is_old = now.monotonic >= state.saved_at + CONSUMER_RENEWED_EVERY;
                 is_due =
                     std::mem::take(&mut state.is_busy) || is_old || state.lease_until.is_zero();
-                false
+                state.windows.len() < count
             });
             match stays {
                 true => stored.renew(&me, now.wall_ms),
@@ -251,7 +277,7 @@ impl Edge {
                 }
             }
             member.send_modify(|state| {
-                state.hold(&me, (&before, &stored));
+                state.hold(&me, &stored);
                 if is_due && stays {
                     // It ends here before another node can think so, unless their clocks are further apart.
                     let lease = CONSUMER_LEASE - CONSUMER_SAVED_EVERY;
@@ -283,12 +309,13 @@ impl Edge {
                 failure = self.read_slice(held) => return failure,
                 () = self.write_dead_letters(held) => {}
                 () = self.retry_dead_letters(held) => {}
+                () = self.park_failing_changes(held) => {}
             }
         }
     }
 
     async fn read_slice(&self, held: Held<'_>) -> Failure {
-        let mut wait = Duration::ZERO;
+        let (mut wait, mut misses) = (Duration::ZERO, 0);
         loop {
             let place = held.until(|_, it| it.has_room().then(|| it.read.place.clone()));
             let mut request = held.spec.changes(held.slice, Some(&place.await));
@@ -299,8 +326,15 @@ impl Edge {
                     sleep(CONSUMER_SAVED_EVERY).await;
                     continue;
                 }
+                // Rebalancing causes this for a moment. Ending the member would redeliver all unacknowledged changes.
+                Err(failure) if failure.is(Reason::NotHere) && misses < NOT_HERE_RETRIES => {
+                    misses += 1;
+                    sleep(CONSUMER_SAVED_EVERY).await;
+                    continue;
+                }
                 Err(failure) => return failure,
             };
+            misses = 0;
             for lost in &page.lost {
                 let (consumer, region) = (held.name, &lost.region);
                 tracing::warn!(
@@ -310,17 +344,21 @@ impl Edge {
                 );
             }
             let now = self.driver.now();
-            let token = page.header.as_ref().map(|it| &it.session_token);
-            let seen =
-                token.and_then(|it| SessionToken::decode(self.names().cluster(), now, it).ok());
-            held.member.send_if_modified(|state| {
-                seen.iter().for_each(|it| state.seen.join(it));
-                false
-            });
+            self.note_seen(held, page.header.as_ref());
             let is_whole = !page.more && page.waits_for.is_empty();
             wait = CONSUMER_SAVED_EVERY * u32::from(!page.more);
             held.change(|it| it.add_page(page, is_whole.then_some(now.wall_ms)));
         }
+    }
+
+    /// Makes the session token of later pulls cover the changes that came with this header.
+    pub(super) fn note_seen(&self, held: Held<'_>, header: Option<&v1::ReplyHeader>) {
+        let (cluster, now) = (self.names().cluster(), self.driver.now());
+        let seen = header.and_then(|it| SessionToken::decode(cluster, now, &it.session_token).ok());
+        held.member.send_if_modified(|state| {
+            seen.iter().for_each(|it| state.seen.join(it));
+            false
+        });
     }
 }
 
@@ -331,11 +369,9 @@ impl State {
         windows.fold(false, |any, it| it.expire(now) | any)
     }
 
-    /// Has a window for each slice that is held. One goes on only where the slice was held before, too.
-    fn hold(&mut self, me: &str, (before, stored): (&Stored, &Stored)) {
+    /// Keeps or creates a window for each slice that this node holds, and drops the other windows.
+    fn hold(&mut self, me: &str, stored: &Stored) {
         let mut old = std::mem::take(&mut self.windows);
-        let was_held = before.held_by(me);
-        old.retain(|number, _| was_held.iter().any(|it| it.0 == *number));
         let tries = Some(stored.spec.tries).filter(|_| !stored.spec.dead_letters.is_empty());
         for (number, is_surplus) in stored.held_by(me) {
             let saved = &stored.slices[number as usize].progress;
@@ -344,6 +380,6 @@ impl State {
             window.is_surplus = is_surplus;
             self.windows.insert(number, window);
         }
-        self.retries = stored.retries;
+        (self.run, self.retries) = (stored.run, stored.retries);
     }
 }

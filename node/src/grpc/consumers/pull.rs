@@ -18,19 +18,75 @@ use crate::limits::{
 };
 
 /// A pull, for as long as it is open: it may also end by being dropped.
-struct Pulling<'a>(&'a Edge, Member);
+struct Pulling<'a> {
+    edge: &'a Edge,
+    member: Member,
+    /// The ID that the client chose, or 0.
+    id: u64,
+    /// Distinguishes this attempt from other attempts with the same ID.
+    attempt: u64,
+}
+
+impl<'a> Pulling<'a> {
+    fn begin(edge: &'a Edge, member: Member, id: u64) -> Pulling<'a> {
+        let attempt = rand::random();
+        member.send_modify(|state| {
+            state.pulls += 1;
+            if id != 0 {
+                // A client repeats an ID only if it did not receive the earlier reply.
+                state.cancel(id);
+                state.waiting.insert(id, attempt);
+            }
+        });
+        Pulling {
+            edge,
+            member,
+            id,
+            attempt,
+        }
+    }
+
+    fn is_canceled(&self, state: &State) -> bool {
+        self.id != 0 && state.waiting.get(&self.id) != Some(&self.attempt)
+    }
+}
 
 impl Drop for Pulling<'_> {
     fn drop(&mut self) {
-        self.1.send_if_modified(|state| {
-            (state.pulls, state.asked_at) = (state.pulls - 1, self.0.driver.now().monotonic);
+        self.member.send_if_modified(|state| {
+            (state.pulls, state.asked_at) = (state.pulls - 1, self.edge.driver.now().monotonic);
+            if !self.is_canceled(state) {
+                state.waiting.remove(&self.id);
+            }
             false
         });
     }
 }
 
+/// The deliveries of a reply that is still being prepared. Dropping the guard releases them.
+pub(in crate::grpc) struct Unsent {
+    member: Option<Member>,
+    handles: Vec<Handle>,
+}
+
+impl Unsent {
+    /// Makes the deliveries count as tries.
+    pub(in crate::grpc) fn keep(mut self) {
+        self.member = None;
+    }
+}
+
+impl Drop for Unsent {
+    fn drop(&mut self) {
+        if let Some(member) = &self.member {
+            member.send_modify(|state| state.release(&self.handles));
+        }
+    }
+}
+
 /// What a pull wants, on the monotonic clock.
 struct Wanted {
+    id: u64,
     most: usize,
     answer: Duration,
     /// Until when it waits for a change; for this node to have asked for its slices.
@@ -65,11 +121,27 @@ impl Edge {
         let wanted = self.pull_wanted(&request, within)?;
         let name = (request.keyspace, request.consumer);
         loop {
-            let member = self.members.of(&name);
-            member.send_modify(|it| it.pulls += 1);
-            if let Some(reply) = self.pull_from(&Pulling(self, member).1, &wanted).await? {
+            let pulling = Pulling::begin(self, self.members.of(&name), wanted.id);
+            if let Some(reply) = self.pull_from(&pulling, &wanted).await? {
                 return Ok(reply);
             }
+        }
+    }
+
+    /// Guards the deliveries of a pull, in case the call is dropped or fails before its reply is sent.
+    pub(in crate::grpc) fn unsent(
+        &self,
+        request: &v1::PullRequest,
+        reply: &v1::PullReply,
+    ) -> Unsent {
+        let name = (request.keyspace.clone(), request.consumer.clone());
+        let handles = reply
+            .deliveries
+            .iter()
+            .filter_map(|it| it.handle.parse().ok());
+        Unsent {
+            member: self.members.known(&name),
+            handles: handles.collect(),
         }
     }
 
@@ -87,6 +159,7 @@ impl Edge {
         // What is found at the end of a wait has to be decrypted yet.
         let budget = budget - budget / 8;
         Ok(Wanted {
+            id: request.pull_id,
             most: bounded("max", request.max, most)? as usize,
             answer: ms(bounded("answer_ms", request.answer_ms, CONSUMER_ANSWER_MS)?),
             waits_until: self.after(ms(wait).min(budget)),
@@ -97,9 +170,10 @@ impl Edge {
     /// `None` where the member has ended, and another one is to begin.
     async fn pull_from(
         &self,
-        member: &Member,
+        pulling: &Pulling<'_>,
         wanted: &Wanted,
     ) -> Result<Option<v1::PullReply>, Failure> {
+        let member = &pulling.member;
         let mut news = member.subscribe();
         loop {
             let closing = self.following.closing.notified();
@@ -108,11 +182,17 @@ impl Edge {
             news.mark_unchanged();
             member.send_if_modified(|state| {
                 let any_late = state.expire(now);
-                deliveries = state.hand_out(now, wanted);
+                if !pulling.is_canceled(state) {
+                    deliveries = state.hand_out(now, wanted);
+                }
                 any_late || !deliveries.is_empty()
             });
             let until = {
                 let state = member.borrow();
+                if deliveries.is_empty() && pulling.is_canceled(&state) {
+                    let header = Some(self.own_header(v1::Level::Eventual, &Context::new(), None));
+                    return Ok(Some(v1::PullReply { header, deliveries }));
+                }
                 if let Some(ended) = state.ended.clone().filter(|_| deliveries.is_empty()) {
                     return ended.map(|()| None);
                 }
@@ -139,7 +219,7 @@ impl Edge {
     pub(in crate::grpc) fn ack(&self, request: v1::AckRequest) -> Result<v1::AckReply, Failure> {
         self.target(&request.keyspace)?;
         super::row(&request.consumer)?;
-        if request.done.len() + request.failed.len() > CONSUMER_OPEN_MAX {
+        if request.done.len() + request.failed.len() + request.released.len() > CONSUMER_OPEN_MAX {
             let message = format!(
                 "the request has more than {CONSUMER_OPEN_MAX} handles; split it into several \
                  requests"
@@ -153,13 +233,11 @@ impl Edge {
         });
         let answers = request.done.iter().map(|it| (it, None)).chain(failed);
         let answers = answers.map(|(text, failed)| Ok((text.parse::<Handle>()?, failed)));
-        let mut answers: Vec<_> = answers.collect::<Result<_, ()>>().map_err(|()| {
-            Failure::invalid(
-                "done",
-                "a handle is invalid, so none of the acknowledgments were applied; send the \
-                 handles exactly as the pull returned them",
-            )
-        })?;
+        let answers = answers.collect::<Result<_, ()>>();
+        let mut answers: Vec<_> = answers.map_err(|()| invalid_handle("done"))?;
+        let released = request.released.iter().map(|it| it.parse::<Handle>());
+        let released = released.collect::<Result<Vec<_>, ()>>();
+        let released = released.map_err(|()| invalid_handle("released"))?;
         let now = self.driver.now().monotonic;
         let name = (request.keyspace.clone(), request.consumer.clone());
         if let Some(member) = self.members.known(&name) {
@@ -169,6 +247,10 @@ impl Edge {
                     let window = state.windows.values_mut().find(|it| it.id == handle.window);
                     !window.is_some_and(|it| it.answer(*handle, now, *failed))
                 });
+                state.release(&released);
+                if request.cancel_pull != 0 {
+                    state.cancel(request.cancel_pull);
+                }
             });
         }
         Ok(v1::AckReply {
@@ -178,7 +260,31 @@ impl Edge {
     }
 }
 
+fn invalid_handle(field: &'static str) -> Failure {
+    Failure::invalid(
+        field,
+        "a handle is invalid, so none of the acknowledgments were applied; send the handles \
+         exactly as the pull returned them",
+    )
+}
+
 impl State {
+    fn release(&mut self, handles: &[Handle]) {
+        for handle in handles {
+            if let Some(window) = self.windows.values_mut().find(|it| it.id == handle.window) {
+                window.release(*handle);
+            }
+        }
+    }
+
+    /// Ends the pull with this ID if it is waiting, and releases the changes that it has taken.
+    fn cancel(&mut self, pull: u64) {
+        self.waiting.remove(&pull);
+        for window in self.windows.values_mut() {
+            window.release_pull(pull);
+        }
+    }
+
     /// The oldest first, whatever their slice: so none starves.
     fn hand_out(&mut self, now: Duration, wanted: &Wanted) -> Vec<v1::Delivery> {
         if now >= self.lease_until {
@@ -197,7 +303,8 @@ impl State {
                 break;
             }
             let window = self.windows.get_mut(&slice);
-            deliveries.extend(window.and_then(|it| it.hand_out(number, now + wanted.answer)));
+            deliveries
+                .extend(window.and_then(|it| it.hand_out(number, wanted.id, now + wanted.answer)));
         }
         deliveries
     }
