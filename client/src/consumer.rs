@@ -1,6 +1,8 @@
 //! Named consumers. The cluster stores a consumer's position and redelivers each change until it is
 //! acknowledged.
 
+mod pending;
+
 use std::fmt;
 use std::time::Duration;
 
@@ -8,11 +10,13 @@ use bytes::Bytes;
 use hansa_proto::v1;
 use hansa_proto::v1::consumers_request::{Action, From};
 use hansa_proto::v1::pipe_request::Body;
+use tokio::time::{Instant, timeout};
 
+use self::pending::{Outcome, Pending, Pull};
 use crate::admin::ConsumerStatus;
 use crate::call::{Call, Effect};
 use crate::changes::Start;
-use crate::client::{Client, DEADLINE_MAX};
+use crate::client::Client;
 use crate::consistency::Consistency;
 use crate::error::Error;
 use crate::reply::{Delivery, Handle};
@@ -116,6 +120,9 @@ pub struct Failed {
 /// Any number of workers in any regions can share one consumer's changes. A worker keeps using the
 /// same node until that node fails.
 ///
+/// [`pull`](Consumer::pull) and [`ack`](Consumer::ack) are safe to cancel, so you can use them with
+/// `timeout` and `select!`.
+///
 /// ```
 /// # use std::time::Duration;
 /// # async fn work(client: &hansa_client::Client) -> Result<(), hansa_client::Error> {
@@ -133,6 +140,8 @@ pub struct Consumer {
     request: v1::PullRequest,
     /// The node that answered last.
     node: Option<String>,
+    /// The pull in flight. It remains here if its caller's future is dropped.
+    pending: Option<Pending>,
 }
 
 impl fmt::Debug for Consumer {
@@ -167,19 +176,61 @@ impl Consumer {
     ///
     /// Fails with `UNKNOWN_CONSUMER` if the consumer does not exist. Fails with `CURSOR_TOO_OLD` if
     /// its position is older than the retained history; rewind the consumer to recover.
-    /// [Temporary errors](crate::Changes::goes_on_after) can be retried.
+    /// [Temporary errors](crate::Changes::goes_on_after), such as those during rebalancing, are
+    /// retried until `wait` is over. After such an error you can pull again.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is safe to cancel. If the future is dropped, the request continues and the next
+    /// `pull` returns its changes. If no `pull` collects the changes within a second, or if the
+    /// `Consumer` is dropped, they go back to the node. The node then delivers them again without
+    /// counting an attempt.
     pub async fn pull(&mut self, max: u32, wait: Duration) -> Result<Vec<Delivery>, Error> {
-        let body = Body::Pull(v1::PullRequest {
-            max,
-            wait_ms: milliseconds(wait),
-            ..self.request.clone()
-        });
-        let mut call = Call::new(&self.client, Effect::Read, body, wire::consumers::pulled);
-        call.node.clone_from(&self.node);
-        let time = wait.saturating_add(self.client.deadline());
-        let pulled = call.deadline(time.min(DEADLINE_MAX)).await;
-        self.node = pulled.as_ref().ok().map(|it| it.0.clone());
-        Ok(pulled?.1)
+        let mut left = wait;
+        if let Some(pending) = &mut self.pending {
+            let started = Instant::now();
+            let Ok(outcome) = timeout(wait, pending.outcome()).await else {
+                return Ok(Vec::new());
+            };
+            let deliveries = self.collect(outcome, max)?;
+            if !deliveries.is_empty() {
+                return Ok(deliveries);
+            }
+            left = wait.saturating_sub(started.elapsed());
+        }
+        let pending = Pending::start(self.new_pull(max, left));
+        let outcome = self.pending.insert(pending).outcome().await;
+        self.collect(outcome, max)
+    }
+
+    fn new_pull(&self, max: u32, wait: Duration) -> Pull {
+        Pull {
+            client: self.client.clone(),
+            request: v1::PullRequest {
+                max,
+                wait_ms: milliseconds(wait),
+                pull_id: rand::random::<u64>().max(1),
+                ..self.request.clone()
+            },
+            node: self.node.clone(),
+        }
+    }
+
+    /// Ends the pending pull, and returns at most `max` of its changes.
+    fn collect(&mut self, outcome: Option<Outcome>, max: u32) -> Result<Vec<Delivery>, Error> {
+        self.pending = None;
+        let Some(outcome) = outcome else {
+            return Ok(Vec::new());
+        };
+        self.node = outcome.as_ref().ok().map(|it| it.0.clone());
+        let (node, mut deliveries) = outcome?;
+        // A canceled call may have requested more changes than this one.
+        if max > 0 && deliveries.len() > max as usize {
+            let surplus = deliveries.split_off(max as usize);
+            let pull = self.new_pull(max, Duration::ZERO);
+            tokio::spawn(async move { pull.release(node, surplus).await });
+        }
+        Ok(deliveries)
     }
 
     /// Acknowledges changes from one pull as done or failed.
@@ -190,6 +241,12 @@ impl Consumer {
     /// # Errors
     ///
     /// Fails if no node responds. The changes are then delivered again.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is safe to cancel. Once the future has been polled, the acknowledgment is sent
+    /// even if the future is dropped. A future that is never polled sends nothing. Repeating an
+    /// acknowledgment is harmless.
     pub async fn ack(&self, done: Vec<Handle>, failed: Vec<Failed>) -> Result<Vec<Handle>, Error> {
         let first = done.first().or(failed.first().map(|it| &it.handle));
         let Some(node) = first.map(|it| it.node.clone()) else {
@@ -205,7 +262,7 @@ impl Consumer {
             consumer: self.request.consumer.clone(),
             done: done.into_iter().map(|it| it.text).collect(),
             failed: failed.collect(),
-            options: None,
+            ..v1::AckRequest::default()
         });
         let mut call = Call::new(&self.client, Effect::Read, body, wire::consumers::lost);
         call.node = Some(node.clone());
@@ -213,7 +270,9 @@ impl Consumer {
             text,
             node: node.clone(),
         };
-        Ok(call.await?.into_iter().map(handle).collect())
+        let stopped = |_| Error::unreachable("the runtime stopped before the node replied");
+        let lost = tokio::spawn(call.into_future()).await.map_err(stopped)??;
+        Ok(lost.into_iter().map(handle).collect())
     }
 }
 
@@ -228,6 +287,7 @@ impl Client {
                 ..v1::PullRequest::default()
             },
             node: None,
+            pending: None,
         }
     }
 
@@ -239,6 +299,11 @@ impl Client {
     ///
     /// Fails with `CONSUMER_EXISTS` if the consumer exists with a different configuration. The
     /// starting position is not compared.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the consumer is either created completely or not at all. It is
+    /// safe to repeat the call.
     pub async fn create_consumer(&self, name: &str, spec: &ConsumerSpec) -> Result<(), Error> {
         let action = Action::Create(spec.spec.clone());
         self.change_consumer(name, action, &spec.from).await
@@ -250,6 +315,10 @@ impl Client {
     ///
     /// Fails with `UNKNOWN_CONSUMER` if the consumer does not exist, and with `CURSOR_TOO_OLD` if
     /// the time is older than the retained history.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the consumer is either rewound completely or not at all.
     pub async fn rewind_consumer(&self, name: &str, to: &Start) -> Result<(), Error> {
         self.change_consumer(name, Action::Rewind(true), to).await
     }
@@ -260,6 +329,11 @@ impl Client {
     /// # Errors
     ///
     /// Fails with `UNKNOWN_CONSUMER` if the consumer does not exist.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, either all dead letters are redelivered or none. It is safe to
+    /// repeat the call.
     pub async fn retry_consumer(&self, name: &str) -> Result<(), Error> {
         self.change_consumer(name, Action::Retry(true), &Start::Now)
             .await
@@ -270,6 +344,10 @@ impl Client {
     /// # Errors
     ///
     /// Fails with `UNKNOWN_CONSUMER` if the consumer does not exist.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the consumer is either deleted completely or not at all.
     pub async fn delete_consumer(&self, name: &str) -> Result<(), Error> {
         self.change_consumer(name, Action::Delete(true), &Start::Now)
             .await
@@ -280,6 +358,10 @@ impl Client {
     /// # Errors
     ///
     /// Fails like any other read.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method changes nothing, so it is safe to cancel.
     pub async fn consumers(&self) -> Result<Vec<ConsumerStatus>, Error> {
         let body = Body::Consumers(v1::ConsumersRequest::default());
         Call::new(self, Effect::Read, body, wire::consumers::listed).await

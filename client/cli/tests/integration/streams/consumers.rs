@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use hansa_client::{Bytes, Client, Consumer, ConsumerSpec, Delivery, Failed, Start, Value};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value as Json;
+use tokio::time::timeout;
 
 use super::run;
 use crate::nodes::{Cluster, PATIENCE, Shape, code, err};
@@ -265,4 +268,130 @@ fn a_consumer_of_rows_is_told_the_deletion_of_one_that_it_has_not_come_to() {
     let mut worker = cluster.client(0).consumer("orders", "copy");
     let told = cluster.runtime.block_on(take(&mut worker, 1));
     assert_eq!(told[0].change.kind, hansa_client::ChangeKind::Delete);
+}
+
+#[test]
+fn consumer_outlives_the_history_of_a_failing_change_and_keeps_its_key_in_order() {
+    let cluster = Cluster::start_with(ALONE, |it| it.history = Duration::from_secs(2));
+    run(&cluster, "consumer create mails orders --slices 1");
+    let client = cluster.client(0);
+    let (mut worker, begun) = (client.consumer("orders", "mails"), Instant::now());
+    // Larger than one row of a snapshot.
+    let large = "x".repeat(600_000);
+    cluster.runtime.block_on(async {
+        while saved(&client).await.0 == 0 {
+            assert!(begun.elapsed() < PATIENCE);
+            work(&mut worker, |_| true).await;
+        }
+        for (key, value) in [("bad", large.as_str()), ("bad", "2"), ("good", "1")] {
+            client.put("orders", key, value.to_owned()).await.unwrap();
+        }
+        while work(&mut worker, |it| text(it).0 != "bad").await.is_empty() {
+            assert!(begun.elapsed() < PATIENCE);
+        }
+    });
+    let replay = "changes orders --from 1 --no-follow --level stable";
+    cluster.until(&replay.split(' ').collect::<Vec<_>>(), 3);
+    cluster.runtime.block_on(async {
+        // When pulls stop, the node gives up the slice and keeps nothing in memory.
+        let mut polls = tokio::time::interval(WAIT);
+        while saved(&client).await.0 > 0 {
+            assert!(begun.elapsed() < 2 * PATIENCE);
+            polls.tick().await;
+        }
+        client.put("orders", "bad", "3").await.unwrap();
+        let done = take(&mut worker, 3).await;
+        let values: Vec<String> = done.iter().map(|it| text(it).1).collect();
+        assert!(
+            values == [large.as_str(), "2", "3"],
+            "{} done",
+            values.len()
+        );
+    });
+}
+
+/// Polls a future at least once, and drops it after a random time unless it has completed.
+async fn maybe<T>(random: &mut StdRng, future: impl Future<Output = T>) -> Option<T> {
+    let time = Duration::from_micros(random.random_range(0..3000));
+    let mut future = std::pin::pin!(future);
+    match random.random_bool(0.5) {
+        true => timeout(time, future).await.ok(),
+        false => tokio::select! {
+            biased;
+            output = &mut future => Some(output),
+            () = tokio::task::yield_now() => None,
+        },
+    }
+}
+
+/// Each change has one try and ten minutes to be acknowledged, so a lost reply or acknowledgment would stop its key.
+#[test]
+fn consumer_calls_can_be_dropped_at_random_points() {
+    const KEYS: usize = 5;
+    const CHANGES: usize = 60;
+    let cluster = Cluster::start(ALONE);
+    let (client, mut random) = (cluster.client(0), StdRng::seed_from_u64(7));
+    let spec = ConsumerSpec::new("orders").dead_letters("dead").tries(1);
+    let new_worker = || {
+        let worker = client.consumer("orders", "mails");
+        worker.answer_within(Duration::from_secs(600))
+    };
+    cluster.runtime.block_on(async {
+        for _ in 0..5 {
+            maybe(&mut random, client.create_consumer("other", &spec)).await;
+            maybe(&mut random, client.rewind_consumer("other", &Start::Now)).await;
+            maybe(&mut random, client.retry_consumer("other")).await;
+            maybe(&mut random, client.consumers()).await;
+            maybe(&mut random, client.delete_consumer("other")).await;
+        }
+        client.create_consumer("other", &spec).await.unwrap();
+        client.create_consumer("mails", &spec).await.unwrap();
+        let (mut worker, begun) = (new_worker(), Instant::now());
+        let (mut written, mut received, mut next) = (0, 0, [0; KEYS]);
+        while received < CHANGES {
+            assert!(begun.elapsed() < PATIENCE, "{received} of {CHANGES}");
+            if written < CHANGES && random.random_bool(0.3) {
+                let (key, value) = ((written % KEYS).to_string(), (written / KEYS).to_string());
+                client.put("orders", key, value).await.unwrap();
+                written += 1;
+            }
+            if random.random_bool(0.1) {
+                worker = new_worker();
+            }
+            let max = random.random_range(1..4);
+            let Some(pulled) = maybe(&mut random, worker.pull(max, 50 * WAIT)).await else {
+                continue;
+            };
+            let pulled = pulled.unwrap();
+            assert!(pulled.len() <= max as usize);
+            for delivery in &pulled {
+                let (key, value) = text(delivery);
+                let next = &mut next[key.parse::<usize>().unwrap()];
+                assert_eq!((delivery.attempt, value), (1, format!("{next}")));
+                *next += 1;
+                received += 1;
+            }
+            let handles = pulled.into_iter().map(|it| it.handle).collect();
+            maybe(&mut random, worker.ack(handles, Vec::new())).await;
+        }
+    });
+}
+
+#[test]
+fn consumer_reply_that_no_pull_collects_goes_to_another_worker() {
+    let cluster = Cluster::start(ALONE);
+    run(
+        &cluster,
+        "consumer create mails orders --dead-letters dead --tries 1",
+    );
+    let client = cluster.client(0);
+    let [mut idle, mut other] = [1, 30].map(|seconds| {
+        let worker = client.consumer("orders", "mails");
+        worker.answer_within(Duration::from_secs(seconds))
+    });
+    cluster.runtime.block_on(async {
+        assert!(timeout(WAIT, idle.pull(1, 50 * WAIT)).await.is_err());
+        client.put("orders", "ada", "Lyon").await.unwrap();
+        assert_eq!(take(&mut other, 1).await[0].attempt, 1);
+    });
 }

@@ -1,0 +1,169 @@
+//! A pull that runs in its own task, so that its reply survives when the caller's future is dropped.
+
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use hansa_proto::v1;
+use hansa_proto::v1::pipe_request::Body;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::milliseconds;
+use crate::call::{Call, Effect};
+use crate::changes::Changes;
+use crate::client::{Client, DEADLINE_MAX};
+use crate::error::Error;
+use crate::reply::Delivery;
+use crate::wire;
+
+/// The longest time for which a reply waits for the next `pull`. Other workers cannot receive its changes during this time.
+const KEPT_MAX: Duration = Duration::from_secs(1);
+
+/// The pause before a pull is repeated after a temporary error.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// The pause between requests to cancel a pull. The first request can overtake the pull.
+const CANCEL_PAUSE: Duration = Duration::from_millis(500);
+
+/// The name of the node that replied and the changes that it delivered.
+pub(super) type Outcome = Result<(String, Vec<Delivery>), Error>;
+
+/// Holds the outcome until either the caller or the task takes it.
+#[derive(Default)]
+struct Slot(Mutex<Option<Outcome>>);
+
+impl Slot {
+    fn replace(&self, outcome: Option<Outcome>) -> Option<Outcome> {
+        let mut slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut *slot, outcome)
+    }
+}
+
+/// A pull in flight. Dropping it cancels the pull and releases any changes that the pull has taken.
+pub(super) struct Pending {
+    slot: Arc<Slot>,
+    arrived: watch::Receiver<()>,
+}
+
+impl Pending {
+    pub(super) fn start(pull: Pull) -> Pending {
+        let (slot, (sender, arrived)) = (Arc::<Slot>::default(), watch::channel(()));
+        tokio::spawn(pull.run(Arc::clone(&slot), sender));
+        Pending { slot, arrived }
+    }
+
+    /// Waits for the outcome. Returns `None` if the outcome was not collected in time. Safe to cancel.
+    pub(super) async fn outcome(&mut self) -> Option<Outcome> {
+        // An error means that the task has ended.
+        let _ = self.arrived.changed().await;
+        self.slot.replace(None)
+    }
+}
+
+/// The parameters of one pull.
+pub(super) struct Pull {
+    pub(super) client: Client,
+    pub(super) request: v1::PullRequest,
+    /// The name of the node to try first.
+    pub(super) node: Option<String>,
+}
+
+impl Pull {
+    async fn run(self, slot: Arc<Slot>, caller: watch::Sender<()>) {
+        let mut call = pin!(self.call(&caller));
+        let outcome = loop {
+            // The call continues during the cancellation, because a reply with changes may already be in flight.
+            let cancel = async {
+                caller.closed().await;
+                self.cancel().await;
+                sleep(CANCEL_PAUSE).await;
+            };
+            tokio::select! {
+                biased;
+                outcome = &mut call => break outcome,
+                () = cancel => {}
+            }
+        };
+        let may_be_lost = outcome.as_ref().is_err_and(Changes::goes_on_after);
+        slot.replace(Some(outcome));
+        caller.send_replace(());
+        if may_be_lost {
+            // The node may have sent changes in a reply that never arrived.
+            self.cancel().await;
+        }
+        let _ = timeout(self.kept_for(), caller.closed()).await;
+        if let Some(Ok((node, deliveries))) = slot.replace(None) {
+            self.release(node, deliveries).await;
+        }
+    }
+
+    /// Sends the pull, and repeats it after temporary errors until its wait is over.
+    async fn call(&self, caller: &watch::Sender<()>) -> Outcome {
+        let (started, wait) = (
+            Instant::now(),
+            Duration::from_millis(self.request.wait_ms.into()),
+        );
+        let mut left = wait;
+        loop {
+            let body = Body::Pull(v1::PullRequest {
+                wait_ms: milliseconds(left),
+                ..self.request.clone()
+            });
+            let mut call = Call::new(&self.client, Effect::Read, body, wire::consumers::pulled);
+            call.node.clone_from(&self.node);
+            let time = left.saturating_add(self.client.deadline());
+            let outcome = call.deadline(time.min(DEADLINE_MAX)).await;
+            left = wait.saturating_sub(started.elapsed() + RETRY_PAUSE);
+            let is_temporary = outcome.as_ref().is_err_and(Changes::goes_on_after);
+            if !is_temporary || left.is_zero() {
+                return outcome;
+            }
+            if timeout(RETRY_PAUSE, caller.closed()).await.is_ok() {
+                return outcome;
+            }
+        }
+    }
+
+    /// Leaves most of the acknowledgment timeout to the worker that collects the reply.
+    fn kept_for(&self) -> Duration {
+        match self.request.answer_ms {
+            0 => KEPT_MAX,
+            ms => (Duration::from_millis(ms.into()) / 4).min(KEPT_MAX),
+        }
+    }
+
+    async fn cancel(&self) {
+        let request = v1::AckRequest {
+            cancel_pull: self.request.pull_id,
+            ..v1::AckRequest::default()
+        };
+        self.send(self.node.clone(), request).await;
+    }
+
+    /// Returns changes that no worker has seen, so that the node delivers them again without counting an attempt.
+    pub(super) async fn release(&self, node: String, deliveries: Vec<Delivery>) {
+        if deliveries.is_empty() {
+            return;
+        }
+        let request = v1::AckRequest {
+            released: deliveries.into_iter().map(|it| it.handle.text).collect(),
+            ..v1::AckRequest::default()
+        };
+        self.send(Some(node), request).await;
+    }
+
+    /// If the request fails, the node delivers the changes again after the acknowledgment timeout.
+    async fn send(&self, node: Option<String>, request: v1::AckRequest) {
+        let body = Body::Ack(v1::AckRequest {
+            keyspace: self.request.keyspace.clone(),
+            consumer: self.request.consumer.clone(),
+            ..request
+        });
+        let mut call = Call::new(&self.client, Effect::Read, body, wire::consumers::lost);
+        call.node = node;
+        if let Err(error) = call.await {
+            tracing::debug!(reason = error.reason(), "cannot release a pull's changes");
+        }
+    }
+}
