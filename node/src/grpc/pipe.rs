@@ -5,18 +5,23 @@
 //! [`PIPE_IN_FLIGHT_MAX`](crate::limits::PIPE_IN_FLIGHT_MAX) are open. When the connection
 //! goes, everything open is dropped, and with it cancelled. A request that can not be read ends the stream, after
 //! everything before it was answered. So does a topology under which keys may no longer come here: clients learn that from a hello.
+//!
+//! Reads that wait for changes have their own limit, so they never keep other requests from being read. Cancellations and
+//! pings are read even when the Pipe is full.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::StreamExt as _;
-use futures_util::future::BoxFuture;
+use futures_util::future::{AbortHandle, Abortable, BoxFuture, abortable, ready};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, Stream};
+use hansa_consistency::request::Reason;
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body;
+use hansa_proto::v1::pipe_request::Body as Ask;
 use tonic::Status;
 
 use super::Edge;
@@ -25,11 +30,23 @@ use super::parts::homes;
 use super::serve::Asked;
 use super::status::{Failure, broken_stream, unreadable};
 use crate::access::{Credentials, Who};
-use crate::limits::{PIPE_IN_FLIGHT_MAX, PIPE_TURN_MAX};
+use crate::limits::{PIPE_IN_FLIGHT_MAX, PIPE_TURN_MAX, PIPE_WAITING_MAX};
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::settings::Names;
 
 type Open = Pin<Box<dyn Future<Output = v1::PipeReply> + Send>>;
+
+/// A request that has been neither answered nor cancelled.
+struct InFlight {
+    abort: AbortHandle,
+    /// Whether it counts against [`PIPE_WAITING_MAX`].
+    waits: bool,
+}
+
+/// Whether a request may wait for changes.
+fn waits(request: &v1::PipeRequest) -> bool {
+    matches!(request.body, Some(Ask::Changes(_) | Ask::Pull(_)))
+}
 
 /// The replies of one Pipe whose requests come in by `S`.
 pub(super) struct Replies<S> {
@@ -40,8 +57,12 @@ pub(super) struct Replies<S> {
     /// The client has closed its side.
     ended: bool,
     greeted: bool,
-    open: FuturesUnordered<Open>,
-    numbers: HashSet<u64>,
+    open: FuturesUnordered<Abortable<Open>>,
+    in_flight: HashMap<u64, InFlight>,
+    /// The number of requests in flight that may wait for changes.
+    waiting: usize,
+    /// A request that arrived while the Pipe was full. Nothing more is read until it has begun.
+    held: Option<v1::PipeRequest>,
     /// Requests that were read since other tasks had their turn.
     begun: usize,
     /// Of its own: a client that reads no replies holds up its own batches only.
@@ -85,14 +106,17 @@ impl<S> Replies<S> {
             ended: false,
             greeted: false,
             open: FuturesUnordered::new(),
-            numbers: HashSet::new(),
+            in_flight: HashMap::new(),
+            waiting: 0,
+            held: None,
             begun: 0,
             batch_room: Arc::default(),
             last: None,
         }
     }
 
-    fn hello(&self) -> v1::PipeReply {
+    /// The handshake has ID 0. Any other ID is that of a ping, whose reply omits the homes.
+    fn hello(&self, id: u64) -> v1::PipeReply {
         let (names, node) = (&self.edge.names(), self.edge.node);
         let region = names.node_names(node).map(|node| node.region);
         let hello = v1::Hello {
@@ -103,11 +127,46 @@ impl<S> Replies<S> {
             server_hlc: self.edge.hlc().0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             in_flight_max: PIPE_IN_FLIGHT_MAX as u32,
-            homes: homes(names),
+            homes: if id == 0 { homes(names) } else { Vec::new() },
+            waiting_max: PIPE_WAITING_MAX as u32,
+            supports_cancel: true,
         };
         v1::PipeReply {
-            id: 0,
+            id,
             body: Some(Body::Hello(hello)),
+        }
+    }
+
+    fn has_capacity_for(&self, request: &v1::PipeRequest) -> bool {
+        let is_exempt = request.cancel || request.ping || waits(request);
+        is_exempt || self.in_flight.len() - self.waiting < PIPE_IN_FLIGHT_MAX
+    }
+
+    /// Frees a request's ID and slot.
+    fn release(&mut self, id: u64) -> Option<InFlight> {
+        let request = self.in_flight.remove(&id)?;
+        self.waiting -= usize::from(request.waits);
+        Some(request)
+    }
+
+    /// The next poll drops the request, and with it everything that it holds.
+    fn cancel(&mut self, id: u64) {
+        if let Some(request) = self.release(id) {
+            request.abort.abort();
+        }
+    }
+
+    /// Ends the stream because its hello is out of date. Waiting reads are cancelled, or they would
+    /// delay the end while the client's new requests stay unread.
+    fn end_outdated(&mut self) {
+        self.ended = true;
+        let why = "a keyspace is now restricted to different regions; open a new Pipe to get the \
+                   current routing";
+        self.last = Some(Status::unavailable(why));
+        let waiting = self.in_flight.iter().filter(|(_, it)| it.waits);
+        let waiting: Vec<u64> = waiting.map(|(id, _)| *id).collect();
+        for id in waiting {
+            self.cancel(id);
         }
     }
 
@@ -119,22 +178,48 @@ impl<S> Replies<S> {
                 "ID 0 is reserved for the hello message; number requests from 1",
             ));
         }
-        if !self.numbers.insert(id) {
+        if request.cancel {
+            self.cancel(id);
+            return Ok(());
+        }
+        if self.in_flight.contains_key(&id) {
             return Err(broken_stream(
                 "a request with this ID is still in progress; use a unique ID for each open \
                  request",
             ));
         }
+        let waits = waits(&request);
+        let reply: Open = if request.ping {
+            Box::pin(ready(self.hello(id)))
+        } else if waits && self.waiting >= PIPE_WAITING_MAX {
+            let why = format!(
+                "this Pipe already has the maximum of {PIPE_WAITING_MAX} requests that wait for \
+                 changes; retry later or open another Pipe"
+            );
+            let error = self.edge.error(Failure::refused(Reason::Overloaded, why));
+            let body = Some(Body::Error(error));
+            Box::pin(ready(v1::PipeReply { id, body }))
+        } else {
+            self.serve(id, request.body)
+        };
+        let (reply, abort) = abortable(reply);
+        self.open.push(reply);
+        self.in_flight.insert(id, InFlight { abort, waits });
+        self.waiting += usize::from(waits);
+        Ok(())
+    }
+
+    fn serve(&self, id: u64, body: Option<Ask>) -> Open {
         let (edge, room) = (Arc::clone(&self.edge), Arc::clone(&self.batch_room));
         let shown = Arc::clone(&self.shown);
-        self.open.push(Box::pin(async move {
+        Box::pin(async move {
             let asked = Asked {
                 shown: &shown,
                 within: None,
                 traceparent: None,
                 batch_room: Some(&room),
             };
-            let served = match request.body {
+            let served = match body {
                 Some(body) => edge.serve(body, asked).await,
                 None => Err(Failure::invalid(
                     "body",
@@ -146,8 +231,7 @@ impl<S> Replies<S> {
                 id,
                 body: Some(body),
             }
-        }));
-        Ok(())
+        })
     }
 }
 
@@ -158,18 +242,23 @@ impl<S: Stream<Item = Result<v1::PipeRequest, Status>> + Unpin> Stream for Repli
         let this = self.get_mut();
         if !this.greeted {
             this.greeted = true;
-            return Poll::Ready(Some(Ok(this.hello())));
+            return Poll::Ready(Some(Ok(this.hello(0))));
         }
         if !this.ended && this.hello_outdated.poll_unpin(context).is_ready() {
-            this.ended = true;
-            let why = "a keyspace is now restricted to different regions; open a new Pipe to \
-                       get the current routing";
-            this.last = Some(Status::unavailable(why));
+            this.end_outdated();
         }
-        while !this.ended && this.open.len() < PIPE_IN_FLIGHT_MAX && this.begun < PIPE_TURN_MAX {
-            match this.requests.poll_next_unpin(context) {
+        while !this.ended && this.begun < PIPE_TURN_MAX {
+            let next = match this.held.take() {
+                Some(request) => Poll::Ready(Some(Ok(request))),
+                None => this.requests.poll_next_unpin(context),
+            };
+            match next {
                 Poll::Pending => break,
                 Poll::Ready(None) => this.ended = true,
+                Poll::Ready(Some(Ok(request))) if !this.has_capacity_for(&request) => {
+                    this.held = Some(request);
+                    break;
+                }
                 Poll::Ready(Some(Ok(request))) => {
                     this.begun += 1;
                     if let Err(failure) = this.begin(request) {
@@ -187,20 +276,22 @@ impl<S: Stream<Item = Result<v1::PipeRequest, Status>> + Unpin> Stream for Repli
                 }
             }
         }
-        match this.open.poll_next_unpin(context) {
-            Poll::Ready(Some(reply)) => {
-                this.numbers.remove(&reply.id);
-                Poll::Ready(Some(Ok(reply)))
-            }
-            Poll::Ready(None) if this.ended => Poll::Ready(this.last.take().map(Err)),
-            Poll::Ready(None) | Poll::Pending => {
-                // The requests' stream wakes us only if it was read to its end.
-                if std::mem::take(&mut this.begun) == PIPE_TURN_MAX {
-                    context.waker().wake_by_ref();
+        loop {
+            match this.open.poll_next_unpin(context) {
+                Poll::Ready(Some(Ok(reply))) => {
+                    this.release(reply.id);
+                    return Poll::Ready(Some(Ok(reply)));
                 }
-                Poll::Pending
+                Poll::Ready(Some(Err(_cancelled))) => {}
+                Poll::Ready(None) if this.ended => return Poll::Ready(this.last.take().map(Err)),
+                Poll::Ready(None) | Poll::Pending => break,
             }
         }
+        // The requests' stream wakes us only if it was read to its end.
+        if std::mem::take(&mut this.begun) == PIPE_TURN_MAX {
+            context.waker().wake_by_ref();
+        }
+        Poll::Pending
     }
 }
 

@@ -668,7 +668,10 @@ async fn every_refusal_tells_the_servers_clock() {
         let told: u64 = info.metadata["server_hlc"].parse().unwrap();
         assert!(told >= seen, "{told} {seen}");
     }
-    let asked = v1::PipeRequest { id: 1, body: None };
+    let asked = v1::PipeRequest {
+        id: 1,
+        ..v1::PipeRequest::default()
+    };
     let replies = kv.pipe(tokio_stream::iter([asked])).await.unwrap();
     let mut replies = replies.into_inner();
     replies.message().await.unwrap();

@@ -50,6 +50,7 @@ async fn beside_the_innocent(bytes: usize) -> (Vec<(u64, Body)>, Option<Status>)
     let ask = |id, put| v1::PipeRequest {
         id,
         body: Some(Ask::Put(put)),
+        ..v1::PipeRequest::default()
     };
     for id in 1..=20 {
         let innocent = put(format!("k{id}").as_bytes(), b"v");

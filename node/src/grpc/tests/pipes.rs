@@ -29,6 +29,14 @@ fn ask(id: u64, body: Ask) -> PipeRequest {
     PipeRequest {
         id,
         body: Some(body),
+        ..PipeRequest::default()
+    }
+}
+
+fn empty(id: u64) -> PipeRequest {
+    PipeRequest {
+        id,
+        ..PipeRequest::default()
     }
 }
 
@@ -89,10 +97,7 @@ async fn a_refused_request_leaves_the_stream_alone() {
         (1, 5, "UNKNOWN_KEYSPACE")
     );
     assert_eq!(error.applied(), v1::Applied::No);
-    sender
-        .send(PipeRequest { id: 2, body: None })
-        .await
-        .unwrap();
+    sender.send(empty(2)).await.unwrap();
     let (id, Body::Error(error)) = next(&mut replies).await else {
         panic!("not refused");
     };
@@ -192,10 +197,7 @@ async fn a_pipe_ends_when_its_hello_lacks_a_restriction_and_for_no_other_change(
     let (sender, mut replies) = pipe(&node).await;
     next(&mut replies).await;
     change("near.type=set near.regions=us-east near.residency=restricted");
-    sender
-        .send(PipeRequest { id: 1, body: None })
-        .await
-        .unwrap();
+    sender.send(empty(1)).await.unwrap();
     assert_eq!(next(&mut replies).await.0, 1);
     change("far.type=set far.regions=eu-central far.residency=restricted");
     let ended = replies.message().await.unwrap_err();
@@ -204,4 +206,51 @@ async fn a_pipe_ends_when_its_hello_lacks_a_restriction_and_for_no_other_change(
         panic!("no hello");
     };
     assert!(hello.homes.iter().any(|it| it.keyspace == "far"));
+}
+
+#[tokio::test]
+async fn pipe_serves_other_requests_while_readers_wait_and_frees_cancelled_readers() {
+    let node = run(ALONE).await;
+    let (sender, mut replies) = pipe(&node).await;
+    let (_, Body::Hello(hello)) = next(&mut replies).await else {
+        panic!("no hello");
+    };
+    assert!(hello.supports_cancel);
+    let reader = || {
+        Ask::Changes(v1::ChangesRequest {
+            keyspace: "profiles".to_owned(),
+            wait_ms: 30_000,
+            ..v1::ChangesRequest::default()
+        })
+    };
+    let most = u64::from(hello.waiting_max);
+    for id in 1..=most + 1 {
+        sender.send(ask(id, reader())).await.unwrap();
+    }
+    let (id, Body::Error(error)) = next(&mut replies).await else {
+        panic!("a reader did not wait");
+    };
+    assert_eq!((id, error.reason.as_str()), (most + 1, "OVERLOADED"));
+    let read = ask(most + 2, Ask::Get(get("profiles", b"ada")));
+    sender.send(read).await.unwrap();
+    assert!(matches!(next(&mut replies).await, (_, Body::Get(_))));
+
+    // The last ID is not in flight, as when a cancellation crosses its reply.
+    for id in 1..=most + 1 {
+        let cancel = PipeRequest {
+            cancel: true,
+            ..empty(id)
+        };
+        sender.send(cancel).await.unwrap();
+    }
+    let ping = PipeRequest {
+        ping: true,
+        ..empty(1)
+    };
+    sender.send(ping).await.unwrap();
+    assert!(matches!(next(&mut replies).await, (1, Body::Hello(it)) if it.epoch == hello.epoch));
+    // The stream ends only when nothing is in flight.
+    drop(sender);
+    let end = tokio::time::timeout(Duration::from_secs(10), replies.message());
+    assert!(end.await.unwrap().unwrap().is_none());
 }

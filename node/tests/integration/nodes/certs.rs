@@ -185,6 +185,7 @@ async fn ask_a_pipe(channel: Channel) -> pipe_reply::Body {
     let ask = v1::PipeRequest {
         id: 1,
         body: Some(pipe_request::Body::Get(get)),
+        ..v1::PipeRequest::default()
     };
     let replies = KvClient::new(channel).pipe(tokio_stream::iter([ask])).await;
     let mut replies = replies.unwrap().into_inner();

@@ -58,7 +58,11 @@ impl Connection {
                 *id += 1;
                 let body = Some(body);
                 requests
-                    .send(v1::PipeRequest { id: *id, body })
+                    .send(v1::PipeRequest {
+                        id: *id,
+                        body,
+                        ..v1::PipeRequest::default()
+                    })
                     .await
                     .unwrap();
                 match replies.message().await.unwrap().unwrap().body.unwrap() {
