@@ -23,8 +23,9 @@ pub use hansa_proto::v1::{
     Rotate, ShardDigest, ShardPage, Standing, StatusReply, TopologyMove, TopologyReply,
 };
 
-use crate::dial::{Address, Bearer, Certs, Connection};
+use crate::dial::{Address, Certs, Connection};
 use crate::error::{Applied, Error, ErrorKind, what_came_first};
+use crate::token::TokenSource;
 
 /// The longest reply that is read, bytes: the metrics of a node with hundreds of keyspaces.
 const REPLY_BYTES_MAX: usize = 64 << 20;
@@ -33,6 +34,14 @@ const REPLY_BYTES_MAX: usize = 64 << 20;
 ///
 /// The methods return the protocol's own message types. See `admin.proto`, `cluster.proto` and
 /// `security.proto` for units and limits.
+///
+/// An `Admin` keeps the credentials that it connected with. Connect again to use new ones.
+///
+/// # Cancel safety
+///
+/// Every method is cancel safe. Dropping its future cancels the call at the node and leaves the
+/// connection usable. A dropped call that changes the cluster may still take effect, like a call
+/// that times out.
 #[derive(Clone, Debug)]
 pub struct Admin {
     url: String,
@@ -80,8 +89,8 @@ impl Admin {
         token: Option<&str>,
         time: Duration,
     ) -> Result<Admin, Error> {
-        let bearer = token.map(Bearer::of).transpose()?.unwrap_or_default();
-        Admin::at(url, &Address::new(url, (certs, bearer), time)?, time).await
+        let token = token.map_or(Ok(TokenSource::Absent), TokenSource::fixed)?;
+        Admin::at(url, &Address::new(url, (certs, token), time)?, time).await
     }
 
     pub(crate) async fn at(url: &str, address: &Address, time: Duration) -> Result<Admin, Error> {
@@ -439,7 +448,8 @@ pub struct ShardPages {
 }
 
 impl ShardPages {
-    /// Returns the next page, or `None` after the last page.
+    /// Returns the next page, or `None` after the last page. This method is cancel safe: dropping
+    /// the future does not lose a page.
     ///
     /// # Errors
     ///

@@ -78,8 +78,14 @@ impl Caller {
 
 /// A request that is sent when you await it.
 ///
-/// Dropping the future only stops the wait: a write may still be applied. A clone is a separate
-/// call, so awaiting both the original and the clone writes twice.
+/// A clone is a separate call, so awaiting both the original and the clone writes twice.
+///
+/// # Cancel safety
+///
+/// The future may be dropped at any point. Dropping it cancels the request at the node, frees its
+/// slot on the connection, and lets the next call of its session start. A dropped write is applied
+/// at most once, but you cannot learn whether it was. If you need to know, set a
+/// [`deadline`](Call::deadline) instead of dropping the future.
 ///
 /// # Errors
 ///
@@ -228,6 +234,9 @@ impl<R> Call<R> {
     ///
     /// The deadline must be greater than zero and at most [`DEADLINE_MAX`]. Otherwise the call
     /// fails as [`Invalid`](ErrorKind::Invalid).
+    ///
+    /// A write that has waited too long to finish in time is not sent. It fails with
+    /// `DEADLINE_EXCEEDED` and [`Applied::No`], possibly before the deadline.
     pub fn deadline(mut self, time: Duration) -> Call<R> {
         self.time = Some(time);
         self
@@ -266,7 +275,7 @@ impl<R> Call<R> {
         }
     }
 
-    fn plan(&self, deadline: Instant) -> Plan {
+    fn plan(&self, started: Instant, time: Duration) -> Plan {
         let level = self.level.unwrap_or(match (&self.body, &self.caller) {
             (RequestBody::CompareAndSet(_), _) => Consistency::Strong,
             (_, Caller::Session(_)) => Consistency::Session,
@@ -285,7 +294,8 @@ impl<R> Call<R> {
             level,
             wishes: self.wishes.clone(),
             safety,
-            deadline,
+            deadline: started + time,
+            time,
             ack_regions: self.ack_regions.into(),
             traceparent: self.traceparent.clone(),
             node: self.node.clone(),
@@ -348,7 +358,7 @@ impl<R> Call<R> {
         self.set_context()?;
         self.set_field()?;
         wire::fits(&self.body)?;
-        let plan = self.plan(started + time);
+        let plan = self.plan(started, time);
         let progress = match &plan.repeats {
             Some(before) => Progress::repeating(before),
             None => Progress::default(),

@@ -18,7 +18,7 @@ use crate::key::Key;
 use crate::reply::{ChangePage, Cursor};
 use crate::wire;
 
-/// How long one call waits for a change. It takes one of the places of its connection meanwhile, also when it is dropped.
+/// How long one call waits for a change. Dropping the stream cancels the call.
 const WAIT: Duration = Duration::from_secs(10);
 
 /// How long a stream pauses after an error that may pass.
@@ -220,7 +220,8 @@ impl Changes {
     }
 
     /// Returns the next page, or `None` once a permanent error has ended the stream. This method is
-    /// cancel safe: dropping the future does not lose a page.
+    /// cancel safe: dropping the future does not lose a page. The request stays open for the next
+    /// call, until you drop the stream.
     pub async fn next(&mut self) -> Option<Result<ChangePage, Error>> {
         StreamExt::next(self).await
     }

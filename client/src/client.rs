@@ -1,21 +1,24 @@
 //! The client and its builder.
 
+use std::fmt;
+use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::dial::{Bearer, Certs};
-use crate::endpoint::{Endpoint, Shared};
-use crate::error::{Error, ErrorKind};
+use crate::dial::Certs;
+use crate::endpoint::{Endpoint, Role, Shared};
+use crate::error::Error;
 use crate::hedge::HEDGE_AFTER;
 use crate::request_ids::Lanes;
 use crate::route::{Candidate, order};
+use crate::token::TokenSource;
 
 mod discovery;
 
-use discovery::{DISCOVER_EVERY, Discovery};
+use discovery::{DISCOVER_EVERY, Discovery, is_permanent};
 
 /// The longest deadline that a call can have: 60 s.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
@@ -32,9 +35,8 @@ const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);
 /// Clones are cheap and share the same connections, so one client per process is enough.
 ///
 /// The client sends each call to the nearest endpoint. It prefers the home region, then the lowest
-/// measured round-trip time. When an endpoint is down, calls go to the next endpoint. The client
-/// probes the failed endpoint in the background about once a second and uses it again when it
-/// recovers.
+/// measured round-trip time. The client monitors its endpoints in the background. When an endpoint
+/// is down or stops responding, calls go to the next endpoint until it recovers.
 #[derive(Clone, Debug)]
 pub struct Client(Arc<Inner>);
 
@@ -49,6 +51,13 @@ struct Inner {
     shared: Arc<Shared>,
 }
 
+impl Drop for Inner {
+    fn drop(&mut self) {
+        // Wakes the discovery task, which then ends.
+        self.shared.rediscover.notify_one();
+    }
+}
+
 impl Client {
     /// Returns a builder with no endpoints, a 2 s connect timeout and a 5 s deadline per call.
     pub fn builder() -> Builder {
@@ -57,7 +66,7 @@ impl Client {
             home: None,
             stays_home: false,
             certs: None,
-            bearer: Ok(Bearer::default()),
+            token: Ok(TokenSource::Absent),
             connect_timeout: CONNECT_TIMEOUT_DEFAULT,
             deadline: DEADLINE_DEFAULT,
             discover_every: None,
@@ -121,11 +130,12 @@ impl Client {
                 .region
                 .as_deref()
                 .is_none_or(|name| self.may_ask(name));
-            (may_ask && !health.gone).then_some(Candidate {
+            (may_ask && health.role != Role::Gone).then_some(Candidate {
                 index,
                 home,
                 round_trip: health.round_trip,
                 down: health.down || endpoint.is_silent(),
+                standby: health.role == Role::Standby,
             })
         };
         let endpoints = self.lock_endpoints();
@@ -136,22 +146,28 @@ impl Client {
     pub(crate) async fn find_node(&self, node: &str) {
         let leads_there =
             |index: usize| self.endpoint(index).health().node.as_deref() == Some(node);
-        let all = self.order();
-        if all.iter().any(|index| leads_there(*index)) {
+        if self.order().into_iter().any(leads_there) {
             return;
         }
-        let mut greetings = JoinSet::new();
-        for index in all {
-            let endpoint = self.endpoint(index);
-            greetings.spawn(async move { endpoint.stream().await.ok().map(|_| index) });
-        }
+        let mut greetings = self.connect_all();
         while let Some(answer) = greetings.join_next().await {
             if let Ok(Some(index)) = answer
                 && leads_there(index)
             {
-                return greetings.detach_all();
+                return;
             }
         }
+    }
+
+    /// Connects to every endpoint that calls may use. Each task returns its endpoint's index if the
+    /// handshake succeeds. Dropping the tasks does not stop the attempts.
+    fn connect_all(&self) -> JoinSet<Option<usize>> {
+        let mut greetings = JoinSet::new();
+        for index in self.order() {
+            let connecting = self.endpoint(index).connect();
+            greetings.spawn(async move { connecting.wait().await.ok().map(|_| index) });
+        }
+        greetings
     }
 
     pub(crate) fn deadline(&self) -> Duration {
@@ -179,7 +195,8 @@ pub struct EndpointInfo {
     /// The smoothed round-trip time, measured each time a connection opens. `None` until the first
     /// connection.
     pub round_trip: Option<Duration>,
-    /// Whether the last connection attempt failed.
+    /// Whether the last connection attempt failed, or the node stopped responding and its
+    /// connection broke.
     pub down: bool,
 }
 
@@ -190,7 +207,7 @@ pub struct Builder {
     home: Option<String>,
     stays_home: bool,
     certs: Option<Certs>,
-    bearer: Result<Bearer, Error>,
+    token: Result<TokenSource, Error>,
     connect_timeout: Duration,
     deadline: Duration,
     discover_every: Option<Duration>,
@@ -224,7 +241,32 @@ impl Builder {
     /// The token takes precedence over a client certificate. The client sends it only over `https`
     /// or to a loopback address.
     pub fn token(mut self, token: impl AsRef<str>) -> Builder {
-        self.bearer = Bearer::of(token.as_ref());
+        self.token = TokenSource::fixed(token.as_ref());
+        self
+    }
+
+    /// Like [`token`](Builder::token), but reads the token from a file for each new connection.
+    ///
+    /// When a node rejects the token, the client reconnects and retries the call. To rotate the
+    /// token without a failed call, replace the file before you revoke the old token.
+    pub fn token_file(mut self, path: impl Into<PathBuf>) -> Builder {
+        self.token = Ok(TokenSource::File(path.into()));
+        self
+    }
+
+    /// Like [`token_file`](Builder::token_file), but gets the token from a callback.
+    ///
+    /// The callback runs once in [`build`](Builder::build) and once for each new connection,
+    /// possibly for several connections concurrently. Its future is dropped if it exceeds the
+    /// [connect timeout](Builder::connect_timeout). If it fails, the connection attempt fails and
+    /// is repeated later.
+    pub fn token_with<F, T, E>(mut self, callback: F) -> Builder
+    where
+        F: Fn() -> T + Send + Sync + 'static,
+        T: Future<Output = Result<String, E>> + Send + 'static,
+        E: fmt::Display + 'static,
+    {
+        self.token = Ok(TokenSource::callback(callback));
         self
     }
 
@@ -247,10 +289,11 @@ impl Builder {
 
     /// Enables node discovery.
     ///
-    /// The client fetches the topology about every 10 s and also connects to the other nodes in it,
-    /// at their `client_address`. A new node receives calls once rebalancing has finished, and
-    /// until it leaves the cluster. Endpoints added to this builder are never removed. If access
-    /// control is enabled, discovery requires the `status` permission.
+    /// The client fetches the topology and also connects to the other nodes in it, at their
+    /// `client_address`. It does so about every 10 s, when a node reports a new topology epoch, and
+    /// when an endpoint fails. Until rebalancing has finished, a node discovered during it receives
+    /// calls only if the other endpoints cannot serve them. Endpoints added to this builder are
+    /// never removed. If access control is enabled, discovery requires the `status` permission.
     pub fn discover(self) -> Builder {
         self.discover_every(DISCOVER_EVERY)
     }
@@ -292,17 +335,28 @@ impl Builder {
     /// The connections run on the Tokio runtime that awaits this method, so that runtime must
     /// outlive the client.
     ///
+    /// This method is cancel safe: dropping the future closes the connections that it has opened.
+    ///
     /// # Errors
     ///
     /// Returns an [`Invalid`](crate::ErrorKind::Invalid) error if there are no endpoints, a URL is
-    /// malformed, a timeout is out of range, or the home region has no endpoint. With
-    /// [`discover`](Builder::discover), it also fails if a node rejects the topology request.
+    /// malformed, a timeout is out of range, the token cannot be loaded, or the home region has no
+    /// endpoint. With [`discover`](Builder::discover), it also fails if a node rejects the topology
+    /// request.
     pub async fn build(self) -> Result<Client, Error> {
         self.check()?;
+        let token = self.token?;
+        // Otherwise a wrong token source would look like an unreachable cluster.
+        let loaded = timeout(self.connect_timeout, token.load()).await;
+        loaded.unwrap_or_else(|_| {
+            let why = "the token callback did not finish within the connect timeout: make it \
+                       faster or increase the timeout";
+            Err(Error::invalid(why).with_field("token"))
+        })?;
         let shared = Arc::new(Shared::default());
         let endpoint = |(region, url): &(Option<String>, String)| {
             let region = region.clone();
-            let (shown, shared) = ((self.certs.as_ref(), self.bearer.clone()?), shared.clone());
+            let (shown, shared) = ((self.certs.as_ref(), token.clone()), shared.clone());
             Endpoint::new((url, region), shown, self.connect_timeout, shared).map(Arc::new)
         };
         let endpoints: Result<Vec<_>, Error> = self.endpoints.iter().map(endpoint).collect();
@@ -318,16 +372,18 @@ impl Builder {
         if let Some(every) = self.discover_every {
             let mut discovery = Discovery {
                 certs: self.certs,
-                bearer: self.bearer?,
+                token,
                 connect_timeout: self.connect_timeout,
                 epoch: 0,
             };
-            if let Err(error) = discovery.look(&client).await
-                && matches!(error.kind(), ErrorKind::Denied | ErrorKind::Invalid)
+            let outcome = discovery.look(&client).await;
+            if let Err(error) = &outcome
+                && is_permanent(error)
             {
-                return Err(error);
+                return Err(error.clone());
             }
-            tokio::spawn(discovery.keep(Arc::downgrade(&client.0), every));
+            let (inner, shared) = (Arc::downgrade(&client.0), Arc::clone(client.shared()));
+            tokio::spawn(discovery.keep(inner, shared, every, outcome));
         }
         Ok(client)
     }
@@ -383,11 +439,7 @@ impl Client {
     /// for the first from there, and for none much longer than for the first of all. The others go on in the background and are
     /// measured, so that the nearest of them is known when it is needed.
     async fn greet(&self) {
-        let mut greetings = JoinSet::new();
-        for index in self.order() {
-            let endpoint = self.endpoint(index);
-            greetings.spawn(async move { endpoint.stream().await.ok().map(|_| index) });
-        }
+        let mut greetings = self.connect_all();
         let mut until = None;
         loop {
             let next = greetings.join_next();
@@ -396,12 +448,12 @@ impl Client {
                 None => next.await,
             };
             let Some(answer) = answer else {
-                return greetings.detach_all();
+                return;
             };
             if let Ok(Some(index)) = answer {
                 until.get_or_insert_with(|| Instant::now() + HEDGE_AFTER);
                 if self.0.home.is_some() && self.region_of(index) == self.0.home {
-                    return greetings.detach_all();
+                    return;
                 }
             }
         }

@@ -6,13 +6,11 @@ use std::time::{Duration, SystemTime};
 
 use hansa_certs::files::Folder;
 use hansa_certs::{Dialler, tls};
-use tonic::metadata::AsciiMetadataValue;
-use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status};
 
 use crate::error::{Error, with_sources};
+use crate::token::{Bearer, TokenSource};
 
 /// A ping on every idle connection: without it a call over a connection that a firewall or a
 /// partition forgot would wait for the kernel's retransmissions.
@@ -24,7 +22,8 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// own certificate.
 ///
 /// The files come from a directory created by `hansa certs create`. They are read for each new
-/// connection, so renewed certificates take effect without a restart.
+/// connection, and a [`Client`](crate::Client) reconnects when a node rejects its certificate. So
+/// renewed certificates take effect without a restart.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Certs {
     dir: PathBuf,
@@ -68,39 +67,8 @@ impl Certs {
     }
 }
 
-/// The token that goes with every call, if there is one. `Debug` does not show it.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Bearer(Option<AsciiMetadataValue>);
-
-/// A connection whose calls carry it.
+/// A connection whose calls carry the token, if there is one.
 pub(crate) type Connection = InterceptedService<Channel, Bearer>;
-
-impl Bearer {
-    pub(crate) fn of(token: &str) -> Result<Bearer, Error> {
-        // As it was read from a file.
-        let token = token.trim_start_matches('\u{feff}').trim();
-        let is_word = !token.is_empty() && token.bytes().all(|it| it.is_ascii_graphic());
-        let header = format!("Bearer {token}").parse().ok().filter(|_| is_word);
-        let wrong = || {
-            Error::invalid("invalid token: pass it exactly as `hansa access token` printed it")
-                .with_field("token")
-        };
-        let mut header: AsciiMetadataValue = header.ok_or_else(wrong)?;
-        header.set_sensitive(true);
-        Ok(Bearer(Some(header)))
-    }
-}
-
-impl Interceptor for Bearer {
-    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(header) = &self.0 {
-            request
-                .metadata_mut()
-                .insert("authorization", header.clone());
-        }
-        Ok(request)
-    }
-}
 
 /// Where one node is, and how it is connected to.
 #[derive(Clone, Debug)]
@@ -108,7 +76,7 @@ pub(crate) struct Address {
     endpoint: Endpoint,
     /// For `https` only.
     certs: Option<Certs>,
-    bearer: Bearer,
+    token: TokenSource,
 }
 
 impl Address {
@@ -118,7 +86,7 @@ impl Address {
     /// When the URL is no address of a node, or needs certificates that are not there.
     pub(crate) fn new(
         url: &str,
-        (certs, bearer): (Option<&Certs>, Bearer),
+        (certs, token): (Option<&Certs>, TokenSource),
         connect_timeout: Duration,
     ) -> Result<Address, Error> {
         let invalid = |why: String| Error::invalid(why).with_field("endpoint");
@@ -155,7 +123,7 @@ impl Address {
             .trim_matches(['[', ']']);
         let is_local =
             host == "localhost" || host.parse::<IpAddr>().is_ok_and(|it| it.is_loopback());
-        if bearer.0.is_some() && certs.is_none() && !is_local {
+        if !token.is_absent() && certs.is_none() && !is_local {
             return Err(invalid(format!(
                 "cannot send the token to `{url}` in plain text: use https with the cluster's \
                  ca.crt"
@@ -171,8 +139,13 @@ impl Address {
         Ok(Address {
             endpoint,
             certs,
-            bearer,
+            token,
         })
+    }
+
+    /// Whether a new connection may present other credentials than an earlier one.
+    pub(crate) fn has_renewable_credentials(&self) -> bool {
+        self.token.can_change() || self.certs.as_ref().is_some_and(|it| it.user.is_some())
     }
 
     /// Connects. The caller bounds the time.
@@ -185,6 +158,8 @@ impl Address {
             }
         };
         let channel = connected.map_err(|error| Error::unreachable(with_sources(&error)))?;
-        Ok(InterceptedService::new(channel, self.bearer.clone()))
+        // Loaded last, so that probing a dead node does not run the application's callback.
+        let bearer = self.token.load().await?;
+        Ok(InterceptedService::new(channel, bearer))
     }
 }

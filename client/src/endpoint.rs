@@ -1,19 +1,30 @@
-//! One endpoint: an address, how it is doing, and the stream to it.
+//! One endpoint: its address, its health and its stream.
+//!
+//! Connecting and health tracking run in background tasks. A call only waits for their results, so
+//! a short deadline or a dropped future cannot hide a failure.
 
+use std::future::pending;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::{Admin, TopologyReply};
-use crate::dial::{Address, Bearer, Certs};
+use crate::dial::{Address, Certs};
 use crate::error::{Applied, Error, ErrorKind};
 use crate::hedge::Hedges;
-use crate::pipe::Stream;
+use crate::pipe::{SILENT_AFTER, Signal, Stream};
+use crate::token::TokenSource;
+use crate::write_time::{WriteClass, WriteTimes};
 
-/// First and longest pause between two attempts to reach a failed endpoint in the background.
+/// The first and the longest pause between background attempts to reconnect.
 const PROBE_PAUSE: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
+
+/// The shortest interval between two reconnections that rejected credentials cause. Without it, a
+/// client with revoked credentials would make one TLS handshake per call.
+const REAUTHENTICATE_EVERY: Duration = Duration::from_secs(1);
 
 /// What all endpoints of a client share.
 #[derive(Debug, Default)]
@@ -26,6 +37,10 @@ pub(crate) struct Shared {
     told_at: AtomicU64,
     /// How many reads may be asked twice.
     pub(crate) hedges: Hedges,
+    /// The newest topology epoch that any node has reported.
+    newest_epoch: AtomicU64,
+    /// Makes discovery fetch the topology before its timer expires.
+    pub(crate) rediscover: Notify,
 }
 
 /// Servers forget requests, and answer `unknown` to those that name a clock value from before. Who was idle for so long asks for
@@ -50,6 +65,28 @@ impl Shared {
     pub(crate) fn newest_hlc(&self) -> u64 {
         self.newest_hlc.load(Ordering::Relaxed)
     }
+
+    fn saw_epoch(&self, epoch: u64) {
+        let before = self.newest_epoch.fetch_max(epoch, Ordering::Relaxed);
+        if before != 0 && before < epoch {
+            self.rediscover.notify_one();
+        }
+    }
+
+    pub(crate) fn newest_epoch(&self) -> u64 {
+        self.newest_epoch.load(Ordering::Relaxed)
+    }
+}
+
+/// The use that calls make of an endpoint. Only discovery changes it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum Role {
+    #[default]
+    Active,
+    /// Tried after the healthy active endpoints. Its node may not have its data yet, or has left.
+    Standby,
+    /// A discovered endpoint that is not in the topology. It gets no calls.
+    Gone,
 }
 
 /// What is known about how an endpoint is doing.
@@ -61,19 +98,58 @@ pub(crate) struct Health {
     pub(crate) node: Option<String>,
     /// Smoothed round trip.
     pub(crate) round_trip: Option<Duration>,
-    /// The last attempt to reach it failed.
+    /// The last connection attempt failed, or the connection broke while the node was silent.
     pub(crate) down: bool,
-    /// The topology names it no more, or its data has not come yet.
-    pub(crate) gone: bool,
-    /// Somebody tries to reach it in the background.
-    probed: bool,
+    pub(crate) role: Role,
 }
 
-/// The current stream, and the last failure to get one.
+/// The outcome of a connection attempt; `None` while the attempt is in progress.
+type Outcome = Option<Result<Arc<Stream>, Error>>;
+
 #[derive(Debug, Default)]
-struct Link {
+struct State {
+    health: Health,
     stream: Option<Arc<Stream>>,
-    failed: Option<(Instant, Error)>,
+    /// The connection attempt in progress, which all calls share.
+    attempt: Option<watch::Receiver<Outcome>>,
+    /// Whether a [`probe`] task is running.
+    is_probed: bool,
+    /// When rejected credentials last caused a reconnection.
+    reauthenticated: Option<Instant>,
+    write_times: WriteTimes,
+}
+
+impl State {
+    fn is_connected(&self) -> bool {
+        self.stream.as_ref().is_some_and(|it| it.is_open())
+    }
+
+    fn is_current(&self, stream: &Arc<Stream>) -> bool {
+        self.stream
+            .as_ref()
+            .is_some_and(|it| Arc::ptr_eq(it, stream))
+    }
+}
+
+/// An open stream, or an attempt to open one. Dropping it does not stop the attempt.
+#[derive(Debug)]
+pub(crate) enum Connecting {
+    Done(Arc<Stream>),
+    Pending(watch::Receiver<Outcome>),
+}
+
+impl Connecting {
+    /// # Errors
+    /// Fails if no stream can be opened within the connect timeout.
+    pub(crate) async fn wait(self) -> Result<Arc<Stream>, Error> {
+        let mut attempt = match self {
+            Connecting::Done(stream) => return Ok(stream),
+            Connecting::Pending(attempt) => attempt,
+        };
+        let outcome = attempt.wait_for(Option::is_some).await;
+        let outcome = outcome.ok().and_then(|it| Option::clone(&it));
+        outcome.unwrap_or_else(|| Err(Error::unreachable("the connection attempt was aborted")))
+    }
 }
 
 /// One endpoint of a client.
@@ -87,18 +163,16 @@ pub(crate) struct Endpoint {
     address: Address,
     connect_timeout: Duration,
     shared: Arc<Shared>,
-    health: Mutex<Health>,
-    /// Another endpoint answered a read that this one had been asked before, and it has said nothing since.
-    silent: Arc<AtomicBool>,
-    /// Held while connecting, so that all calls wait for one attempt.
-    link: tokio::sync::Mutex<Link>,
+    state: Mutex<State>,
+    /// The node missed a ping, a handshake or a hedged read, and has sent nothing since.
+    silent: AtomicBool,
 }
 
 impl Endpoint {
     /// Does not connect.
     pub(crate) fn new(
         (url, region): (&str, Option<String>),
-        shown: (Option<&Certs>, Bearer),
+        shown: (Option<&Certs>, TokenSource),
         connect_timeout: Duration,
         shared: Arc<Shared>,
     ) -> Result<Endpoint, Error> {
@@ -114,21 +188,28 @@ impl Endpoint {
             address,
             connect_timeout,
             shared,
-            health: Mutex::new(health),
-            silent: Arc::default(),
-            link: tokio::sync::Mutex::default(),
+            state: Mutex::new(State {
+                health,
+                ..State::default()
+            }),
+            silent: AtomicBool::new(false),
         })
     }
 
-    pub(crate) fn health(&self) -> Health {
-        self.lock_health().clone()
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Says whether it is to get no calls. Calls that are under way go on.
-    pub(crate) fn set_gone(&self, gone: bool) {
-        self.lock_health().gone = gone;
-        if gone && let Ok(mut link) = self.link.try_lock() {
-            link.stream = None;
+    pub(crate) fn health(&self) -> Health {
+        self.lock().health.clone()
+    }
+
+    /// Calls in flight continue, whatever the new role is.
+    pub(crate) fn set_role(&self, role: Role) {
+        let mut state = self.lock();
+        state.health.role = role;
+        if role == Role::Gone {
+            state.stream = None;
         }
     }
 
@@ -144,67 +225,120 @@ impl Endpoint {
         self.silent.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it has said nothing since it was overtaken.
+    /// Whether the node has failed to respond, and has sent nothing since.
     pub(crate) fn is_silent(&self) -> bool {
         self.silent.load(Ordering::Relaxed)
     }
 
-    fn lock_health(&self) -> MutexGuard<'_, Health> {
-        self.health.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn record_write(&self, class: WriteClass, took: Duration) {
+        self.lock().write_times.record(class, took);
     }
 
-    /// Smooths a measured round trip in, one eighth at a time as TCP does (RFC 6298).
-    pub(crate) fn measured(&self, round_trip: Duration) {
-        let mut health = self.lock_health();
-        health.round_trip = Some(match health.round_trip {
-            Some(smoothed) => (smoothed * 7 + round_trip) / 8,
-            None => round_trip,
-        });
+    /// Returns the time that must be left of a call's `total` time for its write to be sent here.
+    pub(crate) fn time_for_write(&self, class: WriteClass, total: Duration) -> Duration {
+        let state = self.lock();
+        let round_trip = state.health.round_trip.unwrap_or_default();
+        state.write_times.needed(class, round_trip, total)
     }
 
-    /// The stream to the endpoint, made if there is none.
+    /// Returns the endpoint's stream, and connects first if there is none.
     ///
     /// # Errors
-    /// When none can be made within the connect timeout. Nothing was sent then.
+    /// Fails if no stream can be opened within the connect timeout.
     pub(crate) async fn stream(self: &Arc<Self>) -> Result<Arc<Stream>, Error> {
-        let asked = Instant::now();
-        let mut link = self.link.lock().await;
+        self.connect().wait().await
+    }
+
+    /// Starts a connection attempt, unless the stream is usable or an attempt is in progress.
+    pub(crate) fn connect(self: &Arc<Self>) -> Connecting {
+        let mut state = self.lock();
         let usable = |stream: &&Arc<Stream>| stream.is_open() && !self.shared.clock_is_old();
-        if let Some(stream) = link.stream.as_ref().filter(usable) {
-            return Ok(stream.clone());
+        if let Some(stream) = state.stream.as_ref().filter(usable) {
+            return Connecting::Done(Arc::clone(stream));
         }
-        // The attempt that this call waited for failed: the next one would, too.
-        if let Some((when, error)) = &link.failed
-            && *when >= asked
-        {
-            return Err(error.clone());
+        // An attempt has no sender if its runtime was shut down or a token callback panicked.
+        if let Some(attempt) = state.attempt.as_ref().filter(|it| it.has_changed().is_ok()) {
+            return Connecting::Pending(attempt.clone());
         }
-        let opening = Stream::open(&self.address, Arc::clone(&self.silent));
-        let result = match timeout(self.connect_timeout, opening).await {
-            Ok(Ok(stream)) => self.check(stream),
-            Ok(Err(error)) => Err(self.unreachable(error.message())),
-            Err(_) => Err(self.unreachable("no handshake from a node within the connect timeout")),
-        };
-        match result {
-            Ok(stream) => {
-                let stream = Arc::new(stream);
-                link.stream = Some(stream.clone());
-                Ok(stream)
+        let (outcome, attempt) = watch::channel(None);
+        state.attempt = Some(attempt.clone());
+        drop(state);
+        let (address, limit) = (self.address.clone(), self.connect_timeout);
+        tokio::spawn(open(Arc::downgrade(self), address, limit, outcome));
+        Connecting::Pending(attempt)
+    }
+
+    /// Makes the next call open a new stream. Calls in flight on this stream continue.
+    pub(crate) fn retire(&self, stream: &Arc<Stream>) {
+        let mut state = self.lock();
+        if state.is_current(stream) {
+            state.stream = None;
+        }
+    }
+
+    /// Handles an `UNAUTHENTICATED` error on this stream. Returns true if the next call will use
+    /// another connection, which may have newer credentials.
+    pub(crate) fn reauthenticate(&self, stream: &Arc<Stream>) -> bool {
+        if !self.address.has_renewable_credentials() {
+            return false;
+        }
+        let mut state = self.lock();
+        let is_recent = |at: Instant| at.elapsed() < REAUTHENTICATE_EVERY;
+        if state.is_current(stream) && !state.reauthenticated.is_some_and(is_recent) {
+            (state.stream, state.reauthenticated) = (None, Some(Instant::now()));
+        }
+        !state.is_current(stream)
+    }
+
+    fn observe(self: &Arc<Self>, signal: Signal) {
+        match signal {
+            Signal::Heard => self.silent.store(false, Ordering::Relaxed),
+            Signal::Silent => {
+                if !self.silent.swap(true, Ordering::Relaxed) {
+                    self.shared.rediscover.notify_one();
+                }
             }
-            Err(error) => {
-                let error = error.at(&self.url, 0);
-                link.stream = None;
-                link.failed = Some((Instant::now(), error.clone()));
-                self.failed();
-                Err(error)
+            Signal::Epoch(epoch) => self.shared.saw_epoch(epoch),
+            Signal::Closing => self.shared.rediscover.notify_one(),
+            Signal::Broken(lived) => {
+                // A responsive node may close a stream for harmless reasons, so it keeps its rank
+                // unless reconnecting fails.
+                let mut state = self.lock();
+                if self.is_silent() && !state.is_connected() {
+                    state.health.down = true;
+                }
+                drop(state);
+                self.shared.rediscover.notify_one();
+                // A node that closes every new stream must not cause a busy loop.
+                let [shortest, longest] = PROBE_PAUSE;
+                self.start_probe(if lived < longest { longest } else { shortest });
             }
         }
     }
 
-    /// Has the next call make a new stream. Calls that are under way on this one go on.
-    pub(crate) async fn forget(&self, stream: &Arc<Stream>) {
-        let mut link = self.link.lock().await;
-        link.stream.take_if(|current| Arc::ptr_eq(current, stream));
+    /// Records the outcome of a connection attempt.
+    fn finish_attempt(
+        self: &Arc<Self>,
+        opened: Result<Stream, Error>,
+    ) -> Result<Arc<Stream>, Error> {
+        let checked = opened
+            .map_err(|error| Error::unreachable(format!("{}: {}", self.url, error.message())))
+            .and_then(|stream| self.check(stream))
+            .map(Arc::new)
+            .map_err(|error| error.at(&self.url, 0));
+        let mut state = self.lock();
+        (state.attempt, state.stream) = (None, checked.as_ref().ok().cloned());
+        let was_down = std::mem::replace(&mut state.health.down, checked.is_err());
+        drop(state);
+        if checked.is_ok() {
+            self.silent.store(false, Ordering::Relaxed);
+            return checked;
+        }
+        if !was_down {
+            self.shared.rediscover.notify_one();
+        }
+        self.start_probe(PROBE_PAUSE[0]);
+        checked
     }
 
     /// Holds the greeting against what is configured and already known.
@@ -230,46 +364,77 @@ impl Endpoint {
             return Err(wrong_endpoint(message));
         }
         self.shared.saw_hlc(hello.server_hlc);
-        self.measured(stream.greeted_in);
-        let mut health = self.lock_health();
+        self.shared.saw_epoch(hello.epoch);
+        let mut state = self.lock();
+        let health = &mut state.health;
+        // Smoothed by one eighth, as in TCP (RFC 6298).
+        health.round_trip = Some(match health.round_trip {
+            Some(smoothed) => (smoothed * 7 + stream.greeted_in) / 8,
+            None => stream.greeted_in,
+        });
         health.region = Some(hello.region.clone());
         health.node = Some(hello.node.clone());
-        health.down = false;
-        drop(health);
+        drop(state);
         Ok(stream)
     }
 
-    fn unreachable(&self, why: &str) -> Error {
-        Error::unreachable(format!("{}: {why}", self.url))
-    }
-
-    /// Marks the endpoint as down and has it watched, so that no call pays for finding out that it
-    /// is back.
-    fn failed(self: &Arc<Self>) {
-        let mut health = self.lock_health();
-        health.down = true;
-        if !std::mem::replace(&mut health.probed, true) {
-            tokio::spawn(probe(Arc::downgrade(self)));
+    fn start_probe(self: &Arc<Self>, pause: Duration) {
+        let is_running = std::mem::replace(&mut self.lock().is_probed, true);
+        if !is_running {
+            tokio::spawn(probe(Arc::downgrade(self), pause));
         }
     }
 }
 
-/// Tries to reach a failed endpoint until it answers, or it or its client is gone.
-async fn probe(endpoint: Weak<Endpoint>) {
-    let [mut pause, longest] = PROBE_PAUSE;
+/// Makes one connection attempt. It stops early only if the endpoint has been dropped.
+async fn open(
+    endpoint: Weak<Endpoint>,
+    address: Address,
+    limit: Duration,
+    outcome: watch::Sender<Outcome>,
+) {
+    let observed = Weak::clone(&endpoint);
+    let observer = move |signal: Signal| {
+        if let Some(endpoint) = observed.upgrade() {
+            endpoint.observe(signal);
+        }
+    };
+    let opening = timeout(limit, Stream::open(&address, observer.clone()));
+    let report_silence = async {
+        sleep(SILENT_AFTER).await;
+        observer(Signal::Silent);
+        pending::<()>().await;
+    };
+    let opened = tokio::select! {
+        opened = opening => opened,
+        () = report_silence => return,
+        () = outcome.closed() => return,
+    };
+    let opened = opened.unwrap_or_else(|_| {
+        let why = "no handshake from a node within the connect timeout";
+        Err(Error::unreachable(why))
+    });
+    if let Some(endpoint) = endpoint.upgrade() {
+        outcome.send_replace(Some(endpoint.finish_attempt(opened)));
+    }
+}
+
+/// Reconnects until the endpoint has a stream, leaves the topology or is dropped.
+async fn probe(endpoint: Weak<Endpoint>, mut pause: Duration) {
     loop {
-        // Between half and the whole of it, so that many clients do not come at once.
+        // The jitter keeps many clients from reconnecting at the same moment.
         sleep(pause.mul_f64(0.5 + rand::random::<f64>() / 2.0)).await;
         let Some(endpoint) = endpoint.upgrade() else {
             return;
         };
-        let back = endpoint.stream().await.is_ok();
-        let mut health = endpoint.lock_health();
-        if health.gone || (back && !health.down) {
-            health.probed = false;
+        let mut state = endpoint.lock();
+        if state.health.role == Role::Gone || state.is_connected() {
+            state.is_probed = false;
             return;
         }
-        pause = (pause * 2).min(longest);
+        drop(state);
+        endpoint.connect();
+        pause = (pause * 2).min(PROBE_PAUSE[1]);
     }
 }
 

@@ -241,7 +241,8 @@ impl Error {
     /// * `WRONG_ENDPOINT`: an endpoint belongs to a different region or cluster.
     /// * `UNREACHABLE`: no usable endpoint could be reached.
     /// * `CONNECTION_BROKEN`: the connection broke before the reply arrived.
-    /// * `DEADLINE_EXCEEDED`: the call's deadline passed.
+    /// * `DEADLINE_EXCEEDED`: the call's deadline passed, or too little time was left to send a
+    ///   write.
     /// * `UNKNOWN_OUTCOME`: an earlier attempt may have been applied.
     /// * `BAD_REPLY`: the reply does not match the request.
     pub fn reason(&self) -> &str {

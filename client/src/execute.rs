@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,9 +17,10 @@ use crate::consistency::{Consistency, Wish};
 use crate::endpoint::Endpoint;
 use crate::error::{Applied, Error, ErrorKind};
 use crate::hedge::HEDGE_AFTER;
-use crate::pipe::{Failure, Stream};
+use crate::pipe::{Failure, Slot, Stream};
 use crate::request_ids::{RequestId, Unfinished};
 use crate::retry::{Ended, Next, Safety, next};
+use crate::write_time::WriteClass;
 use crate::{residency, wire};
 
 /// Pauses of a call that left nothing behind: between two rounds over all endpoints, or before an
@@ -40,6 +41,8 @@ pub(crate) struct Plan {
     pub(crate) wishes: Vec<Wish>,
     pub(crate) safety: Safety,
     pub(crate) deadline: Instant,
+    /// The total time that the call was given.
+    pub(crate) time: Duration,
     pub(crate) ack_regions: u32,
     pub(crate) traceparent: String,
     pub(crate) token: Bytes,
@@ -63,6 +66,8 @@ pub(crate) struct Progress {
     sent: AtomicBool,
     /// An earlier call of the session is still under way.
     pub(crate) queued: AtomicBool,
+    /// The call is waiting for a slot on a connection.
+    awaits_slot: AtomicBool,
     /// What came of the last attempt at each endpoint that could not be reached, by its number.
     unreached: Mutex<BTreeMap<usize, String>>,
     /// What the attempts are named by; the node is that of the first which may have been applied, or
@@ -146,6 +151,13 @@ impl Progress {
                  session runs one call at a time, so increase the deadline or use a separate \
                  session",
             )
+        } else if self.awaits_slot.load(Ordering::Relaxed) {
+            (
+                ErrorKind::Unavailable,
+                Applied::No,
+                "the deadline passed while the connection had its maximum number of requests in \
+                 flight: run fewer calls or change streams at once, or use several clients",
+            )
         } else {
             let message = match self.tried() {
                 tried if tried.is_empty() => "no endpoint answered before the deadline".to_owned(),
@@ -181,6 +193,8 @@ struct Journey<'a> {
     pauses: u32,
     /// The refusal that named the only regions where the keyspace answers.
     residency: Option<Error>,
+    /// Whether the call has been retried after `UNAUTHENTICATED`.
+    has_reauthenticated: bool,
 }
 
 /// Makes attempts until one succeeds or none is allowed any more. The caller bounds the time.
@@ -225,14 +239,11 @@ pub(crate) async fn execute(
             ?place,
             "attempt failed"
         );
-        if ended == Ended::Limited
-            && place != Next::GiveUp
-            && journey.waits_for_rate(index, &error).await
-        {
+        if place != Next::GiveUp && journey.retries_here(index, ended, &error).await {
             continue;
         }
         if place == Next::GiveUp
-            || ended == Ended::Limited
+            || matches!(ended, Ended::Limited | Ended::Unauthenticated)
             || is_barred
             || !journey.goes_on(place, unknown)
         {
@@ -251,6 +262,14 @@ pub(crate) async fn execute(
     }
 }
 
+/// Classifies an error that applied nothing, and replaces the connection if its credentials failed.
+fn rejected(endpoint: &Endpoint, stream: &Arc<Stream>, reason: &str) -> Ended {
+    match reason == "UNAUTHENTICATED" && endpoint.reauthenticate(stream) {
+        true => Ended::Unauthenticated,
+        false => Ended::refused(reason),
+    }
+}
+
 impl<'a> Journey<'a> {
     fn new(client: &'a Client, plan: &'a Plan, progress: &'a Progress) -> Journey<'a> {
         Journey {
@@ -262,6 +281,7 @@ impl<'a> Journey<'a> {
             tried: BTreeSet::new(),
             pauses: 0,
             residency: None,
+            has_reauthenticated: false,
         }
     }
 
@@ -322,7 +342,14 @@ impl<'a> Journey<'a> {
     /// again; where no endpoint is known to lead there, any node says so.
     fn first_allowed(&self, mut order: Vec<usize>) -> Vec<usize> {
         if self.plan.node.is_some() {
-            order.sort_by_key(|it| self.client.endpoint(*it).health().node != self.plan.node);
+            // Only the node that delivered a change accepts its acknowledgment, so an acknowledgment
+            // still tries a silent node.
+            let is_ack = matches!(self.plan.body, RequestBody::Ack(_));
+            order.sort_by_cached_key(|index| {
+                let endpoint = self.client.endpoint(*index);
+                let health = endpoint.health();
+                health.node != self.plan.node || health.down || (endpoint.is_silent() && !is_ack)
+            });
         }
         let repeats = self.plan.repeats.as_ref();
         let Some(before) = repeats.filter(|before| before.level != Consistency::Strong) else {
@@ -356,6 +383,20 @@ impl<'a> Journey<'a> {
                 .order()
                 .into_iter()
                 .any(|it| self.may_be_home(it))
+    }
+
+    /// Handles the errors that are about the user, which another node would also return. Returns
+    /// true if the same endpoint should be tried again.
+    async fn retries_here(&mut self, index: usize, ended: Ended, error: &Error) -> bool {
+        match ended {
+            Ended::Limited => self.waits_for_rate(index, error).await,
+            Ended::Unauthenticated if !self.has_reauthenticated => {
+                self.has_reauthenticated = true;
+                self.tried.remove(&index);
+                true
+            }
+            _ => false,
+        }
     }
 
     /// Waits until the user's rate has room again, if the deadline leaves time for that. A little longer, so that many calls that
@@ -466,14 +507,46 @@ impl<'a> Journey<'a> {
         }
     }
 
+    /// Waits until the stream has capacity for the request.
+    async fn reserve(&self, stream: &Stream) -> Result<Slot, (Ended, Error)> {
+        self.progress.awaits_slot.store(true, Ordering::Relaxed);
+        let slot = stream.reserve(&self.plan.body).await;
+        self.progress.awaits_slot.store(false, Ordering::Relaxed);
+        slot.map_err(|error| (Ended::NotSent, error))
+    }
+
+    /// Rejects a write that probably cannot finish before the deadline. A retry after an unknown
+    /// outcome is always sent, because it can only make the outcome clearer.
+    fn check_time(&self, endpoint: &Endpoint, class: WriteClass) -> Result<(), (Ended, Error)> {
+        let left = self.plan.deadline.saturating_duration_since(Instant::now());
+        if self.progress.unknown.load(Ordering::Relaxed)
+            || left >= endpoint.time_for_write(class, self.plan.time)
+        {
+            return Ok(());
+        }
+        let message = format!(
+            "the write was not sent because only {} ms were left before the deadline: increase the \
+             deadline or queue fewer calls; a session runs one call at a time",
+            left.as_millis()
+        );
+        let error = Error::new(
+            ErrorKind::Unavailable,
+            Applied::No,
+            "DEADLINE_EXCEEDED",
+            message,
+        );
+        Err((Ended::RefusedForGood, error))
+    }
+
     /// A read at one endpoint.
     async fn read_at(&self, index: usize, place: Next) -> ReadOutcome {
         let endpoint = &self.client.endpoint(index);
         let stream = endpoint.stream().await;
         let stream = stream.map_err(|error| (Ended::NotSent, error))?;
         self.admits(place, &stream.hello)?;
+        let slot = self.reserve(&stream).await?;
         let body = self.request(endpoint, None);
-        let outcome = stream.call(body, &self.progress.sent).await;
+        let outcome = stream.call(slot, body, &self.progress.sent).await;
         let shared = self.client.shared();
         shared.saw_hlc(outcome.as_ref().map_or(0, wire::server_hlc));
         match outcome {
@@ -490,7 +563,7 @@ impl<'a> Journey<'a> {
                 let ended = match (&self.plan.body, error.reason()) {
                     // A cursor is valid in every region, and a stream that kept retrying in a cut-off region would never advance.
                     (RequestBody::Changes(_), "QUORUM_UNREACHABLE") => Ended::RefusedHere,
-                    (_, reason) => Ended::refused(reason),
+                    (_, reason) => rejected(endpoint, &stream, reason),
                 };
                 Err((ended, error))
             }
@@ -509,10 +582,14 @@ impl<'a> Journey<'a> {
             .await
             .map_err(|error| (Ended::NotSent, error))?;
         self.admits(place, &stream.hello)?;
+        let slot = self.reserve(&stream).await?;
+        let class = WriteClass::of(self.plan.level, self.plan.ack_regions);
+        self.check_time(endpoint, class)?;
         let request_id = self.request_id(&stream);
         let body = self.request(endpoint, request_id);
         let unknown_before = self.progress.unknown.load(Ordering::Relaxed);
-        let outcome = stream.call(body, &self.progress.unknown).await;
+        let began = Instant::now();
+        let outcome = stream.call(slot, body, &self.progress.unknown).await;
         let clock = outcome.as_ref().map_or(0, wire::server_hlc);
         self.client.shared().saw_hlc(clock);
         match outcome {
@@ -527,9 +604,10 @@ impl<'a> Journey<'a> {
                     // The clock value in the request may be older than what the server remembers.
                     // Named again by the next request it would be refused again: a new greeting
                     // tells a newer one.
-                    endpoint.forget(&stream).await;
+                    endpoint.retire(&stream);
                 }
                 if error.applied() == Applied::Maybe {
+                    endpoint.record_write(class, began.elapsed());
                     self.sent(index, &stream);
                     return Err((Ended::RefusedForGood, error));
                 }
@@ -537,9 +615,12 @@ impl<'a> Journey<'a> {
                     .unknown
                     .store(unknown_before, Ordering::Relaxed);
                 self.sent(index, &stream);
-                Err((Ended::refused(error.reason()), error))
+                Err((rejected(endpoint, &stream, error.reason()), error))
             }
-            Ok(reply) => Ok(reply),
+            Ok(reply) => {
+                endpoint.record_write(class, began.elapsed());
+                Ok(reply)
+            }
         }
     }
 

@@ -22,10 +22,11 @@ mod service;
 use std::collections::VecDeque;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
+use hansa_proto::v1::TopologyReply;
 use tokio::net::TcpSocket;
 use tokio::runtime::{Builder, Runtime};
 
@@ -89,6 +90,21 @@ struct Shared {
     data: Mutex<Data>,
     seen: Mutex<Vec<Seen>>,
     links: Mutex<Vec<(String, bool)>>,
+    options: Mutex<Options>,
+    /// Each request that [`Fault::Silence`] keeps open holds a clone.
+    unanswered: Arc<()>,
+}
+
+/// Behavior that only this crate's tests can select.
+#[derive(Debug, Default)]
+pub(crate) struct Options {
+    /// Acts like a node that supports neither cancellation nor pings.
+    pub(crate) is_old_version: bool,
+    /// The only token that is accepted. Without it, no token is needed.
+    pub(crate) token: Option<String>,
+    pub(crate) topology: Option<TopologyReply>,
+    /// Answers each request for changes with an empty page. The cursors count the pages.
+    pub(crate) serves_changes: bool,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -140,6 +156,17 @@ impl Cluster {
         lock(&self.shared.data).executed
     }
 
+    /// Returns the number of requests that [`Fault::Silence`] has left unanswered, and that their
+    /// clients have not cancelled.
+    pub fn unanswered(&self) -> usize {
+        Arc::strong_count(&self.shared.unanswered) - 1
+    }
+
+    #[cfg(test)]
+    pub(crate) fn options(&self) -> MutexGuard<'_, Options> {
+        lock(&self.shared.options)
+    }
+
     /// Returns the `Admin.SetLink` requests received. Each entry has the region and whether its
     /// links were to be cut.
     pub fn links(&self) -> Vec<(String, bool)> {
@@ -159,6 +186,8 @@ pub struct Node {
     shared: Arc<Shared>,
     /// Dropping it closes every connection at once; `None` while stopped.
     runtime: Option<Runtime>,
+    /// The node's only thread is blocked until this sender is dropped.
+    paused: Option<mpsc::Sender<()>>,
     /// Bound to its port, and not listening. Else a node of another test may get the port while this one is stopped, and with it the
     /// requests of this one's clients.
     _reserved: Option<TcpSocket>,
@@ -183,6 +212,7 @@ impl Node {
             faults: Arc::default(),
             shared,
             runtime: None,
+            paused: None,
             _reserved: reserved,
         };
         node.restart()?;
@@ -199,11 +229,33 @@ impl Node {
         lock(&self.faults).push_back(fault);
     }
 
+    /// Simulates a hung process: the port and all connections stay open, but the node sends nothing
+    /// until [`resume`](Node::resume).
+    pub fn pause(&mut self) {
+        let (Some(runtime), None) = (&self.runtime, &self.paused) else {
+            return;
+        };
+        let ((resume, resumed), (block, blocked)) = (mpsc::channel::<()>(), mpsc::channel::<()>());
+        // Each `recv` returns when its sender is dropped.
+        runtime.spawn(async move {
+            drop(block);
+            let _ = resumed.recv();
+        });
+        let _ = blocked.recv();
+        self.paused = Some(resume);
+    }
+
+    /// Ends a [`pause`](Node::pause).
+    pub fn resume(&mut self) {
+        self.paused = None;
+    }
+
     /// Simulates a crash: closes the port and breaks every connection.
     pub fn stop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
+        self.resume();
     }
 
     /// Restarts the node on the same port. The cluster's data is kept.

@@ -53,6 +53,8 @@
 //!   the client tries the other endpoints.
 //! * After `RATE_LIMITED`, the client waits and retries the same node for as long as the deadline
 //!   allows.
+//! * After `UNAUTHENTICATED`, the client reconnects and retries once if it has a client
+//!   certificate, a [token file](Builder::token_file) or a [token callback](Builder::token_with).
 //!
 //! Apart from rate limiting, a call pauses at most twice, either for an overloaded node or between
 //! passes over all endpoints. When it runs out of pauses and endpoints, it returns the last error.
@@ -98,8 +100,17 @@
 //! # Deadlines
 //!
 //! A call always ends by its deadline. The deadline covers connecting, all retries, and waiting for
-//! earlier calls in the same session. Keep-alive pings detect a node that disappears without
-//! closing its connections within 3 s.
+//! earlier calls in the same session. A write that has waited too long to finish in time is not
+//! sent, and reports [`Applied::No`].
+//!
+//! The client monitors its endpoints in the background, whatever the deadlines are. New calls avoid
+//! a node about 2 s after it stops responding, and its connection is closed after about 3 s.
+//!
+//! # Cancel safety
+//!
+//! Every future in this crate may be dropped at any point, for example by `tokio::time::timeout` or
+//! `tokio::select!`. The object that returned it stays usable, and streams lose no page. A dropped
+//! write is applied at most once, but its outcome is unknown. See [`Call`](Call#cancel-safety).
 
 #![forbid(unsafe_code)]
 
@@ -137,7 +148,9 @@ mod route;
 mod session;
 #[cfg(test)]
 mod tests;
+mod token;
 mod wire;
+mod write_time;
 
 pub use admin::Admin;
 pub use atomic::Atomic;

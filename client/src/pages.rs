@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use tokio::task::JoinHandle;
 use tokio_stream::{Stream, StreamExt};
 
 use crate::call::Call;
@@ -31,7 +32,7 @@ impl Paged for Members {
 }
 
 mod sealed {
-    pub trait Sealed {}
+    pub trait Sealed: Send {}
     impl Sealed for super::Page {}
     impl Sealed for super::Members {}
 }
@@ -64,7 +65,15 @@ impl<R: Paged> Call<R> {
     }
 }
 
-type PageFuture<R> = <Call<R> as IntoFuture>::IntoFuture;
+/// The call for one page. It runs as a task because a call holds its session's lock. A stored future
+/// would keep the lock for as long as the application does not poll the stream.
+struct PageTask<R>(JoinHandle<Result<R, Error>>);
+
+impl<R> Drop for PageTask<R> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
 
 /// A stream of the pages of a scan or a set, in order. It ends after the last page or the first
 /// error.
@@ -74,7 +83,7 @@ type PageFuture<R> = <Call<R> as IntoFuture>::IntoFuture;
 pub struct Pages<R: Paged> {
     /// What the next page is asked with; `None` at the end.
     call: Option<Call<R>>,
-    page: Option<PageFuture<R>>,
+    page: Option<PageTask<R>>,
 }
 
 impl<R: Paged> fmt::Debug for Pages<R> {
@@ -87,7 +96,7 @@ impl<R: Paged> fmt::Debug for Pages<R> {
 
 impl<R: Paged> Pages<R> {
     /// Returns the next page, or `None` after the last page. This method is cancel safe: dropping
-    /// the future does not lose a page.
+    /// the future does not lose a page or block the session.
     pub async fn next(&mut self) -> Option<Result<R, Error>> {
         StreamExt::next(self).await
     }
@@ -102,12 +111,16 @@ impl<R: Paged> Stream for Pages<R> {
             let Some(call) = &this.call else {
                 return Poll::Ready(None);
             };
-            this.page = Some(call.clone().into_future());
+            this.page = Some(PageTask(tokio::spawn(call.clone().into_future())));
         }
         let Some(page) = &mut this.page else {
             return Poll::Ready(None);
         };
-        let result = ready!(page.as_mut().poll(cx));
+        let result = match ready!(Pin::new(&mut page.0).poll(cx)) {
+            Ok(result) => result,
+            Err(ended) if ended.is_panic() => std::panic::resume_unwind(ended.into_panic()),
+            Err(_) => Err(Error::unreachable("the Tokio runtime was shut down")),
+        };
         this.page = None;
         match &result {
             Ok(page) if !page.next().is_empty() => {

@@ -1,28 +1,37 @@
 //! One long-lived stream to a node: many requests at once, replies in any order.
 //!
-//! A stream over `Kv.Pipe` costs a tenth of the CPU of unary calls. It lives until the connection
-//! breaks; then every open call is told so, and the endpoint makes a new one for the next call.
+//! A stream over `Kv.Pipe` costs a tenth of the CPU of unary calls. A background task delivers the
+//! replies, pings the node when the stream is quiet, and reports [`Signal`]s to the endpoint. When
+//! the connection breaks, every open call fails. Dropping the stream closes the connection.
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use hansa_proto::MESSAGE_BYTES_MAX;
 use hansa_proto::v1::kv_client::KvClient;
 use hansa_proto::v1::{Hello, PipeReply, PipeRequest, pipe_reply, pipe_request};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use tokio::time::Instant;
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+use tokio_stream::StreamExt as _;
+use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Status, Streaming};
 
 use crate::dial::Address;
 use crate::error::{Error, what_came, what_came_first};
+use crate::wire;
 
 /// Requests handed to the transport and not yet written: enough to fill a packet.
 const OUTBOX_REQUESTS: usize = 64;
 /// Requests open at once on one stream when the server names no bound of its own.
 const IN_FLIGHT_DEFAULT: usize = 1024;
+/// The node is pinged after it has sent nothing for this long.
+const PING_AFTER: Duration = Duration::from_secs(1);
+/// The node counts as silent if a ping or a connection attempt gets no response for this long.
+pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(1);
 
 /// How a call on a stream ended without a reply.
 #[derive(Debug)]
@@ -33,22 +42,126 @@ pub(crate) enum Failure {
     Broken(String),
 }
 
+/// An observation about the node. Signals do not depend on any caller waiting for a reply.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Signal {
+    /// A message arrived.
+    Heard,
+    /// The node did not respond within [`SILENT_AFTER`].
+    Silent,
+    /// The node reported a newer topology epoch.
+    Epoch(u64),
+    /// The node started to reject requests with `SHUTTING_DOWN`.
+    Closing,
+    /// The stream ended after it had been open for this long.
+    Broken(Duration),
+}
+
+/// The right to send one request.
+#[derive(Debug)]
+pub(crate) struct Slot {
+    in_flight: OwnedSemaphorePermit,
+    /// For a waiting read at a node that has only one limit: its share of that limit.
+    shared: Option<OwnedSemaphorePermit>,
+    outbox: OwnedSemaphorePermit,
+}
+
 /// A request that the node has not answered yet.
 #[derive(Debug)]
 struct Open {
-    /// Who asked; may have stopped waiting.
     caller: oneshot::Sender<pipe_reply::Body>,
-    /// Held until the reply is there, whoever still waits for it: the node counts it until then.
-    _slot: OwnedSemaphorePermit,
+    in_flight: OwnedSemaphorePermit,
+    _shared: Option<OwnedSemaphorePermit>,
 }
 
-/// Open requests by their number; `None` once the stream broke.
+/// A message that the transport has not taken yet. Its permit bounds the length of the outbox.
 #[derive(Debug)]
-struct Waiting(Mutex<Option<HashMap<u64, Open>>>);
+struct Outgoing {
+    request: PipeRequest,
+    _permit: Option<OwnedSemaphorePermit>,
+}
 
-impl Waiting {
+impl Outgoing {
+    fn into_request(self) -> PipeRequest {
+        self.request
+    }
+}
+
+/// The state that callers share with the background task.
+#[derive(Debug)]
+struct Calls {
+    /// Open requests by ID; `None` once the stream has broken.
+    open: Mutex<Option<HashMap<u64, Open>>>,
+    why_broken: OnceLock<String>,
+    next_id: AtomicU64,
+    outbox: mpsc::UnboundedSender<Outgoing>,
+    outbox_slots: Arc<Semaphore>,
+    /// As many as the node reads at once. It closes a connection on which too much waits unread.
+    slots: Arc<Semaphore>,
+    /// For reads that wait for changes, so that they cannot use up `slots`.
+    waiting_slots: Arc<Semaphore>,
+}
+
+impl Calls {
+    fn new(hello: &Hello, outbox: mpsc::UnboundedSender<Outgoing>) -> Calls {
+        let in_flight = match hello.in_flight_max {
+            0 => IN_FLIGHT_DEFAULT,
+            bound => bound as usize,
+        };
+        let waiting = match hello.waiting_max {
+            0 => in_flight - in_flight / 4,
+            bound => bound as usize,
+        };
+        let slots = |count: usize| Arc::new(Semaphore::new(count.min(Semaphore::MAX_PERMITS)));
+        Calls {
+            open: Mutex::new(Some(HashMap::new())),
+            why_broken: OnceLock::new(),
+            next_id: AtomicU64::new(1),
+            outbox,
+            outbox_slots: slots(OUTBOX_REQUESTS),
+            slots: slots(in_flight),
+            waiting_slots: slots(waiting),
+        }
+    }
+
     fn lock(&self) -> MutexGuard<'_, Option<HashMap<u64, Open>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn next_id(&self) -> u64 {
+        self.next_id.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn remove(&self, id: u64) -> Option<Open> {
+        self.lock().as_mut().and_then(|open| open.remove(&id))
+    }
+
+    /// Queues a message. Returns false if the transport has ended.
+    fn send(&self, request: PipeRequest, permit: Option<OwnedSemaphorePermit>) -> bool {
+        let outgoing = Outgoing {
+            request,
+            _permit: permit,
+        };
+        self.outbox.send(outgoing).is_ok()
+    }
+
+    /// A node that does not know pings replies with an error, which also shows that it is alive.
+    fn ping(&self) {
+        let ping = PipeRequest {
+            id: self.next_id(),
+            ping: true,
+            ..PipeRequest::default()
+        };
+        self.send(ping, None);
+    }
+
+    /// Fails all open calls, and all calls that wait for a slot.
+    fn close(&self, why: String) {
+        self.why_broken.get_or_init(|| why);
+        *self.lock() = None;
+        for slots in [&self.slots, &self.waiting_slots, &self.outbox_slots] {
+            slots.close();
+        }
     }
 }
 
@@ -59,32 +172,32 @@ pub(crate) struct Stream {
     pub(crate) hello: Hello,
     /// How long that took on a standing connection: one round trip.
     pub(crate) greeted_in: Duration,
-    requests: mpsc::Sender<PipeRequest>,
-    waiting: Arc<Waiting>,
-    /// Why the stream broke, once it did.
-    broken: Arc<Mutex<String>>,
-    /// As many as the node reads at once. It closes a connection on which too much waits unread.
-    slots: Arc<Semaphore>,
-    next_id: AtomicU64,
+    calls: Arc<Calls>,
+    receiver: JoinHandle<()>,
+}
+
+impl Drop for Stream {
+    fn drop(&mut self) {
+        self.receiver.abort();
+    }
 }
 
 impl Stream {
-    /// Connects and waits for the greeting. The caller bounds the time.
-    /// `silent` becomes false whenever the node says anything.
-    pub(crate) async fn open(address: &Address, silent: Arc<AtomicBool>) -> Result<Stream, Error> {
+    /// Connects and waits for the handshake. The caller bounds the time.
+    pub(crate) async fn open(
+        address: &Address,
+        observer: impl Fn(Signal) + Send + Sync + 'static,
+    ) -> Result<Stream, Error> {
         let connection = address.connect().await?;
         let mut client = KvClient::new(connection)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             // One that is too long would end the stream and all calls on it: `wire::fits` refuses it before.
             .max_encoding_message_size(usize::MAX);
         let asked = Instant::now();
-        let (requests, outbox) = mpsc::channel(OUTBOX_REQUESTS);
+        let (outbox, outgoing) = mpsc::unbounded_channel();
+        let requests = UnboundedReceiverStream::new(outgoing).map(Outgoing::into_request);
         let refused = |status: Status| Error::unreachable(what_came_first(&status));
-        let replies = client
-            .pipe(ReceiverStream::new(outbox))
-            .await
-            .map_err(refused)?;
-        let mut replies = replies.into_inner();
+        let mut replies = client.pipe(requests).await.map_err(refused)?.into_inner();
         let hello = match replies.message().await.map_err(refused)? {
             Some(PipeReply {
                 id: 0,
@@ -97,87 +210,190 @@ impl Stream {
                 ));
             }
         };
-        let waiting = Arc::new(Waiting(Mutex::new(Some(HashMap::new()))));
-        let broken = Arc::new(Mutex::new(String::new()));
-        let ended = receive(replies, waiting.clone(), broken.clone(), silent);
-        tokio::spawn(ended);
-        let bound = match hello.in_flight_max {
-            0 => IN_FLIGHT_DEFAULT,
-            bound => usize::try_from(bound).unwrap_or(IN_FLIGHT_DEFAULT),
+        let calls = Arc::new(Calls::new(&hello, outbox));
+        let receiver = Receiver {
+            calls: Arc::clone(&calls),
+            observer,
+            epoch: hello.epoch,
+            is_closing: false,
         };
         Ok(Stream {
             hello,
             greeted_in: asked.elapsed(),
-            requests,
-            waiting,
-            broken,
-            slots: Arc::new(Semaphore::new(bound.min(Semaphore::MAX_PERMITS))),
-            next_id: AtomicU64::new(1),
+            calls,
+            receiver: tokio::spawn(receiver.run(replies)),
         })
     }
 
-    /// Whether nobody noticed yet that it broke.
+    /// Whether the stream is usable, as far as the client knows.
     pub(crate) fn is_open(&self) -> bool {
-        self.waiting.lock().is_some() && !self.requests.is_closed()
+        self.calls.lock().is_some() && !self.calls.outbox.is_closed()
     }
 
-    /// Sends one request and waits for its reply. `sent` becomes true the moment the request is out
-    /// of our hands; dropping the future forgets the reply and recalls nothing.
+    /// Waits until the node and the transport have capacity for this request.
+    ///
+    /// # Errors
+    /// Fails if the stream breaks first.
+    pub(crate) async fn reserve(&self, body: &pipe_request::Body) -> Result<Slot, Error> {
+        use pipe_request::Body::{Changes, Pull};
+        let (calls, waits) = (&self.calls, matches!(body, Changes(_) | Pull(_)));
+        let own = if waits {
+            &calls.waiting_slots
+        } else {
+            &calls.slots
+        };
+        let in_flight = acquire(own).await?;
+        let shared = match waits && self.hello.waiting_max == 0 {
+            true => Some(acquire(&calls.slots).await?),
+            false => None,
+        };
+        Ok(Slot {
+            in_flight,
+            shared,
+            outbox: acquire(&calls.outbox_slots).await?,
+        })
+    }
+
+    /// Sends one request and waits for its reply. Sets `sent` once the request may reach the node.
+    /// Dropping the future cancels the request.
     pub(crate) async fn call(
         &self,
+        slot: Slot,
         body: pipe_request::Body,
         sent: &AtomicBool,
     ) -> Result<pipe_reply::Body, Failure> {
-        let not_sent = || Failure::NotSent(Error::unreachable("the connection broke"));
-        let slot = Arc::clone(&self.slots).acquire_owned().await;
-        let slot = slot.map_err(|_| not_sent())?;
-        let outbox = self.requests.reserve().await.map_err(|_| not_sent())?;
-        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let id = self.calls.next_id();
         let (caller, answer) = oneshot::channel();
         let open = Open {
             caller,
-            _slot: slot,
+            in_flight: slot.in_flight,
+            _shared: slot.shared,
         };
-        match self.waiting.lock().as_mut() {
-            Some(waiting) => waiting.insert(id, open),
-            None => return Err(not_sent()),
+        match self.calls.lock().as_mut() {
+            Some(calls) => calls.insert(id, open),
+            None => return Err(Failure::NotSent(connection_broke())),
         };
+        let _cancel = CancelOnDrop { stream: self, id };
+        let request = PipeRequest {
+            id,
+            body: Some(body),
+            ..PipeRequest::default()
+        };
+        if !self.calls.send(request, Some(slot.outbox)) {
+            return Err(Failure::NotSent(connection_broke()));
+        }
         sent.store(true, Ordering::Relaxed);
-        let body = Some(body);
-        outbox.send(PipeRequest { id, body });
-        answer.await.map_err(|_| Failure::Broken(self.why_broken()))
-    }
-
-    fn why_broken(&self) -> String {
-        let why = self.broken.lock().unwrap_or_else(PoisonError::into_inner);
-        format!("the connection broke before the reply arrived: {why}")
+        answer.await.map_err(|_| {
+            let why = self.calls.why_broken.get();
+            let why = why.map_or("the node sent an empty reply", String::as_str);
+            Failure::Broken(format!(
+                "the connection broke before the reply arrived: {why}"
+            ))
+        })
     }
 }
 
-/// Hands replies to their callers until the stream ends; then drops all callers' senders, which
-/// tells them.
-async fn receive(
-    mut replies: Streaming<PipeReply>,
-    waiting: Arc<Waiting>,
-    broken: Arc<Mutex<String>>,
-    silent: Arc<AtomicBool>,
-) {
-    let why = loop {
-        let said = replies.message().await;
-        silent.store(false, Ordering::Relaxed);
-        match said {
-            Ok(Some(PipeReply { id, body })) => {
-                let open = waiting.lock().as_mut().and_then(|open| open.remove(&id));
-                if let (Some(open), Some(body)) = (open, body) {
-                    // The caller may have stopped waiting meanwhile.
-                    let _ = open.caller.send(body);
+async fn acquire(slots: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, Error> {
+    let permit = Arc::clone(slots).acquire_owned().await;
+    permit.map_err(|_| connection_broke())
+}
+
+fn connection_broke() -> Error {
+    Error::unreachable("the connection broke")
+}
+
+/// Cancels a request unless it has been answered.
+struct CancelOnDrop<'a> {
+    stream: &'a Stream,
+    id: u64,
+}
+
+impl Drop for CancelOnDrop<'_> {
+    fn drop(&mut self) {
+        // A node that cannot cancel counts the request until it replies, so the slot stays taken.
+        if self.stream.hello.supports_cancel
+            && let Some(open) = self.stream.calls.remove(self.id)
+        {
+            let cancel = PipeRequest {
+                id: self.id,
+                cancel: true,
+                ..PipeRequest::default()
+            };
+            // The slot travels with the cancellation, so the node reads the cancellation before the
+            // request that reuses the slot.
+            self.stream.calls.send(cancel, Some(open.in_flight));
+        }
+    }
+}
+
+/// The background task of a stream.
+struct Receiver<O> {
+    calls: Arc<Calls>,
+    observer: O,
+    /// The newest topology epoch that the node has reported.
+    epoch: u64,
+    /// Whether the node's latest answer to a request was `SHUTTING_DOWN`.
+    is_closing: bool,
+}
+
+impl<O: Fn(Signal)> Receiver<O> {
+    async fn run(mut self, mut replies: Streaming<PipeReply>) {
+        let opened = Instant::now();
+        let (mut heard, mut has_pinged) = (opened, false);
+        // The timer is not reset for every reply, which would cost more than the check below.
+        let mut timer = pin!(sleep(PING_AFTER));
+        let why = loop {
+            tokio::select! {
+                biased;
+                message = replies.message() => match message {
+                    Ok(Some(reply)) => {
+                        (heard, has_pinged) = (Instant::now(), false);
+                        self.deliver(reply);
+                    }
+                    Ok(None) => break "the server closed the stream".to_owned(),
+                    Err(status) => break what_came(&status),
+                },
+                () = timer.as_mut() => {
+                    let (now, mut next) = (Instant::now(), heard + PING_AFTER);
+                    if now >= next {
+                        match std::mem::replace(&mut has_pinged, true) {
+                            true => (self.observer)(Signal::Silent),
+                            false => self.calls.ping(),
+                        }
+                        next = now + SILENT_AFTER;
+                    }
+                    timer.as_mut().reset(next);
                 }
             }
-            Ok(None) => break "the server closed the stream".to_owned(),
-            Err(status) => break what_came(&status),
+        };
+        tracing::debug!(why, "stream ended");
+        self.calls.close(why);
+        (self.observer)(Signal::Broken(opened.elapsed()));
+    }
+
+    fn deliver(&mut self, reply: PipeReply) {
+        (self.observer)(Signal::Heard);
+        let open = self.calls.remove(reply.id);
+        let Some(body) = reply.body else {
+            return;
+        };
+        let epoch = match &body {
+            pipe_reply::Body::Hello(hello) => hello.epoch,
+            other => wire::header(other).map_or(0, |header| header.epoch),
+        };
+        if epoch > self.epoch {
+            self.epoch = epoch;
+            (self.observer)(Signal::Epoch(epoch));
         }
-    };
-    tracing::debug!(why, "stream ended");
-    *broken.lock().unwrap_or_else(PoisonError::into_inner) = why;
-    *waiting.lock() = None;
+        let Some(open) = open else {
+            return;
+        };
+        let closes = matches!(&body, pipe_reply::Body::Error(it) if it.reason == "SHUTTING_DOWN");
+        if closes && !self.is_closing {
+            (self.observer)(Signal::Closing);
+        }
+        self.is_closing = closes;
+        // The caller may have stopped waiting.
+        let _ = open.caller.send(body);
+    }
 }

@@ -37,6 +37,8 @@ pub(crate) enum Ended {
     RefusedNow,
     /// Was refused, nothing applied, and the user has to wait: other nodes are not there to get round its rate.
     Limited,
+    /// Was rejected for its credentials, nothing applied, and a new connection may have newer ones.
+    Unauthenticated,
     /// Was refused for good.
     RefusedForGood,
 }

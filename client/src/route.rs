@@ -2,7 +2,8 @@
 //!
 //! Nearest first: the home region before all others, then by measured round trip, then by the order
 //! in which the endpoints were named. An endpoint that failed a moment ago goes to the end of the
-//! line instead of out of it, because a wrong guess must not make a call fail.
+//! line instead of out of it, because a wrong guess must not make a call fail. Standby endpoints
+//! come between the healthy and the failed ones.
 
 use std::time::Duration;
 
@@ -17,6 +18,8 @@ pub(crate) struct Candidate {
     pub(crate) round_trip: Option<Duration>,
     /// Failed a moment ago.
     pub(crate) down: bool,
+    /// Its node may not have its data yet, or has left the cluster.
+    pub(crate) standby: bool,
 }
 
 /// Assumed for an endpoint that was not measured yet: a far region.
@@ -26,7 +29,7 @@ const ROUND_TRIP_UNKNOWN: Duration = Duration::from_millis(200);
 pub(crate) fn order(mut candidates: Vec<Candidate>) -> Vec<usize> {
     candidates.sort_by_key(|c| {
         let round_trip = c.round_trip.unwrap_or(ROUND_TRIP_UNKNOWN);
-        (c.down, !c.home, round_trip, c.index)
+        (c.down, c.standby, !c.home, round_trip, c.index)
     });
     candidates.into_iter().map(|c| c.index).collect()
 }
@@ -41,6 +44,7 @@ mod tests {
             home,
             round_trip: ms.map(Duration::from_millis),
             down,
+            standby: false,
         }
     }
 
@@ -53,7 +57,11 @@ mod tests {
             candidate(3, true, None, true),
             candidate(4, false, None, false),
             candidate(5, false, None, false),
+            Candidate {
+                standby: true,
+                ..candidate(6, true, Some(1), false)
+            },
         ];
-        assert_eq!(order(candidates), [2, 1, 0, 4, 5, 3]);
+        assert_eq!(order(candidates), [2, 1, 0, 4, 5, 6, 3]);
     }
 }

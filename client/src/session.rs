@@ -29,7 +29,8 @@ pub(crate) struct State {
 /// A session runs one call at a time, in the order in which the calls were awaited, because only a
 /// server can merge two tokens. Time spent waiting for earlier calls counts toward a call's
 /// deadline. Use one session per user or workflow, not one for the whole program. Clones refer to
-/// the same session.
+/// the same session. For parallel writes, use the [`Client`] directly or give each task its own
+/// session.
 ///
 /// The guarantees do not cover a write that failed with [`Applied::Maybe`](crate::Applied::Maybe)
 /// or whose future was dropped. Later reads may or may not see that write.
@@ -61,7 +62,7 @@ impl Session {
     /// bytes and is empty before the first reply.
     ///
     /// Pass the token to [`Client::session_from`] to start a separate session that sees everything
-    /// this session has seen. This method waits for any call in progress.
+    /// this session has seen. This method waits for any call in progress. It is cancel safe.
     pub async fn token(&self) -> Bytes {
         self.state.lock().await.token.clone()
     }
@@ -70,7 +71,7 @@ impl Session {
     /// [`Client::resume`] to continue the session in this or another process.
     ///
     /// The string contains the token, the session ID and the next request number. This method waits
-    /// for any call in progress.
+    /// for any call in progress. It is cancel safe.
     ///
     /// Never continue one session in two places. Both copies would assign the same request ID to
     /// different writes, and a server would answer the second write with the outcome of the first.
@@ -80,7 +81,7 @@ impl Session {
     }
 
     /// Like [`export`](Session::export), but the exported session skips the next `writes` request
-    /// numbers.
+    /// numbers. This method is cancel safe.
     ///
     /// Use this if your process could crash between a write and the next export. Store the result
     /// first, then make up to `writes` writes. A process that resumes the stored session will not

@@ -1,6 +1,10 @@
 //! The SDK against a pretended cluster.
 
+mod cancellation;
+mod credentials;
 mod deadlines;
+mod discovery;
+mod health;
 mod naming;
 mod operations;
 mod retries;

@@ -4,57 +4,76 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use hansa_proto::v1::{NodeInfo, TopologyReply};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
 use super::{Client, Inner};
-use crate::dial::{Bearer, Certs};
-use crate::endpoint::Endpoint;
-use crate::error::Error;
+use crate::dial::Certs;
+use crate::endpoint::{Endpoint, Role, Shared};
+use crate::error::{Error, ErrorKind};
+use crate::hedge::HEDGE_AFTER;
+use crate::token::TokenSource;
 
-/// How often a client asks for the topology, unless it is told otherwise.
+/// The default interval between two topology requests.
 pub(super) const DISCOVER_EVERY: Duration = Duration::from_secs(10);
+
+/// The interval while no node returns the newest topology.
+const RETRY_EVERY: Duration = Duration::from_secs(1);
+
+/// The shortest interval, however many failures are reported.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
 
 /// What it takes to make further endpoints.
 #[derive(Debug)]
 pub(super) struct Discovery {
     pub(super) certs: Option<Certs>,
-    pub(super) bearer: Bearer,
+    pub(super) token: TokenSource,
     pub(super) connect_timeout: Duration,
     /// That of the newest topology seen: a node that is behind must not bring back those that have left.
     pub(super) epoch: u64,
 }
 
 impl Discovery {
-    /// Asks the nearest endpoints until one is a node of the newest topology, and has the client go by what they tell. Those that get no
-    /// calls are asked last: they may be the new ones, and all that is left.
+    /// Requests the topology from the endpoints, nearest first, until a member of the newest topology
+    /// answers. A slow endpoint delays the next one by [`HEDGE_AFTER`] at most. Endpoints that have
+    /// left the topology come last, in case they have rejoined and no other node is left.
     ///
     /// # Errors
-    /// The first one, where no endpoint tells.
+    /// Returns the first error if no endpoint returns a topology.
     pub(super) async fn look(&mut self, client: &Client) -> Result<(), Error> {
-        let used = client.order().into_iter().map(|it| client.endpoint(it));
-        let unused = client
-            .all_endpoints()
-            .into_iter()
-            .rev()
-            .filter(|it| it.health().gone);
-        let (mut first, mut was_told) = (None, false);
-        for asked in used.chain(unused).collect::<Vec<_>>() {
-            match asked.topology().await {
-                Ok(topology) if topology.epoch >= self.epoch => {
-                    self.go_by(client, &asked, &topology)?;
-                    let name = asked.health().node;
-                    if nodes(&topology).any(|(_, it)| Some(&it.name) == name.as_ref()) {
+        let mut candidates = candidates(client).into_iter();
+        let mut requests = JoinSet::new();
+        let (mut first_error, mut has_answer) = (None, false);
+        loop {
+            if let Some(endpoint) = candidates.next() {
+                requests.spawn(async move {
+                    let topology = endpoint.topology().await;
+                    (endpoint, topology)
+                });
+            }
+            let Ok(finished) = timeout(HEDGE_AFTER, requests.join_next()).await else {
+                continue;
+            };
+            match finished {
+                None => return first_error.filter(|_| !has_answer).map_or(Ok(()), Err),
+                Some(Ok((asked, Ok(topology)))) if topology.epoch >= self.epoch => {
+                    self.apply(client, &asked, &topology)?;
+                    let is_newest = self.epoch >= client.shared().newest_epoch();
+                    if is_newest && is_member(&topology, &asked) == Some(true) {
                         return Ok(());
                     }
-                    was_told = true;
+                    has_answer = true;
                 }
-                Ok(_older) => was_told = true,
-                Err(error) => drop(first.get_or_insert(error)),
+                Some(Ok((_, Ok(_older)))) => has_answer = true,
+                Some(Ok((_, Err(error)))) => first_error = first_error.or(Some(error)),
+                // A token callback panicked, or the runtime is shutting down.
+                Some(Err(_)) => {}
             }
         }
-        first.filter(|_| !was_told).map_or(Ok(()), Err)
     }
 
-    fn go_by(
+    /// Adds the topology's nodes as endpoints, and updates the role of every endpoint.
+    fn apply(
         &mut self,
         client: &Client,
         asked: &Endpoint,
@@ -71,44 +90,87 @@ impl Discovery {
                 |it: &Endpoint| !it.is_discovered && it.health().node.as_ref() == Some(&node.name);
             let url = url_of(node);
             if !known.iter().any(|it| it.url == url || is_named(it)) {
-                let shown = (self.certs.as_ref(), self.bearer.clone());
+                let shown = (self.certs.as_ref(), self.token.clone());
                 let (place, shared) = ((&*url, Some(region.clone())), Arc::clone(client.shared()));
                 let mut endpoint = Endpoint::new(place, shown, self.connect_timeout, shared)?;
                 endpoint.is_discovered = true;
-                endpoint.set_gone(true);
+                endpoint.set_role(Role::Gone);
                 client.add_endpoint(Arc::new(endpoint));
             }
         }
-        // New nodes would hand every request on until their shards have come.
-        if topology.moving.is_some() {
-            return Ok(());
-        }
-        for endpoint in client
-            .all_endpoints()
-            .into_iter()
-            .filter(|it| it.is_discovered)
-        {
-            let was_gone = endpoint.health().gone;
-            let is_gone = !nodes(topology).any(|(_, it)| url_of(it) == endpoint.url);
-            endpoint.set_gone(is_gone);
-            if was_gone && !is_gone {
-                // Its round trip decides whether it gets calls.
-                tokio::spawn(async move { endpoint.stream().await.map(drop) });
+        for endpoint in client.all_endpoints() {
+            let is_listed = match endpoint.is_discovered {
+                true => nodes(topology).any(|(_, it)| url_of(it) == endpoint.url),
+                false => is_member(topology, &endpoint) != Some(false),
+            };
+            let before = endpoint.health().role;
+            let role = match (topology.moving.is_some(), is_listed) {
+                // The topology does not show which nodes still lack their shards. Such a node
+                // forwards every request, which is slower but better than no node.
+                (true, true) if before == Role::Gone => Role::Standby,
+                // Leaving nodes serve until rebalancing ends.
+                (true, _) => before,
+                (false, true) => Role::Active,
+                (false, false) if endpoint.is_discovered => Role::Gone,
+                (false, false) => Role::Standby,
+            };
+            endpoint.set_role(role);
+            if before == Role::Gone && role != Role::Gone {
+                // The handshake measures the round trip, which decides the endpoint's rank.
+                endpoint.connect();
             }
         }
         Ok(())
     }
 
-    /// Looks again and again, until the client is gone. While nobody tells, the client goes on with the endpoints that it has.
-    pub(super) async fn keep(mut self, client: Weak<Inner>, every: Duration) {
+    /// Repeats [`look`](Discovery::look) on a timer and on request, until the client is dropped.
+    /// `outcome` is the result of the first look.
+    pub(super) async fn keep(
+        mut self,
+        client: Weak<Inner>,
+        shared: Arc<Shared>,
+        every: Duration,
+        mut outcome: Result<(), Error>,
+    ) {
         loop {
-            tokio::time::sleep(every.mul_f64(0.75 + rand::random::<f64>() / 2.0)).await;
+            let retries = match &outcome {
+                Ok(()) => self.epoch < shared.newest_epoch(),
+                Err(error) => !is_permanent(error),
+            };
+            let interval = if retries {
+                every.min(RETRY_EVERY)
+            } else {
+                every
+            };
+            let interval = interval.mul_f64(0.75 + rand::random::<f64>() / 2.0);
+            let pause = interval.min(PAUSE_MIN);
+            sleep(pause).await;
+            let _ = timeout(interval - pause, shared.rediscover.notified()).await;
             let Some(client) = client.upgrade().map(Client) else {
                 return;
             };
-            let _calls_tell_what_is_down = self.look(&client).await;
+            outcome = self.look(&client).await;
         }
     }
+}
+
+/// Whether a failed topology request would fail again if it were repeated soon.
+pub(super) fn is_permanent(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::Denied | ErrorKind::Invalid)
+}
+
+/// The endpoints to request the topology from, in order.
+fn candidates(client: &Client) -> Vec<Arc<Endpoint>> {
+    let used = client.order().into_iter().map(|it| client.endpoint(it));
+    let newest_first = client.all_endpoints().into_iter().rev();
+    let gone = newest_first.filter(|it| it.health().role == Role::Gone);
+    used.chain(gone).collect()
+}
+
+/// Whether the endpoint's node serves clients in this topology; `None` before its first handshake.
+fn is_member(topology: &TopologyReply, endpoint: &Endpoint) -> Option<bool> {
+    let name = endpoint.health().node?;
+    Some(nodes(topology).any(|(_, it)| it.name == name))
 }
 
 /// The nodes of a topology that serve clients, each with the name of its region.

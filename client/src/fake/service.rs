@@ -1,6 +1,6 @@
 //! The pretended gRPC services.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 
@@ -47,24 +47,65 @@ impl Service {
             .await;
     }
 
-    /// One request after the other; only `Delay` and `Silence` let others pass.
-    async fn converse(self, mut requests: Streaming<v1::PipeRequest>, outbox: Outbox) {
-        let hello = Reply::Hello(v1::Hello {
+    fn hello(&self) -> Reply {
+        let server_hlc = HLC + lock(&self.shared.data).version;
+        let options = lock(&self.shared.options);
+        Reply::Hello(v1::Hello {
             homes: Vec::new(),
             cluster_id: CLUSTER.to_owned(),
             node: self.node.clone(),
             region: self.region.clone(),
-            epoch: 1,
-            server_hlc: HLC + lock(&self.shared.data).version,
+            epoch: options.topology.as_ref().map_or(1, |it| it.epoch),
+            server_hlc,
             version: "fake".to_owned(),
             in_flight_max: 1024,
-        });
-        if send(&outbox, 0, hello).await.is_err() {
+            waiting_max: if options.is_old_version { 0 } else { 4096 },
+            supports_cancel: !options.is_old_version,
+        })
+    }
+
+    fn pong(&self) -> Reply {
+        let is_old_version = lock(&self.shared.options).is_old_version;
+        match is_old_version {
+            true => Reply::Error(v1::Error::default()),
+            false => self.hello(),
+        }
+    }
+
+    /// The fault for the next request on a stream with this `authorization` header.
+    fn next_fault(&self, authorization: &str) -> Option<Fault> {
+        let token = lock(&self.shared.options).token.clone();
+        if token.is_some_and(|it| authorization != format!("Bearer {it}")) {
+            return Some(Fault::Refuse {
+                reason: "UNAUTHENTICATED",
+                code: 16,
+                applied: Applied::No,
+                retry_after_ms: 0,
+            });
+        }
+        lock(&self.faults).pop_front()
+    }
+
+    /// One request after the other; only `Delay` and `Silence` let others pass.
+    async fn converse(
+        self,
+        mut requests: Streaming<v1::PipeRequest>,
+        authorization: String,
+        outbox: Outbox,
+    ) {
+        if send(&outbox, 0, self.hello()).await.is_err() {
             return;
         }
-        while let Ok(Some(v1::PipeRequest { id, body })) = requests.message().await {
-            let Some(body) = body else { continue };
-            let fault = lock(&self.faults).pop_front();
+        let mut unanswered: HashMap<u64, Arc<()>> = HashMap::new();
+        while let Ok(Some(request)) = requests.message().await {
+            let id = request.id;
+            if request.cancel {
+                unanswered.remove(&id);
+            } else if request.ping && send(&outbox, id, self.pong()).await.is_err() {
+                return;
+            }
+            let Some(body) = request.body else { continue };
+            let fault = self.next_fault(&authorization);
             self.record(&body);
             let reply = match &fault {
                 Some(Fault::BreakBefore) => None,
@@ -90,7 +131,9 @@ impl Service {
                         .await;
                     return;
                 }
-                (Some(Fault::Silence), _) => {}
+                (Some(Fault::Silence), _) => {
+                    unanswered.insert(id, Arc::clone(&self.shared.unanswered));
+                }
                 (Some(Fault::Delay(time)), Some(reply)) => {
                     let outbox = outbox.clone();
                     tokio::spawn(async move {
@@ -159,6 +202,11 @@ impl Service {
             server_hlc: HLC + version,
             epoch: 1,
         };
+        if let Request::Changes(request) = body
+            && lock(&self.shared.options).serves_changes
+        {
+            return empty_page(request, header(0));
+        }
         let nodes = &self.shared.nodes;
         let checked = match &options.request_id {
             Some(id) => check_request_id(id, nodes, &self.node, level),
@@ -183,6 +231,19 @@ impl Service {
             })
         })
     }
+}
+
+/// A page without changes, whose cursor is the request's cursor plus one.
+fn empty_page(request: &v1::ChangesRequest, header: v1::ReplyHeader) -> Reply {
+    let pages: u64 = match &request.from {
+        Some(v1::changes_request::From::Cursor(cursor)) => cursor.parse().unwrap_or(0),
+        _ => 0,
+    };
+    Reply::Changes(v1::ChangesReply {
+        header: Some(header),
+        cursor: (pages + 1).to_string(),
+        ..v1::ChangesReply::default()
+    })
 }
 
 async fn send(outbox: &Outbox, id: u64, body: Reply) -> Result<(), ()> {
@@ -249,7 +310,9 @@ macro_rules! kv {
                 request: tonic::Request<Streaming<v1::PipeRequest>>,
             ) -> Result<Response<Self::PipeStream>, Status> {
                 let (outbox, replies) = mpsc::channel(64);
-                tokio::spawn(self.clone().converse(request.into_inner(), outbox));
+                let header = request.metadata().get("authorization");
+                let header = header.and_then(|it| it.to_str().ok()).unwrap_or_default().to_owned();
+                tokio::spawn(self.clone().converse(request.into_inner(), header, outbox));
                 Ok(Response::new(Box::pin(ReceiverStream::new(replies))))
             }
 
@@ -305,11 +368,14 @@ impl Admin for Service {
         &self,
         _: tonic::Request<v1::TopologyRequest>,
     ) -> Result<Response<v1::TopologyReply>, Status> {
-        Ok(Response::new(v1::TopologyReply {
-            cluster_id: CLUSTER.to_owned(),
-            epoch: 1,
-            ..v1::TopologyReply::default()
-        }))
+        let topology = lock(&self.shared.options).topology.clone();
+        Ok(Response::new(topology.unwrap_or_else(|| {
+            v1::TopologyReply {
+                cluster_id: CLUSTER.to_owned(),
+                epoch: 1,
+                ..v1::TopologyReply::default()
+            }
+        })))
     }
 
     async fn metrics(

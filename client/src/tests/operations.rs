@@ -3,8 +3,8 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 
-use super::{three, until};
-use crate::fake::Fault;
+use super::{builder, three, until};
+use crate::fake::{Cluster, Fault};
 use crate::{Applied, Atomic, Consistency, ErrorKind, Etag, Expect, Value};
 
 #[tokio::test]
@@ -232,11 +232,13 @@ async fn what_is_too_long_is_refused_by_name_and_disturbs_nobody() {
 }
 
 #[tokio::test]
-async fn requests_that_nobody_waits_for_count_until_they_are_answered() {
-    let (cluster, client) = three().await;
+async fn abandoned_requests_count_until_they_are_answered_if_the_node_cannot_cancel() {
+    let cluster = Cluster::start(&["eu-central"]).unwrap();
+    cluster.options().is_old_version = true;
+    let client = builder(&cluster).build().await.unwrap();
     let in_flight_max = 1024;
     for _ in 0..in_flight_max {
-        cluster.nodes[1].fault(Fault::Silence);
+        cluster.nodes[0].fault(Fault::Silence);
     }
     let mut calls = tokio::task::JoinSet::new();
     for _ in 0..in_flight_max + 10 {

@@ -133,3 +133,29 @@ async fn levels_can_be_mixed_in_a_session_and_all_move_it_on() {
     assert!(session.token().await > after_strong);
     assert_eq!(cluster.seen()[1].token, after_strong);
 }
+
+#[tokio::test]
+async fn session_does_not_send_a_queued_write_that_cannot_finish() {
+    let (cluster, client) = three().await;
+    let session = client.session();
+    (0..10).for_each(|_| cluster.nodes[1].fault(Fault::Delay(Duration::from_millis(400))));
+    let mut calls = tokio::task::JoinSet::new();
+    for _ in 0..10 {
+        let call = session
+            .increment("stock", "k", 1)
+            .level(Consistency::Strong);
+        calls.spawn(call.deadline(Duration::from_millis(1100)).into_future());
+    }
+    let mut applied = 0;
+    for outcome in calls.join_all().await {
+        match outcome {
+            Ok(_) => applied += 1,
+            Err(error) => assert_eq!(
+                (error.reason(), error.applied()),
+                ("DEADLINE_EXCEEDED", Applied::No)
+            ),
+        }
+    }
+    assert!(applied > 0);
+    assert_eq!(cluster.executed(), applied);
+}
