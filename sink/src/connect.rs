@@ -2,10 +2,8 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use hansa_client::{Certs, Client};
-
-use crate::file::read_text;
 
 /// How the cluster is reached.
 #[derive(clap::Args)]
@@ -51,9 +49,7 @@ impl Reach {
             builder = builder.certs(self.user.iter().fold(Certs::new(folder), Certs::user));
         }
         if let Some(file) = &self.token_file {
-            let token =
-                read_text(file).with_context(|| format!("token file {}", file.display()))?;
-            builder = builder.token(token.trim());
+            builder = builder.token_file(file);
         }
         Ok(builder.build().await?)
     }
