@@ -67,6 +67,10 @@ pub(crate) enum DiskMutant {
     KeyOvertaken,
     /// A new log position is announced to change streams before its group commit is durable.
     TipBeforeSync,
+    /// The rebalancing stage is dropped from a page of changes that another node of the region sent.
+    StageDropped,
+    /// A change of the access rules is rejected for problems that the current rules already have.
+    AllRulesValidated,
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.
@@ -238,7 +242,7 @@ mod chosen {
 
     impl DiskMutant {
         /// All mutants, in declaration order.
-        const ALL: [DiskMutant; 29] = [
+        const ALL: [DiskMutant; 31] = [
             DiskMutant::SyncSkipped,
             DiskMutant::SyncSkippedAtTimes,
             DiskMutant::RepliedBeforeSync,
@@ -268,6 +272,8 @@ mod chosen {
             DiskMutant::SavedBeforeDone,
             DiskMutant::KeyOvertaken,
             DiskMutant::TipBeforeSync,
+            DiskMutant::StageDropped,
+            DiskMutant::AllRulesValidated,
         ];
     }
 

@@ -16,6 +16,7 @@ use crate::cipher::{fresh_secret, sha256};
 use crate::limits::{
     ACCESS_BYTES_MAX, GRANTS_MAX, OFFLINE_MIN, OVERLAP_STEP, ROLES_MAX, TOKENS_MAX,
 };
+use crate::mutant::{DiskMutant, DiskRules};
 use crate::settings::{Names, Problem, SettingsError, is_name, lines, ttl_from};
 
 /// The user who may always do everything.
@@ -196,6 +197,9 @@ impl Rules {
     /// Valid rules can become invalid without being changed, for example when a keyspace is dropped. Such a problem must not block
     /// other changes, above all revocations. Each existing problem excuses one equal problem in the same role or user.
     pub(crate) fn problems_added_to(&self, current: &Rules, names: &Names) -> Vec<Problem> {
+        if DiskRules::of_process().broken(DiskMutant::AllRulesValidated) {
+            return self.problems(names);
+        }
         let mut existing: Vec<_> = current.problems(names).iter().map(identity).collect();
         let mut problems = self.problems(names);
         problems.retain(|problem| {

@@ -278,6 +278,15 @@ fn rules_change_is_rejected_only_for_the_problems_that_it_adds() {
 }
 
 #[test]
+fn rules_that_name_a_dropped_keyspace_can_be_stored_again() {
+    let text = r#"roles.r = [{ may = ["read"], keyspace = "gone" }]"#;
+    let rules: Rules = toml::from_str(text).unwrap();
+    holds_unless(DiskMutant::AllRulesValidated, || {
+        rules.problems_added_to(&rules, &names()).is_empty()
+    });
+}
+
+#[test]
 fn every_bound_is_reached_and_not_passed() {
     let base = rules(GET, "");
     let holds = |(roles, grants, users, tokens)| {

@@ -13,6 +13,7 @@ use hansa_proto::v1;
 use super::WireError;
 use super::envelope::{Read, node, row, small, stored};
 use super::forward::{found_from, found_to};
+use crate::mutant::{DiskMutant, DiskRules};
 
 /// A page, and what it is worth.
 #[derive(Debug)]
@@ -74,7 +75,9 @@ impl Served {
         // Version 0.1.0 does not send the stage. Its page has reached the requested stage unless the cursor moved back.
         let inferred_stage = if page.again { 0 } else { requested_stage };
         let mut times: Context = stored(&page.times, "times")?;
-        times.set_stage(page.stage.unwrap_or(inferred_stage));
+        if !DiskRules::of_process().broken(DiskMutant::StageDropped) {
+            times.set_stage(page.stage.unwrap_or(inferred_stage));
+        }
         let region = |number| small(number, "region").map(RegionId);
         let change = |it: v1::PeerChange| {
             let kind = KINDS.iter().find(|kind| kind.1 == it.kind());
@@ -122,6 +125,7 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
+    use crate::mutant::holds_unless;
 
     fn bytes(random: &mut StdRng) -> Bytes {
         Bytes::copy_from_slice(&random.random::<u32>().to_be_bytes())
@@ -183,6 +187,16 @@ mod tests {
             assert_eq!(received.page, sent);
             assert_eq!(received.waits_for, [NodeId(3)]);
         }
+    }
+
+    #[test]
+    fn a_page_from_a_neighbor_keeps_its_stage() {
+        holds_unless(DiskMutant::StageDropped, || {
+            let mut sent = page(&mut StdRng::seed_from_u64(1));
+            sent.cursor.times.set_stage(3);
+            let received = Served::from_wire(to_wire(sent), 9).unwrap();
+            received.page.cursor.times.stage() == 3
+        });
     }
 
     #[test]
