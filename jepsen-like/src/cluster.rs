@@ -118,11 +118,16 @@ impl Cluster {
     /// When the specification is out of bounds, there is no binary, a directory or a port can not be had, or a
     /// process can not be started.
     pub async fn start(spec: Spec) -> Result<Cluster> {
+        Cluster::start_with(spec, None).await
+    }
+
+    /// Like [`Cluster::start`]. `keyspaces` is topology file text that replaces the keyspaces of the workloads.
+    pub(crate) async fn start_with(spec: Spec, keyspaces: Option<&str>) -> Result<Cluster> {
         spec.check()?;
         let program = spec.binary()?;
         let files = Files::new(&spec)?;
         let (network, ports) = start_network(&spec).await?;
-        files.write(&spec, &ports, &network)?;
+        files.write(&spec, keyspaces, &ports, &network)?;
         if spec.secure {
             files.make_certs(&program)?;
         }
@@ -175,6 +180,16 @@ impl Cluster {
     pub fn certs(&self) -> Option<Certs> {
         let folder = self.files.certs();
         self.spec.secure.then(|| Certs::new(folder).user("root"))
+    }
+
+    /// Returns the directory that contains all certificates.
+    pub(crate) fn certs_folder(&self) -> PathBuf {
+        self.files.certs()
+    }
+
+    /// Returns whether any file in a node's data directory contains this text.
+    pub(crate) fn stores(&self, node: NodeIndex, text: &str) -> bool {
+        data::contains(&self.files.data(&self.spec.node_name(node)), text)
     }
 
     /// Where a node answers clients.

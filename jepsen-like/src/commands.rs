@@ -24,6 +24,7 @@ use crate::sim::{self, Run};
 pub mod age;
 pub mod bench;
 pub mod cut;
+pub mod features;
 pub mod grow;
 pub mod matrix;
 #[cfg(feature = "mutants")]

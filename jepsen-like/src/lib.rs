@@ -14,6 +14,7 @@ pub mod checker;
 pub mod cluster;
 pub mod commands;
 pub mod disk;
+mod features;
 pub mod history;
 pub mod matrix;
 pub mod model;

@@ -33,6 +33,7 @@ Examples:
                                           Simulate a chosen workload, level and faults
   hansa-jepsen matrix                     Simulate every workload, level and fault
   hansa-jepsen run --time 300             Test real processes for five minutes
+  hansa-jepsen features                   Test all features together during scaling and faults
   hansa-jepsen bench --target hansa,etcd  Compare throughput, latency and resource use with etcd
   hansa-jepsen bench repair               Measure the cost of comparing two replicas
   hansa-jepsen check history.jsonl        Check a history from any source
@@ -145,6 +146,8 @@ enum Command {
     Run(commands::run::RunArgs),
     /// Run real processes under load and faults for hours; continue an interrupted run with --resume.
     Soak(commands::run::SoakArgs),
+    /// Test security, change streams and backups together on real processes, during topology changes and faults.
+    Features(commands::features::FeaturesArgs),
     /// Measure throughput and latency, and compare them with etcd or Redis.
     ///
     /// With --bars, exits with code 1 if a performance target is missed. See docs/internals/benchmarks.md.
@@ -252,6 +255,20 @@ fn create(path: PathBuf) -> anyhow::Result<File> {
     File::create(&path).with_context(|| format!("cannot write {}", path.display()))
 }
 
+fn bench(part: Option<Part>, args: &commands::bench::BenchArgs) -> anyhow::Result<bool> {
+    match part {
+        Some(Part::Repair(args)) => commands::repair::repair(&args),
+        Some(Part::Cut(args)) => commands::cut::cut(&args),
+        Some(Part::Space(args)) => commands::space::space(&args),
+        Some(Part::Security(args)) => commands::security::security(&args),
+        Some(Part::Grow(args)) => commands::grow::grow(&args),
+        Some(Part::Streams(args)) => commands::streams::streams(&args),
+        Some(Part::Versions(args)) => commands::versions::versions(&args),
+        Some(Part::Age(args)) => commands::age::age(&args),
+        None => commands::bench::bench(args),
+    }
+}
+
 fn run(args: Args) -> anyhow::Result<bool> {
     match args.command {
         Command::Sim {
@@ -293,17 +310,8 @@ fn run(args: Args) -> anyhow::Result<bool> {
         }),
         Command::Run(args) => commands::run::run(args),
         Command::Soak(args) => commands::run::soak(args),
-        Command::Bench { part, args } => match part {
-            Some(Part::Repair(args)) => commands::repair::repair(&args),
-            Some(Part::Cut(args)) => commands::cut::cut(&args),
-            Some(Part::Space(args)) => commands::space::space(&args),
-            Some(Part::Security(args)) => commands::security::security(&args),
-            Some(Part::Grow(args)) => commands::grow::grow(&args),
-            Some(Part::Streams(args)) => commands::streams::streams(&args),
-            Some(Part::Versions(args)) => commands::versions::versions(&args),
-            Some(Part::Age(args)) => commands::age::age(&args),
-            None => commands::bench::bench(&args),
-        },
+        Command::Features(args) => commands::features::features(args),
+        Command::Bench { part, args } => bench(part, &args),
         Command::Check { files } => commands::check(&files),
         Command::Export { file, edn, key } => commands::export(&file, &edn, key.as_deref()),
         Command::Model { schedules, seed } => Ok(commands::model(schedules, seed)),

@@ -20,6 +20,17 @@ pub(crate) fn bytes(folder: &Path) -> u64 {
     sizes.map(|it| it.blocks() * 512).sum()
 }
 
+/// Returns whether any file below a directory contains this ASCII text. Files that are deleted during the search are skipped.
+pub(super) fn contains(folder: &Path, text: &str) -> bool {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    entries
+        .map(|entry| entry.path())
+        .any(|path| match path.is_dir() {
+            true => contains(&path, text),
+            false => fs::read(&path).is_ok_and(|it| String::from_utf8_lossy(&it).contains(text)),
+        })
+}
+
 /// Removes everything in a directory, and the directory; one that is not there is no error.
 ///
 /// # Errors
@@ -172,6 +183,14 @@ mod tests {
 
     fn log(folder: &Path) -> Vec<u8> {
         fs::read(folder.join("store/log")).unwrap()
+    }
+
+    #[test]
+    fn text_is_found_in_a_binary_file_in_a_subdirectory() {
+        let folder = sample();
+        assert!(!contains(folder.path(), "canary"));
+        fs::write(folder.path().join("store/table"), b"\xe2\x82canary\xff").unwrap();
+        assert!(contains(folder.path(), "canary"));
     }
 
     #[test]

@@ -105,8 +105,16 @@ impl Files {
     ///
     /// # Errors
     /// When the directory takes no file.
-    pub(super) fn write(&self, spec: &Spec, ports: &Ports, network: &Network) -> Result<()> {
-        write(&self.path.join("topology.toml"), &topology(spec, ports))?;
+    pub(super) fn write(
+        &self,
+        spec: &Spec,
+        keyspaces: Option<&str>,
+        ports: &Ports,
+        network: &Network,
+    ) -> Result<()> {
+        let mut topology = regions(spec, ports);
+        topology += &keyspaces.map_or_else(|| workload_keyspaces(spec), str::to_owned);
+        write(&self.path.join("topology.toml"), &topology)?;
         if spec.encrypted {
             let key = self.path.join("store.key");
             fs::write(&key, rand::random::<[u8; 32]>())?;
@@ -222,8 +230,8 @@ fn write(path: &Path, text: &str) -> Result<()> {
     fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// The topology file. The names need no quoting: they are ours.
-fn topology(spec: &Spec, ports: &Ports) -> String {
+/// The topology file without its keyspaces. The names are generated, so they need no escaping.
+fn regions(spec: &Spec, ports: &Ports) -> String {
     // Sessions of another run are refused by name instead of waiting for writes that are not here.
     let cluster = format!("jepsen-{:08x}", rand::random::<u32>());
     let mut text = format!("cluster_id = \"{cluster}\"\nepoch = 1\n");
@@ -242,6 +250,12 @@ fn topology(spec: &Spec, ports: &Ports) -> String {
             );
         }
     }
+    text
+}
+
+/// The keyspaces of the workloads, as topology file text.
+fn workload_keyspaces(spec: &Spec) -> String {
+    let mut text = String::new();
     for (name, value_type, _) in keyspaces::ALL {
         let replicas = spec.layout.nodes_per_region;
         let _ = write!(

@@ -62,7 +62,11 @@ impl HansaTarget {
     /// # Errors
     /// As [`Cluster::start`]; when a node ends at its start, or not all are ready within 60 s.
     pub async fn start(spec: Spec) -> Result<HansaTarget> {
-        let cluster = Cluster::start(spec).await?;
+        HansaTarget::attach(Cluster::start(spec).await?).await
+    }
+
+    /// Like [`HansaTarget::start`], for a cluster whose processes have just been started.
+    pub(crate) async fn attach(cluster: Cluster) -> Result<HansaTarget> {
         let layout = cluster.layout();
         let seats = match seats(&cluster).await {
             Ok(seats) => seats,

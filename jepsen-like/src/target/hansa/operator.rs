@@ -3,6 +3,7 @@
 //!
 //! A move may wait for a fault to end. So each step only begins something, and the next one sees what came of it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -15,6 +16,9 @@ use crate::nemesis::{Effect, NodeIndex, Refused};
 
 /// How long a step waits for the nodes to tell their topologies: other faults wait with it.
 const LOOK_WITHIN: Duration = Duration::from_millis(300);
+
+/// How long to wait for a node's topology after all faults are healed. Every node must respond, even on a slow machine.
+const HEALED_LOOK_WITHIN: Duration = Duration::from_secs(5);
 
 /// Longer than a node tries to have a change decided.
 const APPLY_WITHIN: Duration = Duration::from_secs(10);
@@ -35,6 +39,16 @@ pub(super) struct Operator {
     /// The epoch in which the nodes that had left were last given an empty disk.
     wiped_in: u64,
     has_begun: bool,
+    /// The placement before the first change.
+    original: Option<Placement>,
+}
+
+/// The parts of a topology that the operator changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Placement {
+    nodes: usize,
+    /// The numbers of voting regions and of replicas, by keyspace.
+    keyspaces: BTreeMap<String, (usize, u32)>,
 }
 
 /// The newest topology, and who told it.
@@ -56,16 +70,18 @@ impl Operator {
             return Ok(Effect::Nothing);
         }
         self.hear_outcome().await?;
-        let Some(View { topology, told_by }) = self.look(cluster).await? else {
+        let Some(View { topology, told_by }) = self.look(cluster, LOOK_WITHIN).await? else {
             return Ok(Effect::Nothing);
         };
+        let current = placement(&topology);
+        let is_original = *self.original.get_or_insert_with(|| current.clone()) == current;
         let requests = match &topology.moving {
             Some(_) if !choice.is_multiple_of(BACK_ONE_IN) => return Ok(Effect::Nothing),
             Some(_) => vec![ApplyTopologyRequest {
                 back: true,
                 ..ApplyTopologyRequest::default()
             }],
-            None if is_first(cluster, &topology) => two_changes(cluster, &topology, node, choice),
+            None if is_original => two_changes(cluster, &topology, node, choice),
             None => vec![first(cluster)?],
         };
         let asked = requests
@@ -85,7 +101,7 @@ impl Operator {
         self.hear_outcome().await?;
         let (patience, mut is_decided) = (Patience::new(RESTORED_WITHIN), false);
         while self.has_begun {
-            let view = self.look(cluster).await?;
+            let view = self.look(cluster, HEALED_LOOK_WITHIN).await?;
             match view.as_ref().filter(|it| it.topology.moving.is_none()) {
                 Some(it) if is_decided => {
                     self.has_begun = it.told_by.len() < cluster.layout().nodes()
@@ -120,11 +136,14 @@ impl Operator {
     }
 
     /// What the nodes that stay tell, unless a newer version was seen. Nodes that have left are made ready to come back.
-    async fn look(&mut self, cluster: &mut Cluster) -> Result<Option<View>, Refused> {
+    async fn look(
+        &mut self,
+        cluster: &mut Cluster,
+        within: Duration,
+    ) -> Result<Option<View>, Refused> {
         let ask = async |node| {
             let admin =
-                Admin::connect_with(&cluster.url(node), cluster.certs().as_ref(), LOOK_WITHIN)
-                    .await;
+                Admin::connect_with(&cluster.url(node), cluster.certs().as_ref(), within).await;
             let topology = admin.ok()?.topology().await.ok()?;
             has(cluster, &topology, node).then_some((node, topology))
         };
@@ -161,14 +180,15 @@ fn has(cluster: &Cluster, topology: &TopologyReply, node: NodeIndex) -> bool {
     nodes.any(|it| it.name == name)
 }
 
-/// Whether every node holds everything and votes on it, as in the beginning.
-fn is_first(cluster: &Cluster, topology: &TopologyReply) -> bool {
-    let layout = cluster.layout();
-    let mut places = topology
-        .keyspaces
-        .iter()
-        .map(|it| (it.regions.len() - it.read_only.len(), it.replicas as usize));
-    places.all(|it| it == (layout.regions, layout.nodes_per_region))
+fn placement(topology: &TopologyReply) -> Placement {
+    let keyspaces = topology.keyspaces.iter().map(|it| {
+        let voting = it.regions.len() - it.read_only.len();
+        (it.name.clone(), (voting, it.replicas))
+    });
+    Placement {
+        nodes: topology.regions.iter().map(|it| it.nodes.len()).sum(),
+        keyspaces: keyspaces.collect(),
+    }
 }
 
 fn first(cluster: &Cluster) -> Result<ApplyTopologyRequest, Refused> {
@@ -188,7 +208,13 @@ fn two_changes(
     let (spec, layout, choice) = (cluster.spec(), cluster.layout(), usize::from(choice));
     let replicas = |name: &str, count: usize| format!("keyspaces.{name}.replicas={count}");
     let leaves = format!("nodes.{}=none", spec.node_name(node));
-    let keyspace = &topology.keyspaces[choice / 4 % topology.keyspaces.len()];
+    // The regions of a restricted keyspace cannot change.
+    let movable: Vec<_> = topology
+        .keyspaces
+        .iter()
+        .filter(|it| !it.restricted)
+        .collect();
+    let keyspace = movable[choice / 4 % movable.len()];
     let mut changes = Vec::new();
     if layout.nodes_per_region > 1 {
         let fewer = topology
@@ -196,7 +222,9 @@ fn two_changes(
             .iter()
             .map(|it| replicas(&it.name, layout.nodes_per_region - 1));
         changes.push(fewer.chain([leaves]).collect());
-        changes.push(vec![replicas(&keyspace.name, 1)]);
+        if keyspace.replicas > 1 {
+            changes.push(vec![replicas(&keyspace.name, 1)]);
+        }
     } else if layout.regions > 2 {
         changes.push(vec![leaves]);
     }
