@@ -51,7 +51,8 @@ pub enum Effect {
         waits: bool,
     },
     /// Once this step's writes are durable, the entries of a log up to this one are never read again: the store may
-    /// drop them when it likes, or keep them. Said again after every start.
+    /// drop them when it likes, or keep them. Said again after every start. A later effect for the same log replaces an earlier
+    /// one: when a shard leaves the node, `upto` is 0, because the shard may return with its history.
     Dispensable {
         /// Of which shard.
         shard: ShardId,

@@ -18,12 +18,14 @@ use crate::tombstone::{Collect, Collected};
 use crate::version::{Ballot, Origin, Seq, ShardEpoch};
 
 mod format1;
+mod history;
 mod keyspaces;
 mod repair;
 mod seal;
 mod transfer;
 
 pub use format1::{Handover, HandoverRest, Readmit};
+pub(crate) use history::{HISTORY_ROUND, HistoryPage, HistoryRequest, HistoryRun};
 pub use repair::{Repair, secret};
 pub use seal::{SealStep, Sealing, Tail};
 pub use transfer::{Fetch, Need, Page, Rejoin, Remains, Seen, Transfer, Voted, Votes};

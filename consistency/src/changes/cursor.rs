@@ -83,6 +83,14 @@ impl Cursor {
         has_all || resolved.rules.broken(Mutant::ResumesUncovered)
     }
 
+    /// If the cursor was issued before the replica's store began empty, returns the time at which the store's history begins. The
+    /// logs do not show that entries are missing in that case, so call this before [`read`](super::read) on every cursor that a
+    /// client sends. A cursor without timestamps stands for the start of the history and is always valid.
+    pub fn predates_store(&self, resolved: &Resolved) -> Option<Hlc> {
+        let newest = self.times.newest();
+        (Hlc::ZERO < newest && newest < resolved.horizon).then_some(resolved.horizon)
+    }
+
     /// As far as a replica has come. With more, it would call a version current that the reader has seen replaced, and never tell the
     /// newer one again.
     pub(super) fn within(&self, resolved: &Resolved) -> Cursor {

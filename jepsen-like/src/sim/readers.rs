@@ -5,8 +5,9 @@
 //! * R3: no version is told twice, unless `again` is said or history is too short to know.
 //! * R4: within a page entries come by their clocks.
 //! * R5: the current versions of a row only rise, unless `again` is said or a deletion lies between.
-//! * R6: history is too short only where it is meant to be, or a node got rows in place of entries.
+//! * R6: history is too short only where it is meant to be, or a node got rows in place of entries outside of rebalancing.
 //! * R7: at level stable every replica has a version when it is told.
+//! * R11: rebalancing does not shorten the history: a new replica accepts the oldest cursor, even if no reader is that far behind.
 //!
 //! `strong` has the readers of that level, `shares` the reads of several nodes.
 
@@ -16,7 +17,7 @@ mod strong;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use hansa_consistency::changes::{ChangesError, Cursor, Filter, Kind, Page, RowChange};
+use hansa_consistency::changes::{self, ChangesError, Cursor, Filter, Kind, Page, RowChange};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
@@ -67,6 +68,12 @@ pub struct Readers {
     acknowledged: BTreeSet<Version>,
     /// Up to when some node's history may lack entries.
     history_begin: Hlc,
+    /// The time of the newest copy of rows that a new replica has received.
+    moved_at: Hlc,
+    /// Whether an old replica may have been unable to pass on its history.
+    may_lack_source: bool,
+    /// The number of rounds of reads so far.
+    rounds: usize,
     violations: Vec<String>,
 }
 
@@ -107,6 +114,9 @@ impl Readers {
                 .collect(),
             acknowledged: BTreeSet::new(),
             history_begin: Hlc::ZERO,
+            moved_at: Hlc::ZERO,
+            may_lack_source: false,
+            rounds: 0,
             violations: Vec::new(),
         }
     }
@@ -114,6 +124,48 @@ impl Readers {
     /// A node's history may lack entries up to a clock value.
     pub fn history_begins(&mut self, hlc: Hlc) {
         self.history_begin = self.history_begin.max(hlc);
+    }
+
+    /// A new replica has copied rows. It must also copy the history up to this time.
+    pub(super) fn shard_moved(&mut self, hlc: Hlc) {
+        self.moved_at = self.moved_at.max(hlc);
+    }
+
+    /// A node has lost data or was left out of rebalancing, so it may have been unable to pass on its history.
+    pub(super) fn source_failed(&mut self) {
+        self.may_lack_source = true;
+    }
+
+    /// The time up to which a node's history may lack entries without a violation.
+    fn allowed_history_begin(&self) -> Hlc {
+        match self.may_lack_source {
+            true => self.history_begin.max(self.moved_at),
+            false => self.history_begin,
+        }
+    }
+
+    /// Checks R11 at one node.
+    fn check_moved_history(&mut self, world: &Surroundings<'_>, id: NodeId) {
+        let allowed = self.allowed_history_begin();
+        if self.moved_at <= allowed {
+            return;
+        }
+        for keyspace in self.strong.iter().map(|it| it.keyspace) {
+            let Some((node, resolved)) = world.some_shards(id, keyspace, ChangeLevel::Eventual)
+            else {
+                continue;
+            };
+            let first = Cursor::at(&resolved, Hlc::ZERO);
+            let page = changes::read(&node.disk, &resolved, (&first, &all(&resolved)), None, 0);
+            if let Err(ChangesError::TooOld { oldest }) = page
+                && oldest > allowed
+            {
+                self.violations.push(format!(
+                    "R11: after rebalancing, the history of keyspace {} at node {} begins at {oldest:?}",
+                    keyspace.0, id.0
+                ));
+            }
+        }
     }
 
     /// A write of a register was acknowledged.
@@ -130,12 +182,16 @@ impl Readers {
 
     /// Whether a version may be told twice.
     fn is_inexact(&self, world: &Surroundings<'_>) -> bool {
-        world.renames || self.history_begin > Hlc::ZERO
+        world.renames || self.history_begin.max(self.moved_at) > Hlc::ZERO
     }
 
     /// Each reader reads once; how long it is until the next time, microseconds.
     pub fn read(&mut self, world: &Surroundings<'_>) -> u64 {
         let ids: Vec<NodeId> = world.nodes.keys().copied().collect();
+        self.rounds += 1;
+        if let Some(id) = ids.get(self.rounds % ids.len().max(1)) {
+            self.check_moved_history(world, *id);
+        }
         for index in 0..self.all.len() {
             let reader = &mut self.all[index];
             let is_late = reader.cursor.is_none() && reader.begins_with_rows;
@@ -158,7 +214,7 @@ impl Readers {
 
     /// One read; whether there is more, or `None` where nothing was told.
     fn read_once(&mut self, index: usize, world: &Surroundings<'_>, room: usize) -> Option<bool> {
-        let is_inexact = self.is_inexact(world);
+        let (is_inexact, allowed) = (self.is_inexact(world), self.allowed_history_begin());
         let reader = &mut self.all[index];
         // Nodes gather where they lack shards; here they also do where they need not, so that it happens often.
         let shares = Shares::of(
@@ -182,7 +238,7 @@ impl Readers {
         reader.waited = 0;
         let page = match shares.read(cursor, room)? {
             Ok(page) if page.lost.is_empty() => page,
-            Err(ChangesError::TooOld { oldest }) if oldest > self.history_begin => {
+            Err(ChangesError::TooOld { oldest }) if oldest > allowed => {
                 self.violations.push(format!(
                     "R6: the history of node {} or a neighbour begins at {oldest:?}",
                     reader.at.0

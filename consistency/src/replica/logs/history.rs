@@ -6,6 +6,14 @@
 //!
 //! Where a log's history *begins* is stored. Behind that place every applied entry is in the store. At or before it the store may show
 //! anything, void entries too.
+//!
+//! | file | what |
+//! | --- | --- |
+//! | `backfill` | older entries from another replica, for a shard that moves to this node |
+//! | `horizon` | the time before which a store that began empty has no history |
+
+mod backfill;
+mod horizon;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -63,12 +71,33 @@ struct Segments {
     /// The bytes that each log has in the one that grows.
     open: BTreeMap<(ShardId, Origin), u64>,
     open_bytes: u64,
+    /// When the newest segment that was discarded since startup had been closed.
+    cut: Hlc,
 }
 
 impl Segments {
     fn add(&mut self, log: (ShardId, Origin), bytes: u64) {
         *self.open.entry(log).or_default() += bytes;
         self.open_bytes += bytes;
+    }
+
+    /// Adds bytes to the segment that was closed at the given time, and creates the segment if necessary.
+    fn add_closed(&mut self, closed: Hlc, bytes: u64) {
+        match self.closed.binary_search_by_key(&closed, |it| it.0) {
+            Ok(index) => self.closed[index].1 += bytes,
+            Err(index) => self.closed.insert(index, (closed, bytes)),
+        }
+    }
+
+    /// Subtracts the size of a log's history.
+    fn subtract(&mut self, log: (ShardId, Origin), kept: &Kept) {
+        self.open_bytes -= self.open.remove(&log).unwrap_or(0);
+        for mark in &kept.marks {
+            if let Ok(index) = self.closed.binary_search_by_key(&mark.closed, |it| it.0) {
+                let bytes = &mut self.closed[index].1;
+                *bytes = bytes.saturating_sub(mark.bytes);
+            }
+        }
     }
 
     fn bytes(&self) -> u64 {
@@ -88,6 +117,7 @@ pub(crate) struct History {
     keyspaces: BTreeMap<KeyspaceId, Segments>,
     /// Shards whose history is not stored as it is here.
     unstored: BTreeSet<ShardId>,
+    horizons: horizon::Horizons,
     /// When the newest segment was closed that has gone since the start.
     cut: Hlc,
 }
@@ -121,7 +151,7 @@ impl History {
 }
 
 impl Replica {
-    fn keeps_history(&self) -> bool {
+    pub(crate) fn keeps_history(&self) -> bool {
         !self.retention.history.is_zero()
     }
 
@@ -136,6 +166,7 @@ impl Replica {
         if !self.keeps_history() {
             return Ok(());
         }
+        self.restore_horizons(reader)?;
         let history = &mut self.logs.history;
         read_named::<ShardHistory>(reader, layout::HISTORY, |key, logs| {
             let shard = layout::history_of(key).filter(|it| self.shards.contains_key(it));
@@ -180,6 +211,10 @@ impl Replica {
         let log = self.shards.get(&shard).and_then(|it| it.logs.get(&origin));
         let mut upto = log.map_or(0, |it| it.dropped);
         if self.keeps_history() && !self.rules.broken(Mutant::HistoryForgotten) {
+            // Older entries are still being copied, and the store must not discard them.
+            if self.is_arriving(shard) {
+                return;
+            }
             let kept = self.logs.history.of(shard, origin);
             upto = upto.min(kept.map_or(0, |it| it.begin.0));
         }
@@ -220,21 +255,39 @@ impl Replica {
         begin: Place,
     ) {
         if self.keeps_history() && !self.rules.broken(Mutant::CopyKeepsHistory) {
-            let marks = Vec::new();
-            *self.logs.history.change(shard, origin) = Kept { begin, marks };
-            self.logs.history.store(turn);
+            let (history, marks) = (&mut self.logs.history, Vec::new());
+            let before = std::mem::replace(history.change(shard, origin), Kept { begin, marks });
+            if let Some(segments) = history.keyspaces.get_mut(&shard.keyspace) {
+                segments.subtract((shard, origin), &before);
+            }
+            history.store(turn);
         }
     }
 
     /// A shard is not held any more.
     pub(crate) fn forget_history(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
-        if self.logs.history.shards.remove(&shard).is_some() {
-            turn.delete(Family::Meta, layout::history(shard));
+        let history = &mut self.logs.history;
+        history.horizons.forget(shard);
+        let Some(logs) = history.shards.remove(&shard) else {
+            return;
+        };
+        turn.delete(Family::Meta, layout::history(shard));
+        for (origin, kept) in logs.0 {
+            if let Some(segments) = history.keyspaces.get_mut(&shard.keyspace) {
+                segments.subtract((shard, origin), &kept);
+            }
+            // The entries are deleted one by one. If the shard returns, the store must keep the history that is copied back.
+            turn.say(Effect::Dispensable {
+                shard,
+                origin,
+                upto: 0,
+            });
         }
     }
 
     /// Closes the segments that are due, and lets those go that are too old or too many.
     pub(crate) fn shorten_history(&mut self, turn: &mut Turn<'_>) {
+        self.update_horizons(turn);
         let (age, most) = (self.retention.history, self.retention.history_bytes);
         let due = turn.now.oldest_kept(age / HISTORY_SEGMENTS);
         let old = turn.now.oldest_kept(age);
@@ -296,6 +349,8 @@ impl Replica {
             return false;
         };
         history.cut = history.cut.max(closed);
+        let segments = history.keyspaces.entry(keyspace).or_default();
+        segments.cut = segments.cut.max(closed);
         let mut shortened = Vec::new();
         for (shard, logs) in history.shards.range_mut(ShardId::all_of(keyspace)) {
             for (origin, kept) in &mut logs.0 {

@@ -18,6 +18,7 @@ use crate::layout;
 use crate::limits::{DELETED_AT_ONCE, MOVE_STEP_MS};
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Voters;
+use crate::replica::membership::transfer::history::HistoryCopies;
 use crate::replica::membership::transfer::stage::Transfers;
 use crate::replica::peer::Peer;
 use crate::replica::shard::Shard;
@@ -42,6 +43,7 @@ pub(crate) struct Moving {
     due: Duration,
     /// Bytes of first copies for the move under way, since the start.
     bytes_copied: u64,
+    pub(super) history: HistoryCopies,
 }
 
 /// How a move is doing, as one node sees it.
@@ -251,10 +253,15 @@ impl Replica {
             .collect()
     }
 
+    /// The number of shards of which this node still has to copy something in the current stage.
+    fn shards_left(&self) -> usize {
+        self.membership.transfers.shards_left() + self.shards_awaiting_history().count()
+    }
+
     pub(crate) fn move_status(&self) -> MoveStatus {
         MoveStatus {
             awaited: self.awaited(),
-            shards_left: self.membership.transfers.shards_left(),
+            shards_left: self.shards_left(),
             bytes_copied: self.membership.moving.bytes_copied,
             shards_deleting: self.membership.moving.leaving.len(),
             is_removed: self.is_removed(),
@@ -267,8 +274,10 @@ impl Replica {
     /// The configuration has other moves than `before`, or fewer shards.
     pub(crate) fn follow_moves(&mut self, turn: &mut Turn<'_>, before: &Moves) {
         let begun = |moves: &Moves| moves.under_way.as_ref().map(|it| it.begun);
-        if begun(before) != begun(self.moves()) {
+        let is_other_move = begun(before) != begun(self.moves());
+        if is_other_move {
             self.membership.moving.bytes_copied = 0;
+            self.membership.moving.history = HistoryCopies::default();
             self.release_left_by_move(turn);
             self.forget_stated_in_move(before);
         }
@@ -276,6 +285,10 @@ impl Replica {
         let clocks = established(&self.topology, self.membership.configuration.as_ref());
         self.time.go_by_regions(clocks);
         self.place_shards(turn);
+        if is_other_move && before.under_way.is_some() && self.keeps_history() {
+            // The store had to keep all entries of the arriving shards until now.
+            self.tell_dispensable(turn);
+        }
         self.notice_skipped_stage(turn, before);
         self.forget_former_sets(turn);
         self.follow_committers(turn);
@@ -424,6 +437,7 @@ impl Replica {
             return;
         };
         self.strong.forget_accepted(shard);
+        self.membership.moving.history.reset(shard);
         self.show_if_fetched(turn, shard);
         if self.is_removed() {
             return;
@@ -476,11 +490,12 @@ impl Replica {
         let since = self.moves().since;
         if self.has_stage() && self.votes() && !self.is_removed() {
             self.transfer_some(turn);
+            self.copy_some_history(turn);
             self.propose_untaken(turn);
             // It may have found just now that it has lost data.
             if self.votes()
                 && self.membership.moving.done < since
-                && self.membership.transfers.shards_left() == 0
+                && self.shards_left() == 0
                 && !self.awaits_deletion()
                 && !self.stage_needs_late_writes()
                 && !self.shards.keys().any(|it| self.stage_needs_seal(*it))

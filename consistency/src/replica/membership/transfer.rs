@@ -7,11 +7,13 @@
 //! | file | what |
 //! | --- | --- |
 //! | `answer` | what a holder answers, and when |
+//! | `history` | the change history that a new replica copies after the rows |
 //! | `rows` | the pages of rows with which a pull is answered where logs have dropped the entries |
 //! | `stage` | whom a move wants asked; after a loss it is `../lost` that says so |
 //! | `votes` | how votes are taken over |
 
 mod answer;
+pub(super) mod history;
 mod rows;
 pub(super) mod stage;
 mod votes;
@@ -27,7 +29,7 @@ use crate::key::{NodeId, ShardId};
 use crate::limits::{
     LOST_VOTES_AGAIN_MS, OWN_LOGS_AGAIN_MS, TRANSFER_AGAIN_MS, TRANSFER_SHARDS_MAX,
 };
-use crate::message::{Fetch, Message, Need, Page, Statement, Transfer, Votes};
+use crate::message::{Fetch, HISTORY_ROUND, Message, Need, Page, Statement, Transfer, Votes};
 use crate::replica::Replica;
 use crate::replica::membership::Membership;
 use crate::replica::peer::Purpose;
@@ -274,6 +276,12 @@ impl Replica {
     /// Another holder of a shard asks, or answers.
     pub(crate) fn on_transfer(&mut self, turn: &mut Turn<'_>, from: NodeId, word: Transfer) {
         match word {
+            Transfer::Fetch(fetch) if fetch.round == HISTORY_ROUND => {
+                self.on_history_request(turn, from, &fetch);
+            }
+            Transfer::Page(page) if page.round == HISTORY_ROUND => {
+                self.on_history_page(turn, from, &page);
+            }
             Transfer::Page(page) => self.on_page(turn, from, page),
             Transfer::Fetch(fetch) => {
                 if let Some(page) = self.answer_fetch(turn, from, &fetch) {

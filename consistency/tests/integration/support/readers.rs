@@ -40,6 +40,9 @@ pub(crate) fn read(
             true => Cursor::rows(&resolved),
             false => Cursor::now(&resolved),
         });
+    if cursor.predates_store(&resolved).is_some() {
+        return vec!["too old".to_owned()];
+    }
     let all = Filter {
         shards: resolved.shards.clone(),
         prefix: Bytes::new(),

@@ -383,6 +383,7 @@ impl Replica {
                 log.logged = log.logged.max(*seq);
                 log.hlc = log.hlc.max(*hlc);
                 self.begin_history(turn, (shard, *origin), (*seq, *hlc));
+                self.membership.moving.history.reset(shard);
                 self.drop_entries(turn, shard, *origin, *seq);
                 self.acknowledge(turn, shard, *origin);
             }

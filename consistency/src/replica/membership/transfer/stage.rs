@@ -54,6 +54,11 @@ impl Transfers {
         self.missed.contains_key(&shard)
     }
 
+    /// Whether copying must pause to stay within the rate limit.
+    pub(super) fn exceeds_rate(&self, now: Duration) -> bool {
+        now < self.copied_until
+    }
+
     /// The rate is another one: nothing waits for the one before.
     pub(crate) fn forget_copied(&mut self) {
         self.copied_until = Duration::ZERO;
@@ -121,7 +126,7 @@ impl Replica {
     /// Whether a shard's first copy has to wait for the move's rate. The timer of the move goes on with it.
     pub(crate) fn copies_too_fast(&self, now: Duration, shard: ShardId) -> bool {
         // A node that has lost data votes in no shard before it has them all.
-        self.goes_at_rate(shard) && now < self.membership.transfers.copied_until && !self.is_lost()
+        self.goes_at_rate(shard) && self.membership.transfers.exceeds_rate(now) && !self.is_lost()
     }
 
     fn goes_at_rate(&self, shard: ShardId) -> bool {

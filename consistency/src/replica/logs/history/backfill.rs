@@ -1,0 +1,172 @@
+//! Extends a shard's change history into the past with entries from another replica.
+//!
+//! The entries are stored but not applied, because the copied rows already contain their effects. They arrive newest first, and each
+//! run moves the stored start of the history back in the same batch. The history therefore never has a hole, and the copy needs no
+//! other record to resume after a restart.
+//!
+//! A copied entry keeps the segment that it had at the sender, so it expires at about the same time as it would have there.
+
+use bytes::Bytes;
+
+use super::{History, Mark};
+use crate::clock::{Hlc, Now};
+use crate::codec::Encode;
+use crate::key::ShardId;
+use crate::layout;
+use crate::limits::TRANSFER_PAGE_BYTES;
+use crate::message::{HistoryRequest, HistoryRun, Prefix};
+use crate::port::Family;
+use crate::record::Entry;
+use crate::version::{Origin, Seq};
+
+use crate::replica::Replica;
+use crate::replica::turn::Turn;
+
+/// The minimum size of a page in bytes. A history can be much larger than the shard's rows, so smaller pages would need too many round
+/// trips.
+const PAGE_BYTES_MIN: usize = 4096;
+
+/// The sender's side.
+impl Replica {
+    /// Reads about one page of the requested entries. Returns no runs if this node has none of them.
+    pub(crate) fn read_history(
+        &self,
+        turn: &Turn<'_>,
+        shard: ShardId,
+        request: &HistoryRequest,
+    ) -> Vec<HistoryRun> {
+        let Some(held) = self.shards.get(&shard).filter(|_| self.keeps_history()) else {
+            return Vec::new();
+        };
+        let page_bytes = self.retention.page_bytes;
+        let mut room = page_bytes.clamp(PAGE_BYTES_MIN, TRANSFER_PAGE_BYTES);
+        let mut runs = Vec::new();
+        // An entry that is not applied may be void.
+        let is_applied = |it: &&Prefix| it.seq <= held.applied(it.origin);
+        for mut next in request.logs.iter().filter(is_applied).copied() {
+            while room > 0
+                && let Some(run) = self.read_history_run(turn, (shard, next), request.since, room)
+            {
+                room = room.saturating_sub(run.bytes());
+                next.seq = run.begin.0;
+                runs.push(run);
+            }
+        }
+        runs
+    }
+
+    /// Reads a log backwards from the entry `newest`. Stops at the start of that entry's segment, at the timestamp `since`, or after
+    /// about `room` bytes.
+    fn read_history_run(
+        &self,
+        turn: &Turn<'_>,
+        (shard, newest): (ShardId, Prefix),
+        since: Hlc,
+        mut room: usize,
+    ) -> Option<HistoryRun> {
+        let origin = newest.origin;
+        let kept = self.logs.history.of(shard, origin);
+        let begin = kept.map(|it| it.begin).unwrap_or_default();
+        let marks = kept.map(|it| it.marks.as_slice()).unwrap_or_default();
+        let (older, newer) = marks.split_at(marks.partition_point(|it| it.end.0 < newest.seq));
+        let segment_start = older.last().map_or(begin.0, |it| it.end.0);
+        let (mut seq, mut bound, mut entries) = (newest.seq, Hlc::ZERO, Vec::new());
+        while seq > begin.0
+            && let Some((record, hlc)) = read_entry(turn, shard, origin, seq)
+        {
+            bound = hlc;
+            if seq <= segment_start || hlc <= since || room == 0 {
+                break;
+            }
+            room = room.saturating_sub(record.len());
+            entries.push(record);
+            seq -= 1;
+        }
+        (!entries.is_empty()).then(|| HistoryRun {
+            origin,
+            begin: if seq == begin.0 { begin } else { (seq, bound) },
+            closed: newer.first().map(|it| it.closed),
+            entries,
+        })
+    }
+}
+
+/// Returns an entry's record and timestamp. A missing or damaged entry ends the history that this node can send, and the requester
+/// gets the rest from another replica.
+fn read_entry(turn: &Turn<'_>, shard: ShardId, origin: Origin, seq: Seq) -> Option<(Bytes, Hlc)> {
+    let key = layout::entry(shard, origin, seq);
+    let record = turn.get(Family::Log, &key).ok()??;
+    let hlc = Entry::from_record(&record).ok()?.hlc;
+    Some((record, hlc))
+}
+
+/// The receiver's side.
+impl Replica {
+    /// The timestamp up to which this node would discard a shard's entries because of its age or size limit.
+    pub(crate) fn history_cutoff(&self, now: Now, shard: ShardId) -> Hlc {
+        let segments = self.logs.history.keyspaces.get(&shard.keyspace);
+        let cut = segments.map_or(Hlc::ZERO, |it| it.cut);
+        now.oldest_kept(self.retention.history).max(cut)
+    }
+
+    /// The newest missing entry of each log whose history does not reach back to the cutoff.
+    pub(crate) fn missing_history(&self, now: Now, shard: ShardId) -> Vec<Prefix> {
+        let cutoff = self.history_cutoff(now, shard);
+        let logs = self.logs.history.shards.get(&shard).into_iter();
+        logs.flat_map(|it| &it.0)
+            .filter(|(_, kept)| kept.begin.0 > 0 && kept.begin.1 > cutoff)
+            .map(|(origin, kept)| Prefix {
+                origin: *origin,
+                seq: kept.begin.0,
+            })
+            .collect()
+    }
+
+    /// Stores the runs that end exactly where the history of their log begins, and ignores the others.
+    pub(crate) fn extend_history(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        runs: Vec<HistoryRun>,
+    ) {
+        let history = &mut self.logs.history;
+        for run in runs {
+            let Some(newest) = history.of(shard, run.origin).map(|it| it.begin.0) else {
+                continue;
+            };
+            if run.begin.0.checked_add(run.entries.len() as Seq) != Some(newest) {
+                continue;
+            }
+            history.prepend(shard, &run, Hlc::from_ms(turn.now.wall_ms));
+            for (seq, record) in (1..=newest).rev().zip(run.entries) {
+                turn.put(Family::Log, layout::entry(shard, run.origin, seq), record);
+            }
+        }
+        history.store(turn);
+    }
+}
+
+impl History {
+    /// Moves the start of a log's history back over a run, and adds the run's size to a segment.
+    fn prepend(&mut self, shard: ShardId, run: &HistoryRun, now: Hlc) {
+        let bytes = run.bytes() as u64;
+        let kept = self.change(shard, run.origin);
+        let end = kept.begin;
+        kept.begin = (run.begin.0, run.begin.1.min(end.1));
+        // Older entries must not expire later than newer entries.
+        let next = kept.marks.first().map(|it| it.closed);
+        let theirs = run.closed.map(|it| it.min(now));
+        let closed = theirs.into_iter().chain(next).min();
+        if let Some(closed) = closed {
+            match kept.marks.first_mut().filter(|it| it.closed == closed) {
+                Some(mark) => mark.bytes += bytes,
+                None => kept.marks.insert(0, Mark { closed, end, bytes }),
+            }
+        }
+        let segments = self.keyspaces.entry(shard.keyspace).or_default();
+        match closed {
+            Some(closed) => segments.add_closed(closed, bytes),
+            None => segments.add((shard, run.origin), bytes),
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Change histories that take many pages to copy to a new replica.
+
+use hansa_consistency::rules::Rules;
+
+use crate::support::Play;
+
+const WRITES: usize = 600;
+
+/// A single node with one row that was written many times, and a reader that has not seen any of the writes.
+fn node_with_history(settings: &str) -> Play {
+    let mut play = Play::new(Rules::default());
+    play.run(&format!("cluster regions=1 nodes=2 history=60m {settings}"));
+    for command in [
+        "found a1 keyspaces=1 shards=1",
+        "propose a1 first",
+        "tick 2s",
+        "changes a1 registers first",
+    ] {
+        play.run(command);
+    }
+    for number in 0..WRITES {
+        if number == WRITES - 10 {
+            play.run("changes a1 registers recent");
+        }
+        play.run(&format!("a1 put registers/k {number}"));
+        play.run("tick 50ms");
+    }
+    play.run("tick 10s");
+    play
+}
+
+fn values(page: &str) -> Vec<usize> {
+    let value = |line: &str| line.split([' ', ',']).nth(2)?.parse().ok();
+    page.lines().map(|it| value(it).expect(it)).collect()
+}
+
+#[test]
+fn a_history_copy_obeys_the_rate_limit_and_resumes_after_a_restart() {
+    let mut play = node_with_history("");
+    for command in ["move a1 a2 rate=4000", "tick 1s", "join a2", "tick 3s"] {
+        play.run(command);
+    }
+    assert_eq!(play.run("stages"), "a1=learning* a2=learning*");
+    for command in ["crash a2", "start a2", "until a2 none", "tick 1s"] {
+        assert_eq!(play.run(command), "");
+    }
+    let page = play.run("changes a2 registers first");
+    assert_eq!(values(&page), Vec::from_iter(0..WRITES));
+}
+
+#[test]
+fn a_history_at_its_size_limit_keeps_its_newest_changes_when_it_moves() {
+    let mut play = node_with_history("history_bytes=8000");
+    for command in [
+        "move a1 a2",
+        "tick 1s",
+        "join a2",
+        "until a2 none",
+        "tick 10s",
+    ] {
+        assert_eq!(play.run(command), "");
+    }
+    assert_eq!(play.run("changes a2 registers first"), "too old");
+    let page = play.run("changes a2 registers recent");
+    assert!(values(&page).ends_with(&Vec::from_iter(WRITES - 10..WRITES)));
+}
