@@ -1,5 +1,5 @@
 //! `Kv.Changes`: what changed since a cursor, and waiting if nothing did. `changes/wire` has its messages, `changes/gather` asks other
-//! nodes for shards that this one lacks.
+//! nodes for shards that this one cannot serve.
 
 mod gather;
 mod stalled;
@@ -93,8 +93,8 @@ impl Edge {
         let (asked, wanted) = self.changes_wanted(&request, within)?;
         let served = match self.read_here(&asked, wanted.clone()).await {
             // Boxed, or every call that waits would have room for it.
-            Err(failure) if failure.is(Reason::NotHere) => {
-                Box::pin(self.gather(&request, (&asked, &wanted))).await
+            Err(failure) if is_specific_to_node(&failure) => {
+                Box::pin(self.gather(&request, (&asked, &wanted), failure)).await
             }
             served => served,
         };
@@ -249,7 +249,10 @@ impl Edge {
             Start::Now => return Ok(Look::Page(Page::empty(Cursor::now(resolved)), tip)),
             Start::Rows => Cursor::rows(resolved),
             Start::Time(moment) => Cursor::at(resolved, *moment),
-            Start::Cursor(cursor) => cursor.clone(),
+            Start::Cursor(cursor) => match cursor.predates_store(resolved) {
+                Some(oldest) => return Err(self.too_old(oldest)),
+                None => cursor.clone(),
+            },
         };
         if let Some(pages) = tail {
             let mut page = Page::empty(cursor);
@@ -301,6 +304,11 @@ impl Edge {
         Failure::refused(Reason::TooStale, why)
     }
 
+    fn too_old(&self, oldest: Hlc) -> Failure {
+        let ago = Duration::from_millis(self.driver.now().wall_ms.saturating_sub(oldest.ms()));
+        Failure::cursor_too_old(oldest.ms() + 1, ago)
+    }
+
     async fn read_store(
         &self,
         feed: Arc<Feed>,
@@ -311,11 +319,7 @@ impl Edge {
             tokio::task::spawn_blocking(move || (feed.read(&tip, (&cursor, &filter)), turn).0);
         match read.await.map_err(|it| Failure::internal(it.to_string()))? {
             Ok(page) => Ok(page),
-            Err(ChangesError::TooOld { oldest }) => {
-                let ago =
-                    Duration::from_millis(self.driver.now().wall_ms.saturating_sub(oldest.ms()));
-                Err(Failure::cursor_too_old(oldest.ms() + 1, ago))
-            }
+            Err(ChangesError::TooOld { oldest }) => Err(self.too_old(oldest)),
             Err(damage) => Err(Failure::refused(
                 Reason::Damaged,
                 format!("{damage}; send the request to another node"),
@@ -353,6 +357,16 @@ impl Wanted {
             deadline: now + budget,
         }
     }
+}
+
+/// Whether another replica may be able to serve a request that failed at this node.
+fn is_specific_to_node(failure: &Failure) -> bool {
+    let reasons = [
+        Reason::NotHere,
+        Reason::AwaitingReadmission,
+        Reason::Damaged,
+    ];
+    failure.is_cursor_too_old() || reasons.into_iter().any(|it| failure.is(it))
 }
 
 pub(super) fn late() -> Failure {

@@ -1,12 +1,15 @@
-//! Changes of shards that this node lacks: it asks the nodes of its region that hold them, over the connections of its links, and
+//! Changes of shards that this node cannot serve: it asks the nodes of its region that hold them, over the connections of its links, and
 //! [joins](hansa_consistency::changes::join) their pages. Each is asked twice: whether it has something, and then up to common times.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
+use std::time::Duration;
 
 use futures_util::future::{select_all, try_join_all};
 use hansa_consistency::changes::{self, Cursor};
+use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
+use hansa_consistency::configuration::Stage;
 use hansa_consistency::key::{NodeId, ShardId};
 use hansa_consistency::request::Reason;
 use hansa_consistency::session::Context;
@@ -14,7 +17,7 @@ use hansa_proto::v1;
 use hansa_proto::v1::peer_changes_reply::Outcome;
 use hansa_proto::v1::peer_client::PeerClient;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::transport::Channel;
 
 use super::wire::Asked;
@@ -27,6 +30,13 @@ use crate::limits::{
 };
 use crate::lock::lock;
 use crate::mutant::core_rules;
+
+/// How long a request waits for the nodes of a region to agree on which replicas serve. They learn of a new rebalancing stage within
+/// a few round trips of each other.
+const HANDOVER_WAIT: Duration = Duration::from_secs(1);
+
+/// The pause between two attempts during that wait.
+const HANDOVER_PAUSE: Duration = Duration::from_millis(50);
 
 /// The peers to which a link stands.
 pub(crate) struct Neighbours {
@@ -77,11 +87,13 @@ impl Edge {
         &self.following.neighbours
     }
 
-    /// Where one node fails, other replicas of its shards are asked.
+    /// Serves a request that failed at this node with the error `local`. If another node also fails, tries the remaining replicas of
+    /// its shards.
     pub(super) async fn gather(
         &self,
         request: &v1::ChangesRequest,
         (asked, wanted): (&Asked, &Wanted),
+        local: Failure,
     ) -> Result<Served, Failure> {
         let _call = self.neighbours().calls.try_acquire().map_err(|_| {
             let why = format!(
@@ -91,9 +103,26 @@ impl Edge {
             Failure::refused(Reason::Overloaded, why)
         })?;
         let mut failed = BTreeSet::new();
-        let mut last =
-            not_here("some of the requested shards have no reachable replica in this region");
-        while let Some(shares) = self.shares(&wanted.filter.shards, &failed) {
+        let mut last = if local.is(Reason::NotHere) {
+            not_here("some of the requested shards have no reachable replica in this region")
+        } else {
+            failed.insert(self.node);
+            local
+        };
+        let (mut handover_ends, mut may_be_handover) = (None, false);
+        loop {
+            let Some(shares) = self.shares(&wanted.filter.shards, &failed) else {
+                // Between two stages, the old replica may have stopped serving before the new replica has started.
+                let retry_at = Instant::now() + HANDOVER_PAUSE;
+                let ends = *handover_ends.get_or_insert(retry_at + HANDOVER_WAIT);
+                if !std::mem::take(&mut may_be_handover) || retry_at >= ends.min(wanted.deadline) {
+                    return Err(last);
+                }
+                sleep(HANDOVER_PAUSE).await;
+                failed.clear();
+                continue;
+            };
+            let is_rebalancing = self.names().under_way().is_some();
             let gathering = Gathering {
                 edge: self,
                 request,
@@ -112,6 +141,8 @@ impl Edge {
                 Err((None, failure)) => return Err(failure),
                 Err((Some(node), failure)) => {
                     failed.insert(node);
+                    may_be_handover |= failure.is(Reason::NotHere)
+                        && (is_rebalancing || self.names().under_way().is_some());
                     // Else a node that is down would hide it.
                     if !last.is_cursor_too_old() {
                         last = failure;
@@ -119,7 +150,6 @@ impl Edge {
                 }
             }
         }
-        Err(last)
     }
 
     /// As few nodes as come easily, and this one first.
@@ -137,8 +167,11 @@ impl Edge {
                 .any(|it| it.node == *node && it.reachable);
             (is_near || *node == self.node) && !failed.contains(node)
         };
+        // The old replicas serve until the last stage of rebalancing.
+        let before_handover = names.under_way().filter(|it| it.stage < Stage::Moved);
+        let serving = before_handover.map_or(names.topology(), |it| &it.from);
         for shard in shards {
-            let replicas = names.topology().replicas(*shard).remove(&self.region())?;
+            let replicas = serving.replicas(*shard).remove(&self.region())?;
             let replicas = replicas.into_iter().filter(answers);
             let node = replicas.max_by_key(|it| (*it == self.node, shares.contains_key(it)))?;
             shares.entry(node).or_default().push(shard.index.into());
@@ -225,14 +258,14 @@ impl Gathering<'_> {
                 .ask(*node, self.request.clone(), self.wanted.waits_until, None)
                 .await;
         }
-        let mut cursor = match &self.wanted.start {
+        let cursor = match &self.wanted.start {
             Start::Cursor(cursor) => cursor.clone(),
             start => {
                 let mut now = self.all(&self.from(None), None).await?;
                 let times = self.meet(&now, &[]);
                 let cursor = Cursor { times, place: None };
                 match start {
-                    Start::Time(moment) => cursor.before(*moment),
+                    Start::Time(moment) => return self.page_since(cursor, *moment).await,
                     Start::Rows => cursor.with_rows(),
                     _ => {
                         now.iter_mut()
@@ -242,6 +275,23 @@ impl Gathering<'_> {
                 }
             }
         };
+        self.page_after(cursor).await
+    }
+
+    /// The first page from a point in time, given the current position of the stream.
+    async fn page_since(&self, now: Cursor, moment: Hlc) -> Result<Served, Failed> {
+        match self.page_after(now.clone().before(moment)).await {
+            // A time before the cluster was created is valid, but a cursor from that time is not. Reading from the start of the
+            // history succeeds only if no entries have been discarded.
+            Err((_, failure)) if failure.is_cursor_too_old() => {
+                self.page_after(now.before(Hlc::ZERO)).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// The first page after a cursor that has something to report, or an empty page when the wait is over.
+    async fn page_after(&self, mut cursor: Cursor) -> Result<Served, Failed> {
         loop {
             let until = self.until(&cursor).await?;
             let served = self.read(&cursor, until).await?;

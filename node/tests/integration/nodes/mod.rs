@@ -1,6 +1,7 @@
 //! Whole nodes inside this process, on loopback: started, asked, stopped, killed.
 
 mod certs;
+mod changes;
 mod exchange;
 mod membership;
 mod repair;

@@ -1,0 +1,146 @@
+//! Change streams across topology changes and lost disks.
+
+use std::collections::BTreeSet;
+
+use hansa_node::settings::Settings;
+use hansa_node::store::Engine;
+use hansa_proto::v1::changes_request::From;
+use hansa_proto::v1::{self, Level, TopologyRequest};
+use tonic::{Code, Status};
+
+use crate::nodes::membership::{apply, give_up, setting, until, until_metric};
+use crate::nodes::support::{Cluster, KEYSPACE};
+
+/// Starts nodes with one region each, except that the last node shares the shards of the first region.
+fn with_shared_region(nodes: usize) -> Cluster {
+    Cluster::start_with(nodes, Engine::Fjall, |all: &mut [Settings]| {
+        for settings in all {
+            settings.metrics_listen = Some(settings.listen);
+            let topology = &mut settings.topology;
+            let last = topology.regions.pop().unwrap();
+            topology.regions[0].nodes.extend(last.nodes);
+            topology.keyspaces.truncate(1);
+            topology.keyspaces[0].regions.truncate(nodes - 1);
+            topology.keyspaces[0].shards = 16;
+        }
+    })
+}
+
+async fn page(
+    cluster: &Cluster,
+    node: usize,
+    level: Level,
+    from: From,
+) -> Result<v1::ChangesReply, Status> {
+    let request = v1::ChangesRequest {
+        keyspace: KEYSPACE.to_owned(),
+        from: Some(from),
+        options: Some(v1::RequestOptions {
+            level: level.into(),
+            ..v1::RequestOptions::default()
+        }),
+        ..v1::ChangesRequest::default()
+    };
+    let reply = cluster.client(node).await.kv.changes(request).await?;
+    Ok(reply.into_inner())
+}
+
+/// Reads from a cursor until the stream has delivered this many keys that start with `key-`. Only temporary errors are allowed.
+async fn follow(cluster: &Cluster, (node, level): (usize, Level), cursor: String, count: usize) {
+    let progress = std::sync::Mutex::new((cursor, BTreeSet::new()));
+    until(async || {
+        let from = From::Cursor(progress.lock().unwrap().0.clone());
+        let reply = page(cluster, node, level, from).await.map_err(|status| {
+            let is_temporary = matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded);
+            assert!(is_temporary, "{status:?}");
+            status.message().to_owned()
+        })?;
+        assert!(reply.lost.is_empty(), "{:?}", reply.lost);
+        let mut progress = progress.lock().unwrap();
+        progress.0 = reply.cursor;
+        let keys = reply.changes.into_iter().map(|it| it.key);
+        progress.1.extend(keys.filter(|it| it.starts_with(b"key-")));
+        match progress.1.len() >= count {
+            true => Ok(()),
+            false => Err(format!("delivered so far: {:?}", progress.1)),
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_stable_watch_advances_after_a_node_is_removed_with_accept_loss() {
+    let mut cluster = with_shared_region(4);
+    let (mut first, mut doomed) = (cluster.client(0).await, cluster.client(2).await);
+    doomed.put_when_there_is_a_quorum("before", "value").await;
+    first.get_when_it_came("before", "value").await;
+    for node in 0..4 {
+        until_metric(&cluster, node, ("hansa_notes_total", "\"configured\""), 1).await;
+    }
+    cluster.stop(2).await;
+    give_up(&cluster, "node-2").await;
+
+    // Each node of the first region has to gather the page, because it holds only some of the shards.
+    let rows = until(async || page(&cluster, 0, Level::Stable, From::Rows(true)).await).await;
+    assert!(rows.lost.is_empty(), "{:?}", rows.lost);
+    assert!(rows.changes.iter().any(|it| it.key == "before"));
+    until(async || {
+        let mut client = cluster.client(1).await;
+        client.put("key-after", "value", Level::Eventual).await
+    })
+    .await;
+    follow(&cluster, (3, Level::Stable), rows.cursor, 1).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cursor_stays_valid_when_the_only_region_loses_a_node() {
+    let mut cluster = with_shared_region(2);
+    let start = until(async || page(&cluster, 0, Level::Eventual, From::Rows(false)).await).await;
+    let mut client = cluster.client(0).await;
+    for number in 0..20 {
+        let key = format!("key-{number}");
+        client.put_when_there_is_a_quorum(&key, "value").await;
+    }
+    // Waiting for the stable time gives the nodes time to truncate their logs.
+    follow(&cluster, (0, Level::Stable), start.cursor.clone(), 20).await;
+    until(async || apply(&cluster, 0, &setting(&["nodes.node-1=none"])).await).await;
+    until(async || {
+        follow(&cluster, (0, Level::Eventual), start.cursor.clone(), 20).await;
+        let mut admin = cluster.client(0).await.admin;
+        let topology = admin.topology(TopologyRequest {}).await.unwrap();
+        topology.into_inner().moving.map_or(Ok(()), Err)
+    })
+    .await;
+    follow(&cluster, (0, Level::Eventual), start.cursor, 20).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_that_began_empty_rejects_older_cursors_but_not_older_times() {
+    let mut cluster = Cluster::start(1, Engine::Fjall);
+    let old = until(async || page(&cluster, 0, Level::Eventual, From::Rows(false)).await).await;
+    let mut client = cluster.client(0).await;
+    client.put_when_there_is_a_quorum("lost", "value").await;
+    // The time of a startup is known only to within 20 ms.
+    tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    cluster.stop(0).await;
+    std::fs::remove_dir_all(&cluster.settings(0).data_dir).unwrap();
+    cluster.restart(0).await;
+    let mut client = cluster.client(0).await;
+    client.put_when_there_is_a_quorum("new", "value").await;
+
+    let rejected = page(&cluster, 0, Level::Eventual, From::Cursor(old.cursor)).await;
+    assert_eq!(rejected.unwrap_err().code(), Code::OutOfRange);
+    until(async || {
+        let replay = page(&cluster, 0, Level::Eventual, From::TimeMs(1000)).await;
+        let changes = replay.unwrap().changes;
+        changes
+            .iter()
+            .any(|it| it.key == "new")
+            .then_some(())
+            .ok_or(changes)
+    })
+    .await;
+    cluster.stop_all().await;
+}
