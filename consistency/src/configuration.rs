@@ -41,6 +41,9 @@ const READ_ONLY: u64 = 1 << 8;
 /// The format from which on a cluster may have a configuration.
 pub const FORMAT_CONFIGURED: u8 = 2;
 
+/// The stored format that version 0.2.0 introduces. A node uses its records and messages only after all nodes can read them.
+pub const FORMAT_3: u8 = 3;
+
 /// The name that a store votes under. A store that may have forgotten a vote takes a new one.
 pub type StoreName = u64;
 

@@ -7,12 +7,13 @@
 //! | --- | --- |
 //! | 1 | the first release |
 //! | 2 | seals in place of rosters, so that a log goes on over restarts; a [configuration](crate::configuration) |
+//! | 3 | counter resets; change history that moves with its shard; new consumer records; reuse of node numbers |
 
 /// The format of the first release, and the oldest there is.
 pub const FORMAT: u8 = 1;
 
 /// The format of this version.
-pub const CURRENT: u8 = hansa_consistency::configuration::FORMAT_CONFIGURED;
+pub const CURRENT: u8 = hansa_consistency::configuration::FORMAT_3;
 
 /// The variable that lets a development build stand for the next version, for tests of upgrades: it reads format `CURRENT + 1`,
 /// too, and writes it as that version would. A release build refuses it.

@@ -4,13 +4,21 @@
 //! other while a cluster is upgraded. When the last one is upgraded all begin to write the next format, and an older version
 //! refuses that data by name. Who wants to be able to go back sets `format_max` before.
 //!
-//! A node that starts writes records in the oldest format until it has heard all others. Only the core remembers what all read.
+//! A node that starts writes records in the oldest format until it has heard all others. From format 3 on, the agreement is permanent,
+//! because rows and messages in that format may exist anywhere in the cluster:
+//!
+//! - The core stores the agreed format in a record of that format, so an older version cannot open the store.
+//! - A node keeps writing the agreed format after a restart, while other nodes join, and despite a lower `format_max`.
+//! - Its handshake names that format, so an older version cannot connect, and a node with an empty disk adopts the format at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use hansa_consistency::codec::Encode;
+use hansa_consistency::configuration::FORMAT_3;
 use hansa_consistency::key::NodeId;
+use hansa_consistency::layout;
+use hansa_consistency::port::Family;
 use hansa_consistency::replica::Opened;
 use hansa_proto::v1::PeerHello;
 
@@ -46,8 +54,6 @@ impl Greeting {
         let names = live.get();
         let region = names.node_names(me).map(|node| node.region);
         let hello = PeerHello {
-            // Capped, so that one node's `format_max` holds all back: it could not go back with what they tell it in a newer one.
-            newest_format: formats.most.into(),
             cluster_id: names.cluster_id().to_owned(),
             node: names.node_name(me).to_owned(),
             region: region
@@ -77,9 +83,11 @@ impl Greeting {
 
     /// As it is now.
     pub fn hello(&self) -> PeerHello {
-        let names = self.names.get();
+        let (names, written) = (self.names.get(), self.formats.written());
         PeerHello {
-            format_version: self.formats.written().into(),
+            format_version: written.into(),
+            // Capped, so that one node's `format_max` holds all back: it could not go back with what they tell it in a newer one.
+            newest_format: self.formats.most.max(written).into(),
             topology_epoch: names.epoch(),
             topology_digest: names.digest().to_be_bytes().to_vec().into(),
             layout: names.layout().to_vec(),
@@ -94,7 +102,13 @@ impl Greeting {
     /// A peer has greeted.
     pub fn heard(&self, peer: NodeId, theirs: &PeerHello) {
         let newest = u8::try_from(theirs.newest_format);
+        self.formats.adopt(theirs.format_version.into());
         self.formats.reads(peer, newest.unwrap_or(u8::MAX));
+    }
+
+    /// Whether all nodes have agreed on format 3 or a newer one. Once true, it stays true.
+    pub(crate) fn writes_format_3(&self) -> bool {
+        self.formats.written() >= FORMAT_3
     }
 
     /// Whether a node, which may be this one, is known to take this format.
@@ -102,7 +116,7 @@ impl Greeting {
         let heard = self.formats.heard.lock();
         let heard = heard.unwrap_or_else(PoisonError::into_inner);
         match node == self.me {
-            true => self.formats.most >= format,
+            true => self.formats.most.max(heard.agreed) >= format,
             false => heard.newest.get(&node).is_some_and(|it| *it >= format),
         }
     }
@@ -121,6 +135,8 @@ pub struct Formats {
 #[derive(Debug)]
 struct Heard {
     written: u8,
+    /// The format that the cluster has agreed on permanently; `written` is never lower.
+    agreed: u8,
     /// How many other nodes there are.
     others: usize,
     /// The newest format that each other node reads.
@@ -140,13 +156,35 @@ impl Formats {
             most: format::newest().min(most.unwrap_or(u8::MAX)),
             heard: Mutex::new(Heard {
                 written: FORMAT,
+                agreed: FORMAT,
                 others,
                 newest: BTreeMap::new(),
             }),
             driver: None,
         };
-        formats.decide(|_| {});
+        // The core has read this record when it opened the store, and would have failed if the record were damaged.
+        let stored = formats
+            .store
+            .get(Family::Meta, layout::FORMAT)
+            .ok()
+            .flatten();
+        let stored = stored.and_then(|it| u64::from_record(&it).ok());
+        formats.adopt(stored.unwrap_or_default());
         formats
+    }
+
+    /// Takes over a format that a peer writes, or that an earlier start wrote, if the agreement on that format is permanent.
+    fn adopt(&self, format: u64) {
+        let format = u8::try_from(format).ok();
+        let permanent = format.filter(|it| (FORMAT_3..=format::newest()).contains(it));
+        self.decide(|heard| {
+            if let Some(format) = permanent.filter(|it| *it > heard.agreed) {
+                heard.agreed = format;
+                if format > self.most {
+                    tracing::warn!(format, "ignoring `format_max`, because the cluster has already switched to a newer stored format");
+                }
+            }
+        });
     }
 
     /// The same, which also tells the core what all nodes read.
@@ -183,10 +221,14 @@ impl Formats {
         learn(&mut heard);
         let all = heard.newest.len() >= heard.others;
         let common = heard.newest.values().copied().min();
-        let written = match all {
+        let negotiated = match all {
             true => common.unwrap_or(u8::MAX).clamp(FORMAT, self.most),
             false => FORMAT,
         };
+        let written = negotiated.max(heard.agreed);
+        if written >= FORMAT_3 {
+            heard.agreed = written;
+        }
         if written != heard.written {
             tracing::info!(
                 format = written,
@@ -205,17 +247,73 @@ impl Formats {
 
 #[cfg(test)]
 mod tests {
+    use hansa_consistency::port::Write;
+
     use super::*;
     use crate::settings::{Names, TOPOLOGY_EXAMPLE, TopologySettings};
     use crate::store::{Engine, Options, open};
 
+    fn names() -> Arc<Names> {
+        let topology = TopologySettings::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
+        Arc::new(Names::new(&topology).unwrap())
+    }
+
+    /// The formats of a node whose store holds this agreed format, if any.
+    fn started(stored: Option<u64>, others: usize, most: Option<u8>) -> Formats {
+        let metrics = Arc::new(Metrics::new(names(), NodeId(0)));
+        let store = open(Engine::Memory, "".as_ref(), Options::default()).unwrap();
+        let record = Write {
+            family: Family::Meta,
+            key: layout::FORMAT.into(),
+            value: stored.map(|it| it.to_record()),
+        };
+        store.apply(&[record]).unwrap();
+        Formats::new((store, metrics), others, most)
+    }
+
+    #[test]
+    fn format_3_is_kept_when_an_older_node_returns_or_joins() {
+        assert_eq!(
+            written(2, 3, &[(1, 3), (2, 2), (2, 3), (1, 2)]),
+            [1, 2, 3, 3]
+        );
+        let formats = started(None, 1, None);
+        formats.reads(NodeId(1), 3);
+        formats.among(&[NodeId(1), NodeId(2)].into());
+        assert_eq!(formats.written(), 3);
+    }
+
+    #[test]
+    fn format_3_is_kept_after_a_restart_even_with_a_lower_format_max() {
+        assert_eq!(started(Some(3), 2, None).written(), 3);
+        assert_eq!(started(Some(3), 2, Some(2)).written(), 3);
+        assert_eq!(started(Some(2), 2, None).written(), 1);
+    }
+
+    #[test]
+    fn empty_node_adopts_format_3_from_its_first_handshake() {
+        let opened = Opened {
+            incarnation: 1,
+            start: 1,
+            lost: false,
+        };
+        let greeting = Greeting::new(&names(), NodeId(0), opened, started(None, 2, Some(2)));
+        for (theirs, ours) in [(2, (1, 2)), (3, (3, 3))] {
+            let hello = PeerHello {
+                format_version: theirs,
+                newest_format: 3,
+                ..PeerHello::default()
+            };
+            greeting.heard(NodeId(1), &hello);
+            let hello = greeting.hello();
+            assert_eq!((hello.format_version, hello.newest_format), ours);
+        }
+        assert!(greeting.writes_format_3());
+    }
+
     /// What a node writes that reads up to `most`, and is told these things one after the other.
     fn written(others: usize, most: u8, told: &[(u16, u8)]) -> Vec<u8> {
-        let topology = TopologySettings::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
-        let names = Arc::new(Names::new(&topology).unwrap());
-        let metrics = Arc::new(Metrics::new(names, NodeId(0)));
-        let store = open(Engine::Memory, "".as_ref(), Options::default()).unwrap();
-        let mut formats = Formats::new((store, metrics), others, None);
+        let mut formats = started(None, others, None);
         // Whichever formats this build reads.
         formats.most = most;
         let told = told.iter().map(|(node, newest)| {

@@ -57,7 +57,8 @@ pub struct Profile {
     pub idle_regions: usize,
     /// Whether nobody is cut off and no disk loses anything: who starts hears from its peers.
     pub stays_connected: bool,
-    /// Nodes that start from then on hear that all read format 2, microseconds of the run.
+    /// Nodes that start from then on hear that all read format 3, microseconds of the run. Until then the cluster uses format 2 if the
+    /// profile changes the configuration, and format 1 otherwise.
     pub upgraded_us: u64,
     /// About so often some node proposes the next configuration, microseconds; 0 for never. The nodes' files have one keyspace then,
     /// and configurations add the others.
@@ -156,10 +157,11 @@ impl Profile {
         if shape == Some(Shape::Absent) {
             Shape::stay_away(&mut profile, seed);
         }
-        if seed.is_multiple_of(4)
-            && !profile.stays_connected
-            && profile.configure_us + profile.move_us == 0
-        {
+        let upgrades_every = match profile.configure_us + profile.move_us {
+            0 => 4,
+            _ => 8,
+        };
+        if seed.is_multiple_of(upgrades_every) && !profile.stays_connected {
             profile.upgraded_us = profile.load_us / 2;
         }
         profile

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hansa_consistency::configuration::FORMAT_CONFIGURED;
+use hansa_consistency::configuration::{FORMAT_3, FORMAT_CONFIGURED};
 use hansa_consistency::effect::{Effect, Note};
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, OpId, RegionId};
@@ -604,6 +604,8 @@ impl World {
             self.feed(id, Event::Configuration(kept));
         }
         if now >= self.profile.upgraded_us {
+            self.feed(id, Event::Format(FORMAT_3));
+        } else if self.profile.configure_us + self.profile.move_us > 0 {
             self.feed(id, Event::Format(FORMAT_CONFIGURED));
         }
         let peers: Vec<NodeId> = self.nodes.keys().copied().filter(|n| *n != id).collect();

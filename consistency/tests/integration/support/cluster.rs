@@ -123,7 +123,7 @@ pub(crate) struct Cluster {
 }
 
 /// The format that all nodes of a cluster read unless a script says otherwise.
-pub(crate) const FORMAT: u8 = hansa_consistency::configuration::FORMAT_CONFIGURED;
+pub(crate) const FORMAT: u8 = hansa_consistency::configuration::FORMAT_3;
 
 /// How long a node votes before what is in its outdated store is merged in.
 const MERGED_AFTER: Duration = Duration::from_secs(3);
@@ -277,6 +277,18 @@ impl Cluster {
             self.feed(peer, Event::LinkUp(node));
             self.feed(node, Event::LinkUp(peer));
         }
+    }
+
+    /// The newest format that all nodes read.
+    pub(crate) fn format(&self) -> u8 {
+        self.format
+    }
+
+    /// Gives a node a new machine with an empty disk, and optionally an incarnation other than the default.
+    pub(crate) fn add_machine(&mut self, node: NodeId, incarnation: Option<u32>) {
+        let mut machine = Machine::new(node);
+        machine.incarnation = incarnation.unwrap_or(machine.incarnation);
+        self.machines.insert(node, machine);
     }
 
     /// The last node is upgraded, and all hear of it.

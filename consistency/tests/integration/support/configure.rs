@@ -15,6 +15,7 @@
 //! found .. read_only=REGION,.., move ..        these regions are read-only for all keyspaces
 //! move .. rate=N                       each node copies so many bytes a second
 //! join NODE                            a new node starts with the newest configuration that anybody knows
+//! join NODE incarnation=N              ... under this incarnation, as a node does that reuses the number of a removed node
 //! until NODE STAGE                     time passes until the node knows this stage, `none` at the end; for 30 s at most
 //! stages                               the stage that each node knows; `*` where it waits for others
 //! absences NODE                        whom the stage does without, and who has missed some, as that node knows
@@ -31,7 +32,7 @@ use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId};
 use hansa_consistency::topology::Topology;
 
-use super::cluster::{Cluster, Machine, topology};
+use super::cluster::{Cluster, topology};
 use super::words::{self, Words};
 
 /// For so long a node tries to have a proposal decided.
@@ -46,6 +47,7 @@ pub(crate) fn run(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) ->
         "rate",
         "read_only",
         "homes",
+        "incarnation",
         "replicas",
         "shards",
     ]);
@@ -70,13 +72,19 @@ pub(crate) fn run(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) ->
                 topology.keyspaces.truncate(count.into());
                 topology.read_only.retain(|(id, _)| id.0 < count);
             }
-            *cluster = Cluster::keeping(cluster.retention, cluster.rules, topology);
+            *cluster = Cluster::in_format(
+                cluster.format().max(FORMAT_CONFIGURED),
+                cluster.retention,
+                cluster.rules,
+                topology,
+            );
         }
         "join" => {
             let all = cluster.machines.keys().filter_map(|it| known(cluster, *it));
             let newest = all.max_by_key(|it| it.version).expect("a configuration");
             cluster.joined.insert(node(), newest);
-            cluster.machines.insert(node(), Machine::new(node()));
+            let incarnation = words.named("incarnation");
+            cluster.add_machine(node(), incarnation.map(|it| it.parse().expect("a number")));
             cluster.start(node());
         }
         "until" => {

@@ -93,7 +93,7 @@ async fn it_is_made_again_when_that_is_asked_for() {
     for (_, engine) in STORED.into_iter().filter(|(its, _)| *its == format) {
         let dir = tempfile::tempdir().unwrap();
         if format > 1 {
-            continue_and_configure(&program, dir.path(), engine).await;
+            continue_and_configure(&program, dir.path(), engine, format).await;
         }
         let rows = cluster_life(&program, dir.path(), engine).await;
         // All engines show the same. Times are those of the writes.
@@ -109,7 +109,7 @@ async fn it_is_made_again_when_that_is_asked_for() {
 }
 
 /// What format 2 brings: the first node pauses until its neighbours close its log, and continues it; a keyspace is added.
-async fn continue_and_configure(program: &str, dir: &Path, engine: Engine) {
+async fn continue_and_configure(program: &str, dir: &Path, engine: Engine, format: u8) {
     let nodes = NODES.map(|node| Node::start(program, dir, engine, node));
     let mut client = Client::connect().await;
     let cluster = ClusterClient::connect("http://127.0.0.1:21911").await;
@@ -125,6 +125,9 @@ async fn continue_and_configure(program: &str, dir: &Path, engine: Engine) {
     .await;
     for round in [RESTARTS + 1, RESTARTS + 2] {
         client.write(round).await;
+        if format > 2 {
+            client.reset_counters(round).await;
+        }
         nodes[0].signal(Signal::STOP);
         tokio::time::sleep(LOGS_ENDED).await;
         nodes[0].signal(Signal::CONT);
@@ -187,6 +190,25 @@ impl Client {
         }
         self.siblings(round).await;
         self.strong_only(round).await;
+    }
+
+    /// Format 3 adds counter resets: at each level, a counter is incremented, deleted and incremented again.
+    async fn reset_counters(&mut self, round: u32) {
+        for level in [Level::Eventual, Level::Session, Level::Strong] {
+            let key = format!("reset-{round}-{}", i32::from(level));
+            let counter = ("counter", key.as_str());
+            self.update(counter, None, Change::Increment(3), level)
+                .await;
+            let delete = DeleteRequest {
+                keyspace: "counter".to_owned(),
+                key: key.clone().into(),
+                options: options(level),
+                ..DeleteRequest::default()
+            };
+            self.0.delete(delete).await.unwrap();
+            self.update(counter, None, Change::Increment(2), level)
+                .await;
+        }
     }
 
     async fn put(&mut self, keyspace: &str, key: &str, value: &str, level: Level) {

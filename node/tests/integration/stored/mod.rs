@@ -16,7 +16,12 @@ use hansa_proto::v1::{Level, TopologyRequest};
 use cluster::{KEPT, Nodes, rows};
 
 /// The formats that are kept, and on which engine. Records are the same on both.
-const STORED: [(u8, Engine); 3] = [(1, Engine::Fjall), (1, Engine::Sled), (2, Engine::Fjall)];
+const STORED: [(u8, Engine); 4] = [
+    (1, Engine::Fjall),
+    (1, Engine::Sled),
+    (2, Engine::Fjall),
+    (3, Engine::Fjall),
+];
 
 /// From format 2 on, the configuration has this keyspace, which the topology file lacks.
 const ADDED: &str = "added";
@@ -65,4 +70,9 @@ async fn data_of_the_first_release_opens_whole_on_sled() {
 #[tokio::test(flavor = "multi_thread")]
 async fn data_with_a_continued_log_and_a_configuration_opens_whole() {
     opens_whole(STORED[2]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_format_3_opens_whole() {
+    opens_whole(STORED[3]).await;
 }
