@@ -101,7 +101,10 @@ pub struct Topology {
     pub keyspaces: Vec<Keyspace>,
     /// [`KeyspaceId::SYSTEM`], if the cluster has one: of one shard, which lies where the first shard of the first keyspace does.
     pub system: Option<Keyspace>,
-    /// Nodes that have left or are leaving, with their regions. Their numbers are not used again: rows and logs name them.
+    /// Nodes that have left or are leaving, with their regions. Rows and logs still name them, so a number stays in its region.
+    ///
+    /// From format 3 on, a later topology may give such a number to a new node. The proposer must ensure that the former node was not
+    /// given up, that every member knows a configuration without the former node, and that the former node can no longer connect.
     pub former: BTreeMap<NodeId, RegionId>,
     /// Regions that hold a keyspace and serve its reads, but neither write it nor vote on it.
     pub read_only: BTreeSet<(KeyspaceId, RegionId)>,

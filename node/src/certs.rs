@@ -46,11 +46,12 @@ struct Ready {
 
 /// Of several nodes with one name the newest.
 fn by_dns_name(names: &Names) -> BTreeMap<String, NodeId> {
-    let nodes = names
-        .nodes()
-        .iter()
-        .map(|it| dns_name(Kind::Node, &it.name, names.cluster_id()));
-    nodes.zip((0..).map(NodeId)).collect()
+    let named = |name: &str| {
+        let certified = dns_name(Kind::Node, name, names.cluster_id());
+        Some((certified, names.node(name)?))
+    };
+    let nodes = names.nodes().iter();
+    nodes.filter_map(|it| named(&it.name)).collect()
 }
 
 impl Certs {

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Display, Write as _};
 use std::path::Path;
 
-use hansa_client::Admin;
-use hansa_client::admin::{DroppedKeyspace, TopologyMove};
+use hansa_client::admin::{ApplyTopologyRequest, DroppedKeyspace, TopologyMove};
+use hansa_client::{Admin, Error, ErrorKind};
 use hansa_node::settings::{Change, Described, Fleet, Procedure, SettingsError};
 use serde_json::{Value as Json, json};
 
@@ -50,7 +50,9 @@ pub(crate) async fn run(args: &TopologyArgs) -> Result<Code, Failure> {
     let output = Output::new(args.printing.format);
     let (json, text, code) = match &args.command {
         TopologyCommand::Show => show(&running.await?)?,
-        TopologyCommand::Plan(wanted) => plan(&Wanted::read(wanted)?, &running.await?)?,
+        TopologyCommand::Plan(wanted) => {
+            plan(&args.reach, &Wanted::read(wanted)?, &running.await?).await?
+        }
         TopologyCommand::Apply(wanted) => return apply::run(&args.reach, wanted, output).await,
         TopologyCommand::Status => status::status(&running.await?)?,
         TopologyCommand::Back => return apply::back(&args.reach, output).await,
@@ -104,6 +106,17 @@ impl Wanted<'_> {
             set: &asked.set,
             leave: &asked.leave,
         })
+    }
+
+    /// The request for this topology. The node that receives the request puts nodes in place of numbers.
+    fn request(&self) -> ApplyTopologyRequest {
+        let file = self.file.as_ref().map(|it| it.text.clone());
+        ApplyTopologyRequest {
+            file: file.unwrap_or_default(),
+            set: self.set.to_vec(),
+            leave: self.leave.to_vec(),
+            ..ApplyTopologyRequest::default()
+        }
     }
 
     /// What it comes to at one node.
@@ -201,37 +214,21 @@ fn show(running: &Running) -> Result<Shown, Failure> {
 /// What would change, what that takes, and the same in words.
 type Plan = (Vec<Change>, Procedure, String);
 
-fn plan(asked: &Wanted<'_>, running: &Running) -> Result<Shown, Failure> {
+async fn plan(reach: &Reach, asked: &Wanted<'_>, running: &Running) -> Result<Shown, Failure> {
     let (_, newest) = running.newest()?;
     let epoch = newest.described.topology.epoch;
     let wanted = asked.at(newest).map_err(wrong)?;
     let may_apply = newest.may_apply && running.stranger()?.is_none();
     let (changes, procedure, advice) = match newest.described.followed_by(&wanted) {
         Ok((_, changes)) if may_apply && !changes.is_empty() => {
-            let mut advice = format!(
-                "To do it, run `hansa topology apply --if-epoch {epoch}` with the same arguments."
-            );
-            for name in changes.iter().filter_map(Change::dropped_keyspace) {
-                advice += &format!(
-                    "\nRequests to keyspace `{name}` will be rejected immediately, and its data \
-                     will be deleted after 24 hours."
-                );
+            let rejection = apply::rejection(reach, asked).await?;
+            match verdict(epoch, rejection.as_ref()) {
+                Ok(advice) => {
+                    let effects = effects_of((&wanted, &changes), newest, running);
+                    (changes, Procedure::Apply, advice + &effects)
+                }
+                Err(advice) => (changes, Procedure::NewCluster, advice),
             }
-            let stored = |node: &str| running.by_node.get(node).map(|it| it.store_bytes);
-            let copies = effects::of_copies(&newest.described, &wanted, stored);
-            let votes = effects::of_votes(&newest.described, &wanted);
-            for line in copies
-                .into_iter()
-                .chain(votes)
-                .chain(effects::of_shards(&wanted))
-            {
-                advice += &format!("\n{line}");
-            }
-            if newest.moving.is_some() {
-                advice += "\nRebalancing is in progress. Changes to nodes, regions and keyspace \
-                     placement must wait until it has finished.";
-            }
-            (changes, Procedure::Apply, advice)
         }
         _ if newest.version == 0 => plan_restarts(&wanted, running)?,
         Ok((_, changes)) => (changes, Procedure::Nothing, NOTHING.to_owned()),
@@ -251,6 +248,52 @@ fn plan(asked: &Wanted<'_>, running: &Running) -> Result<Shown, Failure> {
     );
     let json = json!({"epoch": epoch, "changes": changes, "procedure": procedure, "unchecked": running.unchecked});
     Ok((json, text, Code::Ok))
+}
+
+/// Turns the cluster's answer to a dry run into advice. Returns `Err` if the cluster rejects the change itself.
+fn verdict(epoch: u64, rejection: Option<&Error>) -> Result<String, String> {
+    let run = format!("run `hansa topology apply --if-epoch {epoch}` with the same arguments.");
+    let Some(error) = rejection else {
+        return Ok(format!("To do it, {run}"));
+    };
+    let why = error.message();
+    match (error.reason(), error.kind()) {
+        (_, ErrorKind::Denied) => Ok(format!(
+            "The cluster has not validated this change: {why}.\nTo try it, {run}"
+        )),
+        ("CHANGE_REFUSED" | "INVALID", _) => Err(format!("This change cannot be applied: {why}.")),
+        _ => Ok(format!(
+            "This change cannot be applied now: {why}.\nOnce that is resolved, {run}"
+        )),
+    }
+}
+
+/// Describes the consequences of a change. Each line starts with a line break.
+fn effects_of(
+    (wanted, changes): (&Described, &[Change]),
+    newest: &Its,
+    running: &Running,
+) -> String {
+    let dropped = changes.iter().filter_map(Change::dropped_keyspace);
+    let mut text = String::new();
+    // Writing to a String cannot fail.
+    for name in dropped {
+        let _ = write!(
+            text,
+            "\nRequests to keyspace `{name}` will be rejected immediately, and its data will be deleted after 24 hours."
+        );
+    }
+    let stored = |node: &str| running.by_node.get(node).map(|it| it.store_bytes);
+    let copies = effects::of_copies(&newest.described, wanted, stored);
+    let votes = effects::of_votes(&newest.described, wanted);
+    for line in copies
+        .into_iter()
+        .chain(votes)
+        .chain(effects::of_shards(wanted))
+    {
+        let _ = write!(text, "\n{line}");
+    }
+    text
 }
 
 const NOTHING: &str = "Nothing to change.";

@@ -57,9 +57,6 @@ pub struct Move {
 
 impl Move {
     fn begin(before: &Topology, next: &Topology, version: u64) -> Result<Move, MoveRefused> {
-        if next.nodes().any(|node| before.former.contains_key(&node)) {
-            return Err(MoveRefused::Unrelated);
-        }
         let mut from = with_keyspaces_of(before, next)?;
         from.former.clear();
         Ok(Move {

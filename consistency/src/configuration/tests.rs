@@ -73,8 +73,17 @@ fn a_move_is_refused_where_it_could_lose_something_or_another_is_under_way() {
         step(&none, (&before, &after), &[1]),
         Err(MoveRefused::NoQuorumLeft)
     );
+    // The number of a former node can be reused, but only in its region.
+    assert!(step(&none, (&after, &before), &[]).is_ok());
+    let mut elsewhere = after.clone();
+    elsewhere.former.clear();
+    elsewhere
+        .regions
+        .get_mut(&RegionId(1))
+        .unwrap()
+        .push(NodeId(1));
     assert_eq!(
-        step(&none, (&after, &before), &[]),
+        step(&none, (&after, &elsewhere), &[]),
         Err(MoveRefused::Unrelated)
     );
     let (mut several, mut more) = (after.clone(), after.clone());

@@ -167,7 +167,10 @@ impl Access {
     pub(crate) fn identify(&self, shown: &Credentials, now: Now) -> Asker {
         let names = self.names.get();
         let rights = match (&*self.known.borrow(), &shown.who) {
-            (_, Who::Node(node)) if !names.takes_part(*node) && *node != self.node => {
+            (_, Who::Node(node))
+                if *node != self.node
+                    && (!names.takes_part(*node) || shown.is_of_former_holder(&names)) =>
+            {
                 Rights::Refused(Denial::Unknown)
             }
             (Known::Rules(users), _) if users.rules.version > 0 => users.rights(shown, now),

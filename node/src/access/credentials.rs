@@ -12,6 +12,7 @@ use hansa_consistency::key::NodeId;
 
 use crate::cipher::{fingerprint, sha256};
 use crate::driver::Caller;
+use crate::settings::Names;
 
 /// Who the other end of a connection has proved to be.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -63,6 +64,20 @@ impl Credentials {
             .is_some_and(|it| it.contains(&wanted))
     }
 
+    /// Whether the connection was identified as a node whose number now belongs to a node with another name. A connection can outlive
+    /// the removal of its node.
+    pub(super) fn is_of_former_holder(&self, names: &Names) -> bool {
+        matches!(self.who, Who::Node(node) if !self.proves_node(names.node_name(node), names.cluster_id()))
+    }
+
+    /// The same credentials, without the identity of a node if the certificate no longer matches that node's number.
+    pub(crate) fn current(mut self, names: &Names) -> Credentials {
+        if self.is_of_former_holder(names) {
+            self.who = Who::Nobody;
+        }
+        self
+    }
+
     /// Of one in plain text.
     pub(crate) fn plain(who: Who, from: IpAddr) -> Credentials {
         Credentials {
@@ -90,5 +105,24 @@ impl Credentials {
             token: bearer.map(|(_, token)| sha256(token.trim().as_bytes()).into()),
             ..connection
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::residency::tests::names;
+
+    #[test]
+    fn node_identity_requires_the_certificate_of_the_current_holder() {
+        let who = |name: &str| {
+            let shown = Credentials {
+                certified: Some(vec![dns_name(Kind::Node, name, "c")].into()),
+                ..Credentials::secured(Who::Node(NodeId(1)), None)
+            };
+            shown.current(&names()).who
+        };
+        assert_eq!(who("b"), Who::Node(NodeId(1)));
+        assert_eq!(who("removed"), Who::Nobody);
     }
 }

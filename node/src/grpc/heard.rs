@@ -1,4 +1,4 @@
-//! What nodes tell each other of their access rules and audit logs.
+//! What nodes tell each other of their access rules and audit logs, and which configuration they use.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -23,7 +23,9 @@ impl Heard {
 
     /// A peer has greeted: it may run another version now, or with other settings.
     pub(super) fn greeted(&self, peer: NodeId) {
-        self.lock().entry(peer).and_modify(|it| it.closed = false);
+        self.lock()
+            .entry(peer)
+            .and_modify(|it| (it.closed, it.configuration_version) = (false, 0));
     }
 
     pub(super) fn said(&self, peer: NodeId, known: PeerKnown) {
@@ -55,6 +57,7 @@ impl Edge {
             closed: self.safeguards.is_closed,
             audit_line: head.n,
             audit_hash: head.hash,
+            configuration_version: self.names().version(),
         }
     }
 }

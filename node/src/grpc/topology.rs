@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
@@ -24,7 +24,7 @@ use super::status::Failure;
 use crate::access::Asker;
 use crate::cipher::sha256;
 use crate::limits::{DROPPED_LOOK_EVERY, TOPOLOGY_BYTES_MAX, TOPOLOGY_VALUES_MAX};
-use crate::settings::{ChangeRefused, Described, Fleet, Names, SettingsError};
+use crate::settings::{ChangeRefused, Described, Fleet, Names, Reuse, SettingsError};
 
 /// The service `hansa.v1.Cluster` of a node.
 pub(super) struct NodeCluster {
@@ -55,6 +55,7 @@ impl Cluster for NodeCluster {
 /// A topology that is to follow another one.
 struct Next {
     names: Names,
+    description: Bytes,
     given_up: BTreeSet<NodeId>,
     reply: v1::ApplyTopologyReply,
 }
@@ -87,11 +88,9 @@ fn next_of(
     (names, fleet): (&Names, &Fleet),
     request: &v1::ApplyTopologyRequest,
     (unable, now_ms): (&Unable, u64),
+    mut reuse: Reuse,
 ) -> Result<Next, Failure> {
     let wanted = wanted_by((names, fleet), request)?;
-    let (next, changes) = names
-        .applying(&wanted, (&request.purge, now_ms))
-        .map_err(|it| Failure::change_refused(it.to_string()))?;
     let number = |name: &String| {
         names.node(name).ok_or_else(|| {
             Failure::invalid(
@@ -100,11 +99,15 @@ fn next_of(
             )
         })
     };
-    let given_up = request
+    reuse.given_up = request
         .accept_loss
         .iter()
         .map(number)
         .collect::<Result<_, _>>()?;
+    let (next, changes) = names
+        .applying(&wanted, (&request.purge, now_ms), &reuse)
+        .map_err(|it| Failure::change_refused(it.to_string()))?;
+    let given_up = reuse.given_up;
     may_move((names, &next), &given_up, unable)?;
     let is_kept = |names: &Names, name: &String| {
         names.keyspace(name).is_some() || names.dropped().any(|(it, _)| it == name)
@@ -131,6 +134,7 @@ fn next_of(
         configuration_version: names.version(),
     };
     Ok(Next {
+        description: next.description().map_err(wrong("file"))?.into(),
         names: next,
         given_up,
         reply,
@@ -256,7 +260,7 @@ impl Edge {
         request: &v1::ApplyTopologyRequest,
     ) -> Result<v1::ApplyTopologyReply, Failure> {
         if request.plan_only {
-            return Ok(self.next_of(&self.names(), request)?.reply);
+            return Ok(self.validate(&self.names(), request)?.reply);
         }
         // What came of it is in the log of every node, as `use_configuration`.
         let asked = [request.file.as_str(), &request.set.join("\n")].concat();
@@ -284,15 +288,37 @@ impl Edge {
             .await
     }
 
-    fn next_of(&self, names: &Names, request: &v1::ApplyTopologyRequest) -> Result<Next, Failure> {
-        next_of(
+    /// Runs every check of a change. Planning and applying share this function, so a plan fails whenever the change would be rejected.
+    fn validate(&self, names: &Names, request: &v1::ApplyTopologyRequest) -> Result<Next, Failure> {
+        let next = next_of(
             (names, &self.fleet(names, &request.leave)),
             request,
             (
                 &Unable::of(&self.driver.status()),
                 self.driver.now().wall_ms,
             ),
-        )
+            self.reuse(names),
+        )?;
+        self.may_decide()?;
+        self.may_give_up(names, &next.given_up)?;
+        Ok(next)
+    }
+
+    /// Collects the facts that decide which node numbers can be reused.
+    fn reuse(&self, names: &Names) -> Reuse {
+        let greeting = self.greeting.get().and_then(Weak::upgrade);
+        // A stage that a member has done proves a version too, also while that member is down.
+        let known_to = |node: NodeId| {
+            let reported = self.heard.of(node).map_or(0, |it| it.configuration_version);
+            reported.max(names.moves().map_or(0, |it| it.done_by(node)))
+        };
+        let members = names.members().map(|(node, _)| node);
+        let others = members.filter(|node| *node != self.node);
+        Reuse {
+            is_supported: greeting.is_some_and(|it| it.writes_format_3()),
+            known_to_all: others.map(known_to).fold(names.version(), u64::min),
+            given_up: BTreeSet::new(),
+        }
     }
 
     /// Purges dropped keyspaces when their time is over, until the future is dropped. Every node tries, and the first one does.
@@ -326,14 +352,13 @@ impl Edge {
             let (known, before) = (turn.newest(), self.names());
             let Next {
                 names: next,
+                description,
                 given_up,
                 reply,
-            } = self.next_of(&before, request)?;
-            self.may_decide()?;
-            self.may_give_up(&before, &given_up)?;
+            } = self.validate(&before, request)?;
             let change = Change::Topology {
                 topology: Arc::clone(next.topology()),
-                description: next.description().map_err(wrong("file"))?.into(),
+                description,
                 given_up: given_up.clone(),
                 max_rate,
             };
@@ -457,6 +482,7 @@ mod tests {
             (&file.names().unwrap(), &Fleet::default()),
             &drop,
             (&Unable::default(), 7),
+            Reuse::default(),
         )
         .unwrap()
         .names;
@@ -466,6 +492,7 @@ mod tests {
             (&dropped, &Fleet::default()),
             &purge_due(&dropped, due_ms).unwrap(),
             (&Unable::default(), due_ms),
+            Reuse::default(),
         )
         .unwrap();
         assert_eq!(

@@ -10,6 +10,7 @@ use hansa_consistency::topology::Mixing;
 
 use super::dropped::Dropped;
 use super::names::layout;
+use super::numbers::Reuse;
 use super::{Change, Described, KEYS_TYPE, Names, SettingsError};
 use crate::limits::{KEYSPACES_MAX, NODES_MAX, SHARDS_ADDED_MAX, TOPOLOGY_BYTES_MAX};
 
@@ -78,7 +79,7 @@ impl Described {
             return Err(not_made(&changes));
         }
         let new = old
-            .followed_by(&next, Dropped::default())
+            .followed_by(&next, Dropped::default(), &Reuse::default())
             .map_err(refused)?;
         let moved =
             Moves::default().followed_by((old.topology(), new.topology()), &BTreeSet::new(), 1);
@@ -138,12 +139,13 @@ impl Names {
         &self,
         wanted: &Described,
         (purge, now_ms): (&[String], u64),
+        reuse: &Reuse,
     ) -> Result<(Names, Vec<Change>), ChangeRefused> {
         let (mut next, changes) = self.decided().followed_by(wanted)?;
         let dropped = self.numbers().dropped;
         let dropped = dropped.followed_by((self.decided(), &mut next), (purge, now_ms))?;
         let next = self
-            .followed_by(&next, dropped)
+            .followed_by(&next, dropped, reuse)
             .map_err(|it| ChangeRefused(it.to_string()))?;
         // Also of keyspaces that are dropped, or come back.
         keeps_borders(self, &next)?;
@@ -153,11 +155,25 @@ impl Names {
                  an existing keyspace"
             )));
         }
-        if next.regions().len() > REGIONS_MAX || next.nodes().len() > NODES_MAX {
+        if next.regions().len() > REGIONS_MAX {
             return Err(ChangeRefused(format!(
-                "a cluster can have at most {REGIONS_MAX} region names and {NODES_MAX} nodes over its lifetime, including \
-                 removed regions and nodes; reuse the name of a removed region, and replace a node by starting it \
-                 under the same name with an empty data directory"
+                "a cluster can have at most {REGIONS_MAX} region names over its lifetime, including removed regions; reuse \
+                 the name of a removed region"
+            )));
+        }
+        if next.nodes().len() > NODES_MAX {
+            let remedy = match reuse.is_supported {
+                true => {
+                    "a removed node's number is reused in the same region once all nodes know of the removal, unless the \
+                         node was force-removed, so start any stopped nodes and try again"
+                }
+                false => {
+                    "upgrade all nodes to stored format 3, which reuses the numbers of removed nodes"
+                }
+            };
+            return Err(ChangeRefused(format!(
+                "the change needs more than the {NODES_MAX} node numbers that a cluster has; {remedy}. To replace a node without \
+                 a new number, start it under the same name with an empty data directory"
             )));
         }
         Ok((next, changes))
@@ -405,8 +421,12 @@ mod tests {
             .decided()
             .with_values(&["nodes.b=none".to_owned()])
             .unwrap();
-        let (without, _) = first.applying(&without, (&[], 0)).unwrap();
-        let (again, _) = without.applying(&read(FILE), (&[], 0)).unwrap();
+        let (without, _) = first
+            .applying(&without, (&[], 0), &Reuse::default())
+            .unwrap();
+        let (again, _) = without
+            .applying(&read(FILE), (&[], 0), &Reuse::default())
+            .unwrap();
         let (old, new) = (first.node("b").unwrap(), again.node("b").unwrap());
         assert!(old != new && !again.takes_part(old) && again.takes_part(new));
         assert_eq!(again.region_of(new), first.region_of(old));
@@ -429,7 +449,9 @@ mod tests {
 
         let first = first.names().unwrap();
         let without = set(first.decided(), &["regions.us=none"]);
-        let (without, _) = first.applying(&without, (&[], 0)).unwrap();
+        let (without, _) = first
+            .applying(&without, (&[], 0), &Reuse::default())
+            .unwrap();
         assert!(without.topology().read_only.is_empty());
         assert!(without.is_witness(first.region("us").unwrap()));
         let back = without

@@ -256,7 +256,11 @@ mod tests {
         let words =
             |it: &str| -> Vec<String> { it.split_whitespace().map(str::to_owned).collect() };
         let wanted = names.decided().with_values(&words(set)).unwrap();
-        let next = names.applying(&wanted, (&words(purge), 5));
+        let next = names.applying(
+            &wanted,
+            (&words(purge), 5),
+            &crate::settings::Reuse::default(),
+        );
         next.map(|(names, _)| names).map_err(|it| it.to_string())
     }
 

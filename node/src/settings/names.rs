@@ -12,7 +12,7 @@ use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 
 use super::dropped::Dropped;
 use super::file::Described;
-use super::numbers::Numbers;
+use super::numbers::{Numbers, Reuse};
 use super::problem::{Problem, SettingsError};
 use super::protection::{KEYS_TYPE, Protections};
 use super::topology::{TopologySettings, level_from, mixing_from, ttl_from, value_type_from};
@@ -68,6 +68,8 @@ pub struct Names {
     topology: Arc<Topology>,
     regions: Vec<String>,
     nodes: Vec<NodeNames>,
+    /// The number of the newest node of each name.
+    node_ids: BTreeMap<String, NodeId>,
     keyspaces: Vec<KeyspaceNames>,
     keyspace_ids: BTreeMap<String, KeyspaceId>,
 }
@@ -88,6 +90,7 @@ impl Names {
         SettingsError::none_of(described.problems())?;
         let settings = &described.topology;
         let all = numbers.clone().unwrap_or_else(|| Numbers::of(described));
+        let node_ids = all.newest_by_name();
         let (mut nodes, mut regions, mut former) =
             (Vec::new(), BTreeMap::<_, Vec<_>>::new(), BTreeMap::new());
         for (id, it) in (0..).map(NodeId).zip(all.nodes) {
@@ -143,6 +146,7 @@ impl Names {
             }),
             regions: all.regions,
             nodes,
+            node_ids,
             keyspace_ids,
             keyspaces,
         })
@@ -198,6 +202,7 @@ impl Names {
         &self,
         next: &Described,
         dropped: Dropped,
+        reuse: &Reuse,
     ) -> Result<Names, SettingsError> {
         let are_positions = self.numbers.is_none() && dropped.is_empty();
         let numbers = Numbers {
@@ -205,7 +210,12 @@ impl Names {
             dropped,
             ..self.numbers()
         };
-        let numbers = numbers.followed_by(next, |node| self.takes_part(node));
+        let numbers = numbers.followed_by(
+            next,
+            &|node| self.takes_part(node),
+            (self.version(), self.moves()),
+            reuse,
+        );
         let names = Names::numbered(next, Some(numbers))?;
         match are_positions && same_places(&self.topology, &names.topology) {
             true => next.names(),
@@ -318,7 +328,7 @@ impl Names {
         &self.regions
     }
 
-    /// The nodes, also former ones, in order of their numbers.
+    /// The nodes, in order of their numbers. Includes former nodes whose numbers have not been reused.
     pub fn nodes(&self) -> &[NodeNames] {
         &self.nodes
     }
@@ -349,8 +359,21 @@ impl Names {
 
     /// The number of the newest node of this name.
     pub fn node(&self, name: &str) -> Option<NodeId> {
-        let at = self.nodes.iter().rposition(|node| node.name == name)?;
-        Some(NodeId(at as u16))
+        self.node_ids.get(name).copied()
+    }
+
+    /// Tells the holders of a node number apart. A later holder has a higher value.
+    pub(crate) fn holder(&self, node: NodeId) -> u64 {
+        let numbers = self.numbers.as_ref();
+        let numbered = numbers.and_then(|it| it.nodes.get(usize::from(node.0)));
+        numbered.map_or(0, |it| it.joined)
+    }
+
+    /// Whether one side of a connection uses a number that the other side knows to have a later holder. This side is node `me`, and the
+    /// other side has the name `peer` in the topology `theirs`.
+    pub(crate) fn has_superseded_side(&self, me: NodeId, (theirs, peer): (&Names, &str)) -> bool {
+        let is_superseded = |node| self.holder(node) > theirs.holder(node);
+        theirs.holder(me) > self.holder(me) || theirs.node(peer).is_some_and(is_superseded)
     }
 
     /// A node's name; `?` for a number the topology does not know.

@@ -1,8 +1,18 @@
 //! The numbers under which regions and nodes stand in stored data. They begin as the positions in the first topology file. Once nodes
-//! have come or gone the configuration lists them: a node's number is never used again, and a region that comes back gets its own.
+//! have come or gone the configuration lists them: a region that comes back gets its own number again.
+//!
+//! From stored format 3 on, a new node can get the number of a removed node, so the list does not grow with the number of joins. For
+//! the rest of the cluster, this is like a shard that returns to a former replica. These conditions make it safe:
+//!
+//! - The number stays in its region, because rows and logs derive a write's region from the node number.
+//! - The former node handed over all its writes. The number of a force-removed node is never reused, because the ends of its logs
+//!   are unknown.
+//! - Every member knows a configuration without the former node, so no member confuses the two nodes.
+//! - The list records when each node joined, and the handshake rejects a node whose number has a later holder.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use hansa_consistency::configuration::Moves;
 use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::topology::Topology;
 use serde::{Deserialize, Serialize};
@@ -10,7 +20,41 @@ use serde::{Deserialize, Serialize};
 use super::dropped::Dropped;
 use super::{Described, NodeSettings, RegionSettings};
 
-/// All regions and nodes that a cluster ever had, each at the place of its number.
+/// A new node gets an unused number while the list has fewer nodes than this. Until its number is reused, a removed node keeps its
+/// name in conflicts and changes. The remaining numbers stay available for regions that have none to reuse.
+const NODES_BEFORE_REUSE: usize = 256;
+
+/// The facts about a running cluster that decide which node numbers a change may reuse.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Reuse {
+    /// Whether all nodes have agreed on stored format 3.
+    pub(crate) is_supported: bool,
+    /// The newest configuration version that every member is known to have.
+    pub(crate) known_to_all: u64,
+    /// The nodes that the change force-removes.
+    pub(crate) given_up: BTreeSet<NodeId>,
+}
+
+/// Whether the number of a former node can be reused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Release {
+    /// The node is a member, or left before format 3.
+    #[default]
+    Unrecorded,
+    /// The node is handing over its data, or has done so since the last change.
+    Leaving,
+    /// The node takes no part in this configuration version.
+    Since(u64),
+    /// The node was force-removed, or may have been.
+    Never,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// All regions that a cluster ever had, and the latest holder of each node number, each at the place of its number.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Numbers {
     pub(super) regions: Vec<String>,
@@ -32,6 +76,12 @@ pub(super) struct Numbered {
     pub(super) region: u8,
     /// Whether it has left, or is leaving.
     pub(super) former: bool,
+    /// Orders the holders of a number, and the nodes of one name: one more than the configuration version to which the node was added.
+    /// 0 for a node that joined before format 3.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) joined: u64,
+    #[serde(default, skip_serializing_if = "is_default")]
+    release: Release,
 }
 
 impl Numbers {
@@ -44,16 +94,71 @@ impl Numbers {
             dropped: Dropped::default(),
             witnesses: BTreeSet::new(),
         };
-        none.followed_by(file, |_| false)
+        none.assigned(file, &|_| false, (0, 0))
     }
 
-    /// The same where these are the nodes. One that `is_leaving` and is named again stays, with its number.
+    /// The numbers after a change of the configuration with this version and these moves. `takes_part` tells which nodes are members of
+    /// that configuration, or are still leaving it.
     pub(super) fn followed_by(
         mut self,
         next: &Described,
-        is_leaving: impl Fn(NodeId) -> bool,
+        takes_part: &dyn Fn(NodeId) -> bool,
+        (version, moves): (u64, Option<&Moves>),
+        reuse: &Reuse,
     ) -> Numbers {
-        let mut stay = Vec::new();
+        let is_recorded = |it: &Numbered| it.joined > 0 || it.release != Release::Unrecorded;
+        if !reuse.is_supported && !self.nodes.iter().any(is_recorded) {
+            return self.assigned(next, takes_part, (0, 0));
+        }
+        for (id, it) in (0..).map(NodeId).zip(&mut self.nodes) {
+            let had_loss = moves.is_some_and(|all| all.losses.contains_key(&RegionId(it.region)));
+            it.release = match it.release {
+                release if takes_part(id) => release,
+                Release::Unrecorded if had_loss => Release::Never,
+                Release::Unrecorded | Release::Leaving => Release::Since(version),
+                release => release,
+            };
+        }
+        self = self.assigned(next, takes_part, (version + 1, reuse.known_to_all));
+        for (id, it) in (0..).map(NodeId).zip(&mut self.nodes) {
+            if it.former && takes_part(id) {
+                let is_given_up =
+                    reuse.given_up.contains(&id) || moves.is_some_and(|all| all.gives_up(id));
+                it.release = match is_given_up {
+                    true => Release::Never,
+                    false => Release::Leaving,
+                };
+            }
+        }
+        self
+    }
+
+    /// The number for a new node of a region: the one that has been free for longest, or else the first unused number.
+    fn free_number(&self, region: u8, known_to_all: u64) -> usize {
+        let free = |(at, it): (usize, &Numbered)| match it.release {
+            Release::Since(version) if it.region == region && version <= known_to_all => {
+                Some((version, at))
+            }
+            _ => None,
+        };
+        let oldest = self.nodes.iter().enumerate().filter_map(free).min();
+        let reused = oldest.filter(|_| self.nodes.len() >= NODES_BEFORE_REUSE);
+        reused.map_or(self.nodes.len(), |(_, at)| at)
+    }
+
+    /// The same where these are the nodes. A node that `is_leaving` and is named again stays, with its number.
+    fn assigned(
+        mut self,
+        next: &Described,
+        is_leaving: &dyn Fn(NodeId) -> bool,
+        (joined, known_to_all): (u64, u64),
+    ) -> Numbers {
+        let numbered = (0..).map(NodeId).zip(&self.nodes);
+        let members: BTreeMap<String, usize> = numbered
+            .filter(|(id, it)| !it.former || is_leaving(*id))
+            .map(|(id, it)| (it.node.name.clone(), usize::from(id.0)))
+            .collect();
+        let mut stay = BTreeSet::new();
         for RegionSettings { name, nodes } in &next.topology.regions {
             self.witnesses.remove(name);
             self.witnesses.extend(next.witnesses.get(name).cloned());
@@ -66,17 +171,18 @@ impl Numbers {
                 .position(|it| it == name)
                 .unwrap_or_default() as u8;
             for node in nodes {
-                let known = self.nodes.iter().rposition(|it| it.node.name == node.name);
-                let known =
-                    known.filter(|at| !self.nodes[*at].former || is_leaving(NodeId(*at as u16)));
+                let known = members.get(&node.name).copied();
+                let at = known.unwrap_or_else(|| self.free_number(region, known_to_all));
                 let numbered = Numbered {
                     node: node.clone(),
                     region,
                     former: false,
+                    joined: known.map_or(joined, |at| self.nodes[at].joined),
+                    release: Release::Unrecorded,
                 };
-                stay.push(known.unwrap_or(self.nodes.len()));
-                match known {
-                    Some(at) => self.nodes[at] = numbered,
+                stay.insert(at);
+                match self.nodes.get_mut(at) {
+                    Some(place) => *place = numbered,
                     None => self.nodes.push(numbered),
                 }
             }
@@ -85,6 +191,17 @@ impl Numbers {
             node.former = !stay.contains(&at);
         }
         self
+    }
+
+    /// The number of the newest node of each name.
+    pub(super) fn newest_by_name(&self) -> BTreeMap<String, NodeId> {
+        let mut all: Vec<_> = (0..).map(NodeId).zip(&self.nodes).collect();
+        all.sort_by_key(|(id, it)| (it.joined, *id));
+        let mut newest = BTreeMap::new();
+        for (id, it) in all {
+            newest.insert(it.node.name.clone(), id);
+        }
+        newest
     }
 
     /// A file with the nodes of an earlier topology, and its keyspaces where that has them.
@@ -129,3 +246,6 @@ impl Numbers {
         placed
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use hansa_client::admin::{ApplyTopologyReply, ApplyTopologyRequest};
-use hansa_client::{Admin, Applied, ErrorKind};
+use hansa_client::{Admin, Applied, Error, ErrorKind};
 use hansa_node::limits::{APPLY_WITHIN, JOINING_KEPT_FOR};
 use hansa_node::settings::Change;
 use serde_json::json;
@@ -31,17 +31,12 @@ pub(super) async fn run(
     if let Some(patience) = args.wait {
         await_nodes(reach, &wanted, patience, output).await;
     }
-    // The node that is asked puts nodes in place of numbers.
-    let file = wanted.file.as_ref().map(|it| it.text.clone());
     let request = ApplyTopologyRequest {
-        file: file.unwrap_or_default(),
-        set: args.wanted.set.clone(),
-        leave: args.wanted.leave.clone(),
         if_epoch: args.if_epoch.unwrap_or_default(),
         purge: args.purge.clone(),
         max_rate: args.max_rate.unwrap_or_default(),
         accept_loss: args.accept_loss.clone(),
-        ..ApplyTopologyRequest::default()
+        ..wanted.request()
     };
     let patience = args.wait.map(|it| it.saturating_sub(began.elapsed()));
     change(reach, &request, patience.zip(Some(&wanted)), output).await
@@ -133,6 +128,23 @@ async fn ask(
     }
     let none = || Failure::Node("no node is responding".to_owned());
     Err(first.map_or_else(none, |error| Failure::Call(error, TOPOLOGY.to_owned())))
+}
+
+/// Has the cluster validate a change exactly as `apply` would, without applying it. Returns the error if the change is rejected.
+pub(super) async fn rejection(
+    reach: &Reach,
+    wanted: &Wanted<'_>,
+) -> Result<Option<Error>, Failure> {
+    let request = ApplyTopologyRequest {
+        plan_only: true,
+        ..wanted.request()
+    };
+    let (nodes, _) = Nodes::find(reach).await?;
+    match ask(&nodes.all(), &request).await {
+        Ok(_) => Ok(None),
+        Err(Failure::Call(error, _)) => Ok(Some(error)),
+        Err(failure) => Err(failure),
+    }
 }
 
 /// The reply to a change whose condition fails because it is repeated: the very next epoch runs, and leaves nothing to change.

@@ -7,11 +7,13 @@
 //! A lost store may have voted in keyspaces that the node's file lacks. So a node takes on shards only from a peer that has told what it
 //! saw of its earlier starts, and one that lost data votes again only when the deciders have told it the newest version.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::clock::Hlc;
 use crate::configuration::{Chain, Configuration, Moves, may_follow, purges, same_places};
 use crate::effect::Note;
-use crate::key::NodeId;
+use crate::key::{KeyspaceId, NodeId, ShardId};
 use crate::layout;
 use crate::limits::EARLY_MESSAGES_MAX;
 use crate::message::{Envelope, Message};
@@ -22,6 +24,7 @@ use crate::topology::Topology;
 use crate::replica::Replica;
 use crate::replica::membership::absence::Silence;
 use crate::replica::news::News;
+use crate::replica::seals::sealer;
 use crate::replica::stored::read_meta;
 use crate::replica::turn::Turn;
 
@@ -193,12 +196,49 @@ impl Replica {
         }
         let stages = |moves: &Moves| (moves.since, moves.done_by(self.me.node));
         if stages(&moves) != stages(&chosen.moves) || purges(&before, &self.topology) {
+            let (held, reused) = (self.keyspaces_held(), self.reused_numbers(&before));
             self.follow_moves(turn, &moves);
+            self.forget_former_holders(turn, &reused);
+            self.mark_released_keyspaces(turn, &held);
             self.serve_held_back(turn);
         } else if before.keyspaces.len() < self.topology.keyspaces.len() {
             self.place_shards(turn);
         }
         self.follow_evictions(turn, &chosen.evictions);
         turn.tell(News::Configured);
+    }
+
+    /// The numbers that belonged to removed nodes in the topology `before`, and belong to new nodes now.
+    fn reused_numbers(&self, before: &Topology) -> Vec<NodeId> {
+        // A leaving node that stays after a rollback is still a peer.
+        let is_reused =
+            |it: &NodeId| before.former.contains_key(it) && !self.peers.contains_key(it);
+        self.topology.nodes().filter(is_reused).collect()
+    }
+
+    /// Deletes what this node stored about the former holders of these numbers. After a restart, it would otherwise tell a new holder
+    /// how far the former holder's store had advanced, and the new holder would conclude that it has lost data.
+    fn forget_former_holders(&mut self, turn: &mut Turn<'_>, reused: &[NodeId]) {
+        if self.rules.broken(Mutant::FormerHolderRemembered) {
+            return;
+        }
+        for node in reused {
+            turn.delete(Family::Meta, layout::seen(*node));
+            self.set_closed_timestamp(turn, *node, Hlc::ZERO);
+        }
+    }
+
+    fn keyspaces_held(&self) -> BTreeSet<KeyspaceId> {
+        self.shards.keys().map(|it| it.keyspace).collect()
+    }
+
+    /// Leaves an empty record of log positions for each of these keyspaces that is no longer held. Deleted values stay in the storage
+    /// engine's files for a while, and such records show the node which keyspaces it may have to erase from those files.
+    fn mark_released_keyspaces(&self, turn: &mut Turn<'_>, before: &BTreeSet<KeyspaceId>) {
+        let held = self.keyspaces_held();
+        let released = before.difference(&held).filter(|_| !self.is_removed());
+        for keyspace in released.copied() {
+            turn.move_log(ShardId { keyspace, index: 0 }, sealer(self.me.node));
+        }
     }
 }

@@ -141,13 +141,31 @@ async fn a_node_that_is_given_up_during_a_move_is_named_among_the_changes_once()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn plan_is_rejected_for_the_same_reason_as_the_change() {
+    let mut cluster = configured(3).await;
+    for plan_only in [true, false] {
+        // The node that receives the request is certainly reachable.
+        let request = ApplyTopologyRequest {
+            plan_only,
+            ..giving_up("node-0")
+        };
+        until(async || match apply(&cluster, 0, &request).await {
+            Err(why) if why.contains("is reachable, so it can leave without data loss") => Ok(()),
+            said => Err(said),
+        })
+        .await;
+    }
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_has_left_unheard_does_not_hold_the_format_back() {
     let mut cluster = configured(3).await;
     cluster.stop(2).await;
     cluster.stop(0).await;
     cluster.restart(0).await;
     give_up(&cluster, "node-2").await;
-    until_metric(&cluster, 0, ("hansa_format_written", ""), 2).await;
+    until_metric(&cluster, 0, ("hansa_format_written", ""), 3).await;
     cluster.stop_all().await;
 }
 

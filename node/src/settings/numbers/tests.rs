@@ -1,0 +1,131 @@
+//! Reuse of node numbers, on a cluster whose rebalancing ends before the next change.
+
+use std::sync::Arc;
+
+use hansa_consistency::configuration::Configuration;
+
+use super::*;
+use crate::settings::{Names, Protections};
+
+const FILE: &str = r#"cluster_id = "c"
+    epoch = 1
+    regions = [{ name = "eu", nodes = [{ name = "a", peer_address = "a:1", client_address = "a:2" }] },
+               { name = "us", nodes = [{ name = "b", peer_address = "b:1", client_address = "b:2" }] }]
+    keyspaces = [{ name = "k", type = "register", shards = 1 }]"#;
+
+fn supported() -> Reuse {
+    Reuse {
+        is_supported: true,
+        known_to_all: u64::MAX,
+        given_up: BTreeSet::new(),
+    }
+}
+
+fn founded() -> Names {
+    let file = Described::from_text("t".as_ref(), FILE).unwrap();
+    file.names().unwrap()
+}
+
+/// Applies values, and reads the result back from its configuration.
+fn applied(names: &Names, values: &[String], reuse: &Reuse) -> Names {
+    let wanted = names.decided().with_values(values).unwrap();
+    let (next, _) = names.applying(&wanted, (&[], 0), reuse).unwrap();
+    let configuration = Configuration {
+        version: names.version() + 1,
+        description: next.description().unwrap().into(),
+        ..Configuration::of_files(Arc::clone(next.topology()))
+    };
+    Names::configured(&Arc::new(configuration), &Protections::new()).unwrap()
+}
+
+/// Adds the nodes `x0`, `x1` and so on to a region.
+fn joined(names: &Names, (region, count): (&str, usize), reuse: &Reuse) -> Names {
+    let node = |n| {
+        [
+            format!("nodes.x{n}.region={region}"),
+            format!("nodes.x{n}.peer_address=x{n}:1"),
+            format!("nodes.x{n}.client_address=x{n}:2"),
+        ]
+    };
+    let values: Vec<String> = (0..count).flat_map(node).collect();
+    applied(names, &values, reuse)
+}
+
+fn left(names: &Names, count: usize, reuse: &Reuse) -> Names {
+    let values: Vec<String> = (0..count).map(|n| format!("nodes.x{n}=none")).collect();
+    applied(names, &values, reuse)
+}
+
+/// A cluster whose next node reuses a number, if `eu` has one that is free.
+fn after_many_joins(reuse: &Reuse) -> Names {
+    let many = joined(&founded(), ("eu", NODES_BEFORE_REUSE), reuse);
+    left(&many, NODES_BEFORE_REUSE, reuse)
+}
+
+fn number_of_next(names: &Names, region: &str, reuse: &Reuse) -> usize {
+    usize::from(joined(names, (region, 1), reuse).node("x0").unwrap().0)
+}
+
+#[test]
+fn node_list_stops_growing_and_names_resolve_to_their_newest_node() {
+    let (mut names, reuse) = (founded(), supported());
+    for _ in 0..12 {
+        names = joined(&names, ("eu", 100), &reuse);
+        let newest = names.node("x99").unwrap();
+        assert!(names.takes_part(newest));
+        names = left(&names, 100, &reuse);
+        assert_eq!(names.node("x99"), Some(newest));
+    }
+    assert_eq!(names.nodes().len(), NODES_BEFORE_REUSE);
+}
+
+#[test]
+fn number_is_reused_only_in_its_region_and_when_all_members_know_of_the_removal() {
+    let (names, unused) = (after_many_joins(&supported()), NODES_BEFORE_REUSE + 2);
+    assert_eq!(number_of_next(&names, "eu", &supported()), 2);
+    assert_eq!(number_of_next(&names, "us", &supported()), unused);
+    let lagging = Reuse {
+        known_to_all: names.version() - 1,
+        ..supported()
+    };
+    assert_eq!(number_of_next(&names, "eu", &lagging), unused);
+}
+
+#[test]
+fn number_of_a_force_removed_node_is_not_reused() {
+    let forced = Reuse {
+        given_up: [NodeId(2)].into(),
+        ..supported()
+    };
+    assert_eq!(
+        number_of_next(&after_many_joins(&forced), "eu", &supported()),
+        3
+    );
+}
+
+#[test]
+fn nothing_is_recorded_or_reused_before_format_3() {
+    let old = Reuse {
+        is_supported: false,
+        ..supported()
+    };
+    let names = after_many_joins(&old);
+    let description = names.description().unwrap();
+    assert!(!description.contains("joined") && !description.contains("release"));
+    assert_eq!(number_of_next(&names, "eu", &old), NODES_BEFORE_REUSE + 2);
+    assert_eq!(number_of_next(&names, "eu", &supported()), 2);
+}
+
+#[test]
+fn former_holder_is_recognized_by_both_sides_of_a_handshake() {
+    let reuse = supported();
+    let stale = joined(&founded(), ("eu", NODES_BEFORE_REUSE), &reuse);
+    let current = joined(&left(&stale, NODES_BEFORE_REUSE, &reuse), ("eu", 1), &reuse);
+    let (a, x0) = (NodeId(0), NodeId(2));
+    assert_eq!([stale.node("x0"), current.node("x0")], [Some(x0); 2]);
+    assert!(stale.has_superseded_side(x0, (&current, "a")));
+    assert!(current.has_superseded_side(a, (&stale, "x0")));
+    // A member that merely lags can still connect.
+    assert!(!stale.has_superseded_side(a, (&current, "b")));
+    assert!(!current.has_superseded_side(a, (&stale, "b")));
+}
