@@ -27,7 +27,8 @@ pub(crate) struct Maintenance {
 }
 
 impl Maintenance {
-    /// Looks after the store of the data directory `dir` until it is stopped, and tells its size on the disk at each look.
+    /// Looks after the store of the data directory `dir` until it is stopped, and tells its size on the disk at each look. Runs
+    /// `chore` about once a second, on the same thread as compactions.
     ///
     /// # Errors
     /// When the system has no thread left.
@@ -36,6 +37,7 @@ impl Maintenance {
         keys: Option<Arc<Keyring>>,
         dir: &Path,
         tell_size: impl Fn(u64) + Send + 'static,
+        mut chore: impl FnMut(&dyn Store) + Send + 'static,
     ) -> io::Result<Maintenance> {
         let note = Note(dir.join("unmerged"));
         let (stop, stopped) = mpsc::channel();
@@ -45,7 +47,7 @@ impl Maintenance {
             tell_size(at_first);
             let mut due = Due::new(note.read().unwrap_or(at_first));
             let keys = keys.filter(|_| store.engine().rewrites());
-            while pause(&stopped, &*store, keys.as_deref()) {
+            while pause(&stopped, &*store, keys.as_deref(), &mut chore) {
                 let stats = store.stats();
                 tell_size(stats.disk_bytes);
                 // Merging writes everything once more before it gives anything back.
@@ -76,14 +78,20 @@ impl Maintenance {
     }
 }
 
-/// Waits for the next look at the store, and follows rotations of its keys meanwhile. `false` when it is stopped.
-fn pause(stopped: &mpsc::Receiver<()>, store: &dyn Store, mut keys: Option<&Keyring>) -> bool {
+/// Waits for the next look at the store, and meanwhile runs `chore` and follows rotations of its keys. `false` when it is stopped.
+fn pause(
+    stopped: &mpsc::Receiver<()>,
+    store: &dyn Store,
+    mut keys: Option<&Keyring>,
+    chore: &mut dyn FnMut(&dyn Store),
+) -> bool {
     let began = Instant::now();
     while let Some(left) = MAINTENANCE_INTERVAL.checked_sub(began.elapsed()) {
-        let time = keys.map_or(left, |_| left.min(ROTATION_LOOKED_AT));
+        let time = left.min(ROTATION_LOOKED_AT);
         if stopped.recv_timeout(time) != Err(RecvTimeoutError::Timeout) {
             return false;
         }
+        chore(store);
         let Some(due) = keys.filter(|it| it.is_rewrite_due()) else {
             continue;
         };
@@ -247,7 +255,8 @@ mod tests {
                 value: Some("value".into()),
             };
             store.apply(&[write]).unwrap();
-            let mut maintenance = Maintenance::start(store, None, dir.path(), drop).unwrap();
+            let mut maintenance =
+                Maintenance::start(store, None, dir.path(), drop, |_| ()).unwrap();
             maintenance.ended().await;
             let note = fs::read_to_string(dir.path().join("unmerged")).unwrap();
             assert_eq!(note, noted, "start {number}");
@@ -261,7 +270,7 @@ mod tests {
     #[tokio::test]
     async fn it_ends_when_it_is_told() {
         let dir = tempfile::tempdir().unwrap();
-        let mut maintenance = Maintenance::start(memory(), None, dir.path(), drop).unwrap();
+        let mut maintenance = Maintenance::start(memory(), None, dir.path(), drop, |_| ()).unwrap();
         let ended = tokio::time::timeout(MAINTENANCE_INTERVAL / 2, maintenance.ended());
         assert!(ended.await.is_ok());
         maintenance.ended().await;

@@ -7,6 +7,8 @@
 //!
 //! No call lifts the rule, and what a node's own topology file restricts no other node can free.
 
+mod erasure;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -19,6 +21,7 @@ use hansa_consistency::message::Message;
 use hansa_consistency::port::Family;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::erasure::eraser;
 use crate::access::Need;
 use crate::limits::FOREIGN_RECORDS_COUNTED;
 use crate::metrics::{Crossing, Metrics};

@@ -61,6 +61,9 @@ pub const VALUE_BYTES_MAX: usize = 16 << 20;
 /// About how many bytes go into one batch of a checkpoint.
 const CHECKPOINT_BATCH_BYTES: usize = 1 << 20;
 
+/// Names [`Store::erase_deleted`] in errors.
+const ERASING: &str = "erase deleted values from its files";
+
 /// Takes each pair of a scan: the key, and its value or why that one value can not be had.
 pub type VisitEach<'a> = dyn FnMut(&[u8], Result<Bytes, StoreError>) -> ControlFlow<()> + 'a;
 
@@ -174,6 +177,19 @@ pub trait Store: View + 'static {
     /// # Errors
     /// [`StoreError::Poisoned`] and errors of the engine. No data is lost by a failure.
     fn maintain(&self) -> Result<(), StoreError>;
+
+    /// Removes every value that was deleted or overwritten before the call from the engine's files, including its journal. Takes even
+    /// longer than [`Store::maintain`]; do not call it on the commit thread.
+    ///
+    /// # Errors
+    /// [`StoreError::Unsupported`] if the engine cannot do this; [`StoreError::Poisoned`] and errors of the engine. No data is lost by
+    /// a failure, and the call can be repeated after the next sync.
+    fn erase_deleted(&self) -> Result<(), StoreError> {
+        Err(StoreError::Unsupported {
+            engine: self.engine(),
+            what: ERASING,
+        })
+    }
 
     /// About how many bytes [`Store::maintain`] would go through: the engine's files without its journal.
     fn table_bytes(&self) -> u64 {

@@ -311,6 +311,20 @@ impl<R: RawStore> Store for Checked<R> {
         self.raw.maintain()
     }
 
+    fn erase_deleted(&self) -> Result<(), StoreError> {
+        self.refuse_if_poisoned()?;
+        if self.directory.is_none() {
+            // A store in memory has no files.
+            return Ok(());
+        }
+        self.raw
+            .erase_deleted()
+            .unwrap_or(Err(StoreError::Unsupported {
+                engine: self.engine,
+                what: super::ERASING,
+            }))
+    }
+
     fn table_bytes(&self) -> u64 {
         self.raw
             .table_bytes()

@@ -7,6 +7,7 @@
 //! open, and it does not always tell us that the journal could not be synced (`journal`); it compacts only
 //! as a side effect of writes (`maintain`).
 
+mod erasure;
 mod filter;
 mod journal;
 mod manifest;
@@ -45,6 +46,9 @@ const FLUSH_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// How long a store that closes waits for all of them.
 const CLOSE_WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// A key that is too long to be in the store. Deleting it writes to the engine without changing any data.
+static NOWHERE: [u8; KEY_BYTES_MAX + 1] = [0xff; KEY_BYTES_MAX + 1];
 
 /// Write buffer of a family, bytes. About twice the sum is in memory while buffers are flushed.
 fn write_buffer_bytes(family: Family) -> u64 {
@@ -278,22 +282,21 @@ impl RawStore for FjallStore {
     }
 
     fn maintain(&self) -> Result<(), StoreError> {
-        let nowhere = [0xff; KEY_BYTES_MAX + 1];
         guarded(Engine::Fjall, || {
             for keyspace in &self.families {
                 flush(&self.db, keyspace, Instant::now() + FLUSH_WAIT_MAX)?;
                 keyspace
                     .major_compact()
                     .map_err(|error| failure("compacting", error))?;
-                // The engine removes the files that this replaced with the next flush of a write buffer that holds something:
-                // here the deletion of a key that is too long to be there.
-                keyspace
-                    .remove(&nowhere[..])
-                    .map_err(|error| failure("writing", error))?;
-                flush(&self.db, keyspace, Instant::now() + FLUSH_WAIT_MAX)?;
+                // The engine removes the files that this replaced with the next flush of a write buffer that holds something.
+                force_flush(&self.db, keyspace)?;
             }
             Ok(())
         })
+    }
+
+    fn erase_deleted(&self) -> Option<Result<(), StoreError>> {
+        Some(guarded(Engine::Fjall, || self.erase()))
     }
 
     fn table_bytes(&self) -> Option<u64> {
@@ -303,6 +306,14 @@ impl RawStore for FjallStore {
     fn memory_bytes(&self) -> Option<u64> {
         Some(self.db.cache_size() + self.db.write_buffer_size())
     }
+}
+
+/// Flushes the write buffer of `keyspace` even if it is empty. The engine deletes obsolete files only when it flushes.
+fn force_flush(db: &Database, keyspace: &Keyspace) -> Result<(), StoreError> {
+    keyspace
+        .remove(&NOWHERE[..])
+        .map_err(|error| failure("writing", error))?;
+    flush(db, keyspace, Instant::now() + FLUSH_WAIT_MAX)
 }
 
 /// Has the write buffer of `keyspace` written out, and waits for it: compaction sees only what is in files.

@@ -56,6 +56,11 @@ pub(super) trait RawStore: RawView + 'static {
     /// Compacts.
     fn maintain(&self) -> Result<(), StoreError>;
 
+    /// As [`Store::erase_deleted`](super::Store::erase_deleted); `None` if the engine cannot do this.
+    fn erase_deleted(&self) -> Option<Result<(), StoreError>> {
+        None
+    }
+
     /// Bytes of the files that compaction reads, where these are not all.
     fn table_bytes(&self) -> Option<u64> {
         None

@@ -7,14 +7,15 @@
 //! Of a node that was cut off and wrote a row over and over, only what it wrote last lost to the others: what went before
 //! was replaced by its own next write. Here those come one by one. So each takes the place of the one before.
 //!
-//! The conflict log is a list of which the oldest go: when it has grown too large, or they too old.
+//! The conflict log is a list of which the oldest go: when it has grown too large, or they too old. The conflicts of a keyspace
+//! also go when the keyspace leaves the region, because they contain its values.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::conflict::Conflict;
-use crate::key::{KeyspaceId, NodeId, Row};
+use crate::key::{KeyspaceId, NodeId, Row, ShardId};
 use crate::layout;
 use crate::limits::{CONFLICT_LOG_AGE_MS, CONFLICT_LOG_BYTES_MAX, CONFLICT_LOG_DROPPED_AT_ONCE};
 use crate::port::{Family, Reader};
@@ -24,6 +25,10 @@ use crate::version::{Stamp, Tag};
 use crate::replica::Replica;
 use crate::replica::turn::Turn;
 use crate::replica::upkeep::Upkeep;
+
+/// Conflicts that one step examines for departed keyspaces, and about how many bytes it reads. Both keep the step short.
+const SWEPT_AT_ONCE: u64 = 1024;
+const SWEPT_BYTES_AT_ONCE: u64 = 1 << 20;
 
 /// What of the conflict log is in memory.
 #[derive(Clone, Debug)]
@@ -36,6 +41,9 @@ pub(crate) struct ConflictLog {
     pub(crate) found: BTreeMap<KeyspaceId, u64>,
     /// As much as it may hold.
     bytes_max: u64,
+    /// The keyspaces whose conflicts are being dropped, and the number of the next conflict to examine.
+    departed: BTreeSet<KeyspaceId>,
+    swept: u64,
 }
 
 /// From where to where it goes.
@@ -65,6 +73,25 @@ impl Replica {
     /// Drops what the conflict log need not keep any more.
     pub(crate) fn shorten_conflict_log(&mut self, turn: &mut Turn<'_>) {
         self.upkeep.conflicts.shorten(turn);
+        let departed = self.departed_keyspaces();
+        self.upkeep.conflicts.sweep(turn, departed);
+    }
+
+    /// The keyspaces that are not placed in this region, and of which this node holds no shard. A removed node keeps all its records.
+    fn departed_keyspaces(&self) -> BTreeSet<KeyspaceId> {
+        if !self.topology.has(self.me.node) {
+            return BTreeSet::new();
+        }
+        let is_held = |keyspace: KeyspaceId| {
+            let next = self.shards.range(ShardId { keyspace, index: 0 }..).next();
+            next.is_some_and(|(shard, _)| shard.keyspace == keyspace)
+        };
+        let all = (0..).map(KeyspaceId).zip(&self.topology.keyspaces);
+        let elsewhere = all.filter(|(_, it)| !it.regions.contains(&self.me.region));
+        elsewhere
+            .map(|(id, _)| id)
+            .filter(|id| !is_held(*id))
+            .collect()
     }
 }
 
@@ -78,6 +105,8 @@ impl ConflictLog {
             oldest: Hlc::ZERO,
             found: BTreeMap::new(),
             bytes_max: CONFLICT_LOG_BYTES_MAX,
+            departed: BTreeSet::new(),
+            swept: 0,
         }
     }
 
@@ -138,6 +167,31 @@ impl ConflictLog {
             if self.extent.first == next {
                 self.extent.bytes = 0;
             }
+        }
+        if self.extent != before {
+            self.store_extent(turn);
+        }
+    }
+
+    /// Drops some conflicts of departed keyspaces. Starts again with the oldest conflict when the set of these keyspaces changes.
+    fn sweep(&mut self, turn: &mut Turn<'_>, departed: BTreeSet<KeyspaceId>) {
+        if departed != self.departed {
+            (self.departed, self.swept) = (departed, 0);
+        }
+        if self.departed.is_empty() {
+            return;
+        }
+        let (before, mut bytes_read) = (self.extent, 0);
+        self.swept = self.swept.max(before.first);
+        let end = before.next.min(self.swept + SWEPT_AT_ONCE);
+        while self.swept < end && bytes_read < SWEPT_BYTES_AT_ONCE {
+            if let Some((conflict, bytes)) = read(turn, self.swept) {
+                bytes_read += bytes;
+                if self.departed.contains(&conflict.row.shard().keyspace) {
+                    self.drop_conflict(turn, self.swept);
+                }
+            }
+            self.swept += 1;
         }
         if self.extent != before {
             self.store_extent(turn);
@@ -282,6 +336,18 @@ mod tests {
         // One large value takes the place of many, and the same key may lose again.
         meet(&mut conflicts, &mut turn, 0, 9_000);
         assert_eq!(kept(&turn, 0..51), [50]);
+    }
+
+    #[test]
+    fn conflicts_of_a_departed_keyspace_are_dropped() {
+        let mut conflicts = ConflictLog::load(&Empty);
+        let mut turn = Turn::new(at(1000), &Empty);
+        meet(&mut conflicts, &mut turn, 1, 10);
+        meet(&mut conflicts, &mut turn, 2, 10);
+        conflicts.sweep(&mut turn, [KeyspaceId(1)].into());
+        assert_eq!(kept(&turn, 0..2), [0, 1]);
+        conflicts.sweep(&mut turn, [KeyspaceId(0), KeyspaceId(1)].into());
+        assert_eq!((kept(&turn, 0..2), conflicts.extent.bytes), (vec![], 0));
     }
 
     #[test]

@@ -84,6 +84,17 @@ impl OwnFile {
         }
     }
 
+    /// The number of the journal that the engine writes to; `None` if no sync has happened since the engine began that journal.
+    pub(super) fn synced_number(&self) -> io::Result<Option<u64>> {
+        let synced = self.newest.lock().unwrap_or_else(PoisonError::into_inner).0;
+        Ok(newest(&self.db)?.filter(|it| *it == synced))
+    }
+
+    /// Whether the journal of this number exists.
+    pub(super) fn exists(&self, number: u64) -> io::Result<bool> {
+        path_of(&self.db, number).try_exists()
+    }
+
     /// Whether a start takes long to read it.
     pub(super) fn is_long(&self) -> io::Result<bool> {
         let Some(number) = newest(&self.db)? else {
