@@ -19,7 +19,37 @@ pub enum Finder {
 }
 
 /// Declares the mutants. Each has a description, a name, and the tests that detect it.
+///
+/// `Mutant` was released as an exhaustive enum, so a new variant would break programs that match on it. The mutants after
+/// `@test_builds_only` are therefore variants only with the `mutants` feature. In other builds, each is a constant whose value does
+/// not matter, because [`Rules::broken`] ignores its argument there. Add new mutants at the end.
 macro_rules! rules {
+    (
+        $($(#[doc = $text:literal])+ $name:ident: $($finder:expr),+;)+
+        @test_builds_only
+        $($(#[doc = $new_text:literal])+ $new_name:ident: $($new_finder:expr),+;)*
+    ) => {
+        #[cfg(feature = "mutants")]
+        declare_mutants! {
+            $($(#[doc = $text])+ $name: $($finder),+;)+
+            $($(#[doc = $new_text])+ $new_name: $($new_finder),+;)*
+        }
+
+        #[cfg(not(feature = "mutants"))]
+        declare_mutants! {
+            $($(#[doc = $text])+ $name: $($finder),+;)+
+        }
+
+        #[cfg(not(feature = "mutants"))]
+        #[allow(non_upper_case_globals, reason = "each constant replaces an enum variant")]
+        impl Mutant {
+            $(#[doc(hidden)] pub const $new_name: Mutant = Mutant::ALL[0];)*
+        }
+    };
+}
+
+/// Declares the `Mutant` enum with these variants.
+macro_rules! declare_mutants {
     ($($(#[doc = $text:literal])+ $name:ident: $($finder:expr),+;)+) => {
         /// A deliberate bug that disables one protocol rule.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
@@ -567,6 +597,8 @@ rules! {
     OlderChosenTold: Simulator;
     /// Change pages from several nodes are merged although they end at different timestamps.
     JoinedUnequal: Simulator;
+
+    @test_builds_only
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

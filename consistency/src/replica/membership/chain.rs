@@ -251,6 +251,11 @@ impl Replica {
             || self.membership.format >= u64::from(FORMAT_CONFIGURED)
     }
 
+    /// Whether every node can read the records and messages of stored format 3.
+    pub(crate) fn writes_format_3(&self) -> bool {
+        self.membership.format >= u64::from(crate::configuration::FORMAT_3)
+    }
+
     /// The deciders that do not answer or vote, if too few are left to decide the next version.
     pub(crate) fn deciders_missed(&self, now: Duration) -> Vec<NodeId> {
         let votes = |node| match self.peers.get(&node) {
