@@ -155,6 +155,18 @@ impl Calls {
         self.send(ping, None);
     }
 
+    /// Rejects all open calls as not applied, if the stream's final status guarantees that.
+    fn hand_back(&self, status: &Status) {
+        let Some(reply) = wire::unanswered::reply(status) else {
+            return;
+        };
+        let calls = self.lock().take().unwrap_or_default();
+        for open in calls.into_values() {
+            // The caller may have stopped waiting.
+            let _ = open.caller.send(reply.clone());
+        }
+    }
+
     /// Fails all open calls, and all calls that wait for a slot.
     fn close(&self, why: String) {
         self.why_broken.get_or_init(|| why);
@@ -351,7 +363,10 @@ impl<O: Fn(Signal)> Receiver<O> {
                         self.deliver(reply);
                     }
                     Ok(None) => break "the server closed the stream".to_owned(),
-                    Err(status) => break what_came(&status),
+                    Err(status) => {
+                        self.calls.hand_back(&status);
+                        break what_came(&status);
+                    }
                 },
                 () = timer.as_mut() => {
                     let (now, mut next) = (Instant::now(), heard + PING_AFTER);

@@ -5,6 +5,7 @@
 //!        snapshot/<shard> | forgotten/<shard> | evicted/<region u8> | renewed/<node u16>
 //!        vouched | seals/<shard> | roster/<set> | fence/<set> | configuration | chain | stage | leaving/<shard> | history/<shard>
 //!        unrecoverable/<shard>
+//!        horizon
 //! data   <row>
 //! slot   <row> p (promised)        <row> a (accepted)
 //! log    <shard><origin><seq u64>
@@ -37,6 +38,8 @@ pub const STAGE: &[u8] = b"stage";
 pub const LEAVING: &[u8] = b"leaving/";
 /// First byte string of the keys under which stands where the history of a shard's logs begins.
 pub const HISTORY: &[u8] = b"history/";
+/// The key of the times before which a store that began empty has no change history. Written only in format 3.
+pub(crate) const HORIZON: &[u8] = b"horizon";
 /// The key prefix of the shards that this node could not recover after a data loss. Format 3.
 pub(crate) const UNRECOVERABLE: &[u8] = b"unrecoverable/";
 /// Under which the store sequence stands.

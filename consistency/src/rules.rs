@@ -599,6 +599,30 @@ rules! {
     JoinedUnequal: Simulator;
 
     @test_builds_only
+    /// A node that lost the only voting replica of a keyspace never votes again in any keyspace.
+    LostKeyspaceBlocksNode: Simulator, Script("a_lost_keyspace_keeps_no_node_from_voting");
+    /// A node that lost the only voting replica of a keyspace serves the keyspace as if it were complete.
+    LostKeyspaceServed: Simulator, Script("a_lost_keyspace_keeps_no_node_from_voting"), Script("a_lost_keyspace_serves_only_eventual_reads_of_what_survived");
+    /// A node forgets its unrecoverable shards when it restarts.
+    LostKeyspaceForgotten: Script("a_lost_keyspace_keeps_no_node_from_voting");
+    /// Rebalancing moves an unrecoverable shard to a node that serves it as if it were complete.
+    LostKeyspaceMoved: Script("a_lost_keyspace_is_not_moved_to_another_node");
+    /// Quota shares stay in the region in which they were added.
+    QuotaNotSpread: Simulator, Script("a_lost_region_strands_only_its_part_of_a_quota");
+    /// A node spreads the quota shares of the other nodes in its region.
+    SpreadsForeignShares: Script("a_lost_region_strands_only_its_part_of_a_quota");
+    /// A node spreads quota shares to unreachable regions.
+    SpreadToUnreachable: Script("a_quota_is_spread_only_to_reachable_regions");
+    /// Quotas that have not changed are not spread again when a region returns.
+    SpreadNotResumed: Script("a_quota_is_spread_only_to_reachable_regions");
+    /// A new replica copies a shard's rows but not its change history.
+    HistoryNotMoved: Simulator, Script("history_moves_when_all_regions_are_scaled_at_once");
+    /// A delete of a counter subtracts the observed value, so concurrent deletes subtract it twice.
+    CounterDeleteSubtracts: Simulator, Script("a_counter_deleted_in_two_regions_is_reset_once");
+    /// A node keeps what it saw of a removed node's store when a new node gets the same number.
+    FormerHolderRemembered: Script("a_new_node_reuses_the_number_of_a_removed_node");
+    /// A move ends while a write that was forwarded to or from a leaving node still waits for its reply.
+    MoveDropsReplies: Script("a_move_waits_for_writes_forwarded_to_a_leaving_node");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

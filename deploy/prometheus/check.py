@@ -22,6 +22,7 @@ RARE = {
     "hansa_changes_stalled_total",
     "hansa_conflicts_total",
     "hansa_connections_refused_total",
+    "hansa_consumer_position_lag_seconds",
     "hansa_handshakes_total",
     "hansa_peer_shards_behind",
     "hansa_plain_connections",

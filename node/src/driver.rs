@@ -429,6 +429,11 @@ impl DriverHandle {
         Arc::clone(&self.status.borrow())
     }
 
+    /// The shards that the replica could not recover after a data loss. At least as recent as [`Self::status`].
+    pub(crate) fn unrecoverable_shards(&self) -> Vec<ShardId> {
+        crate::lock::lock(&self.progress.unrecoverable).clone()
+    }
+
     /// Returns when a newer status than the last one seen through this handle is there, or the driver has ended.
     pub async fn status_changed(&mut self) {
         self.next_status().await;

@@ -272,6 +272,7 @@ impl Edge {
             Arc::clone(&self).keep_members(),
             self.watch_consumers(),
             self.keep_purging(),
+            self.log_lost_keyspaces(),
             forget_keys,
         );
     }
@@ -346,10 +347,14 @@ impl Edge {
             false => Applied::Maybe,
         };
         let left = request.deadline.saturating_sub(self.driver.now().monotonic);
+        let keyspace = request.command.shard().keyspace;
         let answer = self.driver.request(request);
         match tokio::time::timeout(left + DEADLINE_GRACE, answer).await {
             Ok(Ok(reply)) => Ok(reply),
-            Ok(Err(refusal)) => Err(Failure::of(self.names().cluster(), refusal)),
+            Ok(Err(refusal)) => {
+                let refusal = self.name_lost_keyspace(keyspace, refusal);
+                Err(Failure::of(self.names().cluster(), refusal))
+            }
             Err(_) => Err(Failure::late(late)),
         }
     }

@@ -28,6 +28,10 @@ pub const PAGE_TOKEN_BYTES_MAX: usize = 16 << 10;
 /// Requests open on one `Pipe` at once; more stay unread, so that the client's flow control holds them.
 pub const PIPE_IN_FLIGHT_MAX: usize = 1024;
 
+/// Requests for changes and pulls open on one `Pipe` at once; more are rejected. They do not count against
+/// [`PIPE_IN_FLIGHT_MAX`], because they can wait for many seconds. One `Pipe` can take a quarter of [`CHANGES_CALLS_MAX`].
+pub(crate) const PIPE_WAITING_MAX: usize = 4096;
+
 /// Requests that a Pipe begins before other connections, and peers, get the thread.
 pub(crate) const PIPE_TURN_MAX: usize = 64;
 

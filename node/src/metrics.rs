@@ -4,6 +4,7 @@
 //! `region` and `node`; no label ever holds a key, a value or anything else a client chose.
 
 mod http;
+mod peers;
 mod security;
 mod streams;
 
@@ -126,6 +127,7 @@ pub const METRICS: &[Described] = &[
     row("hansa_repair_rows_total", "counter", "rows", "peer, peer_region", "Rows on this node that were missing or out of date and were repaired from the peer"),
     row("hansa_repair_bytes_total", "counter", "bytes", "peer, peer_region", "Bytes exchanged with the peer to find and repair rows that differ"),
     row("hansa_changes_stalled_total", "counter", "requests", "keyspace, level", "Change stream requests that did not advance a cursor older than 60 seconds, or that made a watch restart as soon as it had started"),
+    row("hansa_consumer_position_lag_seconds", "gauge", "seconds", "consumer", "How much change history the consumer needs: its lag without the parked changes. Every node reports the same value"),
 ];
 
 /// The metrics of version 0.1.0. The length is part of this constant's type, so new metrics are appended to [`METRICS`] only.
@@ -254,6 +256,7 @@ pub struct Traffic {
     messages: Family<PeerLabels, Counter>,
     /// Those of the kinds seen so far: few.
     kinds: Vec<(&'static str, Counter)>,
+    all_kinds: peers::Kinds,
     /// All but the kind.
     labels: PeerLabels,
 }
@@ -271,6 +274,7 @@ impl Traffic {
         let counter = self.messages.get_or_create(&labels).clone();
         counter.inc();
         self.kinds.push((kind, counter));
+        self.all_kinds.insert(kind);
     }
 }
 
@@ -326,6 +330,7 @@ pub struct Metrics {
     messages: Family<PeerLabels, Counter>,
     bytes: Family<PeerLabels, Counter>,
     behind: Family<PeerLabels, Gauge>,
+    message_kinds: peers::Kinds,
     damaged_rows: Gauge,
     repair_rows: Family<PeerLabels, Counter>,
     repair_bytes: Family<PeerLabels, Counter>,
@@ -402,6 +407,7 @@ impl Metrics {
             rtt: Family::default(),
             staleness: Family::default(),
             messages: Family::default(),
+            message_kinds: peers::Kinds::default(),
             bytes: Family::default(),
             behind: Family::default(),
             damaged_rows: Gauge::default(),
@@ -595,18 +601,6 @@ impl Metrics {
         self.certificate_expires.set(unix_seconds);
     }
 
-    /// Counts messages that go to a peer or come from it.
-    pub fn traffic(&self, peer: NodeId, direction: Direction) -> Traffic {
-        let mut labels = peer_labels(&self.names.get(), peer);
-        labels.push(("direction", direction.name().to_owned()));
-        Traffic {
-            bytes: self.bytes.get_or_create(&labels).clone(),
-            messages: self.messages.clone(),
-            kinds: Vec::new(),
-            labels,
-        }
-    }
-
     /// A message of a kind went to a peer or came from it; `bytes` is its encoded length. For rare ones.
     pub fn message(&self, peer: NodeId, direction: Direction, kind: &'static str, bytes: usize) {
         self.traffic(peer, direction).count(kind, bytes);
@@ -617,16 +611,6 @@ impl Metrics {
         let labels = peer_labels(&self.names.get(), peer);
         self.link_up.get_or_create(&labels).set(i64::from(up));
         self.owed().link(peer, up, Instant::now());
-    }
-
-    /// A peer has left the cluster: that it does not answer is no news.
-    pub(crate) fn forget_peer(&self, peer: NodeId) {
-        let labels = peer_labels(&self.names.get(), peer);
-        self.link_up.remove(&labels);
-        self.reachable.remove(&labels);
-        self.rtt.remove(&labels);
-        self.staleness.remove(&labels);
-        self.behind.remove(&labels);
     }
 
     /// The node goes by these names, from which its file differs in so much.
@@ -719,7 +703,8 @@ impl Metrics {
                 .set(peer.shards_behind as i64);
         }
         self.damaged_rows.set(status.repair.damaged as i64);
-        for (peer, pair) in &status.repair.pairs {
+        let (names, pairs) = (self.names.get(), status.repair.pairs.iter());
+        for (peer, pair) in pairs.filter(|(peer, _)| names.takes_part(**peer)) {
             let labels = peer_labels(&self.names.get(), *peer);
             for (all, now) in [
                 (&self.repair_rows, pair.mended),

@@ -312,7 +312,8 @@ async fn serve_store(
     .map_err(start_error("starting the driver"))?;
     let (keys, dir, told) = (node.keys.clone(), &settings.data_dir, Arc::clone(&metrics));
     let tell_size = move |bytes| told.set_store_bytes(bytes);
-    let maintenance = Maintenance::start(Arc::clone(&store), keys, dir, tell_size);
+    let erase = crate::residency::eraser(names, me);
+    let maintenance = Maintenance::start(Arc::clone(&store), keys, dir, tell_size, erase);
     let mut maintenance = maintenance.map_err(start_error("starting maintenance"))?;
     let sockets = listeners.try_clone();
     let sockets = sockets.map_err(start_error("duplicating the listening sockets"))?;

@@ -46,6 +46,7 @@ pub(crate) use self::filter::{FILTER_ADVICE, parse_filter};
 pub use self::fleet::Fleet;
 pub(crate) use self::live::{Derived, LiveNames};
 pub use self::names::{KeyspaceNames, Names, NodeNames};
+pub(crate) use self::numbers::Reuse;
 pub use self::problem::{Place, Problem, SettingsError};
 pub use self::protection::{KEYS_TYPE, Protection, Protections};
 pub use self::source::{Origin, Partial};

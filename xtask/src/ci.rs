@@ -57,6 +57,7 @@ const STEPS: &[Step] = &[
     Step("test-mutants", Kind::Offline, Work::Cargo(TEST_MUTANTS)),
     Step("end-to-end", Kind::Live, Work::EndToEnd),
     Step("run", Kind::Live, Work::Harness(RUN)),
+    Step("features", Kind::Live, Work::Harness(FEATURES)),
     Step("matrix", Kind::Live, Work::Harness(MATRIX)),
     Step("documented", Kind::Live, Work::Documented),
 ];
@@ -77,11 +78,14 @@ const SIM: &[&str] = &["sim", "--seeds", "300"];
 const MODEL: &[&str] = &["model", "--schedules", "100000"];
 const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
 
-/// Real processes for five minutes.
+/// The fixed steps of the feature run.
+const FEATURES: &[&str] = &["features", "--out", "target/jepsen-features", "--replace"];
+
+/// Real processes for two and a half minutes.
 const RUN: &[&str] = &[
     "run",
     "--time",
-    "300",
+    "150",
     "--seed",
     "1",
     "--out",
@@ -237,7 +241,7 @@ mod tests {
         );
         assert_eq!(
             names(Kind::Live),
-            ["end-to-end", "run", "matrix", "documented"]
+            ["end-to-end", "run", "features", "matrix", "documented"]
         );
     }
 

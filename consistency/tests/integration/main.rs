@@ -13,6 +13,8 @@ mod canaries;
 mod conflicts;
 mod contended;
 mod growing;
+mod history_moves;
+mod history_reach;
 mod laws;
 mod long_cut;
 mod matrix;

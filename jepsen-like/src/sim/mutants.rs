@@ -240,6 +240,7 @@ fn setting_for_streams(mutant: Mutant) -> fn(&mut Profile) {
         | Mutant::ToldLogByLog
         | Mutant::RowsHideChanges
         | Mutant::HistoryForgotten
+        | Mutant::HistoryNotMoved
         | Mutant::CopyKeepsHistory => Profile::add_readers,
         Mutant::JoinedUnequal => |profile| {
             profile.replicas = profile.replicas.max(2);
@@ -283,6 +284,7 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
             Some(Shape::Away)
         }
         Mutant::SharesTakenInDoubt => Some(Shape::Forgetful),
+        Mutant::HistoryNotMoved => Some(Shape::Moving),
         Mutant::LostKeyspaceBlocksNode | Mutant::LostKeyspaceServed => Some(Shape::Homes),
         Mutant::ForgottenWhenAgreed
         | Mutant::RetiredTooEarly

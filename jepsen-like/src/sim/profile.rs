@@ -127,6 +127,9 @@ impl Profile {
         }
         let mut profile = Profile::drawn(&mut Random::new(seed ^ 0x5eed));
         let mut bent = shape.or_else(|| Shape::drawn(seed));
+        if shape == Some(Shape::Homes) && seed.is_multiple_of(3) {
+            profile.idle_regions = 1;
+        }
         if shape == Some(Shape::Types) {
             let further = Workload::FURTHER;
             profile.recipe = further[seed as usize % further.len()].recipe();
@@ -549,7 +552,8 @@ impl Shape {
     }
 
     fn keep_at_home(profile: &mut Profile) {
-        (profile.replicas, profile.idle_shards, profile.idle_regions) = (1, 1, 2);
+        (profile.replicas, profile.idle_shards) = (1, 1);
+        profile.idle_regions = profile.idle_regions.min(2);
         (profile.faults.crash, profile.faults.wiped) = (8, 4);
         profile.fault_every_us = 700_000;
     }

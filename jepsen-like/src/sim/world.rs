@@ -222,7 +222,7 @@ impl World {
             moves: moves::Moves::default(),
             topology,
             rules,
-            generator: Generator::default(),
+            generator: Generator::default().with_counter_deletes(profile.upgraded_us == 0),
             processes,
             open: BTreeMap::new(),
             next_op: 0,
@@ -363,6 +363,7 @@ impl World {
 
     /// Feeds an event to a replica that is up, and plans what follows.
     pub fn feed(&mut self, id: NodeId, event: Event) {
+        self.note_copy(id, &event);
         let now = self.now_us;
         let Some(node) = self.nodes.get_mut(&id).filter(|n| n.replica.is_some()) else {
             return;
@@ -438,9 +439,6 @@ impl World {
                 *self.notes.entry(note).or_default() += 1;
                 if note == Note::Configured {
                     self.follow_configuration(from);
-                }
-                if note == Note::SnapshotTaken {
-                    self.note_copy(from);
                 }
             }
             Effect::Outdated(eviction) => self.renew(from, eviction),

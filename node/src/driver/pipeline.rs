@@ -16,7 +16,7 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use hansa_consistency::event::Event;
-use hansa_consistency::key::NodeId;
+use hansa_consistency::key::{NodeId, ShardId};
 use hansa_consistency::port::Family;
 use hansa_consistency::request::{Reason, Refusal};
 
@@ -44,6 +44,8 @@ pub(super) struct Progress {
     pub(super) leaked: AtomicU64,
     /// Set when the driver is dropped without being stopped: nothing more is carried out.
     pub(super) abandoned: AtomicBool,
+    /// The replica's unrecoverable shards, updated just before each status.
+    pub(super) unrecoverable: Mutex<Vec<ShardId>>,
     /// The failure of the newest life that failed.
     failure: Mutex<Option<Failure>>,
 }

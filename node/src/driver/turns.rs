@@ -429,6 +429,8 @@ impl Turns {
         }
         self.publish_at = at.monotonic + STATUS_INTERVAL;
         if let Some(replica) = &self.replica {
+            let unrecoverable = replica.unrecoverable_shards();
+            *crate::lock::lock(&self.around.progress.unrecoverable) = unrecoverable;
             self.status.send_replace(Arc::new(replica.status(at)));
         }
     }

@@ -142,7 +142,7 @@ fn check_topology(names: &Names, me: NodeId, hello: &PeerHello) -> Result<(), He
     // A file gives a node that has left and come back its first number.
     let is_renumbered = names.version() == 0
         && has_left(me, hello).is_some_and(|it| is_back(names.node_name(me), &it));
-    if (are_ahead || are_behind) && !is_renumbered {
+    if (are_ahead || are_behind) && !is_renumbered && !is_superseded(names, me, hello) {
         return Ok(());
     }
     if names.version() > 0 || !hello.configuration.is_empty() {
@@ -166,6 +166,16 @@ pub(crate) fn has_left(node: NodeId, hello: &PeerHello) -> Option<Arc<Configurat
         .as_ref()
         .is_some_and(|it| it.from.has(node));
     (theirs.topology.former.contains_key(&node) && !is_leaving).then(|| Arc::new(theirs))
+}
+
+/// Whether this node or the peer was removed without learning of it, and uses a number that a new node has since been given.
+fn is_superseded(names: &Names, me: NodeId, hello: &PeerHello) -> bool {
+    if names.version() > 0 && hello.topology_epoch == names.epoch() {
+        return false;
+    }
+    let theirs = Configuration::from_record(&hello.configuration).ok();
+    let theirs = theirs.and_then(|it| Names::configured(&Arc::new(it), &Protections::new()).ok());
+    theirs.is_some_and(|it| names.has_superseded_side(me, (&it, &hello.node)))
 }
 
 /// Whether a configuration has a node of this name.
@@ -289,6 +299,10 @@ impl Inbound {
                 // The peer closed it, or is gone.
                 Ok(None) | Err(_) => return None,
             };
+            if self.edge.names().holder(self.peer) > names.holder(self.peer) {
+                // The peer was removed, and a new node has its number.
+                return None;
+            }
             if self.edge.access.denies(&self.shown) {
                 return Some(refused_peer(
                     HelloError::Denied(names.node_name(self.peer).to_owned()).to_string(),
@@ -358,6 +372,7 @@ impl Peer for PeerService {
     ) -> Result<Response<v1::PeerChangesReply>, Status> {
         let (shown, names, edge) = (shown(&request), self.edge.names(), &self.edge);
         let share = request.into_inner();
+        let shown = shown.current(&names);
         // What stays in the region passes no border.
         let is_neighbour = |it: NodeId| {
             may_speak_as(&shown.who, it)
@@ -392,6 +407,7 @@ impl Peer for PeerService {
             return Err(refused_peer("the peer's first frame is not a handshake"));
         };
         let (names, me) = (&self.edge.names(), self.edge.node);
+        let shown = shown.current(names);
         let peer = check_hello(names, me, &hello).and_then(|peer| {
             if self.edge.is_joining() {
                 return Err(HelloError::OtherLayout);

@@ -25,6 +25,7 @@ use hansa_proto::v1::pipe_request::Body as Ask;
 use tonic::Status;
 
 use super::Edge;
+use super::closing::{CloseSignal, with_unanswered_not_applied};
 use super::kv::BatchRoom;
 use super::parts::homes;
 use super::serve::Asked;
@@ -71,6 +72,8 @@ pub(super) struct Replies<S> {
     last: Option<Status>,
     /// Done when the hello says too little. Not asked again then, since the stream has ended.
     hello_outdated: BoxFuture<'static, ()>,
+    /// Completes when the node shuts down.
+    shutdown: CloseSignal,
 }
 
 /// Returns when more keys stay out of this node's region than do now.
@@ -100,6 +103,7 @@ impl<S> Replies<S> {
         edge.metrics.pipes(1);
         Replies {
             hello_outdated: restricted_further(&edge),
+            shutdown: edge.pipes.register(),
             edge,
             shown: Arc::new(shown),
             requests,
@@ -162,7 +166,7 @@ impl<S> Replies<S> {
         self.ended = true;
         let why = "a keyspace is now restricted to different regions; open a new Pipe to get the \
                    current routing";
-        self.last = Some(Status::unavailable(why));
+        self.last = Some(with_unanswered_not_applied(Status::unavailable(why)));
         let waiting = self.in_flight.iter().filter(|(_, it)| it.waits);
         let waiting: Vec<u64> = waiting.map(|(id, _)| *id).collect();
         for id in waiting {
@@ -243,6 +247,10 @@ impl<S: Stream<Item = Result<v1::PipeRequest, Status>> + Unpin> Stream for Repli
         if !this.greeted {
             this.greeted = true;
             return Poll::Ready(Some(Ok(this.hello(0))));
+        }
+        if !this.ended && this.shutdown.poll_unpin(context).is_ready() {
+            this.ended = true;
+            this.last = Some(this.edge.shutdown_status());
         }
         if !this.ended && this.hello_outdated.poll_unpin(context).is_ready() {
             this.end_outdated();

@@ -289,7 +289,8 @@ pub struct PutReply {
     #[prost(bytes = "bytes", tag = "2")]
     pub etag: ::prost::bytes::Bytes,
 }
-/// A request to delete a register or siblings. For a counter, it subtracts the value that the write observes.
+/// A request to delete a register or siblings. For a counter, it cancels the increments that the write observes.
+/// A deleted counter reads 0, and scans omit it.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeleteRequest {
     /// The name of a register, counter, multi, map or bundle keyspace, 1 to 64 bytes.
@@ -499,7 +500,7 @@ pub mod atomic_change {
         /// Writes this value to a register.
         #[prost(bytes, tag = "2")]
         Put(::prost::bytes::Bytes),
-        /// Deletes a register, or subtracts the observed value from a counter. If set, this field must be true.
+        /// Deletes a register, or cancels the observed increments of a counter. If set, this field must be true.
         #[prost(bool, tag = "3")]
         Delete(bool),
         /// Adds this amount to a counter or quota. It may be negative.
@@ -929,6 +930,10 @@ pub struct PullRequest {
     /// Do not set a level here. The level is part of the consumer's configuration.
     #[prost(message, optional, tag = "6")]
     pub options: ::core::option::Option<RequestOptions>,
+    /// An optional random number that identifies this pull for `AckRequest.cancel_pull`. Reuse the number only
+    /// to repeat a pull whose reply did not arrive. The node then releases the changes in the lost reply.
+    #[prost(uint64, tag = "7")]
+    pub pull_id: u64,
 }
 /// The changes delivered to a worker.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -969,6 +974,14 @@ pub struct AckRequest {
     pub failed: ::prost::alloc::vec::Vec<Failed>,
     #[prost(message, optional, tag = "5")]
     pub options: ::core::option::Option<RequestOptions>,
+    /// The handles of changes that no worker has tried to process. The node delivers them again immediately,
+    /// and the released delivery does not count as an attempt.
+    #[prost(string, repeated, tag = "6")]
+    pub released: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The `pull_id` of a pull whose reply is no longer wanted, or 0. If the pull is waiting, it returns no
+    /// changes. If it has replied, its unacknowledged changes are released.
+    #[prost(uint64, tag = "7")]
+    pub cancel_pull: u64,
 }
 /// A negative acknowledgment: processing failed, and the change should be delivered again.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1117,7 +1130,7 @@ pub struct ConsumerSlice {
     /// The total number of dead letters written.
     #[prost(uint64, tag = "4")]
     pub dead: u64,
-    /// The error that prevents reading or writing dead letters, or empty if there is none.
+    /// The error that prevents reading or writing dead letters or parked changes, or empty if there is none.
     #[prost(string, tag = "5")]
     pub trouble: ::prost::alloc::string::String,
 }
@@ -1156,7 +1169,17 @@ pub struct PipeRequest {
     /// An ID chosen by the client. It must not be 0 or the ID of another request in flight on this stream.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// The operation. Required.
+    /// Cancels the request in flight that has this `id`, if there is one. The node stops working on the request
+    /// and does not reply to it, but an earlier reply may still arrive. A cancelled write may still be applied.
+    /// The cancellation itself gets no reply and counts against no limit. Send it only if
+    /// `hello.supports_cancel` is true.
+    #[prost(bool, tag = "15")]
+    pub cancel: bool,
+    /// Checks that the node is responsive. The reply is a Hello with the current epoch and without `homes`. A
+    /// node that does not support pings replies with an error. A ping counts against no limit.
+    #[prost(bool, tag = "16")]
+    pub ping: bool,
+    /// The operation. Required, unless `cancel` or `ping` is set.
     #[prost(
         oneof = "pipe_request::Body",
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20"
@@ -1165,7 +1188,7 @@ pub struct PipeRequest {
 }
 /// Nested message and enum types in `PipeRequest`.
 pub mod pipe_request {
-    /// The operation. Required.
+    /// The operation. Required, unless `cancel` or `ping` is set.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Body {
         #[prost(message, tag = "2")]
@@ -1214,7 +1237,7 @@ pub struct PipeReply {
 pub mod pipe_reply {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Body {
-        /// The handshake, which is the first message on every stream.
+        /// The handshake, which is the first message on every stream. Also the reply to a ping.
         #[prost(message, tag = "2")]
         Hello(super::Hello),
         /// The request failed. The stream stays open.
@@ -1280,6 +1303,13 @@ pub struct Hello {
     /// outside their allowed regions.
     #[prost(message, repeated, tag = "10")]
     pub homes: ::prost::alloc::vec::Vec<Home>,
+    /// The maximum number of Changes and Pull requests in flight on this stream. The node rejects additional
+    /// ones with OVERLOADED. If it is 0, these requests count against `in_flight_max`.
+    #[prost(uint32, tag = "11")]
+    pub waiting_max: u32,
+    /// Whether the node supports `PipeRequest.cancel`.
+    #[prost(bool, tag = "12")]
+    pub supports_cancel: bool,
 }
 /// The regions that may serve a range of keys. If several entries match a key, the entry with the longest
 /// prefix applies.
@@ -1643,7 +1673,7 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Put"));
             self.inner.unary(req, path, codec).await
         }
-        /// Deletes a register or siblings. For a counter, subtracts the value that the write observes.
+        /// Deletes a register or siblings. For a counter, cancels the increments that the write observes.
         pub async fn delete(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRequest>,
@@ -1885,13 +1915,18 @@ pub mod kv_client {
         /// replies can arrive in any order. The first reply has ID 0 and contains `hello`. If the client closes its
         /// sending side, requests in flight still complete.
         ///
-        /// Keep at most `hello.in_flight_max` requests in flight. A request counts until its reply arrives, even if
-        /// the caller has stopped waiting. The node does not read requests beyond this limit.
+        /// Keep at most `hello.in_flight_max` requests in flight. A request counts until its reply arrives or the
+        /// client cancels it. The node does not read requests beyond this limit. Changes and Pull requests count
+        /// against `hello.waiting_max` instead, unless that is 0.
         ///
         /// If too many small requests are left unread, the node's transport closes the connection, which fails every
         /// stream on it. Each unread message under 256 bytes uses 256 bytes minus its size from a 4 MiB allowance
         /// per connection, so about 16,000 such messages close the connection. A request larger than 16 MiB ends its
         /// Pipe.
+        ///
+        /// A node that shuts down ends the Pipe with the trailer `hansa-unanswered: not-applied`. The trailer means that
+        /// the requests without a reply were not applied, so the client can send them to another node. If a Pipe ends
+        /// without it, unanswered writes may have been applied.
         pub async fn pipe(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::PipeRequest>,
@@ -1948,7 +1983,7 @@ pub mod kv_server {
         ) -> std::result::Result<tonic::Response<super::PutReply>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Deletes a register or siblings. For a counter, subtracts the value that the write observes.
+        /// Deletes a register or siblings. For a counter, cancels the increments that the write observes.
         async fn delete(
             &self,
             request: tonic::Request<super::DeleteRequest>,
@@ -2044,13 +2079,18 @@ pub mod kv_server {
         /// replies can arrive in any order. The first reply has ID 0 and contains `hello`. If the client closes its
         /// sending side, requests in flight still complete.
         ///
-        /// Keep at most `hello.in_flight_max` requests in flight. A request counts until its reply arrives, even if
-        /// the caller has stopped waiting. The node does not read requests beyond this limit.
+        /// Keep at most `hello.in_flight_max` requests in flight. A request counts until its reply arrives or the
+        /// client cancels it. The node does not read requests beyond this limit. Changes and Pull requests count
+        /// against `hello.waiting_max` instead, unless that is 0.
         ///
         /// If too many small requests are left unread, the node's transport closes the connection, which fails every
         /// stream on it. Each unread message under 256 bytes uses 256 bytes minus its size from a 4 MiB allowance
         /// per connection, so about 16,000 such messages close the connection. A request larger than 16 MiB ends its
         /// Pipe.
+        ///
+        /// A node that shuts down ends the Pipe with the trailer `hansa-unanswered: not-applied`. The trailer means that
+        /// the requests without a reply were not applied, so the client can send them to another node. If a Pipe ends
+        /// without it, unanswered writes may have been applied.
         async fn pipe(
             &self,
             request: tonic::Request<tonic::Streaming<super::PipeRequest>>,
@@ -2930,7 +2970,7 @@ pub struct PeerLoss {
 /// One frame on a link.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PeerFrame {
-    #[prost(oneof = "peer_frame::Body", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "peer_frame::Body", tags = "1, 2, 3, 4, 10")]
     pub body: ::core::option::Option<peer_frame::Body>,
 }
 /// Nested message and enum types in `PeerFrame`.
@@ -2949,8 +2989,16 @@ pub mod peer_frame {
         /// The sender's security state. Sent when the link is established, and then periodically.
         #[prost(message, tag = "4")]
         Known(super::PeerKnown),
+        /// The accepting node is shutting down.
+        #[prost(message, tag = "10")]
+        Closing(super::PeerClosing),
     }
 }
+/// Asks the connecting node to send the messages that it has queued and then to end its stream. The sender reads
+/// the stream to its end, so that it can answer every forwarded request. Nodes that do not know this message
+/// ignore it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerClosing {}
 /// The state of a node's access rules and audit log. A node that never sends this message does not support
 /// access rules.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2967,6 +3015,9 @@ pub struct PeerKnown {
     pub audit_line: u64,
     #[prost(string, tag = "4")]
     pub audit_hash: ::prost::alloc::string::String,
+    /// The version of the configuration that the sender uses, or 0 if the sender uses its topology file.
+    #[prost(uint64, tag = "5")]
+    pub configuration_version: u64,
 }
 /// The round-trip times measured by one node.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4369,7 +4420,7 @@ pub mod peer_client {
             self
         }
         /// A one-way link. The connecting node sends `hello` and then its messages. The other node replies with
-        /// `hello` and sends nothing else.
+        /// `hello`, and sends nothing else except `closing` when it shuts down.
         pub async fn link(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::PeerFrame>,
@@ -4435,7 +4486,7 @@ pub mod peer_server {
             + std::marker::Send
             + 'static;
         /// A one-way link. The connecting node sends `hello` and then its messages. The other node replies with
-        /// `hello` and sends nothing else.
+        /// `hello`, and sends nothing else except `closing` when it shuts down.
         async fn link(
             &self,
             request: tonic::Request<tonic::Streaming<super::PeerFrame>>,
@@ -4853,6 +4904,22 @@ pub struct StatusReply {
     /// The nodes that the rebalancing in progress removes. They vote until the `joint` stage ends.
     #[prost(string, repeated, tag = "37")]
     pub leaving: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The keyspaces that this node could not recover after a data loss, because it was their only voting replica.
+    #[prost(message, repeated, tag = "38")]
+    pub lost_keyspaces: ::prost::alloc::vec::Vec<LostKeyspace>,
+}
+/// A keyspace that lost its only voting replica.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LostKeyspace {
+    /// The name of the keyspace.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The number of its shards that were lost on this node.
+    #[prost(uint32, tag = "2")]
+    pub shards: u32,
+    /// A description of the loss, with the steps that make the keyspace available again.
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
 }
 /// The round-trip time between two regions.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -28,7 +28,7 @@ struct Alert {
 }
 
 #[rustfmt::skip]
-const ALERTS: [Alert; 24] = [
+const ALERTS: [Alert; 25] = [
     Alert {
         name: "HansaNodeDown",
         expression: r#"up{job="hansa"} == 0"#,
@@ -189,6 +189,13 @@ const ALERTS: [Alert; 24] = [
         minutes: 5,
         severity: Severity::Warning,
         summary: "Consumer {{ $labels.consumer }} is lagging by {{ $value }} s",
+    },
+    Alert {
+        name: "HansaConsumerNearHistoryEnd",
+        expression: "min by (consumer) (hansa_consumer_position_lag_seconds) > scalar(min(hansa_history_seconds > 0)) / 2",
+        minutes: 2,
+        severity: Severity::Critical,
+        summary: "Consumer {{ $labels.consumer }} is lagging by {{ $value }} s, which is more than half of the retained change history",
     },
     Alert {
         name: "HansaDeadLetters",

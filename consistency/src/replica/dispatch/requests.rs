@@ -79,6 +79,7 @@ impl Replica {
 
     /// Serves what can be served without looking further, or says why the request is refused.
     fn admit(&self, request: &Request) -> Result<(), Refusal> {
+        self.check_merge_format(&request.command)?;
         match &request.command {
             Command::Atomic(key, changes) => atomic::check(&self.topology, request, key, changes),
             _ => admission::check(&self.topology, request),

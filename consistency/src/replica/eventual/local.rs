@@ -436,7 +436,7 @@ impl Replica {
     /// How old what is read here may be: the longest time since any other replica's state was
     /// known here completely. Rests on no wall clock. Unknown where own writes may be missing.
     pub(crate) fn staleness(&self, now: Duration, shard: ShardId) -> Option<Duration> {
-        if !self.votes() || self.lacks_missed(shard) {
+        if !self.votes() || self.lacks_missed(shard) || self.is_unrecoverable(shard) {
             return None;
         }
         let held = self.shards.get(&shard)?;

@@ -11,14 +11,15 @@
 //! | --- | --- |
 //! | `backfill` | older entries from another replica, for a shard that moves to this node |
 //! | `horizon` | the time before which a store that began empty has no history |
+//! | `reach` | how far back the history is complete |
 
 mod backfill;
 mod horizon;
+mod reach;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
 
-use crate::clock::{Hlc, Now};
+use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::effect::Effect;
 use crate::key::{KeyspaceId, ShardId};
@@ -118,8 +119,8 @@ pub(crate) struct History {
     /// Shards whose history is not stored as it is here.
     unstored: BTreeSet<ShardId>,
     horizons: horizon::Horizons,
-    /// When the newest segment was closed that has gone since the start.
-    cut: Hlc,
+    /// The time after which the history was complete when the maintenance timer last ran.
+    complete_since: Option<Hlc>,
 }
 
 impl History {
@@ -153,12 +154,6 @@ impl History {
 impl Replica {
     pub(crate) fn keeps_history(&self) -> bool {
         !self.retention.history.is_zero()
-    }
-
-    /// How far back no segment has gone.
-    pub(crate) fn history_reach(&self, now: Now) -> Duration {
-        let since_cut = now.wall_ms.saturating_sub(self.logs.history.cut.ms());
-        Duration::from_millis(since_cut).min(self.retention.history)
     }
 
     /// Takes up the history of earlier starts. That of a log which was truncated without one begins at its end.
@@ -316,6 +311,7 @@ impl Replica {
                 break;
             }
         }
+        self.logs.history.complete_since = Some(self.history_complete_since());
         self.logs.history.store(turn);
     }
 
@@ -348,7 +344,6 @@ impl Replica {
         let Some((closed, _)) = segments.and_then(|it| it.closed.pop_front()) else {
             return false;
         };
-        history.cut = history.cut.max(closed);
         let segments = history.keyspaces.entry(keyspace).or_default();
         segments.cut = segments.cut.max(closed);
         let mut shortened = Vec::new();

@@ -498,6 +498,8 @@ impl Replica {
                 && self.shards_left() == 0
                 && !self.awaits_deletion()
                 && !self.stage_needs_late_writes()
+                && !self.stage_needs_replies(turn.now.monotonic)
+                && !self.moves_unrecoverable_shard()
                 && !self.shards.keys().any(|it| self.stage_needs_seal(*it))
             {
                 if self.stage() == Some(Stage::Joint) {

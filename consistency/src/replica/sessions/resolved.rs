@@ -59,6 +59,8 @@ pub struct Resolved {
     pub(crate) moment: Hlc,
     /// Rows that ended up to then may be forgotten.
     pub(crate) forgotten: Hlc,
+    /// The store began empty and has no history before this time.
+    pub(crate) horizon: Hlc,
     pub(crate) topology: Arc<Topology>,
     /// Those of the replica.
     pub rules: Rules,
@@ -161,6 +163,7 @@ impl Replica {
             forgotten: now
                 .oldest_kept(self.retention.deleted)
                 .min(retired.unwrap_or_default()),
+            horizon: self.history_horizon(keyspace),
             topology: self.topology.clone(),
             rules: self.rules,
         };

@@ -10,7 +10,7 @@ use hansa_proto::v1::{ApplyTopologyRequest, Level, TopologyRequest};
 use crate::nodes::support::{Cluster, PATIENCE};
 
 /// Looks until something is so that no event tells of; the test fails with what was seen last.
-async fn until<T, E: std::fmt::Debug>(look: impl AsyncFn() -> Result<T, E>) -> T {
+pub(super) async fn until<T, E: std::fmt::Debug>(look: impl AsyncFn() -> Result<T, E>) -> T {
     let begun = Instant::now();
     loop {
         match look().await {
@@ -37,7 +37,12 @@ async fn configured(regions: usize) -> Cluster {
     cluster
 }
 
-async fn until_metric(cluster: &Cluster, node: usize, (name, label): (&str, &str), least: u64) {
+pub(super) async fn until_metric(
+    cluster: &Cluster,
+    node: usize,
+    (name, label): (&str, &str),
+    least: u64,
+) {
     until(async || match cluster.counter(node, name, label).await {
         value if value >= least => Ok(()),
         value => Err(format!("{name} is {value}")),
@@ -45,7 +50,7 @@ async fn until_metric(cluster: &Cluster, node: usize, (name, label): (&str, &str
     .await;
 }
 
-fn setting(values: &[&str]) -> ApplyTopologyRequest {
+pub(super) fn setting(values: &[&str]) -> ApplyTopologyRequest {
     ApplyTopologyRequest {
         set: values.iter().map(|it| (*it).to_owned()).collect(),
         ..ApplyTopologyRequest::default()
@@ -60,7 +65,7 @@ fn giving_up(node: &str) -> ApplyTopologyRequest {
 }
 
 /// What a node says to a change: the lines of what it has changed, or why it has not.
-async fn apply(
+pub(super) async fn apply(
     cluster: &Cluster,
     node: usize,
     request: &ApplyTopologyRequest,
@@ -73,7 +78,7 @@ async fn apply(
 }
 
 /// Returns when the first node knows that this one has left.
-async fn give_up(cluster: &Cluster, node: &str) {
+pub(super) async fn give_up(cluster: &Cluster, node: &str) {
     until(async || apply(cluster, 0, &giving_up(node)).await).await;
     until(async || {
         let mut admin = cluster.client(0).await.admin;
