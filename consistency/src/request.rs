@@ -80,7 +80,7 @@ impl Scan {
 
 impl Command {
     /// The shard that it is about.
-    pub(crate) fn shard(&self) -> ShardId {
+    pub fn shard(&self) -> ShardId {
         self.row_or_scan().map_or_else(Scan::shard, Row::shard)
     }
 
