@@ -132,6 +132,7 @@ impl Filter {
         let shard = row.shard();
         row.as_bytes()[shard.prefix().len()..].starts_with(&self.prefix)
             && self.shards.binary_search(&shard).is_ok()
+            && !row.is_internal()
     }
 }
 

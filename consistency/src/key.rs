@@ -11,6 +11,8 @@
 //!
 //! with `00` inside the keys written as `00 ff`, so that byte order is the order of
 //! (partition key, sort key, element) and no row is a prefix of another key's row.
+//!
+//! An [internal row](Row::internal) has an empty partition key, which no client can use.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -142,6 +144,23 @@ impl Row {
         Ok(Row(out.freeze()))
     }
 
+    /// Names a register in which Hansa stores its own copy of a keyspace's data. `name` must not be empty.
+    ///
+    /// An internal row is replicated, moved, restricted and purged with its shard. It is a register in a keyspace of any type, and the
+    /// keyspace's time to live does not apply to it. Scans, change streams and backups omit it. Only nodes that read format 3 can
+    /// decode the name.
+    pub fn internal(shard: ShardId, name: &[u8]) -> Row {
+        let mut out = BytesMut::from(&shard.prefix()[..]);
+        escape(&mut out, b"");
+        escape(&mut out, name);
+        Row(out.freeze())
+    }
+
+    /// Whether this is an [internal row](Row::internal).
+    pub fn is_internal(&self) -> bool {
+        self.0.get(HEAD..).is_some_and(|it| it.starts_with(&END))
+    }
+
     /// Takes a row's bytes back from a message or the store; `None` when they name no row.
     pub fn from_bytes(bytes: Bytes) -> Option<Row> {
         let row = Row(bytes);
@@ -162,9 +181,9 @@ impl Row {
         }
     }
 
-    /// The name in readable parts; `None` when the bytes are not a row's.
+    /// The name in readable parts. Returns `None` for an internal row, and if the bytes do not name a row.
     pub fn parts(&self) -> Option<RowParts> {
-        let (partition, sort, element) = self.split()?;
+        let (partition, sort, element) = self.split().filter(|_| !self.is_internal())?;
         Some(RowParts {
             partition: unescape(partition),
             sort: unescape(sort),
@@ -192,7 +211,8 @@ impl Row {
             Some((b'e', element)) => Some(element),
             Some(_) => return None,
         };
-        (!partition.is_empty()).then_some((partition, sort, element))
+        let is_valid = !partition.is_empty() || (!sort.is_empty() && element.is_none());
+        is_valid.then_some((partition, sort, element))
     }
 
     /// The first storage key behind this row's elements or fields: the end of a scan over a set or a map.
@@ -335,6 +355,19 @@ mod tests {
             })
         );
         assert!(Row::new(KeyspaceId(0), 1, &long[1..], b"", None).is_ok());
+    }
+
+    #[test]
+    fn internal_rows_decode_but_have_no_client_key() {
+        let shard = row(b"a", b"", None).shard();
+        let internal = Row::internal(shard, b"name");
+        assert_eq!(
+            Row::from_bytes(internal.as_bytes().clone()),
+            Some(internal.clone())
+        );
+        assert!(internal.is_internal());
+        assert_eq!((internal.shard(), internal.parts()), (shard, None));
+        assert!(!row(&END, b"name", None).is_internal());
     }
 
     proptest! {

@@ -76,6 +76,7 @@ impl Keyspace {
     /// What a row of this keyspace holds; `None` when it has no such row. Never [`ValueType::Map`].
     pub fn holds(&self, row: &Row) -> Option<ValueType> {
         match self.value_type {
+            _ if row.is_internal() => Some(ValueType::Register),
             ValueType::Map => row.field().map(|field| match field.field_type {
                 FieldType::Register => ValueType::Register,
                 FieldType::Counter => ValueType::Counter,

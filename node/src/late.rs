@@ -202,7 +202,7 @@ fn late_rows(
         let record = stored.ok().and_then(|it| Record::from_record(&it).ok());
         match (row, record) {
             (Some(row), Some(record)) => {
-                if late(&record) {
+                if late(&record) && !row.is_internal() {
                     page.rows.push((row, record.state));
                     page.bytes += size;
                 }

@@ -43,7 +43,8 @@ impl Reading<'_> {
     fn tell_row(&mut self, key: &[u8], stored: &Bytes) -> Result<(), Damaged> {
         let record: Record = decode(Family::Data, key, stored)?;
         let mut bytes = key.len() + stored.len();
-        if let Some(row) = Row::from_bytes(Bytes::copy_from_slice(key)) {
+        let row = Row::from_bytes(Bytes::copy_from_slice(key));
+        if let Some(row) = row.filter(|it| !it.is_internal()) {
             let last = record.touched.iter().max_by_key(|it| it.1);
             let touched = (last.map(|it| it.0), record.touched.newest());
             let mut told = self.version(&row, &record.state, touched, self.resolved.moment);

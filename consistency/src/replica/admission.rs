@@ -58,7 +58,7 @@ pub(crate) fn check(topology: &Topology, request: &Request) -> Result<(), Refusa
     check_level(keyspace, command, request.level)?;
     match command {
         Command::Alter(_, alteration) => check_alteration(alteration)?,
-        _ if keyspace.value_type == ValueType::Multi => check_sibling(command)?,
+        _ if holds == Some(ValueType::Multi) => check_sibling(command)?,
         _ => {}
     }
     check_bounds(request)
@@ -204,5 +204,6 @@ fn check_sibling(command: &Command) -> Result<(), Refusal> {
 /// How long the value that a request writes to a register lives; `None` for ever.
 pub(crate) fn ttl_of(topology: &Topology, request: &Request) -> Option<Duration> {
     let keyspace = topology.keyspace(request.command.shard().keyspace);
+    let keyspace = keyspace.filter(|_| !request.command.row().is_some_and(Row::is_internal));
     request.ttl.or(keyspace.and_then(|keyspace| keyspace.ttl))
 }

@@ -2,7 +2,10 @@
 //!
 //! A snapshot is immutable. Its writer stores a [`Manifest`], then the chunks, and only then refers to the snapshot in the
 //! consumer's register. The compare-and-set on that register therefore commits the snapshot and the position together.
+//!
+//! The register and the manifests can be stored outside the regions of the consumer's keyspace, so they contain no keys or values.
 
+use hansa_consistency::key::{KeyspaceId, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::Stored;
@@ -12,19 +15,28 @@ use super::Stored;
 pub(crate) struct Parked {
     /// A random number that names the snapshot's rows.
     pub(crate) id: u64,
+    /// The ID of the consumer's keyspace, and the index of the shard in that keyspace that stores the rows.
+    pub(crate) keyspace: u16,
+    pub(crate) shard: u16,
     /// The number of rows that hold the changes.
     pub(crate) chunks: u32,
     /// When the oldest of the changes was written, in Unix milliseconds.
     pub(crate) oldest_ms: u64,
 }
 
-/// Describes a snapshot, so that any node can find and delete the snapshot after it has become garbage.
+impl Parked {
+    pub(crate) fn shard_id(&self) -> ShardId {
+        ShardId {
+            keyspace: KeyspaceId(self.keyspace),
+            index: self.shard,
+        }
+    }
+}
+
+/// Describes a snapshot, so that any node in the keyspace's regions can find and delete the snapshot after it has become garbage.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) consumer: String,
-    /// The keyspace that the changes belong to, and the topology epoch at which its changes could be parked.
-    pub(crate) keyspace: String,
-    pub(crate) epoch: u64,
     /// The consumer's [`Stored::run`].
     pub(crate) run: u64,
     pub(crate) slice: u32,
@@ -81,8 +93,6 @@ mod tests {
         stored.renew("a", 0);
         let manifest = Manifest {
             consumer: "mails".into(),
-            keyspace: "orders".into(),
-            epoch: 1,
             run: 5,
             slice: 0,
             node: "a".into(),
@@ -90,6 +100,8 @@ mod tests {
             sequence: 1,
             parked: Parked {
                 id: 9,
+                keyspace: 1,
+                shard: 0,
                 chunks: 1,
                 oldest_ms: 0,
             },

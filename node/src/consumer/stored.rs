@@ -291,6 +291,8 @@ mod tests {
                 slice.progress.parked_sequence = random.random_range(0..3);
                 slice.progress.parked = random.random::<bool>().then(|| Parked {
                     id: random.random(),
+                    keyspace: random.random(),
+                    shard: random.random(),
                     chunks: random.random(),
                     oldest_ms: random.random(),
                 });

@@ -60,7 +60,7 @@ impl Page {
         self.rows >= SCAN_ROWS_MAX || self.out.len() >= PAGE_BYTES_MAX
     }
 
-    /// Adds a row as stored.
+    /// Adds a row as stored, unless it is internal.
     fn add(&mut self, key: &[u8], record: &Bytes) -> Result<(), StoreError> {
         let damaged = |what: String| {
             let (family, key) = (Family::Data, Bytes::copy_from_slice(key));
@@ -68,6 +68,9 @@ impl Page {
         };
         let record = Record::from_record(record).map_err(|error| damaged(error.to_string()))?;
         let row = Row::from_bytes(Bytes::copy_from_slice(key));
+        if row.as_ref().is_some_and(Row::is_internal) {
+            return Ok(());
+        }
         let parts = row.as_ref().and_then(Row::parts);
         let parts =
             parts.ok_or_else(|| damaged("the storage key is not a valid row key".to_owned()))?;

@@ -493,7 +493,7 @@ fn scanned(key: &[u8], value: &Bytes, at: Hlc) -> Result<(Option<ScannedRow>, Re
     })?;
     let shown = Some(&record.state).filter(|state| !state.is_expired(at));
     let found = found(shown).unwrap_or(Found::Nothing);
-    let shown = (found != Found::Nothing).then(|| ScannedRow {
+    let shown = (found != Found::Nothing && !row.is_internal()).then(|| ScannedRow {
         row,
         found,
         etag: record.state.etag_of_read(at),

@@ -249,7 +249,7 @@ impl Replica {
         let read = turn.scan(Family::Data, (&from, &to), &mut |key, record| {
             *room = room.saturating_sub(key.len() + record.len());
             let key = Bytes::copy_from_slice(key);
-            if let Some(row) = Row::from_bytes(key.clone()) {
+            if let Some(row) = Row::from_bytes(key.clone()).filter(|it| !it.is_internal()) {
                 spreading.enqueue(row, now);
             }
             if *room > 0 {

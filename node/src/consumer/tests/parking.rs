@@ -8,6 +8,8 @@ type Snapshots = BTreeMap<u64, Vec<v1::Change>>;
 fn write(window: &mut Window, parking: Parking, snapshots: &mut Snapshots) {
     let parked = Parked {
         id: snapshots.len() as u64,
+        keyspace: 0,
+        shard: 0,
         chunks: 1,
         oldest_ms: parking.oldest_ms,
     };
@@ -135,6 +137,8 @@ fn parked_changes_count_as_lag_and_raise_the_stored_format() {
         done_ms: 8000,
         parked: Some(Parked {
             id: 1,
+            keyspace: 0,
+            shard: 0,
             chunks: 1,
             oldest_ms: 2000,
         }),

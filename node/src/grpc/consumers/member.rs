@@ -137,7 +137,8 @@ fn for_workers(mut failure: Failure, name: &str, is_rebalancing: bool) -> Failur
     if failure.reason.starts_with("CURSOR_") {
         failure.message += &format!(
             ". To restart this consumer from the existing rows, run `hansa consumer rewind \
-             {name} --to rows`"
+             {name} --to rows`. If its keyspace is restricted or its level is strong, use \
+             `--to now` instead"
         );
     }
     failure

@@ -1,8 +1,12 @@
-//! Stores, restores and deletes the snapshots of parked changes. The snapshots are rows of [`KeyspaceId::SYSTEM`].
+//! Stores, restores and deletes the snapshots of parked changes.
+//!
+//! A snapshot's chunks are [internal rows](Row::internal) of the consumer's own keyspace. They therefore stay in that keyspace's
+//! regions, also if the keyspace is moved or restricted later. The manifests are rows of [`KeyspaceId::SYSTEM`].
 //!
 //! A snapshot holds changes in their stored form. Values that are encrypted per subject stay encrypted, so an erasure makes them
-//! unreadable. Changes of a restricted keyspace are never parked, because that keyspace's regions do not bound the system keyspace.
+//! unreadable.
 
+use std::collections::BTreeSet;
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -15,7 +19,7 @@ use prost::Message as _;
 use tokio::time::sleep;
 
 use super::member::Held;
-use crate::consumer::{Manifest, Parked, Parking, Usage};
+use crate::consumer::{Manifest, Parked, Parking, Stored, Usage};
 use crate::driver::plain;
 use crate::grpc::Edge;
 use crate::grpc::status::Failure;
@@ -23,17 +27,9 @@ use crate::limits::{
     CONSUMER_SAVED_EVERY, PARKED_AFTER, PARKED_CHUNK_BYTES, PARKED_SWEPT_EVERY,
     PARKED_WRITTEN_WITHIN,
 };
-use crate::settings::Names;
 
 /// The partition key of all manifests. The sort key is the snapshot's ID.
 const MANIFESTS: &[u8] = b"parked";
-
-/// The partition key of all chunks. The sort key is the snapshot's ID and the chunk's index.
-const CHUNKS: &[u8] = b"parked-chunk";
-
-const RESTRICTED: &str = "a failing change is holding back the consumer's position, because \
-     changes of a restricted keyspace cannot be parked; fix the failure, or recreate the consumer \
-     with a dead-letter keyspace";
 
 impl Edge {
     /// Restores the slice's parked changes, and then parks failing changes until the future is dropped.
@@ -45,19 +41,15 @@ impl Edge {
             let remains = held.until(|_, it| Some(it.obstacle() == Some(obstacle)));
             let trouble = if !remains.await || !self.cluster_reads_parked_changes() {
                 String::new()
-            } else if may_park(&self.names(), &held.spec.keyspace) {
+            } else {
                 let failure = self.park(held).await.err();
                 failure.map_or_else(String::new, |it| trouble("park failing changes", &it))
-            } else if held.spec.dead_letters.is_empty() {
-                RESTRICTED.to_owned()
-            } else {
-                String::new()
             };
             held.change(|it| it.parking_trouble = trouble);
         }
     }
 
-    /// Whether every node understands a consumer's register that refers to a snapshot.
+    /// Whether every node understands internal rows, and a consumer's register that refers to a snapshot.
     fn cluster_reads_parked_changes(&self) -> bool {
         let greeting = self.greeting.get().and_then(Weak::upgrade);
         greeting.is_some_and(|it| it.writes_format_3())
@@ -83,6 +75,7 @@ impl Edge {
         (run, seen): (u64, &Context),
     ) -> Result<Parked, Failure> {
         let (names, deadline) = (self.names(), self.after(PARKED_WRITTEN_WITHIN));
+        let target = self.target(&held.spec.keyspace)?;
         let delivery = |change| v1::Delivery {
             change: Some(change),
             ..v1::Delivery::default()
@@ -97,8 +90,6 @@ impl Edge {
         let bytes = snapshot.encode_to_vec();
         let manifest = Manifest {
             consumer: held.name.to_owned(),
-            keyspace: held.spec.keyspace.clone(),
-            epoch: names.epoch(),
             run,
             slice: held.slice,
             node: names.node_name(self.node).to_owned(),
@@ -106,6 +97,8 @@ impl Edge {
             sequence: parking.sequence,
             parked: Parked {
                 id: rand::random(),
+                keyspace: target.id.0,
+                shard: held.slice as u16 % target.policy.shards,
                 chunks: bytes.len().div_ceil(PARKED_CHUNK_BYTES) as u32,
                 oldest_ms: parking.oldest_ms,
             },
@@ -114,7 +107,7 @@ impl Edge {
         let put = Command::Put(manifest_row(&manifest.parked)?, text.into());
         self.run_strong(put, deadline).await?;
         for (index, chunk) in (0..).zip(bytes.chunks(PARKED_CHUNK_BYTES)) {
-            let row = chunk_row(&manifest.parked, index)?;
+            let row = chunk_row(&manifest.parked, index);
             let put = Command::Put(row, Bytes::copy_from_slice(chunk));
             self.run_strong(put, deadline).await?;
         }
@@ -127,11 +120,12 @@ impl Edge {
             return;
         };
         let snapshot = loop {
-            let trouble = match self.read_snapshot(&parked).await {
+            let trouble = match self.read_snapshot(held, &parked).await {
                 Ok(Some(snapshot)) => break snapshot,
                 Ok(None) => format!(
                     "the slice's parked changes are missing, so the slice delivers nothing; run \
-                     `hansa consumer rewind {} --to rows`",
+                     `hansa consumer rewind {} --to rows`, or use `--to now` if the keyspace \
+                     is restricted",
                     held.name
                 ),
                 Err(failure) => trouble("read the parked changes", &failure),
@@ -147,11 +141,18 @@ impl Edge {
         });
     }
 
-    /// Returns `None` if a chunk does not exist.
-    async fn read_snapshot(&self, parked: &Parked) -> Result<Option<v1::PullReply>, Failure> {
+    /// Returns `None` if a chunk does not exist, or if the snapshot belongs to a dropped keyspace of the same name.
+    async fn read_snapshot(
+        &self,
+        held: Held<'_>,
+        parked: &Parked,
+    ) -> Result<Option<v1::PullReply>, Failure> {
+        if self.target(&held.spec.keyspace)?.id != parked.shard_id().keyspace {
+            return Ok(None);
+        }
         let mut bytes = Vec::new();
         for index in 0..parked.chunks {
-            let get = Command::Get(chunk_row(parked, index)?);
+            let get = Command::Get(chunk_row(parked, index));
             match self.run_strong(get, self.soon()).await? {
                 Answer::Read {
                     found: Found::Value(chunk),
@@ -182,47 +183,59 @@ impl Edge {
             return Ok(());
         }
         let consumers = self.all_consumers(self.soon()).await?;
+        // An unavailable keyspace is tried once, and does not prevent deletions in other keyspaces.
+        let (mut failed, mut outcome) = (BTreeSet::new(), Ok(()));
         for (_, text) in rows {
             let manifest: Manifest =
                 serde_json::from_slice(&text).map_err(|it| Failure::internal(it.to_string()))?;
-            let names = self.names();
-            // The writer of an old snapshot has stopped, so no chunk can arrive after the deletion.
-            let age_ms = self
-                .driver
-                .now()
-                .wall_ms
-                .saturating_sub(manifest.written_ms);
-            let is_old = Duration::from_millis(age_ms) > 2 * PARKED_WRITTEN_WITHIN;
-            let is_mine = manifest.node == names.node_name(self.node);
-            let is_garbage = |usage: Usage| match usage {
-                Usage::Needed => false,
-                Usage::Superseded => is_mine || is_old,
-                Usage::Abandoned => is_old,
-            };
-            // The keyspace was dropped or restricted after the snapshot was written.
-            let is_forbidden =
-                is_old && names.epoch() >= manifest.epoch && !may_park(&names, &manifest.keyspace);
-            if !is_forbidden {
-                let local = consumers.iter().find(|it| it.0 == manifest.consumer);
-                if !is_garbage(manifest.usage(local.map(|it| &it.1))) {
-                    continue;
-                }
-                let latest = self.consumer(&manifest.consumer, self.soon()).await?;
-                if !is_garbage(manifest.usage(latest.as_ref().map(|it| &it.0))) {
-                    continue;
-                }
+            if failed.contains(&manifest.parked.keyspace) {
+                continue;
             }
-            self.delete_snapshot(&manifest.parked).await?;
+            let local = consumers.iter().find(|it| it.0 == manifest.consumer);
+            let local = local.map(|it| &it.1);
+            if let Err(failure) = self.sweep_snapshot(&manifest, local).await {
+                failed.insert(manifest.parked.keyspace);
+                outcome = Err(failure);
+            }
         }
-        Ok(())
+        outcome
     }
 
-    /// Deletes the manifest last, so that a later sweep completes an interrupted deletion.
-    async fn delete_snapshot(&self, parked: &Parked) -> Result<(), Failure> {
-        for index in 0..parked.chunks {
-            let delete = Command::Delete(chunk_row(parked, index)?);
-            self.run_strong(delete, self.soon()).await?;
+    /// Deletes a snapshot if it is garbage. `local` is the consumer as this region knows it.
+    async fn sweep_snapshot(
+        &self,
+        manifest: &Manifest,
+        local: Option<&Stored>,
+    ) -> Result<(), Failure> {
+        let (names, parked) = (self.names(), &manifest.parked);
+        let keyspace = names.topology().keyspace(parked.shard_id().keyspace);
+        let is_purged = keyspace.is_some_and(|it| it.regions.is_empty());
+        // A node must not send requests for a restricted keyspace from outside that keyspace's regions.
+        let is_in_region = keyspace.is_some_and(|it| it.regions.contains(&self.region()));
+        // The writer of an old snapshot has stopped, so no chunk can arrive after the deletion.
+        let now_ms = self.driver.now().wall_ms;
+        let age = Duration::from_millis(now_ms.saturating_sub(manifest.written_ms));
+        let is_old = age > 2 * PARKED_WRITTEN_WITHIN;
+        let is_mine = manifest.node == names.node_name(self.node);
+        let is_garbage = |usage: Usage| match usage {
+            Usage::Needed => false,
+            Usage::Superseded => is_mine || is_old,
+            Usage::Abandoned => is_old,
+        };
+        if !is_purged {
+            if !is_in_region || !is_garbage(manifest.usage(local)) {
+                return Ok(());
+            }
+            let latest = self.consumer(&manifest.consumer, self.soon()).await?;
+            if !is_garbage(manifest.usage(latest.as_ref().map(|it| &it.0))) {
+                return Ok(());
+            }
+            for index in 0..parked.chunks {
+                let delete = Command::Delete(chunk_row(parked, index));
+                self.run_strong(delete, self.soon()).await?;
+            }
         }
+        // The manifest is deleted last, so that a later sweep completes an interrupted deletion.
         let delete = Command::Delete(manifest_row(parked)?);
         self.run_strong(delete, self.soon()).await.map(drop)
     }
@@ -233,26 +246,17 @@ impl Edge {
     }
 }
 
-/// Whether the keyspace exists and its rows may be stored in any region.
-fn may_park(names: &Names, keyspace: &str) -> bool {
-    let found = names.keyspace(keyspace);
-    let found = found.and_then(|(id, ..)| names.keyspace_names(id));
-    found.is_some_and(|it| !it.restricted)
-}
-
 fn trouble(action: &str, failure: &Failure) -> String {
     format!("cannot {action}: {}: {}", failure.reason, failure.message)
 }
 
 fn manifest_row(parked: &Parked) -> Result<Row, Failure> {
-    system_row(MANIFESTS, &format!("{:016x}", parked.id))
-}
-
-fn chunk_row(parked: &Parked, index: u32) -> Result<Row, Failure> {
-    system_row(CHUNKS, &format!("{:016x}/{index}", parked.id))
-}
-
-fn system_row(key: &[u8], sort: &str) -> Result<Row, Failure> {
-    let row = Row::new(KeyspaceId::SYSTEM, 1, key, sort.as_bytes(), None);
+    let sort = format!("{:016x}", parked.id);
+    let row = Row::new(KeyspaceId::SYSTEM, 1, MANIFESTS, sort.as_bytes(), None);
     row.map_err(|error| Failure::internal(error.to_string()))
+}
+
+fn chunk_row(parked: &Parked, index: u32) -> Row {
+    let name = format!("parked/{:016x}/{index}", parked.id);
+    Row::internal(parked.shard_id(), name.as_bytes())
 }

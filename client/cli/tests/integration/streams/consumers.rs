@@ -272,7 +272,11 @@ fn a_consumer_of_rows_is_told_the_deletion_of_one_that_it_has_not_come_to() {
 
 #[test]
 fn consumer_outlives_the_history_of_a_failing_change_and_keeps_its_key_in_order() {
-    let cluster = Cluster::start_with(ALONE, |it| it.history = Duration::from_secs(2));
+    let cluster = Cluster::start_with(ALONE, |it| {
+        it.history = Duration::from_secs(2);
+        let protection = it.protections.entry("orders".to_owned()).or_default();
+        protection.restricted = true;
+    });
     run(&cluster, "consumer create mails orders --slices 1");
     let client = cluster.client(0);
     let (mut worker, begun) = (client.consumer("orders", "mails"), Instant::now());
@@ -299,6 +303,14 @@ fn consumer_outlives_the_history_of_a_failing_change_and_keeps_its_key_in_order(
             assert!(begun.elapsed() < 2 * PATIENCE);
             polls.tick().await;
         }
+    });
+    // The parked changes are stored in the keyspace, but scans and backups omit them.
+    let rows = run(&cluster, "watch orders --no-follow -o jsonl");
+    assert_eq!(rows.matches(r#""key":"#).count(), 2);
+    let folder = tempfile::tempdir().unwrap();
+    let backup = folder.path().join("backup").display().to_string();
+    cluster.ok(&["backup", "create", &backup]);
+    cluster.runtime.block_on(async {
         client.put("orders", "bad", "3").await.unwrap();
         let done = take(&mut worker, 3).await;
         let values: Vec<String> = done.iter().map(|it| text(it).1).collect();
