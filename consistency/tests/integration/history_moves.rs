@@ -1,5 +1,9 @@
 //! Change histories that take many pages to copy to a new replica.
 
+use std::ops::ControlFlow;
+
+use hansa_consistency::key::NodeId;
+use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::rules::Rules;
 
 use crate::support::Play;
@@ -63,4 +67,36 @@ fn a_history_at_its_size_limit_keeps_its_newest_changes_when_it_moves() {
     assert_eq!(play.run("changes a2 registers first"), "too old");
     let page = play.run("changes a2 registers recent");
     assert!(values(&page).ends_with(&Vec::from_iter(WRITES - 10..WRITES)));
+}
+
+#[test]
+fn a_new_replica_obeys_its_history_limit_while_rebalancing_is_stalled() {
+    let mut play = Play::new(Rules::default());
+    // The stage cannot end, because b2 never starts.
+    for command in [
+        "cluster regions=2 nodes=2 keep=1 history=60m history_bytes=2000",
+        "found a1,b1 keyspaces=1 shards=1",
+        "propose a1 first",
+        "tick 2s",
+        "move a1 a2,b2",
+        "tick 1s",
+        "join a2",
+        "tick 3s",
+    ] {
+        play.run(command);
+    }
+    for number in 0..WRITES {
+        play.run(&format!("a1 put registers/k {number}"));
+        play.run("tick 50ms");
+    }
+    play.run("tick 15s");
+    let stages = play.run("stages");
+    assert!(stages.contains("a2=learning"), "{stages}");
+    let (disk, mut entries) = (&play.cluster.machines[&NodeId(1)].disk, 0);
+    let scanned = disk.scan(Family::Log, b"", None, &mut |_, _| {
+        entries += 1;
+        ControlFlow::Continue(())
+    });
+    scanned.unwrap();
+    assert!(entries < WRITES / 3, "{entries}");
 }

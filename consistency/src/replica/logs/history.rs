@@ -207,7 +207,7 @@ impl Replica {
         let mut upto = log.map_or(0, |it| it.dropped);
         if self.keeps_history() && !self.rules.broken(Mutant::HistoryForgotten) {
             // Older entries are still being copied, and the store must not discard them.
-            if self.is_arriving(shard) {
+            if self.may_extend_history(shard) {
                 return;
             }
             let kept = self.logs.history.of(shard, origin);

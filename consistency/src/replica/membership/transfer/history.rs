@@ -65,11 +65,15 @@ impl Replica {
         held.is_some_and(|it| is_new_replica(&it.placement, self.me.node))
     }
 
+    /// Whether this node may still receive entries that precede its history of a shard.
+    pub(crate) fn may_extend_history(&self, shard: ShardId) -> bool {
+        self.is_arriving(shard) && !self.membership.moving.history.finished.contains(&shard)
+    }
+
     fn lacks_history(&self, shard: ShardId) -> bool {
         self.keeps_history()
             && self.writes_format_3()
-            && self.is_arriving(shard)
-            && !self.membership.moving.history.finished.contains(&shard)
+            && self.may_extend_history(shard)
             && !self.rules.broken(Mutant::HistoryNotMoved)
     }
 
