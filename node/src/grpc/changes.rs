@@ -13,7 +13,7 @@ use hansa_consistency::changes::{ChangesError, Cursor, Filter, Kind, Page, RowCh
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, Row, ShardId};
 use hansa_consistency::replica::Resolved;
-use hansa_consistency::request::{Command, Found, Level, Reason};
+use hansa_consistency::request::{Command, Found, Level, Reason, Refusal};
 use hansa_proto::v1;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -225,7 +225,7 @@ impl Edge {
         let Some(tip) = newest else {
             return Ok(Look::NoTip(Vec::new()));
         };
-        let tip = tip.map_err(|it| Failure::of(self.names().cluster(), it))?;
+        let tip = tip.map_err(|it| self.stream_failure(&wanted.filter, it))?;
         let (resolved, filter) = (&tip.resolved, &wanted.filter);
         if filter
             .shards
@@ -270,6 +270,15 @@ impl Edge {
             .await
             .map_err(|_| late())??;
         Ok(Look::Page(page, tip))
+    }
+
+    /// Converts the refusal of a whole feed, and names the keyspace if it is lost.
+    fn stream_failure(&self, filter: &Filter, refusal: Refusal) -> Failure {
+        let refusal = match filter.shards.first() {
+            Some(shard) => self.name_lost_keyspace(shard.keyspace, refusal),
+            None => refusal,
+        };
+        Failure::of(self.names().cluster(), refusal)
     }
 
     /// Rejects a request at level strong if this node could miss newly chosen versions. An empty page would tell the reader that

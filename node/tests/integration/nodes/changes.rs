@@ -144,3 +144,39 @@ async fn a_store_that_began_empty_rejects_older_cursors_but_not_older_times() {
     .await;
     cluster.stop_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_stream_error_for_a_lost_keyspace_names_the_keyspace() {
+    let mut cluster = Cluster::start_with(3, Engine::Fjall, |all: &mut [Settings]| {
+        for settings in all {
+            settings.metrics_listen = Some(settings.listen);
+            let mut local = settings.topology.keyspaces[0].clone();
+            "local".clone_into(&mut local.name);
+            local.regions.truncate(1);
+            settings.topology.keyspaces.push(local);
+        }
+    });
+    let mut client = cluster.client(0).await;
+    client.put_when_there_is_a_quorum("key", "value").await;
+    for node in 0..3 {
+        until_metric(&cluster, node, ("hansa_notes_total", "\"configured\""), 1).await;
+    }
+    cluster.stop(0).await;
+    std::fs::remove_dir_all(&cluster.settings(0).data_dir).unwrap();
+    cluster.restart(0).await;
+    until(async || {
+        let request = v1::ChangesRequest {
+            keyspace: "local".to_owned(),
+            ..v1::ChangesRequest::default()
+        };
+        let reply = cluster.client(0).await.kv.changes(request).await;
+        let message = reply.err().map(|it| it.message().to_owned());
+        let message = message.unwrap_or_default();
+        match message.contains("keyspace local is lost") {
+            true => Ok(()),
+            false => Err(message),
+        }
+    })
+    .await;
+    cluster.stop_all().await;
+}
