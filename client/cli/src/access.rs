@@ -21,6 +21,9 @@ use crate::output::Output;
 /// How often a change of tokens is tried that others come before.
 const ROUNDS_MAX: usize = 10;
 
+const LAST_ADMINISTRATOR_REVOKED: &str = "note: no remaining token has the `access` permission, so changing the access rules \
+     now requires a certificate. If the cluster has no certificates, follow \"Regain access\" in docs/operate/security.md.";
+
 /// Runs one command.
 pub(crate) async fn run(args: &Asking<AccessCommand>) -> Result<Code, Failure> {
     let output = Output::new(args.printing.format);
@@ -244,9 +247,19 @@ impl Found {
                  token IDs"
             )));
         }
+        // The note is only advice, so an invalid topology must not prevent the revocation.
+        let names = self.cluster.names().ok();
+        let has_administrator = |rules: &Rules| {
+            let names = names.as_ref();
+            names.is_some_and(|it| rules.has_administrator_without_certificate(it, now()))
+        };
+        let had_administrator = has_administrator(&self.rules);
         let pending = self
             .change_tokens(name, |all| all.retain(|it| it.id != id))
             .await?;
+        if had_administrator && !has_administrator(&self.rules) {
+            eprintln!("{LAST_ADMINISTRATOR_REVOKED}");
+        }
         pending.end(output.either(
             &json!({"id": id, "pending": pending.0}),
             &format!("revoked {id}\n"),

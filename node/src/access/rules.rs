@@ -31,7 +31,7 @@ const FORMAT: u32 = 1;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Rules {
-    format: u32,
+    pub(super) format: u32,
     /// Rises with every change; 0 before the first, when there are no rules.
     pub version: u64,
     /// Certificates that count for nothing, by their SHA-256.
@@ -190,6 +190,27 @@ impl Rules {
             (name == ANONYMOUS || user.tokens.iter().any(|it| it.until > now))
                 && user.caller_region(names, here).is_ok_and(is_granted)
         })
+    }
+
+    /// Whether a client without a certificate can change these rules from at least one region. `now` is Unix time in seconds.
+    #[must_use]
+    pub fn has_administrator_without_certificate(&self, names: &Names, now: u64) -> bool {
+        let mut regions = names.regions().iter().filter_map(|it| names.region(it));
+        regions.any(|region| self.need_no_root(names, region, now))
+    }
+
+    /// Whether these rules remove at least one token from the `current` rules and change nothing else except the version.
+    pub(crate) fn only_revokes_tokens_of(&self, current: &Rules) -> bool {
+        let mut expected = Rules {
+            version: self.version,
+            ..current.clone()
+        };
+        for (name, user) in &mut expected.users {
+            let kept = self.users.get(name);
+            user.tokens
+                .retain(|token| kept.is_some_and(|it| it.tokens.contains(token)));
+        }
+        expected == *self && self.users != current.users
     }
 
     /// Returns the problems that these rules have and the `current` rules do not.

@@ -124,6 +124,37 @@ fn user_in_an_unknown_region_does_not_count_as_an_administrator() {
 }
 
 #[test]
+fn rules_change_counts_as_a_revocation_only_if_it_just_removes_tokens() {
+    let mut current = rules(r#"may = ["access"]"#, "");
+    let tokens = [(); 3].map(|()| Token::fresh("a_b", 100).0);
+    current.users.get_mut("a_b").unwrap().tokens = tokens[..2].to_vec();
+    let keeping = |kept: &[Token]| {
+        let mut next = current.clone();
+        next.version += 1;
+        next.users.get_mut("a_b").unwrap().tokens = kept.to_vec();
+        next
+    };
+    for (kept, is_revocation, has_administrator) in [
+        (0..0, true, false),
+        (1..2, true, true),
+        (0..2, false, true),
+        (1..3, false, true),
+    ] {
+        let next = keeping(&tokens[kept]);
+        assert_eq!(next.only_revokes_tokens_of(&current), is_revocation);
+        assert_eq!(
+            next.has_administrator_without_certificate(&names(), 0),
+            has_administrator
+        );
+    }
+    let (mut without_roles, mut without_users) = (keeping(&[]), keeping(&[]));
+    without_roles.roles.clear();
+    without_users.users.clear();
+    assert!(!without_roles.only_revokes_tokens_of(&current));
+    assert!(!without_users.only_revokes_tokens_of(&current));
+}
+
+#[test]
 fn the_beginning_of_a_prefix_is_beyond_it() {
     holds_unless(DiskMutant::PrefixEndIgnored, || {
         let asker =

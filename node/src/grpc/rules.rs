@@ -147,11 +147,14 @@ impl Edge {
             return Err(Failure::invalid("rules", problem.to_string()));
         }
         let now = self.driver.now().wall_ms / 1000;
-        if self.safeguards.certs.is_none() && !next.need_no_root(&names, self.region(), now) {
+        let locks_out =
+            self.safeguards.certs.is_none() && !next.need_no_root(&names, self.region(), now);
+        // A leaked token is worse than a lockout, which an operator can end by giving one node a certificate.
+        if locks_out && !next.only_revokes_tokens_of(current) {
             let why = "without certificates there is no root user, so these rules would lock \
                        everyone out of changing them; grant `access` to `anonymous` until a user \
-                       with a token has that permission, and create a new token for that user \
-                       before you revoke the last one";
+                       with a token has that permission; to revoke a leaked token regardless, \
+                       use `hansa access token` with --revoke";
             return Err(Failure::invalid("rules", why));
         }
         match current.version {

@@ -6,7 +6,7 @@ use std::{fs, thread};
 use hansa_client::{Certs, Client};
 use tokio::runtime::Runtime;
 
-use super::bank::{Bank, DE, FR, US};
+use super::bank::{Bank, DE, FR, US, wait_until};
 
 const RULES: &str = r#"
 roles.shop = [
@@ -349,6 +349,40 @@ fn the_first_rules_need_every_node_and_lock_nobody_out() {
     bank.until("kv get profiles a @us", 3, "ACCESS_UNKNOWN");
 }
 
+/// Follows "Regain access" in docs/operate/security.md.
+#[test]
+fn last_administrator_token_can_be_revoked_and_a_certificate_restores_access() {
+    const USERS: &str = r#"
+        roles.admin = [{ may = ["access"] }]
+        roles.watch = [{ may = ["status"] }]
+        users.ada.roles = ["admin"]
+    "#;
+    let mut bank = Bank::plain("open");
+    bank.apply(&format!("{USERS}\nusers.anonymous.roles = [\"admin\"]"));
+    let leaked = format!("HANSA_TOKEN={}", bank.token("ada"));
+    let rules = format!("{USERS}\nusers.anonymous.roles = [\"watch\"]");
+    bank.write("access.toml", &rules);
+    bank.ok(&format!("{leaked} access apply access.toml --yes"));
+    let shown = bank.ok(&format!("{leaked} access show"));
+    let id = &shown.split_once("# Token ").unwrap().1[..8];
+    let revoke = format!("{leaked} access token ada --revoke {id}");
+    bank.ends(&revoke, 0, "Regain access");
+    bank.ends(&format!("{leaked} kv get profiles a"), 3, "was revoked");
+
+    bank.ok("certs create rescue");
+    let settings = bank.read("de.toml");
+    let with_certificate = "certs = \"rescue\"\nplain = \"accept\"";
+    let settings = settings.replace("certs = \"off\"", with_certificate);
+    bank.write("de.toml", &settings);
+    bank.stop(DE);
+    bank.start(DE);
+    bank.until("access show --certs rescue @de", 0, "");
+    let issued = bank.ends("access token ada --certs rescue @de", 6, "hansa_ada_");
+    let token = issued.lines().next().unwrap();
+    bank.until(&format!("HANSA_TOKEN={token} access show @fr"), 0, "");
+    bank.ends(&format!("{leaked} kv get profiles a @de"), 3, "was revoked");
+}
+
 #[test]
 fn a_new_authority_takes_three_steps_of_which_neighbours_believe_each_other() {
     let mut bank = Bank::secured();
@@ -359,6 +393,14 @@ fn a_new_authority_takes_three_steps_of_which_neighbours_believe_each_other() {
             fs::copy(bank.path("certs").join(file), before.join(file)).unwrap();
         }
         bank.ends("certs renew --ca certs", 0, &format!("step {step} of 3"));
+        // A node that missed both bundles would reject the files of the last step.
+        for log in ["fr.log", "us.log"] {
+            wait_until(|| {
+                let text = bank.read(log);
+                let has_reloaded = text.contains("reloaded the certificates");
+                has_reloaded.then_some(()).ok_or(text)
+            });
+        }
         bank.stop(DE);
         bank.start(DE);
         bank.ok(&format!("status --certs before-{step} @de"));
