@@ -129,9 +129,12 @@ impl Certs {
     /// Reads and verifies changed files.
     fn read_replacement(&self) -> Result<Ready, CertsError> {
         let next = Ready::read(&self.dir, &self.node, &self.cluster)?;
+        let (chain, loaded) = (next.identity.chain(), self.ready().identity.chain());
+        let now = SystemTime::now();
+        chain.verify_replaces(&loaded, now)?;
         // A node whose chain has expired must still load a new `ca.crt`, which is the first step of replacing the CA.
-        if next.identity.chain().presented() != self.ready().identity.chain().presented() {
-            next.validity.check(SystemTime::now())?;
+        if chain.presented() != loaded.presented() {
+            next.validity.check(now)?;
         }
         Ok(next)
     }

@@ -114,6 +114,33 @@ impl Chain {
         Ok(validity)
     }
 
+    /// Checks that this chain can replace `previous` on a running node, whose peers trust the previous CAs. Either the previous CAs
+    /// must accept the new certificate, or the new CAs must accept the previous certificate. Each phase of a CA rotation meets this
+    /// condition. The dates are not checked.
+    ///
+    /// # Errors
+    /// Fails if the certificate and `ca.crt` were both replaced with those of an unrelated CA.
+    pub fn verify_replaces(&self, previous: &Chain, now: SystemTime) -> Result<(), CertsError> {
+        let accepts = |trusting: &Chain, presenting: &Chain| {
+            let crossed = Chain {
+                file: presenting.file.clone(),
+                presented: presenting.presented.clone(),
+                authorities: trusting.authorities.clone(),
+            };
+            crossed.validity(now).is_ok()
+        };
+        if accepts(previous, self) || accepts(self, previous) {
+            return Ok(());
+        }
+        Err(unusable(
+            &self.file,
+            "the certificate and ca.crt belong to a different certificate authority (CA) than the loaded files, so peers \
+             and clients would reject this node; restore the previous files before the node restarts. To change the CA, \
+             first install a ca.crt that contains both CAs on every node and client, as `hansa certs renew --ca` does. \
+             If the other nodes already use the new CA, restart this node to load the files",
+        ))
+    }
+
     /// Returns the period in which the chain is valid for client authentication, which both nodes and users need. If several
     /// paths lead to a CA, a path that is valid at `now` is preferred.
     ///

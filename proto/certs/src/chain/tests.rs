@@ -155,3 +155,26 @@ fn client_check_rejects_only_what_a_node_would_reject_as_expired() {
     unknown_issuer.check_not_expired(in_year(2032)).unwrap();
     assert!(unknown_issuer.check_not_expired(in_year(2036)).is_err());
 }
+
+#[test]
+fn replacement_chain_must_overlap_with_the_previous_authorities() {
+    // Two CAs of one cluster have the same name.
+    let [old, new] = [(); 2].map(|()| Authority::new("prod", 2040, None));
+    let [old_leaf, new_leaf] = [&old, &new].map(|it| it.issue(&[NODE], BOTH, 2030));
+    let phases = [
+        chain(&old_leaf, &[], &[&old]),
+        chain(&old_leaf, &[], &[&old, &new]),
+        chain(&new_leaf, &[], &[&new, &old]),
+        chain(&new_leaf, &[], &[&new]),
+    ];
+    // Rotation must also work after the certificates have expired.
+    for now in [2025, 2045].map(in_year) {
+        for (from, previous) in phases.iter().enumerate() {
+            for (to, next) in phases.iter().enumerate() {
+                let skips_both_bundles = from.abs_diff(to) == 3;
+                let verified = next.verify_replaces(previous, now);
+                assert_eq!(verified.is_err(), skips_both_bundles, "{from} to {to}");
+            }
+        }
+    }
+}

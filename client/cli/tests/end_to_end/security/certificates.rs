@@ -85,6 +85,17 @@ fn node_rejects_certificates_that_cannot_work() {
         wait_for_log(&bank, expected);
         bank.ok("status @de");
     }
+    let files = ["ca.crt", "de.crt", "de.key"];
+    let own = files.map(|file| bank.read(&format!("certs/{file}")));
+    for file in files {
+        let text = bank.read(&format!("foreign/{file}"));
+        bank.write(&format!("certs/{file}"), &text);
+    }
+    wait_for_log(&bank, "belong to a different certificate authority");
+    for (file, text) in files.iter().zip(&own) {
+        bank.write(&format!("certs/{file}"), text);
+    }
+    bank.ok("status @de");
     assert!(!bank.read("de.log").contains("reloaded the certificates"));
     bank.stop(DE);
     bank.ends("serve --config de.toml", 3, "does not identify node de");
