@@ -21,7 +21,8 @@ function say(id, words, kind = "") {
 function health(status) {
   say("who", `${status.node} in ${status.region} · cluster ${status.cluster_id} · ${status.version} · up ${time(status.uptime_ms)}`);
   const trouble = status.disk_trouble || status.clock_trouble || status.damage || status.awaiting || status.certs_trouble;
-  if (trouble) say("health", trouble, "bad");
+  if (status.removed) say("health", "removed from the cluster", "bad");
+  else if (trouble) say("health", trouble, "bad");
   else if (status.drained) say("health", "drained: clients are sent to other nodes", "bad");
   else if (!status.levels.length) say("health", "not serving requests", "bad");
   else say("health", `serving ${status.levels.join(", ")}`, status.levels.includes("strong") ? "good" : "bad");

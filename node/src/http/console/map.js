@@ -7,12 +7,14 @@ const height = (others) => (others > 2 ? 300 : 110);
 const NEAR = 70;
 const FAR = 125;
 
-/** What is to be said of a peer. */
-function state(peer) {
+/** Returns a peer's state and its style. A peer that rebalancing adds or removes votes only in some stages. */
+function state(peer, status) {
   if (peer.evicted) return ["evicted", "bad"];
   if (!peer.reachable) return ["unreachable", "bad"];
   if (peer.clock_disputed) return ["clock is wrong", "bad"];
   if (peer.lost) return ["recovering lost data", "bad"];
+  if (status.move_stage === "learning" && status.joining.includes(peer.node)) return ["joining", ""];
+  if (status.move_stage === "moved" && status.leaving.includes(peer.node)) return ["leaving", ""];
   return peer.votes ? ["voting", "good"] : ["starting", ""];
 }
 
@@ -58,7 +60,7 @@ export function map(status) {
 
   const peers = status.peers.map((peer) => {
     const trip = peer.rtt_us === undefined ? "–" : time(Number(peer.rtt_us) / 1000);
-    return row([peer.node, peer.region, state(peer), [trip, "n"], [time(peer.staleness_ms), "n"]]);
+    return row([peer.node, peer.region, state(peer, status), [trip, "n"], [time(peer.staleness_ms), "n"]]);
   });
   fill("peers", peers, "this node has no peers");
   matrix(status, others);
