@@ -6,8 +6,6 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use hansa_consistency::rules::Mutant;
-
 use super::outcome::Finding;
 use super::{Cell, Options, Outcome, Round, round};
 use crate::cluster::Spec;
@@ -98,34 +96,34 @@ pub fn known_to(program: &Path) -> anyhow::Result<Vec<String>> {
         .env("HANSA_MUTANT", "")
         .output()
         .map_err(|error| anyhow::anyhow!("cannot run {}: {error}", program.display()))?;
-    let said = String::from_utf8_lossy(&asked.stderr);
-    let names = said.split_once("one for a process: ").map(|(_, it)| it);
-    let Some(names) = names.filter(|_| said.contains("HANSA_MUTANT")) else {
+    let Some(names) = listed_mutants(&String::from_utf8_lossy(&asked.stderr)) else {
         anyhow::bail!(
             "{} was built without mutants: build it with `cargo build --release -p hansa --features mutants \
              --target-dir target/mutants`",
             program.display()
         );
     };
-    let names = names.trim().split(", ").map(str::to_owned);
-    Ok(names.collect())
+    Ok(names)
 }
 
-/// Refuses a list that does not fit the binary: a rule of the processes that nobody answers for, or one unknown there.
+/// Extracts the names from a node's error about an unknown mutant. Relies only on the name of the variable and on the list after the
+/// line's last colon, so the wording can change.
+fn listed_mutants(stderr: &str) -> Option<Vec<String>> {
+    stderr.lines().find_map(|line| {
+        let (message, list) = line.rsplit_once(": ")?;
+        let names: Vec<String> = list.trim().split(", ").map(str::to_owned).collect();
+        let is_name = |name: &String| name.chars().all(|it| it.is_ascii_alphanumeric());
+        (message.contains("HANSA_MUTANT") && names.iter().all(is_name)).then_some(names)
+    })
+}
+
+/// Checks that the binary contains every mutant that has a round. The binary also contains mutants that other tests detect;
+/// `cargo xtask tidy` verifies that each mutant has a test.
 ///
 /// # Errors
-/// Names the rules.
+/// Names the mutants that the binary lacks.
 pub fn check(known: &[String]) -> anyhow::Result<()> {
     let tried: Vec<String> = all().into_iter().map(|it| it.name).collect();
-    let core = Mutant::ALL.map(|mutant| format!("{mutant:?}"));
-    let unanswered = known
-        .iter()
-        .filter(|name| !core.contains(name) && !tried.contains(name));
-    let unanswered: Vec<&String> = unanswered.collect();
-    anyhow::ensure!(
-        unanswered.is_empty(),
-        "mutants in the binary that have no test round: {unanswered:?}"
-    );
     let unknown: Vec<&String> = tried.iter().filter(|it| !known.contains(it)).collect();
     anyhow::ensure!(
         unknown.is_empty(),

@@ -1,5 +1,7 @@
 use std::collections::BTreeSet;
 
+use hansa_consistency::rules::Mutant;
+
 use super::*;
 
 #[test]
@@ -43,13 +45,35 @@ fn a_stage_is_in_order_and_in_time_and_of_the_kinds_that_its_cell_names() {
     assert!(count > 0);
 }
 
+/// The harness does not link the node, so this test builds the node's error from the node's source.
 #[test]
-fn a_binary_with_other_rules_is_refused_by_their_names() {
+fn mutants_that_the_node_lists_are_parsed_and_accepted() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/src/mutant.rs");
+    let source = std::fs::read_to_string(path).unwrap();
+    let between = |start: &str, end: &str| {
+        let rest = source.split_once(start).unwrap().1;
+        rest.split_once(end).unwrap().0
+    };
+    let variants = between("enum DiskMutant {", "\n}").lines().map(str::trim);
+    let variants = variants.filter(|it| !it.starts_with("//"));
+    let variants = variants.filter_map(|it| it.strip_suffix(','));
+    let mut names: Vec<String> = variants.map(str::to_owned).collect();
+    names.extend(Mutant::ALL.map(|mutant| format!("{mutant:?}")));
+    let message = between("#[error(\"", "\"").replace("{}", &names.join(", "));
+    let stderr = format!("error: HANSA_MUTANT: {message}\nnext: fix the variable\n");
+    let known = listed_mutants(&stderr).unwrap();
+    assert_eq!(known, names);
+    check(&known).unwrap();
+    let without_mutants =
+        "error: unknown environment variable HANSA_MUTANT; did you mean HANSA_TOKEN?\n";
+    assert_eq!(listed_mutants(without_mutants), None);
+}
+
+#[test]
+fn a_binary_that_lacks_a_mutant_is_rejected_with_its_name() {
     let mut known: Vec<String> = all().into_iter().map(|it| it.name).collect();
     check(&known).unwrap();
-    known.push("BrandNew".to_owned());
-    assert!(check(&known).unwrap_err().to_string().contains("BrandNew"));
-    known.retain(|name| name != "BrandNew" && name != "SyncSkipped");
+    known.retain(|name| name != "SyncSkipped");
     let missing = check(&known).unwrap_err().to_string();
     assert!(missing.contains("SyncSkipped"), "{missing}");
 }
