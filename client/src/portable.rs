@@ -100,6 +100,9 @@ fn fnv1a(bytes: &[u8]) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
     use super::*;
 
     fn session(token: &'static [u8]) -> Portable {
@@ -117,6 +120,22 @@ mod tests {
     fn sessions_come_back() {
         for token in [&b""[..], &[0xff; 160]] {
             let session = session(token);
+            assert_eq!(Portable::read(&session.write()).unwrap(), session);
+        }
+    }
+
+    #[test]
+    fn random_session_exports_round_trip() {
+        let mut random = StdRng::seed_from_u64(1);
+        for length in 0..=TOKEN_BYTES_MAX {
+            let session = Portable {
+                lane: Lane {
+                    session: random.random(),
+                    next_seq: random.random(),
+                },
+                issued: random.random(),
+                token: (0..length).map(|_| random.random::<u8>()).collect(),
+            };
             assert_eq!(Portable::read(&session.write()).unwrap(), session);
         }
     }

@@ -13,6 +13,8 @@
 mod asker;
 mod credentials;
 mod grant;
+#[cfg(test)]
+mod round_trip;
 mod rules;
 #[cfg(test)]
 mod tests;

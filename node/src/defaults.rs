@@ -233,6 +233,9 @@ fn behind_all(now: Hlc) -> Hlc {
 mod tests {
     use std::path::Path;
 
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
     use super::*;
     use crate::settings::TopologySettings;
 
@@ -299,5 +302,23 @@ mod tests {
         fs::create_dir(path.parent().unwrap()).unwrap();
         levels.take(&chosen, || Hlc(3)).unwrap();
         assert_eq!(open(&path, 4).version(), 1);
+    }
+
+    #[test]
+    fn random_default_levels_round_trip() {
+        let mut random = StdRng::seed_from_u64(1);
+        for count in 0..64_usize {
+            let entry = |at: usize| {
+                let level = level_name(LEVELS[at % LEVELS.len()]).to_owned();
+                (random.random::<u32>().to_string(), level)
+            };
+            let levels = (0..count).map(entry).collect();
+            let chosen = Chosen {
+                format: FORMAT,
+                version: random.random(),
+                levels,
+            };
+            assert_eq!(Chosen::from_bytes(&chosen.to_bytes()), Ok(chosen));
+        }
     }
 }

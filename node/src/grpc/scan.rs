@@ -407,6 +407,9 @@ fn scanned(map: bool, row: ScannedRow) -> Result<v1::ScanRow, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
     use super::*;
 
     fn keyspace(shards: u16) -> Extent {
@@ -428,6 +431,27 @@ mod tests {
     fn tokens_come_back() {
         let token = inside().token(keyspace(4).seed());
         assert_eq!(Position::from_token(&token, &keyspace(4)), Ok(inside()));
+    }
+
+    #[test]
+    fn random_scan_tokens_round_trip() {
+        let mut random = StdRng::seed_from_u64(1);
+        for _ in 0..256 {
+            let shards: u16 = random.random_range(1..=4096);
+            let index: u16 = random.random_range(0..shards);
+            let (start, to) = keyspace(shards).range(index).unwrap();
+            let mut from = start.to_vec();
+            let length = random.random_range(0..64_u8);
+            from.extend((0..length).map(|_| random.random::<u8>()));
+            let from = Bytes::from(from);
+            let one_range = Extent::Key { from: start, to };
+            for (extent, index) in [(keyspace(shards), index), (one_range, 0)] {
+                let from = from.clone();
+                let position = Position { index, from };
+                let token = position.token(extent.seed());
+                assert_eq!(Position::from_token(&token, &extent), Ok(position));
+            }
+        }
     }
 
     #[test]

@@ -204,3 +204,60 @@ fn decode(content: Option<v1::scan_row::Content>) -> Option<v1::Change> {
         ..change
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use hansa_proto::v1::change::Content;
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
+    use super::*;
+
+    /// Returns text or binary data, which have different forms in JSON.
+    fn random_bytes(random: &mut StdRng) -> Bytes {
+        let (length, max) = match random.random::<bool>() {
+            true => (random.random_range(0..8_u8), 0x7f),
+            false => (8, u8::MAX),
+        };
+        (0..length).map(|_| random.random::<u8>() & max).collect()
+    }
+
+    fn random_change(random: &mut StdRng) -> v1::Change {
+        let content = match random.random_range(0..4_u8) {
+            0 => None,
+            1 => Some(Content::Value(random_bytes(random))),
+            2 => Some(Content::Total(random.random())),
+            _ => Some(Content::Siblings(v1::Siblings {
+                values: vec![random_bytes(random), random_bytes(random)],
+            })),
+        };
+        let of = Some(v1::field::Of::Set(random_bytes(random)));
+        v1::Change {
+            kind: v1::ChangeKind::Put.into(),
+            key: random_bytes(random),
+            sort: random_bytes(random),
+            element: random.random::<bool>().then(|| random_bytes(random)),
+            field: random.random::<bool>().then_some(v1::Field { of }),
+            content,
+            etag: random_bytes(random),
+            // A redelivered change is never current.
+            current: false,
+            expires_at_ms: random.random(),
+            hlc: random.random(),
+            region: random.random::<u32>().to_string(),
+        }
+    }
+
+    #[test]
+    fn random_dead_letters_round_trip() {
+        let mut random = StdRng::seed_from_u64(1);
+        for _ in 0..128 {
+            let letter = v1::DeadLetter {
+                change: Some(random_change(&mut random)),
+                ..v1::DeadLetter::default()
+            };
+            let row = v1::scan_row::Content::Value(encode(&letter).unwrap());
+            assert_eq!(decode(Some(row)), letter.change);
+        }
+    }
+}

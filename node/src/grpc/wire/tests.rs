@@ -1,3 +1,5 @@
+mod every_field;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -485,6 +487,10 @@ fn votes() -> Vec<Message> {
             vote: vote(),
             have: Ballot::ZERO,
         },
+        Message::Read {
+            vote: vote(),
+            have: ballot(1),
+        },
         Message::StaleEpoch {
             vote: vote(),
             epoch: ShardEpoch { n: 9, proposer: 1 },
@@ -556,7 +562,7 @@ fn votes() -> Vec<Message> {
             vote: vote(),
             answer: ReadAnswer {
                 accepted: ballot(2),
-                chosen: Ballot::ZERO,
+                chosen: value.as_ref().map_or(Ballot::ZERO, |_| ballot(1)),
                 value,
                 eventual,
             },
