@@ -89,6 +89,8 @@ pub(crate) struct Recent {
     watermark: Hlc,
     /// The same as long as it is not known that the store lost nothing.
     watermark_in_doubt: Hlc,
+    /// Whether rebalancing added this node to the cluster in this start.
+    has_joined: bool,
 }
 
 /// A request that was taken: the entry it became, and what it is told when that is durable.
@@ -119,6 +121,7 @@ impl Recent {
             elsewhere: Latest::new(ELSEWHERE_MAX),
             watermark,
             watermark_in_doubt: watermark,
+            has_joined: false,
         }
     }
 
@@ -133,6 +136,12 @@ impl Recent {
     /// The store is what it is: what it lost is not remembered, as what was forgotten is not.
     pub(crate) fn end_doubt(&mut self) {
         self.watermark = self.watermark.max(self.watermark_in_doubt);
+    }
+
+    /// Rebalancing is adding this node. A removed node may have had the same name or number, so a retry that names this node
+    /// may mean the removed node.
+    pub(crate) fn note_join(&mut self) {
+        self.has_joined = true;
     }
 
     /// A request was taken here.
@@ -363,11 +372,14 @@ impl Replica {
 
     /// A request that was issued before this and is not remembered may have been taken by an earlier start. A store that went
     /// back in time does not name a watermark for what came after it: then only those are taken that are no retries.
+    /// The same holds for a new node, which does not know the requests of its predecessor.
     fn recall_watermark(&self, request: &Request) -> Hlc {
         if request.retry_of.is_none() && self.rules.broken(Mutant::RepetitionTaken) {
             return Hlc::ZERO;
         }
-        let sure = self.votes() || request.retry_of.is_none();
+        let may_have_predecessor = self.eventual.recent.has_joined
+            && !self.rules.broken(Mutant::PredecessorRequestRepeated);
+        let sure = (self.votes() && !may_have_predecessor) || request.retry_of.is_none();
         match sure || self.rules.broken(Mutant::RetryTakenInDoubt) {
             true => self.eventual.recent.watermark,
             false => self

@@ -135,7 +135,11 @@ impl Replica {
             };
             let _ = self.take_clock(entry.hlc);
             self.apply_entry(turn, region, &entry);
-            if let Some(id) = entry.request.filter(|_| origin.node != self.me.node) {
+            // A learner also copies the logs of the former holder of its number.
+            let is_foreign = origin.node != self.me.node
+                || (self.is_learner(shard)
+                    && !self.rules.broken(Mutant::PredecessorRequestRepeated));
+            if let Some(id) = entry.request.filter(|_| is_foreign) {
                 self.eventual.recent_mut().taken_elsewhere(id);
             }
             last = Some((seq, entry.hlc));

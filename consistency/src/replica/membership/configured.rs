@@ -185,6 +185,9 @@ impl Replica {
         if chosen.is_applied() {
             self.topology = chosen.topology.clone();
         }
+        if self.topology.has(self.me.node) && !self.established().has(self.me.node) {
+            self.eventual.recent_mut().note_join();
+        }
         // Also those that it removes.
         let up = self.peers.iter().filter(|(_, peer)| peer.up);
         for node in up.map(|(node, _)| *node).collect::<Vec<_>>() {
@@ -208,12 +211,14 @@ impl Replica {
         turn.tell(News::Configured);
     }
 
-    /// The numbers that belonged to removed nodes in the topology `before`, and belong to new nodes now.
+    /// The numbers that belonged to removed nodes in the topology `before`, and belong to new peers now.
     fn reused_numbers(&self, before: &Topology) -> Vec<NodeId> {
-        // A leaving node that stays after a rollback is still a peer.
+        // If this node skipped versions, the new holder may already be leaving.
+        let takes_part = |it: NodeId| self.topology.has(it) || self.established().has(it);
+        // A node that is still leaving, or stays after a rollback, is still a peer.
         let is_reused =
-            |it: &NodeId| before.former.contains_key(it) && !self.peers.contains_key(it);
-        self.topology.nodes().filter(is_reused).collect()
+            |it: &NodeId| *it != self.me.node && takes_part(*it) && !self.peers.contains_key(it);
+        before.former.keys().copied().filter(is_reused).collect()
     }
 
     /// Deletes what this node stored about the former holders of these numbers. After a restart, it would otherwise tell a new holder
