@@ -54,6 +54,8 @@ pub struct Process {
     pub retry: Option<Record>,
     /// The node that was asked first for the newest request with an id.
     first_asked: NodeId,
+    /// Whether a new node has since got the number `first_asked`.
+    is_first_replaced: bool,
     next_seq: u32,
     session: u64,
 }
@@ -90,14 +92,20 @@ impl Process {
             open: None,
             retry: None,
             first_asked: node,
+            is_first_replaced: false,
             next_seq: 0,
             session: 1000 + id,
         }
     }
 
+    /// A new node has got this number. A retry there goes to another node than its first attempt, so it must be marked as a retry.
+    pub(super) fn note_replaced(&mut self, node: NodeId) {
+        self.is_first_replaced |= self.first_asked == node;
+    }
+
     fn request_id(&mut self) -> RequestId {
         self.next_seq += 1;
-        self.first_asked = self.node;
+        (self.first_asked, self.is_first_replaced) = (self.node, false);
         RequestId {
             session: self.session,
             seq: self.next_seq,
@@ -293,7 +301,9 @@ fn retry_of(process: &mut Process, before: &Record, now_ns: u64) -> Option<(Reco
         issued: Hlc(number()?),
     };
     let level = asked(before.level?);
-    let says_so = process.node != process.first_asked || request_id.seq.is_multiple_of(2);
+    let says_so = process.node != process.first_asked
+        || process.is_first_replaced
+        || request_id.seq.is_multiple_of(2);
     let mut record = Record::invoked(process.id, before.op, key, before.level?, now_ns);
     record.value = before.value.clone();
     record.session = before.session.clone();

@@ -1,5 +1,7 @@
 //! Nodes and regions come and go, keyspaces change their regions, and changes are taken back.
 
+mod numbers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -44,6 +46,8 @@ pub(super) struct Moves {
     /// Who has dialled whom in its present start.
     dialled: BTreeSet<(NodeId, NodeId)>,
     given_up: BTreeSet<NodeId>,
+    /// The numbers of removed nodes, each with the first version without the node and the time of that version in microseconds.
+    released: BTreeMap<NodeId, (u64, u64)>,
     /// Until when the last proposal may be tried again.
     proposed_until_us: u64,
     /// The nodes that are away on purpose, and until when they are, or nobody is.
@@ -95,7 +99,7 @@ impl World {
                 ..keyspace.clone()
             });
         }
-        let next = with_former(next, &before);
+        let next = with_former(self.with_reused_numbers(next, &before), &before);
         let from = under_way.map_or(&before, |it| &it.from);
         let leaving = from.nodes().find(|it| !next.has(*it));
         // A run loses one store at most.
@@ -245,6 +249,7 @@ impl World {
         }
         let given_up = known.moves.under_way.iter().flat_map(|it| &it.given_up);
         self.moves.given_up.extend(given_up);
+        self.follow_numbers(&known);
         self.invariants.placed(&self.topology);
         if let Some(under_way) = &known.moves.under_way {
             self.invariants.placed(&under_way.from);
