@@ -79,6 +79,7 @@ impl Greeting {
         let members = names.members().map(|(node, _)| node);
         self.formats
             .among(&members.filter(|it| *it != self.me).collect());
+        self.formats.decide(|heard| heard.epoch = names.epoch());
     }
 
     /// As it is now.
@@ -102,6 +103,10 @@ impl Greeting {
     /// A peer has greeted.
     pub fn heard(&self, peer: NodeId, theirs: &PeerHello) {
         let newest = u8::try_from(theirs.newest_format);
+        if !theirs.configuration.is_empty() {
+            self.formats
+                .decide(|heard| heard.peer_epoch = heard.peer_epoch.max(theirs.topology_epoch));
+        }
         self.formats.adopt(theirs.format_version.into());
         self.formats.reads(peer, newest.unwrap_or(u8::MAX));
     }
@@ -141,6 +146,10 @@ struct Heard {
     others: usize,
     /// The newest format that each other node reads.
     newest: BTreeMap<NodeId, u8>,
+    /// The epoch of the topology that `others` was counted in.
+    epoch: u64,
+    /// The highest epoch of a peer's configuration.
+    peer_epoch: u64,
 }
 
 impl Formats {
@@ -159,6 +168,8 @@ impl Formats {
                 agreed: FORMAT,
                 others,
                 newest: BTreeMap::new(),
+                epoch: 0,
+                peer_epoch: 0,
             }),
             driver: None,
         };
@@ -221,8 +232,13 @@ impl Formats {
         learn(&mut heard);
         let all = heard.newest.len() >= heard.others;
         let common = heard.newest.values().copied().min();
+        // An outdated topology, such as the file of a node with a new disk, may lack nodes that cannot read format 3.
+        let most = match heard.epoch < heard.peer_epoch {
+            true => self.most.min(FORMAT_3 - 1),
+            false => self.most,
+        };
         let negotiated = match all {
-            true => common.unwrap_or(u8::MAX).clamp(FORMAT, self.most),
+            true => common.unwrap_or(u8::MAX).clamp(FORMAT, most),
             false => FORMAT,
         };
         let written = negotiated.max(heard.agreed);
@@ -308,6 +324,32 @@ mod tests {
             let hello = greeting.hello();
             assert_eq!((hello.format_version, hello.newest_format), ours);
         }
+        assert!(greeting.writes_format_3());
+    }
+
+    #[test]
+    fn node_with_an_outdated_topology_does_not_switch_to_format_3() {
+        let opened = Opened {
+            incarnation: 1,
+            start: 1,
+            lost: false,
+        };
+        let mut file = TopologySettings::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
+        let outdated = Names::new(&file).unwrap();
+        let greeting = Greeting::new(&outdated, NodeId(0), opened, started(None, 2, None));
+        file.epoch += 1;
+        let hello = PeerHello {
+            format_version: 2,
+            newest_format: 3,
+            topology_epoch: file.epoch,
+            configuration: "newer".into(),
+            ..PeerHello::default()
+        };
+        for (node, _) in outdated.members().skip(1) {
+            greeting.heard(node, &hello);
+        }
+        assert_eq!(greeting.hello().format_version, 2);
+        greeting.negotiate_format(&Names::new(&file).unwrap());
         assert!(greeting.writes_format_3());
     }
 
