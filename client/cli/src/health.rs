@@ -67,6 +67,7 @@ impl Health {
                 }
             }
         }
+        findings.extend(membership.newest.and_then(number_shortage));
         let is_closed = |reply: &StatusReply| reply.drained || reply.witness;
         if !replies().any(|reply| reply.strong_available && !is_closed(reply)) {
             let what = match (replies().next(), replies().all(is_closed)) {
@@ -170,6 +171,12 @@ fn count_regions(nodes: &Nodes<'_>) -> (usize, usize) {
 fn spare_of(voters: &Nodes<'_>) -> Option<usize> {
     let (all, up) = count_regions(voters);
     spare(all, up)
+}
+
+/// Returns the warning that node numbers are running out. It concerns the whole cluster, so one reply is enough.
+fn number_shortage(reply: &StatusReply) -> Option<(Severity, String)> {
+    let trouble = &reply.node_numbers_trouble;
+    (!trouble.is_empty()).then(|| (Severity::Warning, trouble.clone()))
 }
 
 /// What a node has to say of itself and its peers.
@@ -318,6 +325,18 @@ mod tests {
         let health = Health::of(&[(url, Ok(reply))], STALE);
         assert_eq!(health.findings, [(Severity::Critical, message)]);
         assert_eq!(health.nodes_up, 3);
+    }
+
+    #[test]
+    fn a_shortage_of_node_numbers_is_reported_once() {
+        let message = "only 9 more nodes can join the cluster".to_owned();
+        let mut answers = [says(0, &[1, 2]), says(1, &[0, 2])];
+        for (_, reply) in &mut answers {
+            let reply = reply.as_mut().unwrap();
+            reply.node_numbers_trouble.clone_from(&message);
+        }
+        let findings = Health::of(&answers, STALE).findings;
+        assert_eq!(findings, [(Severity::Warning, message)]);
     }
 
     #[test]

@@ -91,6 +91,7 @@ impl NodeAdmin {
                 None => String::new(),
             },
             lost_keyspaces: edge.lost_keyspaces(),
+            node_numbers_trouble: edge.number_shortage().unwrap_or_default(),
             damage: status.damage.clone().unwrap_or_default(),
             disk_trouble: match disk {
                 Condition::Serving if answers => String::new(),

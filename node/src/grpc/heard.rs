@@ -1,6 +1,6 @@
-//! What nodes tell each other of their access rules and audit logs, and which configuration they use.
+//! What nodes tell each other of their access rules, audit logs, configuration versions and lost keyspaces.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use hansa_consistency::key::NodeId;
@@ -52,7 +52,10 @@ impl Edge {
     /// What this node tells.
     pub(crate) fn known(&self) -> PeerKnown {
         let head = self.audit.as_ref().map(|it| it.head()).unwrap_or_default();
+        let lost = self.driver.unrecoverable_shards().into_iter();
+        let lost: BTreeSet<u32> = lost.map(|it| u32::from(it.keyspace.0)).collect();
         PeerKnown {
+            lost_keyspaces: lost.into_iter().collect(),
             access_version: self.access.version().unwrap_or(0),
             closed: self.safeguards.is_closed,
             audit_line: head.n,

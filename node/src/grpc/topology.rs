@@ -301,12 +301,23 @@ impl Edge {
         )?;
         self.may_decide()?;
         self.may_give_up(names, &next.given_up)?;
+        self.reject_move_of_lost_keyspace(names, &next.names)?;
         Ok(next)
+    }
+
+    /// Returns a warning if node numbers are running out.
+    pub(super) fn number_shortage(&self) -> Option<String> {
+        self.names().number_shortage(self.may_reuse_numbers())
+    }
+
+    /// Whether the cluster's stored format allows new nodes to get the numbers of removed nodes.
+    fn may_reuse_numbers(&self) -> bool {
+        let greeting = self.greeting.get().and_then(Weak::upgrade);
+        greeting.is_some_and(|it| it.writes_format_3())
     }
 
     /// Collects the facts that decide which node numbers can be reused.
     fn reuse(&self, names: &Names) -> Reuse {
-        let greeting = self.greeting.get().and_then(Weak::upgrade);
         // A stage that a member has done proves a version too, also while that member is down.
         let known_to = |node: NodeId| {
             let reported = self.heard.of(node).map_or(0, |it| it.configuration_version);
@@ -315,7 +326,7 @@ impl Edge {
         let members = names.members().map(|(node, _)| node);
         let others = members.filter(|node| *node != self.node);
         Reuse {
-            is_supported: greeting.is_some_and(|it| it.writes_format_3()),
+            is_supported: self.may_reuse_numbers(),
             known_to_all: others.map(known_to).fold(names.version(), u64::min),
             given_up: BTreeSet::new(),
         }

@@ -457,7 +457,7 @@ fn request_id(
     let retry_of = match id.attempt {
         0 => None,
         _ => {
-            let node = names.node(&id.first_node).ok_or_else(|| {
+            let node = names.first_node_of_retry(&id.first_node).ok_or_else(|| {
                 let message = "the node name is missing or unknown; a retry must name the node \
                                that received the first attempt";
                 Failure::invalid("options.request_id.first_node", message)

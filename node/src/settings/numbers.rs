@@ -18,11 +18,18 @@ use hansa_consistency::topology::Topology;
 use serde::{Deserialize, Serialize};
 
 use super::dropped::Dropped;
-use super::{Described, NodeSettings, RegionSettings};
+use super::{Described, Names, NodeSettings, RegionSettings};
+use crate::limits::NODES_MAX;
 
 /// A new node gets an unused number while the list has fewer nodes than this. Until its number is reused, a removed node keeps its
 /// name in conflicts and changes. The remaining numbers stay available for regions that have none to reuse.
 const NODES_BEFORE_REUSE: usize = 256;
+
+/// The status warns when a region has fewer numbers left than this.
+const WARN_BELOW: usize = 128;
+
+/// The same limit before format 3. It is higher, because every join uses up a number and an upgrade takes time.
+const WARN_BELOW_WITHOUT_REUSE: usize = 512;
 
 /// The facts about a running cluster that decide which node numbers a change may reuse.
 #[derive(Clone, Debug, Default)]
@@ -244,6 +251,57 @@ impl Numbers {
             placed.set_read_only(&file.topology.keyspaces[at].name, &read_only);
         }
         placed
+    }
+}
+
+impl Names {
+    /// The node that a retry names as the receiver of its first attempt.
+    ///
+    /// The name of a removed node is forgotten when its number is reused. Rejecting the retry as invalid would tell the client that
+    /// nothing was applied. An unknown name therefore gets a number that no node has, which the core treats like an unreachable node.
+    pub(crate) fn first_node_of_retry(&self, name: &str) -> Option<NodeId> {
+        let may_be_forgotten = !name.is_empty() && self.nodes().len() >= NODES_BEFORE_REUSE;
+        self.node(name)
+            .or(may_be_forgotten.then_some(NodeId(NODES_MAX as u16)))
+    }
+
+    /// Returns a warning if node numbers are running out. `may_reuse` tells whether the cluster writes format 3.
+    pub(crate) fn number_shortage(&self, may_reuse: bool) -> Option<String> {
+        let unused = NODES_MAX.saturating_sub(self.nodes().len());
+        if !may_reuse {
+            return (unused < WARN_BELOW_WITHOUT_REUSE).then(|| {
+                format!(
+                    "only {unused} more nodes can join the cluster; upgrade all nodes to stored format 3, which reuses the \
+                     numbers of removed nodes"
+                )
+            });
+        }
+        if unused >= WARN_BELOW {
+            return None;
+        }
+        let numbers = self.numbers();
+        let available = |region: &RegionId| {
+            let had_loss = self
+                .moves()
+                .is_some_and(|it| it.losses.contains_key(region));
+            let is_reusable = |it: &&Numbered| match it.release {
+                _ if !it.former || it.region != region.0 => false,
+                Release::Unrecorded => !had_loss,
+                Release::Leaving | Release::Since(_) => true,
+                Release::Never => false,
+            };
+            let reusable = numbers.nodes.iter().filter(is_reusable).count();
+            (unused + reusable, *region)
+        };
+        let (left, region) = self.topology().regions.keys().map(available).min()?;
+        (left < WARN_BELOW).then(|| {
+            format!(
+                "only {left} more nodes can join region {}, because a node number is reused only in its region and never \
+                 after --accept-loss; replace failed nodes under their own names with empty data directories, and restore a \
+                 backup into a new cluster before the numbers run out",
+                self.region_name(region)
+            )
+        })
     }
 }
 

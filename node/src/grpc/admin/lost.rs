@@ -1,4 +1,5 @@
-//! Reports keyspaces that lost their only voting replica: in the status, in errors and in the log.
+//! Reports keyspaces that lost their only voting replica: in the status, in errors, in a metric and in the log. Also rejects
+//! topology changes that would move such a keyspace.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +9,7 @@ use hansa_consistency::request::Refusal;
 use hansa_proto::v1;
 
 use crate::grpc::Edge;
+use crate::grpc::status::Failure;
 use crate::settings::Names;
 
 /// Returns the steps that make a lost keyspace available again.
@@ -58,7 +60,55 @@ fn describe(names: &Names, node: NodeId, shards: &[ShardId]) -> Vec<v1::LostKeys
     counts.into_iter().map(lost).collect()
 }
 
+/// Whether the change from `names` to `next` starts to move a shard of a keyspace of which `node` is the only voter.
+fn moves_lost_shard((names, next): (&Names, &Names), node: NodeId, keyspace: KeyspaceId) -> bool {
+    // Rebalancing that is in progress must remain free to finish or to be rolled back.
+    if names.under_way().is_some() {
+        return false;
+    }
+    let (old, new) = (names.topology(), next.topology());
+    let is_moved = |shard: ShardId| {
+        let (voters, replicas) = (old.voters(shard), new.replicas(shard));
+        // A purged keyspace has no replicas.
+        voters.nodes().eq([node])
+            && !replicas.is_empty()
+            && (replicas != old.replicas(shard) || new.voters(shard) != voters)
+    };
+    let count = old.keyspace(keyspace).map_or(0, |it| it.shards);
+    (0..count).any(|index| is_moved(ShardId { keyspace, index }))
+}
+
 impl Edge {
+    /// Rejects a change that would move a lost shard, because its rebalancing could never finish.
+    pub(in crate::grpc) fn reject_move_of_lost_keyspace(
+        &self,
+        names: &Names,
+        next: &Names,
+    ) -> Result<(), Failure> {
+        for (node, _) in names.members() {
+            let known = match node == self.node {
+                true => self.known(),
+                false => self.heard.of(node).unwrap_or_default(),
+            };
+            let moved = known
+                .lost_keyspaces
+                .iter()
+                .filter_map(|it| u16::try_from(*it).ok().map(KeyspaceId))
+                .filter(|it| *it != KeyspaceId::SYSTEM)
+                .find(|it| moves_lost_shard((names, next), node, *it));
+            if let Some(keyspace) = moved {
+                return Err(Failure::change_refused(format!(
+                    "this change would move shards of keyspace {}, which were lost with the data of \
+                     {}; nothing was changed. Resolve the loss first. {}",
+                    names.keyspace_name(keyspace),
+                    names.node_name(node),
+                    advice(names, keyspace)
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// The keyspaces that this node could not recover after a data loss.
     pub(super) fn lost_keyspaces(&self) -> Vec<v1::LostKeyspace> {
         let shards = self.driver.unrecoverable_shards();
@@ -83,7 +133,8 @@ impl Edge {
         refusal
     }
 
-    /// Logs each lost keyspace when the node finds the loss, and again after each restart. Returns when the driver ends.
+    /// Logs each lost keyspace when the node finds the loss, and again after each restart, and updates the metric.
+    /// Returns when the driver ends.
     pub(in crate::grpc) async fn log_lost_keyspaces(&self) {
         let mut driver = self.driver.clone();
         let mut logged: Vec<v1::LostKeyspace> = Vec::new();
@@ -92,10 +143,50 @@ impl Edge {
             for it in lost.iter().filter(|it| !logged.contains(*it)) {
                 tracing::error!(keyspace = %it.keyspace, "{}", it.message);
             }
+            self.metrics.lost_keyspaces.set(lost.len() as i64);
             logged = lost;
             if !driver.next_status().await {
                 return;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::{Described, Reuse};
+
+    const FILE: &str = r#"cluster_id = "c"
+        epoch = 1
+        regions = [{ name = "eu", nodes = [{ name = "a", peer_address = "a:1", client_address = "a:2" }] },
+                   { name = "us", nodes = [{ name = "b", peer_address = "b:1", client_address = "b:2" }] }]
+        keyspaces = [{ name = "carts", type = "register" },
+                     { name = "drafts", type = "register", regions = ["eu"] }]"#;
+
+    /// Whether a change is rejected after node `a` has lost the keyspace `drafts`.
+    fn is_rejected(set: &str, purge: &[String]) -> bool {
+        let file = Described::from_text("t".as_ref(), FILE).unwrap();
+        let values: Vec<String> = set.split(' ').map(str::to_owned).collect();
+        let (names, wanted) = (file.names().unwrap(), file.with_values(&values).unwrap());
+        let (next, _) = names
+            .applying(&wanted, (purge, 0), &Reuse::default())
+            .unwrap();
+        moves_lost_shard((&names, &next), NodeId(0), KeyspaceId(1))
+    }
+
+    #[test]
+    fn only_changes_that_move_a_lost_shard_are_rejected() {
+        let joins = |region: &str| {
+            format!("nodes.z.region={region} nodes.z.peer_address=z:1 nodes.z.client_address=z:2")
+        };
+        assert!(is_rejected(&joins("eu"), &[]));
+        assert!(is_rejected("keyspaces.drafts.regions=eu,us", &[]));
+        assert!(!is_rejected(&joins("us"), &[]));
+        assert!(!is_rejected("keyspaces.drafts=none", &[]));
+        assert!(!is_rejected(
+            "keyspaces.drafts=none",
+            &["drafts".to_owned()]
+        ));
     }
 }

@@ -129,3 +129,44 @@ fn former_holder_is_recognized_by_both_sides_of_a_handshake() {
     assert!(!stale.has_superseded_side(a, (&current, "b")));
     assert!(!current.has_superseded_side(a, (&stale, "b")));
 }
+
+#[test]
+fn retry_may_name_a_node_whose_name_is_forgotten() {
+    assert_eq!(founded().first_node_of_retry("gone"), None);
+    let names = after_many_joins(&supported());
+    let gone = names.first_node_of_retry("gone").unwrap();
+    assert_eq!(names.topology().region_of(gone), None);
+    assert_eq!(names.first_node_of_retry("b"), Some(NodeId(1)));
+    assert_eq!(names.first_node_of_retry(""), None);
+}
+
+#[test]
+fn shortage_is_reported_early_before_format_3_and_then_by_region() {
+    let old = Reuse::default();
+    let churn = |names: &Names| left(&joined(names, ("eu", 225), &old), 225, &old);
+    let names = churn(&churn(&founded()));
+    assert_eq!(names.number_shortage(false), None);
+    let names = churn(&names);
+    let warning = names.number_shortage(false).unwrap();
+    assert!(warning.contains("only 347 more") && warning.contains("format 3"));
+    assert_eq!(names.number_shortage(true), None);
+    let warning = churn(&names).number_shortage(true).unwrap();
+    assert!(warning.starts_with("only 122 more nodes can join region us"));
+}
+
+#[test]
+fn shortage_counts_the_numbers_of_force_removed_nodes_as_used() {
+    let mut names = founded();
+    for _ in 0..4 {
+        assert_eq!(names.number_shortage(true), None);
+        names = joined(&names, ("eu", 225), &supported());
+        let added = names.members().map(|(node, _)| node);
+        let forced = Reuse {
+            given_up: added.filter(|it| it.0 > 1).collect(),
+            ..supported()
+        };
+        names = left(&names, 225, &forced);
+    }
+    let warning = names.number_shortage(true).unwrap();
+    assert!(warning.starts_with("only 122 more nodes can join region eu"));
+}
