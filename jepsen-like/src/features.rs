@@ -8,6 +8,7 @@
 //! | [`checks`] | The properties, as pure functions |
 //! | [`clients`] | Writers, readers and access probes that run in the background |
 //! | [`cli`] | Operator commands, and retries |
+//! | [`sdk`] | The SDK run, which has its own steps, clients and properties on the same cluster |
 
 use std::fs;
 use std::path::PathBuf;
@@ -25,6 +26,7 @@ mod cli;
 mod clients;
 mod plan;
 mod scenario;
+pub(crate) mod sdk;
 
 use checks::{Record, Scope};
 use cli::{Cli, retry};
@@ -44,7 +46,7 @@ const ROUND_TRIP: Duration = Duration::from_millis(20);
 /// The options of a run.
 #[derive(Debug)]
 pub(crate) struct Options {
-    /// Selects the random steps.
+    /// Selects the random steps, and the requests of the SDK run.
     pub(crate) seed: u64,
     /// The number of random steps that follow the fixed steps.
     pub(crate) random_steps: usize,
@@ -59,7 +61,12 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    async fn start_cluster(&self, name: &str, layout: Layout) -> Result<HansaTarget> {
+    async fn start_cluster(
+        &self,
+        name: &str,
+        layout: Layout,
+        keyspaces: &str,
+    ) -> Result<HansaTarget> {
         let spec = Spec {
             program: self.program.clone(),
             folder: Some(self.folder.join(name)),
@@ -67,7 +74,7 @@ impl Options {
             mutant: self.mutant.clone(),
             ..Spec::new(layout).with_round_trip(ROUND_TRIP)
         };
-        HansaTarget::attach(Cluster::start_with(spec, Some(KEYSPACES)).await?).await
+        HansaTarget::attach(Cluster::start_with(spec, Some(keyspaces)).await?).await
     }
 
     fn prepare_folder(&self) -> Result<()> {
@@ -90,7 +97,7 @@ impl Options {
 /// Fails if the output directory cannot be used or the first cluster does not start.
 pub(crate) async fn run(options: &Options) -> Result<bool> {
     options.prepare_folder()?;
-    let mut target = options.start_cluster(CLUSTER, LAYOUT).await?;
+    let mut target = options.start_cluster(CLUSTER, LAYOUT, KEYSPACES).await?;
     let record = Shared::<Record>::default();
     let played = play(options, &mut target, &record).await;
     let passed = finish(options, target, played).await;
@@ -105,7 +112,7 @@ pub(crate) async fn run(options: &Options) -> Result<bool> {
         nodes_per_region: 1,
         ..LAYOUT
     };
-    let passed = match options.start_cluster(RESTORED, layout).await {
+    let passed = match options.start_cluster(RESTORED, layout, KEYSPACES).await {
         Ok(target) => {
             let restored = restore(options, &target, &record).await;
             finish(options, target, restored.context("Restore")).await

@@ -1,19 +1,23 @@
-//! `hansa-jepsen features`: tests security, change streams and backups together, during topology changes and faults.
+//! `hansa-jepsen features` and `hansa-jepsen sdk`: runs that take a cluster through a list of topology changes and faults.
 
 use std::path::PathBuf;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
+use tokio::runtime::Builder;
 
 use crate::features::Options;
 
-/// Options of `features`.
+/// The number of threads of the clients in an SDK run. With two, a cancellation can race with a reply.
+const CLIENT_THREADS: usize = 2;
+
+/// Options of `features` and `sdk`.
 #[derive(Args, Debug)]
 pub struct FeaturesArgs {
     /// Number of random steps to run after the fixed steps.
     #[arg(long, default_value_t = 0)]
     random_steps: u16,
-    /// Seed for the random steps (default: a new seed for each run).
+    /// Seed for all random choices (default: a new seed for each run).
     #[arg(long)]
     seed: Option<u64>,
     /// Path of the `hansa` binary (default: the binary in the same directory as this program).
@@ -22,9 +26,9 @@ pub struct FeaturesArgs {
     /// Enable this mutant in the nodes; the binary must be built with the `mutants` feature.
     #[arg(long, requires = "bin")]
     mutant: Option<String>,
-    /// Output directory for the nodes' logs and data, the backup and the list of writes.
-    #[arg(long, default_value = "jepsen-features")]
-    out: PathBuf,
+    /// Output directory for the nodes' logs and data, and the list of requests (default: jepsen-features or jepsen-sdk).
+    #[arg(long)]
+    out: Option<PathBuf>,
     /// Delete the previous run in the output directory first.
     #[arg(long)]
     replace: bool,
@@ -35,23 +39,46 @@ pub struct FeaturesArgs {
 /// # Errors
 /// Fails if the output directory cannot be used, the first cluster does not start, or the run is interrupted.
 pub fn features(args: FeaturesArgs) -> anyhow::Result<bool> {
+    execute(args, "jepsen-features", crate::features::run)
+}
+
+/// Executes an SDK run and returns whether it passed.
+///
+/// # Errors
+/// Fails like [`features`].
+pub fn sdk(args: FeaturesArgs) -> anyhow::Result<bool> {
+    let clients = Builder::new_multi_thread()
+        .worker_threads(CLIENT_THREADS)
+        .enable_all()
+        .build()
+        .context("cannot start the clients' runtime")?;
+    execute(args, "jepsen-sdk", async |options: &Options| {
+        crate::features::sdk::run(options, clients.handle()).await
+    })
+}
+
+fn execute(
+    args: FeaturesArgs,
+    default_folder: &str,
+    run: impl AsyncFnOnce(&Options) -> anyhow::Result<bool>,
+) -> anyhow::Result<bool> {
     let options = Options {
         seed: args.seed.unwrap_or_else(rand::random),
         random_steps: args.random_steps.into(),
         program: args.bin,
         mutant: args.mutant,
-        folder: args.out,
+        folder: args.out.unwrap_or_else(|| default_folder.into()),
         replace: args.replace,
     };
     let (seed, folder) = (options.seed, options.folder.display());
     println!("seed {seed}; logs in {folder}");
-    let runtime = tokio::runtime::Builder::new_multi_thread()
+    let runtime = Builder::new_multi_thread()
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
     let passed = runtime.block_on(async {
         tokio::select! {
-            passed = crate::features::run(&options) => passed,
+            passed = run(&options) => passed,
             // Dropping the run stops its processes.
             _ = tokio::signal::ctrl_c() => bail!("interrupted"),
         }

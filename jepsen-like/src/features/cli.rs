@@ -28,7 +28,7 @@ pub(super) async fn retry<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Res
     }
 }
 
-/// The command line, connected to a cluster's first node as `root`.
+/// The command line, connected to a cluster's first running node as `root`.
 #[derive(Debug)]
 pub(super) struct Cli {
     program: PathBuf,
@@ -40,9 +40,10 @@ pub(super) struct Cli {
 
 impl Cli {
     pub(super) fn new(cluster: &Cluster, folder: &Path) -> Result<Cli> {
+        let node = (0..cluster.layout().nodes()).find(|it| cluster.is_running(*it));
         Ok(Cli {
             program: cluster.spec().binary()?,
-            url: cluster.url(0),
+            url: cluster.url(node.context("no node is running")?),
             certs: cluster.certs_folder(),
             folder: folder.to_owned(),
         })
