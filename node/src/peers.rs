@@ -15,8 +15,9 @@ mod trips;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use hansa_consistency::configuration::Stage;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::message::Envelope;
 use hansa_proto::v1::{PeerFrame, peer_frame};
@@ -37,6 +38,10 @@ use crate::limits::{MESSAGE_BYTES_MAX, OVERSIZED_MESSAGE_LOG_INTERVAL};
 use crate::metrics::{Direction, Metrics};
 use crate::residency::Border;
 use crate::settings::{Derived, LiveNames, Names, Settings};
+
+/// How long the links to and from the nodes that a rollback removes stay open, for the replies to the writes that those nodes have
+/// forwarded. This is the SDK's default deadline.
+const ROLLBACK_GRACE: Duration = Duration::from_secs(5);
 
 /// The outboxes of all peers: what the driver sends into.
 pub struct Outboxes {
@@ -175,8 +180,16 @@ impl Dialler {
             self.names.subscribe(),
             BTreeMap::<NodeId, JoinSet<()>>::new(),
         );
+        let mut could_roll_back = false;
         loop {
             let names = Arc::clone(&newest.borrow_and_update());
+            if could_roll_back && names.under_way().is_none() {
+                // A rollback adds no peer, so the delay affects only the removed ones. The next move needs its links at once.
+                let mut later = self.names.subscribe();
+                let next_move = later.wait_for(|it| it.under_way().is_some());
+                let _ = tokio::time::timeout(ROLLBACK_GRACE, next_move).await;
+            }
+            could_roll_back = names.under_way().is_some_and(|it| it.stage < Stage::Moved);
             self.outboxes.update_peers(&names);
             let boxes = self.outboxes.boxes.borrow().clone();
             let gone: Vec<_> = links

@@ -137,7 +137,7 @@ impl Replica {
             }
             return;
         }
-        if !self.welcome(turn, &envelope) {
+        if self.on_rolled_back_peer(turn, &envelope) || !self.welcome(turn, &envelope) {
             return;
         }
         if let Message::ClockRefused { ahead_ms: _ } = message {

@@ -202,6 +202,8 @@ pub(crate) struct Peer {
     pub(crate) shown: Option<ShardId>,
     /// The newest requests it forwarded in its present start.
     served: BTreeSet<u64>,
+    /// Whether it has reported a shutdown since its latest startup.
+    pub(crate) is_stopping: bool,
 }
 
 impl Peer {
@@ -259,6 +261,7 @@ impl Peer {
             lags: BTreeMap::new(),
             shown: None,
             served: BTreeSet::new(),
+            is_stopping: false,
         }
     }
 
@@ -308,6 +311,7 @@ impl Peer {
         self.told = false;
         self.votes = false;
         self.served.clear();
+        self.is_stopping = false;
         self.forget_conversation();
     }
 

@@ -24,6 +24,7 @@ use std::time::Duration;
 use crate::key::{NodeId, ShardId};
 
 use super::jobs::JobId;
+use super::peer::Peer;
 
 /// Who waits for the writes of others, and the heartbeats that tell of those.
 #[derive(Debug, Default)]
@@ -34,8 +35,8 @@ pub(super) struct Sessions {
     forwarded: BTreeMap<JobId, NodeId>,
     /// Whether this node rejects forwarded requests because it is shutting down.
     is_shutting_down: bool,
-    /// Peers that have reported a shutdown, each with the start number that it had then.
-    stopping_peers: BTreeMap<NodeId, u64>,
+    /// The former peers that a rollback has separated from this node. They are kept until the next move.
+    rolled_back_peers: BTreeMap<NodeId, Peer>,
     closed_timestamps: heartbeat::ClosedTimestamps,
     vouched: vouching::Vouched,
     /// Whether anybody waits for changes here.

@@ -1,5 +1,6 @@
 //! One replica whose peers are played by hand: what it sends and keeps for streams of entries.
 
+mod forwarding;
 mod large_sets;
 
 use std::collections::{BTreeMap, BTreeSet};

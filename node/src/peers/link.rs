@@ -120,6 +120,11 @@ impl Link {
         let mut pause = RECONNECT_PAUSE_MIN;
         let (mut said, mut by_file) = ([String::new(), String::new()], true);
         loop {
+            if !self.both_take_part() {
+                // A link outlives a rollback for a short time. It must not reach a new node at the same address.
+                tokio::time::sleep(RECONNECT_PAUSE_MIN).await;
+                continue;
+            }
             // The configuration and the file may differ, and either be right: they take turns until a link stands.
             let configured = self.configured_address();
             let address = configured
@@ -151,6 +156,11 @@ impl Link {
         if let Some(edge) = &self.edge {
             edge.neighbours().set(self.peer, channel);
         }
+    }
+
+    fn both_take_part(&self) -> bool {
+        let names = self.names.get();
+        names.takes_part(self.peer) && names.takes_part(self.me)
     }
 
     fn peer_name(&self) -> String {

@@ -21,8 +21,12 @@ pub(super) async fn tell(outboxes: Arc<Outboxes>, driver: DriverHandle, edge: Ar
         let trips = PeerTrips {
             trips: measured(&driver.status()),
         };
-        let known = edge.known();
-        for outbox in outboxes.boxes.borrow().values() {
+        let (known, names) = (edge.known(), edge.names());
+        for (peer, outbox) in outboxes.boxes.borrow().iter() {
+            // These frames would make the receiver close a link that is kept open after a rollback.
+            if !names.takes_part(*peer) || !names.takes_part(outboxes.me) {
+                continue;
+            }
             // What is dropped is said again.
             outbox.push(Parcel::of("trips", peer_frame::Body::Trips(trips.clone())));
             outbox.push(Parcel::of("known", peer_frame::Body::Known(known.clone())));

@@ -281,7 +281,10 @@ impl Replica {
             self.release_left_by_move(turn);
             self.forget_stated_in_move(before);
         }
-        self.meet_peers();
+        let removed = self.meet_peers();
+        if is_other_move {
+            self.keep_rolled_back_peers(before, removed);
+        }
         let clocks = established(&self.topology, self.membership.configuration.as_ref());
         self.time.go_by_regions(clocks);
         self.place_shards(turn);
@@ -359,14 +362,19 @@ impl Replica {
         }
     }
 
-    fn meet_peers(&mut self) {
+    /// Updates the set of peers, and returns the removed ones.
+    fn meet_peers(&mut self) -> BTreeMap<NodeId, Peer> {
         let peers = peers_of(self.me.node, &self.topology, self.moves());
-        self.peers.retain(|node, _| peers.contains_key(node));
+        let removed = self
+            .peers
+            .extract_if(.., |node, _| !peers.contains_key(node))
+            .collect();
         for (node, region) in peers {
             self.peers
                 .entry(node)
                 .or_insert_with(|| Peer::new(region, Vec::new()));
         }
+        removed
     }
 
     /// Holds the shards that the configuration says, in the roles that it says.

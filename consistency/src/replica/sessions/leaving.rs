@@ -5,21 +5,30 @@
 //!
 //! * The end of a move closes the links of the nodes that leave. From stage moved on, no new write is forwarded to or from such a node,
 //!   and no node completes the stage while it waits for the reply to an earlier one.
+//! * A rollback removes the joining nodes without waiting for any node. Their links stay open for a short time, in which the other
+//!   nodes finish the writes that they have received, and reject later ones as not applied.
 //! * A node that shuts down rejects forwarded requests as not applied. The forwarding node serves the request again, and forwards
 //!   nothing to that node until it has restarted.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::configuration::Stage;
+use crate::configuration::{Moves, Stage};
 use crate::key::NodeId;
+use crate::message::{Envelope, Message};
 use crate::request::{Applied, Level, Reason, Refusal, Reply, Request};
 use crate::rules::Mutant;
 
 use crate::replica::Replica;
 use crate::replica::jobs::{Job, JobId};
+use crate::replica::peer::Peer;
+use crate::replica::turn::Turn;
 
 const SHUTTING_DOWN: &str =
     "the node that holds the key is shutting down and did not apply the request; try another node";
+
+const ROLLED_BACK: &str =
+    "this node was removed by a rollback, and the request was not applied; try another node";
 
 impl Replica {
     /// Makes the replica reject forwarded requests from now on, so that its peers send them to other replicas.
@@ -70,12 +79,63 @@ impl Replica {
     /// Records that a peer is shutting down, if its reply to a forwarded request says so. Returns whether it does.
     pub(super) fn note_shutdown(&mut self, from: NodeId, result: &Result<Reply, Refusal>) -> bool {
         let says_so = |it: &Refusal| it.reason == Reason::ShuttingDown && it.applied == Applied::No;
-        match self.peers.get(&from) {
+        match self.peers.get_mut(&from) {
             Some(peer) if result.as_ref().is_err_and(says_so) => {
-                self.sessions.stopping_peers.insert(from, peer.start);
+                peer.is_stopping = true;
                 true
             }
             _ => false,
         }
+    }
+
+    /// A move has begun or ended, and has removed these peers. Keeps them if the move was rolled back. A node that was removed by force
+    /// is never kept, because the writes that it acknowledges are lost.
+    pub(crate) fn keep_rolled_back_peers(
+        &mut self,
+        before: &Moves,
+        mut removed: BTreeMap<NodeId, Peer>,
+    ) {
+        let (me, now) = (self.me.node, self.moves());
+        let rolled_back = before.under_way.as_ref().filter(|it| {
+            it.stage < Stage::Moved
+                && now.under_way.is_none()
+                && now.losses == before.losses
+                && it.given_up.is_empty()
+                && !self.rules.broken(Mutant::RollbackDropsReplies)
+        });
+        removed.retain(|node, _| {
+            rolled_back.is_some_and(|it| !it.from.has(*node) || !it.from.has(me))
+        });
+        self.sessions.rolled_back_peers = removed;
+    }
+
+    /// Handles a forwarded request or its reply from a peer that a rollback has removed. Returns false for any other message.
+    pub(crate) fn on_rolled_back_peer(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) -> bool {
+        let from = envelope.from;
+        if !self.sessions.rolled_back_peers.contains_key(&from) {
+            return false;
+        }
+        // Under a later version, the number may belong to another node, and a reply may depend on a later move.
+        let is_valid = envelope.cluster == self.topology.cluster
+            && envelope.configuration <= self.version()
+            && !self.is_evicted(from);
+        let peer = self.sessions.rolled_back_peers.get_mut(&from);
+        let Some(peer) = peer.filter(|it| {
+            is_valid && (it.start, it.incarnation) == (envelope.start, envelope.incarnation)
+        }) else {
+            return false;
+        };
+        match &envelope.message {
+            // A repeated message, or a message to an earlier startup of this node, may have been applied.
+            Message::Forward { id, start, .. } => {
+                if *start == self.me.start && peer.first_forward(*id) {
+                    let result = Err(Refusal::not_applied(Reason::NotHere, ROLLED_BACK));
+                    self.send(turn, from, Message::Forwarded { id: *id, result });
+                }
+            }
+            Message::Forwarded { id, result } => self.on_forwarded(turn, from, *id, result.clone()),
+            _ => return false,
+        }
+        true
     }
 }

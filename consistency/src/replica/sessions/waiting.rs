@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, RegionId, ShardId};
-use crate::limits::{DEADLINE_MAX_MS, HEARTBEAT_BUSY_MS, SESSION_WAIT_MIN_MS};
+use crate::limits::{DEADLINE_MAX_MS, HEARTBEAT_BUSY_MS, OPEN_REQUESTS_MAX, SESSION_WAIT_MIN_MS};
 use crate::message::Message;
 use crate::request::{Applied, Command, Level, Reason, Refusal, Reply, Request};
 use crate::rules::Mutant;
@@ -37,6 +37,9 @@ const REMOVED: &str = "this node was removed from the cluster; try another node"
 
 const LEAVING: &str =
     "this node is leaving the cluster and no longer accepts writes; try another node";
+
+const OVERLOADED: &str =
+    "too many requests are in progress on the node that holds the key; retry later";
 
 const READ_ONLY: &str = "this region is read-only for the keyspace and cannot reach a region that accepts writes; try \
     another region, or read at level session or eventual";
@@ -357,10 +360,14 @@ impl Replica {
     /// The round trip to a peer, if requests may be forwarded to it.
     fn serves_others(&self, now: Duration, node: NodeId) -> Option<Duration> {
         let peer = self.peers.get(&node)?;
+        (self.answers_retries(now, node) && !peer.is_stopping).then(|| peer.round_trip())
+    }
+
+    /// Whether a peer can report the outcome of a write that it has received. A peer that is shutting down still can.
+    fn answers_retries(&self, now: Duration, node: NodeId) -> bool {
         // Before its first word nobody knows which start would serve the request.
-        let heard = peer.last_ping.is_some();
-        let stops = self.sessions.stopping_peers.get(&node) == Some(&peer.start);
-        (peer.reachable(now) && heard && !peer.lost && !stops).then(|| peer.round_trip())
+        let peer = self.peers.get(&node).filter(|it| it.last_ping.is_some());
+        peer.is_some_and(|it| it.reachable(now) && !it.lost)
     }
 
     /// Entries or closed timestamps of a shard arrived: whoever waits may be served now.
@@ -444,7 +451,6 @@ impl Replica {
             .min();
         let why = match target.filter(|_| job.may_forward) {
             _ if self.is_removed() => REMOVED,
-            _ if self.is_about_to_leave(self.me.node) && !job.request.command.is_read() => LEAVING,
             Some((_, _, node)) => return self.forward(turn, id, node),
             None if placement.readers().contains(self.me.node) => READ_ONLY,
             None => {
@@ -462,7 +468,7 @@ impl Replica {
         let other_level = |(_, level)| level != job.request.level;
         let refusal = if job.request.retry_of.is_some_and(other_level) {
             Refusal::not_applied(Reason::Invalid, OTHER_LEVEL)
-        } else if job.may_forward && self.serves_others(turn.now.monotonic, node).is_some() {
+        } else if job.may_forward && self.answers_retries(turn.now.monotonic, node) {
             let request = job.request.clone();
             return self.hand_over(turn, id, request, node);
         } else {
@@ -475,6 +481,9 @@ impl Replica {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
+        if self.is_about_to_leave(self.me.node) && !job.request.command.is_read() {
+            return self.refuse(turn, id, Reason::NotHere, LEAVING);
+        }
         let mut request = job.request.clone();
         match self.vouch_for(turn, &mut request) {
             Ok(()) => self.hand_over(turn, id, request, to),
@@ -537,7 +546,11 @@ impl Replica {
         }
         let bound = Duration::from_millis(DEADLINE_MAX_MS);
         request.deadline = turn.now.monotonic + request.deadline.min(bound);
-        let refusal = self.shutdown_refusal(&request);
+        // A cancelled request frees its place at the forwarding node but continues here, so that node's limit is not enough.
+        let is_full = self.jobs.len() >= OPEN_REQUESTS_MAX;
+        let refusal = self
+            .shutdown_refusal(&request)
+            .or_else(|| is_full.then(|| Refusal::not_applied(Reason::Overloaded, OVERLOADED)));
         let id = self.open_job(Asker::Peer(from, number), request);
         match refusal {
             Some(refusal) => self.finish(turn, id, Err(refusal)),
