@@ -9,7 +9,8 @@
 //!
 //! A node that lost data lists eventual only, though it answers those session reads it has everything for: who
 //! asks for a node to hold a session with wants one that takes writes. A node that stops serves nothing.
-//! A drained node and a witness say that they serve nothing, too. `/healthz?level=strong` says the same of a level with 200 and 503. `/healthz` answers
+//! A drained node, a witness and a node in the last stage of its removal say that they serve nothing, too.
+//! `/healthz?level=strong` says the same of a level with 200 and 503. `/healthz` answers
 //! 200 with the levels, also with none on a drained node
 //! and while lost data is fetched: a restart would only begin that again. It answers 503 when nothing answers.
 
@@ -17,6 +18,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
+use hansa_consistency::configuration::Stage;
 use hansa_consistency::replica::{Standing, Status};
 use hansa_consistency::request::Level;
 use hansa_proto::KV_SERVICE;
@@ -43,6 +45,14 @@ pub(super) fn levels(status: &Status, disk: &Condition, answers: bool) -> Vec<Le
         }
     }
     levels
+}
+
+/// Whether the end of the current stage will remove the node. It rejects writes then.
+fn is_leaving(status: &Status) -> bool {
+    status.configuration.as_ref().is_some_and(|it| {
+        let stage = it.moves.under_way.as_ref().map(|it| it.stage);
+        stage == Some(Stage::Moved) && !it.topology.has(status.node)
+    })
 }
 
 /// Notices when the driver falls silent: when its thread hangs, or when it has no replica any more. Then not even
@@ -85,6 +95,8 @@ pub(super) enum Down {
          a peer has sent it the new topology"
     )]
     Joining,
+    #[error("leaving: the node is being removed, so clients should use other nodes")]
+    Leaving,
     #[error("removed from the cluster: the node does not serve requests")]
     Removed,
     #[error(
@@ -113,6 +125,9 @@ impl Edge {
         }
         if status.moves.is_removed {
             return Err(Down::Removed);
+        }
+        if is_leaving(&status) {
+            return Err(Down::Leaving);
         }
         if self.is_witness(&self.names()) {
             return Err(Down::Witness);
@@ -221,7 +236,9 @@ impl metrics::Health for Edge {
     fn check(&self) -> Result<String, String> {
         let levels = match self.levels() {
             // It is well: whoever restarts what is ill must leave it alone.
-            Err(down @ (Down::Drained | Down::Witness)) => return Ok(down.to_string()),
+            Err(down @ (Down::Drained | Down::Witness | Down::Leaving)) => {
+                return Ok(down.to_string());
+            }
             levels => levels.map_err(|down| down.to_string())?,
         };
         let names: Vec<_> = levels.iter().map(|level| level.name()).collect();
@@ -237,8 +254,11 @@ mod tests {
     use std::time::Duration;
 
     use hansa_consistency::clock::Hlc;
+    use hansa_consistency::configuration::{Configuration, Move};
     use hansa_consistency::key::{NodeId, RegionId};
+    use hansa_consistency::limits::COPY_BYTES_PER_SECOND;
     use hansa_consistency::replica::RepairProgress;
+    use hansa_consistency::topology::Topology;
 
     use super::*;
 
@@ -293,6 +313,34 @@ mod tests {
         assert_eq!(of(Standing::Voting, failed), all[..1]);
         let hanging = levels(&status(Standing::Voting), &Condition::Serving, false);
         assert_eq!(hanging, all[..1]);
+    }
+
+    #[test]
+    fn health_reports_a_node_as_leaving_only_in_the_last_stage_of_its_removal() {
+        let from = Arc::new(Topology::clone(crate::residency::tests::names().topology()));
+        let mut without_first = Topology::clone(&from);
+        for nodes in without_first.regions.values_mut() {
+            nodes.retain(|it| *it != NodeId(0));
+        }
+        let leaves = |node, stage| {
+            let mut configuration = Configuration::of_files(Arc::new(without_first.clone()));
+            configuration.moves.under_way = Some(Move {
+                from: Arc::clone(&from),
+                begun: 1,
+                stage,
+                given_up: [].into(),
+                sealing: [].into(),
+                max_rate: COPY_BYTES_PER_SECOND,
+            });
+            is_leaving(&Status {
+                node: NodeId(node),
+                configuration: Some(Arc::new(configuration)),
+                ..status(Standing::Voting)
+            })
+        };
+        assert!(leaves(0, Stage::Moved));
+        assert!(!leaves(0, Stage::Joint));
+        assert!(!leaves(1, Stage::Moved));
     }
 
     #[test]
