@@ -129,6 +129,10 @@ fn simulate(seed: u64, profile: Profile, rules: Rules, planned: &[Planned]) -> R
     let load_us = profile.load_us;
     let mut world = World::new(seed, profile, rules);
     world.follow(planned);
+    // With planned faults, the checkers judge availability, and would count a cancelled operation as an outage.
+    if planned.is_empty() {
+        world.allow_cancellations(seed);
+    }
     world.run_until(load_us + 4_000_000);
     world.heal();
     let deadline = world.now_us + CONVERGED_WITHIN_US;

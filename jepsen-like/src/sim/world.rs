@@ -34,6 +34,7 @@ use crate::random::Random;
 use crate::workload::Generator;
 
 mod answers;
+mod cancelling;
 mod configure;
 mod end;
 mod evictions;
@@ -126,6 +127,8 @@ pub struct World {
     open: BTreeMap<u64, usize>,
     next_op: u64,
     pub(super) drawn: Drawn,
+    /// Decides which operations are cancelled; `None` if clients cancel nothing.
+    cancellations: Option<Random>,
     /// The plan and what came of it.
     pub faults: Faults,
     load_until_us: u64,
@@ -227,6 +230,7 @@ impl World {
             open: BTreeMap::new(),
             next_op: 0,
             drawn: Drawn::new(seed),
+            cancellations: None,
             faults: Faults::none(layout),
             load_until_us: profile.load_us,
             profile,
@@ -683,6 +687,7 @@ impl World {
             self.after(CLIENT_US, Todo::Ask(node, part, Box::new(request)));
         }
         self.after(PATIENCE_US, Todo::GiveUp(number, "TIMEOUT"));
+        self.plan_cancellation(number);
     }
 
     fn ask(&mut self, id: NodeId, number: u64, mut request: Request) {
@@ -739,6 +744,7 @@ impl World {
         let Some(index) = self.open.get(&number).copied() else {
             return;
         };
+        self.cancel_requests(index);
         let Some(mut open) = self.close(index) else {
             return;
         };

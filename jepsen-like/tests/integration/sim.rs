@@ -29,6 +29,16 @@ fn a_few_seeds_are_clean_and_most_of_their_operations_are_done() {
 }
 
 #[test]
+fn sim_stays_clean_when_clients_cancel_operations() {
+    for (seed, shape) in [(12, Shape::Wide), (13, Shape::Wandering)] {
+        let run = run_shaped(seed, Rules::default(), Some(shape), |_| {});
+        assert!(run.violations.is_empty(), "{seed}: {:?}", run.violations);
+        let mut errors = run.history.records.iter().map(|it| it.error.as_deref());
+        assert!(errors.any(|it| it == Some("CANCELLED")), "{seed}");
+    }
+}
+
+#[test]
 fn moves_do_without_nodes_that_are_away_and_those_catch_up() {
     let mut caught_up = 0;
     for seed in [1, 7, 47] {
