@@ -10,7 +10,9 @@ use hansa_proto::v1;
 use hansa_proto::v1::admin_client::AdminClient;
 use hansa_proto::v1::cluster_client::ClusterClient;
 use hansa_proto::v1::security_client::SecurityClient;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 use tonic_types::StatusExt as _;
 
@@ -23,9 +25,11 @@ pub use hansa_proto::v1::{
     Rotate, ShardDigest, ShardPage, Standing, StatusReply, TopologyMove, TopologyReply,
 };
 
-use crate::dial::{Address, Certs, Connection};
+use crate::dial::{Address, Certs};
 use crate::error::{Applied, Error, ErrorKind, what_came_first};
-use crate::token::TokenSource;
+use crate::token::{RenewableBearer, TokenSource};
+
+type Connection = InterceptedService<Channel, RenewableBearer>;
 
 /// The longest reply that is read, bytes: the metrics of a node with hundreds of keyspaces.
 const REPLY_BYTES_MAX: usize = 64 << 20;
@@ -35,7 +39,9 @@ const REPLY_BYTES_MAX: usize = 64 << 20;
 /// The methods return the protocol's own message types. See `admin.proto`, `cluster.proto` and
 /// `security.proto` for units and limits.
 ///
-/// An `Admin` keeps the credentials that it connected with. Connect again to use new ones.
+/// To use a token file or callback, connect with
+/// [`Builder::connect_admin`](crate::Builder::connect_admin). Each call then uses the current token.
+/// An `Admin` keeps the certificate that it connected with; connect again to use a new one.
 ///
 /// # Cancel safety
 ///
@@ -48,6 +54,7 @@ pub struct Admin {
     client: AdminClient<Connection>,
     security: SecurityClient<Connection>,
     cluster: ClusterClient<Connection>,
+    token: RenewableBearer,
     time: Duration,
 }
 
@@ -95,12 +102,15 @@ impl Admin {
 
     pub(crate) async fn at(url: &str, address: &Address, time: Duration) -> Result<Admin, Error> {
         let failed = |why: &str| Error::unreachable(format!("{url}: {why}")).at(url, 1);
-        let connection = timeout(time, address.connect())
+        let channel = timeout(time, address.channel())
             .await
             .map_err(|_| failed("timed out while connecting"))?
             .map_err(|error| failed(error.message()))?;
+        let token = RenewableBearer::new(address.token().clone());
+        let connection = InterceptedService::new(channel, token.clone());
         Ok(Admin {
             url: url.to_owned(),
+            token,
             security: SecurityClient::new(connection.clone()),
             cluster: ClusterClient::new(connection.clone()),
             client: AdminClient::new(connection).max_decoding_message_size(REPLY_BYTES_MAX),
@@ -417,7 +427,14 @@ impl Admin {
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
         lost: Applied,
     ) -> Result<T, Error> {
-        let answer = match timeout(self.time, call).await {
+        let began = Instant::now();
+        let not_sent =
+            |why: &str| Error::unreachable(format!("{}: {why}", self.url)).at(&self.url, 1);
+        timeout(self.time, self.token.renew())
+            .await
+            .map_err(|_| not_sent("the token callback did not finish in time"))?
+            .map_err(|error| not_sent(error.message()))?;
+        let answer = match timeout(self.time.saturating_sub(began.elapsed()), call).await {
             Ok(answer) => answer,
             Err(_) => Err(Status::deadline_exceeded(
                 "timed out waiting for the node to respond",

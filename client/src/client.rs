@@ -8,13 +8,15 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::dial::Certs;
+use crate::admin::Admin;
+use crate::dial::{Address, Certs};
 use crate::endpoint::{Endpoint, Role, Shared};
 use crate::error::Error;
 use crate::hedge::HEDGE_AFTER;
 use crate::request_ids::Lanes;
 use crate::route::{Candidate, order};
 use crate::token::TokenSource;
+use crate::write_time::WriteClass;
 
 mod discovery;
 
@@ -121,6 +123,11 @@ impl Client {
 
     /// Endpoints a call may use, the one to ask first in front.
     pub(crate) fn order(&self) -> Vec<usize> {
+        self.order_for(None)
+    }
+
+    /// Like [`order`](Client::order), but for a write, an endpoint that stalls such writes ranks as failed.
+    pub(crate) fn order_for(&self, write: Option<WriteClass>) -> Vec<usize> {
         let inner = &self.0;
         let candidate = |(index, endpoint): (usize, &Arc<Endpoint>)| {
             let health = endpoint.health();
@@ -134,7 +141,9 @@ impl Client {
                 index,
                 home,
                 round_trip: health.round_trip,
-                down: health.down || endpoint.is_silent(),
+                down: health.down
+                    || endpoint.is_silent()
+                    || write.is_some_and(|it| endpoint.is_stalled(it)),
                 standby: health.role == Role::Standby,
             })
         };
@@ -256,8 +265,8 @@ impl Builder {
 
     /// Like [`token_file`](Builder::token_file), but gets the token from a callback.
     ///
-    /// The callback runs once in [`build`](Builder::build) and once for each new connection,
-    /// possibly for several connections concurrently. Its future is dropped if it exceeds the
+    /// The callback runs once in [`build`](Builder::build) and once for each new connection
+    /// and topology request, possibly concurrently. Its future is dropped if it exceeds the
     /// [connect timeout](Builder::connect_timeout). If it fails, the connection attempt fails and
     /// is repeated later.
     pub fn token_with<F, T, E>(mut self, callback: F) -> Builder
@@ -386,6 +395,23 @@ impl Builder {
             tokio::spawn(discovery.keep(inner, shared, every, outcome));
         }
         Ok(client)
+    }
+
+    /// Connects an [`Admin`] to the node at `url`, with this builder's certificates and token.
+    ///
+    /// The `Admin` reads the token file, or runs the token callback, before each call. The builder's
+    /// [deadline](Builder::deadline) is the timeout for connecting and for each call. The builder
+    /// needs no endpoints.
+    ///
+    /// This method is cancel safe: dropping the future closes the connection.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Admin::connect_as`].
+    pub async fn connect_admin(&self, url: &str) -> Result<Admin, Error> {
+        let credentials = (self.certs.as_ref(), self.token.clone()?);
+        let address = Address::new(url, credentials, self.connect_timeout)?;
+        Admin::at(url, &address, self.deadline).await
     }
 
     fn check(&self) -> Result<(), Error> {

@@ -150,6 +150,18 @@ impl Address {
 
     /// Connects. The caller bounds the time.
     pub(crate) async fn connect(&self) -> Result<Connection, Error> {
+        let channel = self.channel().await?;
+        // Loaded last, so that probing a dead node does not run the application's callback.
+        let bearer = self.token.load().await?;
+        Ok(InterceptedService::new(channel, bearer))
+    }
+
+    pub(crate) fn token(&self) -> &TokenSource {
+        &self.token
+    }
+
+    /// Connects without loading the token. The caller bounds the time.
+    pub(crate) async fn channel(&self) -> Result<Channel, Error> {
         let connected = match &self.certs {
             None => self.endpoint.connect().await,
             Some(certs) => {
@@ -157,9 +169,6 @@ impl Address {
                 self.endpoint.connect_with_connector(dialler).await
             }
         };
-        let channel = connected.map_err(|error| Error::unreachable(with_sources(&error)))?;
-        // Loaded last, so that probing a dead node does not run the application's callback.
-        let bearer = self.token.load().await?;
-        Ok(InterceptedService::new(channel, bearer))
+        connected.map_err(|error| Error::unreachable(with_sources(&error)))
     }
 }

@@ -4,10 +4,12 @@
 //! a short deadline or a dropped future cannot hide a failure.
 
 use std::future::pending;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
+use hansa_proto::v1::pipe_reply::Body as ReplyBody;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -15,7 +17,8 @@ use crate::admin::{Admin, TopologyReply};
 use crate::dial::{Address, Certs};
 use crate::error::{Applied, Error, ErrorKind};
 use crate::hedge::Hedges;
-use crate::pipe::{SILENT_AFTER, Signal, Stream};
+use crate::pipe::{Failure, SILENT_AFTER, Signal, Stream};
+use crate::stall::{EVIDENCE_MIN, STALLED_AFTER, Stalls};
 use crate::token::TokenSource;
 use crate::write_time::{WriteClass, WriteTimes};
 
@@ -117,6 +120,7 @@ struct State {
     /// When rejected credentials last caused a reconnection.
     reauthenticated: Option<Instant>,
     write_times: WriteTimes,
+    stalls: Stalls,
 }
 
 impl State {
@@ -234,6 +238,47 @@ impl Endpoint {
         self.lock().write_times.record(class, took);
     }
 
+    /// Whether writes of this class should prefer other endpoints, because they do not complete here.
+    pub(crate) fn is_stalled(&self, class: WriteClass) -> bool {
+        self.lock().stalls.is_avoided(class, Instant::now())
+    }
+
+    /// Runs a write, and records whether the node completes it. A write that is dropped counts too.
+    pub(crate) async fn watch_write(
+        &self,
+        class: WriteClass,
+        call: impl Future<Output = Result<ReplyBody, Failure>>,
+    ) -> Result<ReplyBody, Failure> {
+        let mut write = WatchedWrite {
+            endpoint: self,
+            class,
+            sent_at: Instant::now(),
+            is_answered: false,
+        };
+        self.lock().stalls.sent(class, write.sent_at);
+        let mut call = pin!(call);
+        let outcome = match timeout(STALLED_AFTER, call.as_mut()).await {
+            Ok(outcome) => outcome,
+            Err(_) => {
+                write.record_miss();
+                call.await
+            }
+        };
+        let reason = match &outcome {
+            Ok(ReplyBody::Error(error)) => Some(error.reason.as_str()),
+            Ok(_) => None,
+            Err(_) => return outcome,
+        };
+        write.is_answered = reason != Some("DEADLINE_EXCEEDED");
+        // These errors are outcomes. A stalled node can still return the others.
+        if let None | Some("CONDITION_FAILED" | "QUORUM_UNREACHABLE" | "SESSION_UNAVAILABLE") =
+            reason
+        {
+            self.lock().stalls.completed(class, Instant::now());
+        }
+        outcome
+    }
+
     /// Returns the time that must be left of a call's `total` time for its write to be sent here.
     pub(crate) fn time_for_write(&self, class: WriteClass, total: Duration) -> Duration {
         let state = self.lock();
@@ -268,26 +313,34 @@ impl Endpoint {
         Connecting::Pending(attempt)
     }
 
-    /// Makes the next call open a new stream. Calls in flight on this stream continue.
-    pub(crate) fn retire(&self, stream: &Arc<Stream>) {
+    /// Replaces the stream with a new one. Calls in flight on this stream continue.
+    pub(crate) fn retire(self: &Arc<Self>, stream: &Arc<Stream>) {
         let mut state = self.lock();
         if state.is_current(stream) {
             state.stream = None;
+            drop(state);
+            // An endpoint without a stream is not pinged. If it became silent, it would stay silent.
+            self.start_probe(PROBE_PAUSE[0]);
         }
     }
 
     /// Handles an `UNAUTHENTICATED` error on this stream. Returns true if the next call will use
     /// another connection, which may have newer credentials.
-    pub(crate) fn reauthenticate(&self, stream: &Arc<Stream>) -> bool {
+    pub(crate) fn reauthenticate(self: &Arc<Self>, stream: &Arc<Stream>) -> bool {
         if !self.address.has_renewable_credentials() {
             return false;
         }
         let mut state = self.lock();
         let is_recent = |at: Instant| at.elapsed() < REAUTHENTICATE_EVERY;
-        if state.is_current(stream) && !state.reauthenticated.is_some_and(is_recent) {
+        if state.is_current(stream) {
+            if state.reauthenticated.is_some_and(is_recent) {
+                return false;
+            }
             (state.stream, state.reauthenticated) = (None, Some(Instant::now()));
+            drop(state);
+            self.start_probe(PROBE_PAUSE[0]);
         }
-        !state.is_current(stream)
+        true
     }
 
     fn observe(self: &Arc<Self>, signal: Signal) {
@@ -329,6 +382,8 @@ impl Endpoint {
         let mut state = self.lock();
         (state.attempt, state.stream) = (None, checked.as_ref().ok().cloned());
         let was_down = std::mem::replace(&mut state.health.down, checked.is_err());
+        // The node may have restarted.
+        state.stalls = Stalls::default();
         drop(state);
         if checked.is_ok() {
             self.silent.store(false, Ordering::Relaxed);
@@ -382,6 +437,31 @@ impl Endpoint {
         let is_running = std::mem::replace(&mut self.lock().is_probed, true);
         if !is_running {
             tokio::spawn(probe(Arc::downgrade(self), pause));
+        }
+    }
+}
+
+/// A write in flight. Dropping it without an answer counts against its endpoint.
+struct WatchedWrite<'a> {
+    endpoint: &'a Endpoint,
+    class: WriteClass,
+    sent_at: Instant,
+    is_answered: bool,
+}
+
+impl WatchedWrite<'_> {
+    fn record_miss(&self) {
+        let (now, mut state) = (Instant::now(), self.endpoint.lock());
+        if now >= self.sent_at + state.health.round_trip.unwrap_or_default() + EVIDENCE_MIN {
+            state.stalls.missed(self.class, self.sent_at, now);
+        }
+    }
+}
+
+impl Drop for WatchedWrite<'_> {
+    fn drop(&mut self) {
+        if !self.is_answered {
+            self.record_miss();
         }
     }
 }

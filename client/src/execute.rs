@@ -263,7 +263,7 @@ pub(crate) async fn execute(
 }
 
 /// Classifies an error that applied nothing, and replaces the connection if its credentials failed.
-fn rejected(endpoint: &Endpoint, stream: &Arc<Stream>, reason: &str) -> Ended {
+fn rejected(endpoint: &Arc<Endpoint>, stream: &Arc<Stream>, reason: &str) -> Ended {
     match reason == "UNAUTHENTICATED" && endpoint.reauthenticate(stream) {
         true => Ended::Unauthenticated,
         false => Ended::refused(reason),
@@ -325,7 +325,9 @@ impl<'a> Journey<'a> {
 
     /// Endpoints the next attempt may go to, nearest first.
     fn allowed(&self, place: Next) -> Vec<usize> {
-        let mut order = self.client.order();
+        let class = WriteClass::of(self.plan.level, self.plan.ack_regions);
+        let write = (self.plan.safety != Safety::Read).then_some(class);
+        let mut order = self.client.order_for(write);
         order.retain(|index| self.may_be_home(*index));
         let Some(first) = &self.first else {
             return self.first_allowed(order);
@@ -589,7 +591,8 @@ impl<'a> Journey<'a> {
         let body = self.request(endpoint, request_id);
         let unknown_before = self.progress.unknown.load(Ordering::Relaxed);
         let began = Instant::now();
-        let outcome = stream.call(slot, body, &self.progress.unknown).await;
+        let call = stream.call(slot, body, &self.progress.unknown);
+        let outcome = endpoint.watch_write(class, call).await;
         let clock = outcome.as_ref().map_or(0, wire::server_hlc);
         self.client.shared().saw_hlc(clock);
         match outcome {

@@ -146,6 +146,7 @@ mod residency;
 mod retry;
 mod route;
 mod session;
+mod stall;
 #[cfg(test)]
 mod tests;
 mod token;

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
@@ -42,6 +42,40 @@ impl Interceptor for Bearer {
                 .insert("authorization", header.clone());
         }
         Ok(request)
+    }
+}
+
+/// The `authorization` header of a connection whose calls each load the current token. Clones share the header.
+#[derive(Clone, Debug)]
+pub(crate) struct RenewableBearer {
+    source: TokenSource,
+    current: Arc<Mutex<Bearer>>,
+}
+
+impl RenewableBearer {
+    /// The header is empty until [`renew`](RenewableBearer::renew) has succeeded.
+    pub(crate) fn new(source: TokenSource) -> RenewableBearer {
+        RenewableBearer {
+            source,
+            current: Arc::default(),
+        }
+    }
+
+    /// Loads the token for the next call. The caller bounds the time.
+    pub(crate) async fn renew(&self) -> Result<(), Error> {
+        let bearer = self.source.load().await?;
+        *self.lock() = bearer;
+        Ok(())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Bearer> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Interceptor for RenewableBearer {
+    fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
+        self.lock().call(request)
     }
 }
 

@@ -72,10 +72,14 @@ impl Service {
         }
     }
 
+    fn accepts(&self, authorization: &str) -> bool {
+        let token = lock(&self.shared.options).token.clone();
+        token.is_none_or(|it| authorization == format!("Bearer {it}"))
+    }
+
     /// The fault for the next request on a stream with this `authorization` header.
     fn next_fault(&self, authorization: &str) -> Option<Fault> {
-        let token = lock(&self.shared.options).token.clone();
-        if token.is_some_and(|it| authorization != format!("Bearer {it}")) {
+        if !self.accepts(authorization) {
             return Some(Fault::Refuse {
                 reason: "UNAUTHENTICATED",
                 code: 16,
@@ -246,6 +250,11 @@ fn empty_page(request: &v1::ChangesRequest, header: v1::ReplyHeader) -> Reply {
     })
 }
 
+fn authorization<T>(request: &tonic::Request<T>) -> &str {
+    let header = request.metadata().get("authorization");
+    header.and_then(|it| it.to_str().ok()).unwrap_or_default()
+}
+
 async fn send(outbox: &Outbox, id: u64, body: Reply) -> Result<(), ()> {
     let body = Some(body);
     let sent = outbox.send(Ok(v1::PipeReply { id, body })).await;
@@ -310,8 +319,7 @@ macro_rules! kv {
                 request: tonic::Request<Streaming<v1::PipeRequest>>,
             ) -> Result<Response<Self::PipeStream>, Status> {
                 let (outbox, replies) = mpsc::channel(64);
-                let header = request.metadata().get("authorization");
-                let header = header.and_then(|it| it.to_str().ok()).unwrap_or_default().to_owned();
+                let header = authorization(&request).to_owned();
                 tokio::spawn(self.clone().converse(request.into_inner(), header, outbox));
                 Ok(Response::new(Box::pin(ReceiverStream::new(replies))))
             }
@@ -347,8 +355,11 @@ kv! {
 impl Admin for Service {
     async fn status(
         &self,
-        _: tonic::Request<v1::StatusRequest>,
+        request: tonic::Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusReply>, Status> {
+        if !self.accepts(authorization(&request)) {
+            return Err(Status::unauthenticated("the token is not accepted"));
+        }
         Ok(Response::new(v1::StatusReply {
             cluster_id: CLUSTER.to_owned(),
             node: self.node.clone(),

@@ -66,3 +66,22 @@ async fn token_that_is_fixed_is_not_retried() {
     let error = client.get("profiles", "k").await.unwrap_err();
     assert_eq!((error.reason(), error.attempts()), ("UNAUTHENTICATED", 1));
 }
+
+#[tokio::test]
+async fn token_file_is_read_before_each_admin_call() {
+    let cluster = cluster_with_token("old");
+    let path = std::env::temp_dir().join(format!("hansa-token-{}", rand::random::<u64>()));
+    std::fs::write(&path, "old\n").unwrap();
+    let (builder, url) = (builder(&cluster).token_file(&path), cluster.nodes[0].url());
+    let admin = builder.connect_admin(&url).await.unwrap();
+    admin.status().await.unwrap();
+    cluster.options().token = Some("new".to_owned());
+    admin.status().await.unwrap_err();
+    std::fs::write(&path, "new\n").unwrap();
+    admin.status().await.unwrap();
+
+    std::fs::remove_file(&path).unwrap();
+    let error = admin.drain(false).await.unwrap_err();
+    assert_eq!(error.applied(), Applied::No);
+    assert!(error.message().contains("token file"), "{error}");
+}

@@ -6,7 +6,7 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use super::{builder, until};
-use crate::fake::Cluster;
+use crate::fake::{Cluster, Fault};
 use crate::{Client, Consistency};
 
 const FAILOVER_MAX: Duration = Duration::from_secs(3);
@@ -74,4 +74,32 @@ async fn health_notices_a_crash_without_any_call() {
     until(|| client.endpoints()[0].down).await;
     cluster.nodes[0].restart().unwrap();
     until(|| !client.endpoints()[0].down).await;
+}
+
+#[tokio::test]
+async fn health_moves_only_writes_off_a_node_that_answers_pings_but_stalls_writes() {
+    let cluster = Cluster::start(&["us-east", "eu-central"]).unwrap();
+    (0..1000).for_each(|_| cluster.nodes[1].fault(Fault::Silence));
+    let ms = Duration::from_millis;
+    let (mut clients, mut running) = (Vec::new(), tokio::task::JoinSet::new());
+    for (deadline, dropped_after) in [(50, 9000), (5000, 9000), (5000, 50)] {
+        let client = builder(&cluster).region("eu-central").build();
+        let client = client.await.unwrap();
+        running.spawn(fails_over(client.clone(), ms(deadline), ms(dropped_after)));
+        clients.push(client);
+    }
+    running.join_all().await;
+    for client in clients {
+        assert_eq!(client.endpoints()[0].region.as_deref(), Some("eu-central"));
+    }
+}
+
+#[tokio::test]
+async fn health_clears_the_silence_of_an_endpoint_whose_stream_was_retired() {
+    let cluster = Cluster::start(&["eu-central"]).unwrap();
+    let client = builder(&cluster).build().await.unwrap();
+    let endpoint = client.endpoint(0);
+    endpoint.retire(&endpoint.stream().await.unwrap());
+    endpoint.overtaken();
+    until(|| !endpoint.is_silent()).await;
 }

@@ -114,6 +114,44 @@ fn who_has_a_certificate_of_the_cluster_gets_in() {
     assert!(advice.contains("certificate was rejected"), "{advice}");
 }
 
+#[test]
+fn sdk_takes_a_new_certificate_when_its_old_key_is_denied() {
+    let (place, dir) = made();
+    let cluster = Cluster::start_with(SHAPE, |it| it.certs = Some(dir.clone()));
+    certs(&["user", text(&dir), "shop"]);
+    let shown = cluster.json(&["certs", "show", text(&dir)]);
+    let mut all = shown["certificates"].as_array().unwrap().iter();
+    let old_key = &all.find(|it| it["name"] == "shop").unwrap()["fingerprint"];
+    let connect = || {
+        let builder = Client::builder()
+            .endpoint_anywhere(format!("https://{}", cluster.endpoints[0]))
+            .certs(Certs::new(&dir).user("shop"));
+        cluster.runtime.block_on(builder.build()).unwrap()
+    };
+    let get = |client: &Client| {
+        let get = client.get("locks", "ready").level(Consistency::Eventual);
+        cluster.runtime.block_on(get.into_future())
+    };
+    let client = connect();
+    get(&client).unwrap();
+
+    for file in ["shop.crt", "shop.key"] {
+        fs::remove_file(dir.join(file)).unwrap();
+    }
+    certs(&["user", text(&dir), "shop"]);
+    let rules = place.path().join("access.toml");
+    let grants = "roles.shop = [{ may = [\"read\"] }]\nusers.shop = { roles = [\"shop\"] }";
+    fs::write(&rules, format!("denied = [{old_key}]\n{grants}")).unwrap();
+    cluster.until(&["access", "apply", text(&rules), "--yes"], 0);
+
+    // No call fails. The call that is rejected for the old key is repeated on a new connection.
+    let begun = Instant::now();
+    while get(&client).unwrap().receipt.attempts == 1 {
+        assert!(begun.elapsed() < PATIENCE, "the old key was never rejected");
+    }
+    assert_eq!(get(&client).unwrap().receipt.attempts, 1);
+}
+
 /// What a command that fails says.
 fn refused(arguments: &[&str]) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_hansa"));
