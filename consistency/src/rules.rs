@@ -621,8 +621,12 @@ rules! {
     CounterDeleteSubtracts: Simulator, Script("a_counter_deleted_in_two_regions_is_reset_once");
     /// A node keeps what it saw of a removed node's store when a new node gets the same number.
     FormerHolderRemembered: Script("a_new_node_reuses_the_number_of_a_removed_node");
+    /// A new node applies the retry of a request that a removed node with the same name or number has already applied.
+    PredecessorRequestRepeated: Script("a_new_node_does_not_take_a_request_of_its_predecessor");
     /// A move ends while a write that was forwarded to or from a leaving node still waits for its reply.
     MoveDropsReplies: Script("a_move_waits_for_writes_forwarded_to_a_leaving_node");
+    /// After a rollback, nodes ignore the writes that a joining node has forwarded, and the joining node ignores the replies.
+    RollbackDropsReplies: Script("a_rollback_answers_the_writes_that_a_joining_node_has_forwarded");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -128,6 +128,7 @@ pub const METRICS: &[Described] = &[
     row("hansa_repair_bytes_total", "counter", "bytes", "peer, peer_region", "Bytes exchanged with the peer to find and repair rows that differ"),
     row("hansa_changes_stalled_total", "counter", "requests", "keyspace, level", "Change stream requests that did not advance a cursor older than 60 seconds, or that made a watch restart as soon as it had started"),
     row("hansa_consumer_position_lag_seconds", "gauge", "seconds", "consumer", "How much change history the consumer needs: its lag without the parked changes. Every node reports the same value"),
+    row("hansa_lost_keyspaces", "gauge", "keyspaces", "", "Keyspaces that this node could not recover after a data loss, because it was their only voting replica"),
 ];
 
 /// The metrics of version 0.1.0. The length is part of this constant's type, so new metrics are appended to [`METRICS`] only.
@@ -292,6 +293,7 @@ pub struct Metrics {
     topology_drift: Gauge,
     move_stage: Gauge,
     move_shards_left: Gauge,
+    pub(crate) lost_keyspaces: Gauge,
     store_bytes: Gauge,
     operations: Family<Words<4>, Counter>,
     operation_seconds: Family<Words<3>, Histogram, fn() -> Histogram>,
@@ -366,6 +368,7 @@ impl Metrics {
             topology_drift: Gauge::default(),
             move_stage: Gauge::default(),
             move_shards_left: Gauge::default(),
+            lost_keyspaces: Gauge::default(),
             store_bytes: Gauge::default(),
             names: live,
             owed: Mutex::new(Owed {
@@ -476,6 +479,7 @@ impl Metrics {
         put(registry, "hansa_topology_drift", &self.topology_drift);
         put(registry, "hansa_move_stage", &self.move_stage);
         put(registry, "hansa_move_shards_left", &self.move_shards_left);
+        put(registry, "hansa_lost_keyspaces", &self.lost_keyspaces);
         put(registry, "hansa_open_requests", &self.open_requests);
         put(registry, "hansa_sessions_waiting", &self.sessions_waiting);
         put(registry, "hansa_unsettled_rows", &self.unsettled);

@@ -58,6 +58,7 @@ const STEPS: &[Step] = &[
     Step("end-to-end", Kind::Live, Work::EndToEnd),
     Step("run", Kind::Live, Work::Harness(RUN)),
     Step("features", Kind::Live, Work::Harness(FEATURES)),
+    Step("sdk", Kind::Live, Work::Harness(SDK)),
     Step("matrix", Kind::Live, Work::Harness(MATRIX)),
     Step("documented", Kind::Live, Work::Documented),
 ];
@@ -81,11 +82,21 @@ const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
 /// The fixed steps of the feature run.
 const FEATURES: &[&str] = &["features", "--out", "target/jepsen-features", "--replace"];
 
-/// Real processes for two and a half minutes.
+/// The fixed steps of the SDK run.
+const SDK: &[&str] = &[
+    "sdk",
+    "--seed",
+    "1",
+    "--out",
+    "target/jepsen-sdk",
+    "--replace",
+];
+
+/// Real processes for almost two minutes.
 const RUN: &[&str] = &[
     "run",
     "--time",
-    "150",
+    "110",
     "--seed",
     "1",
     "--out",
@@ -241,7 +252,14 @@ mod tests {
         );
         assert_eq!(
             names(Kind::Live),
-            ["end-to-end", "run", "features", "matrix", "documented"]
+            [
+                "end-to-end",
+                "run",
+                "features",
+                "sdk",
+                "matrix",
+                "documented"
+            ]
         );
     }
 

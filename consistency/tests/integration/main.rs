@@ -15,6 +15,7 @@ mod contended;
 mod growing;
 mod history_moves;
 mod history_reach;
+mod internal_rows;
 mod laws;
 mod long_cut;
 mod matrix;

@@ -3018,6 +3018,9 @@ pub struct PeerKnown {
     /// The version of the configuration that the sender uses, or 0 if the sender uses its topology file.
     #[prost(uint64, tag = "5")]
     pub configuration_version: u64,
+    /// The numbers of the keyspaces that the sender could not recover after a data loss.
+    #[prost(uint32, repeated, tag = "6")]
+    pub lost_keyspaces: ::prost::alloc::vec::Vec<u32>,
 }
 /// The round-trip times measured by one node.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4907,6 +4910,9 @@ pub struct StatusReply {
     /// The keyspaces that this node could not recover after a data loss, because it was their only voting replica.
     #[prost(message, repeated, tag = "38")]
     pub lost_keyspaces: ::prost::alloc::vec::Vec<LostKeyspace>,
+    /// A warning that few node numbers are left for new nodes, with advice. Empty if enough are left.
+    #[prost(string, tag = "39")]
+    pub node_numbers_trouble: ::prost::alloc::string::String,
 }
 /// A keyspace that lost its only voting replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -28,7 +28,7 @@ struct Alert {
 }
 
 #[rustfmt::skip]
-const ALERTS: [Alert; 25] = [
+const ALERTS: [Alert; 26] = [
     Alert {
         name: "HansaNodeDown",
         expression: r#"up{job="hansa"} == 0"#,
@@ -56,6 +56,13 @@ const ALERTS: [Alert; 25] = [
         minutes: 0,
         severity: Severity::Critical,
         summary: "{{ $labels.node }} cannot write to its disk (condition: {{ $labels.condition }})",
+    },
+    Alert {
+        name: "HansaKeyspaceLost",
+        expression: "hansa_lost_keyspaces > 0",
+        minutes: 1,
+        severity: Severity::Critical,
+        summary: "{{ $labels.node }} lost the only voting replica of a keyspace and is rejecting requests to the lost shards",
     },
     Alert {
         name: "HansaNotWritable",
