@@ -13,6 +13,7 @@
 //! | [`docs`] | one title per document, links and names of files that lead somewhere |
 //! | [`extensible`] | new public structs and enums are `#[non_exhaustive]` |
 //! | [`mutants`] | the tables of rules that are broken on purpose say what the code says |
+//! | [`scripts`] | scenario scripts have unique names |
 //!
 //! The tables live in [`arrows`]. A violation reads `path:line: rule: what`.
 //!
@@ -27,6 +28,7 @@ mod length;
 mod modules;
 mod mutants;
 mod purity;
+mod scripts;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -75,6 +77,7 @@ fn check_files(tree: &Tree, sources: &Sources) -> Vec<Violation> {
     let mut violations = text::check(tree);
     violations.extend(docs::check(tree));
     violations.extend(mutants::check(tree));
+    violations.extend(scripts::check(tree));
     violations.extend(tokens::check(sources));
     violations.extend(length::check(sources));
     violations.extend(wings::check(sources));

@@ -1,10 +1,12 @@
-//! Scenario scripts: `scripts/*.txt`, one claim per file, the file's name is the claim.
+//! Scenario scripts: `scripts/SUBSYSTEM/*.txt`, one claim per file, the file's name is the claim.
+//! A script is identified by its name alone, so the name must be unique across all folders.
 //!
 //! A comment (`# ...`) tells the story, a command stands behind `> `, and what it shows
 //! stands below it. `HANSA_REWRITE=1 cargo test -p hansa-consistency --test integration scripts`
 //! writes down what the commands show now: review the difference before you keep it.
 //! The commands stand in `support/play.rs`.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -16,11 +18,29 @@ fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts")
 }
 
+/// Finds the scripts in `root` and all folders below it. Panics if two scripts have the same name.
+fn scripts_by_name(root: &Path) -> BTreeMap<String, PathBuf> {
+    let mut scripts = BTreeMap::new();
+    let mut folders = vec![root.to_owned()];
+    while let Some(folder) = folders.pop() {
+        for entry in std::fs::read_dir(folder).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_dir() {
+                folders.push(path);
+                continue;
+            }
+            let name = path.file_stem().unwrap().to_str().unwrap().to_owned();
+            if let Some(other) = scripts.insert(name, path.clone()) {
+                panic!("{path:?} and {other:?} have the same name: rename one of the scripts");
+            }
+        }
+    }
+    scripts
+}
+
+/// All scripts, ordered by name.
 fn files() -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(folder()).unwrap();
-    let mut files: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
-    files.sort();
-    files
+    scripts_by_name(&folder()).into_values().collect()
 }
 
 /// The script with what its commands show now.
@@ -82,7 +102,7 @@ fn every_script_shows_what_it_claims() {
         if now == written {
             continue;
         }
-        let name = file.file_name().unwrap().to_string_lossy();
+        let name = file.strip_prefix(folder()).unwrap().display();
         if rewrite {
             std::fs::write(&file, &now).unwrap();
             println!("rewritten: {name}");
@@ -120,10 +140,13 @@ fn every_script_begins_with_its_story_and_shows_something() {
 fn scripts_notice_that_their_rule_is_broken() {
     use hansa_consistency::rules::Mutant;
     let named = |mutant: Mutant| mutant.scripts().map(move |name| (mutant, name));
+    let scripts = scripts_by_name(&folder());
     let mut unnoticed = Vec::new();
     for (mutant, name) in Mutant::ALL.into_iter().flat_map(named) {
-        let script = std::fs::read_to_string(folder().join(name).with_extension("txt"));
-        let script = script.unwrap();
+        let Some(file) = scripts.get(name) else {
+            panic!("{mutant:?} names the script {name}, which does not exist");
+        };
+        let script = std::fs::read_to_string(file).unwrap();
         let now = played_under(Rules::without(mutant), &script);
         match now == script {
             true => unnoticed.push((mutant, name)),

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::Context;
 
+use super::scripts;
 use super::tree::Tree;
 use super::violation::Violation;
 
@@ -127,7 +128,7 @@ fn is_modelled(tree: &Tree, mutant: &str) -> Option<bool> {
 fn finder(tree: &Tree, declared: &str) -> String {
     let folder = "consistency/tests";
     match declared.trim_end_matches("\")").split_once("(\"") {
-        Some(("Script", name)) => format!("[script](../../{folder}/scripts/{name}.txt)"),
+        Some(("Script", name)) => format!("[script](../../{})", scripts::path(tree, name)),
         Some((_, name)) => {
             let file = format!("{folder}/integration/{name}.rs");
             let file = tree

@@ -732,7 +732,7 @@ fn tables_of_mutants_are_renewed_from_the_code() {
             "consistency/src/rules.rs",
             "//! R.\nrules! {\n    /// A rule\n    /// goes.\n    One: Model, Processes;\n    /// Another.\n    Two: Script(\"a_claim\"), Stories(\"drawn\");\n    /// A seal.\n    Sealed: Simulator;\n    /// No model has it.\n    Unlisted: Model, Simulator;\n}\n",
         ),
-        ("consistency/tests/scripts/a_claim.txt", "# A claim\n"),
+        ("consistency/tests/scripts/seals/a_claim.txt", "# A claim\n"),
         (
             "node/src/mutant.rs",
             "//! M.\npub enum DiskMutant {\n    /// A sync.\n    Sync,\n}\n",
@@ -765,7 +765,7 @@ fn tables_of_mutants_are_renewed_from_the_code() {
     assert!(page.starts_with("# Mutants\n\n## Rules of the core\n\n| mutant |"));
     for row in [
         "| `One` | A rule goes. | model; processes |",
-        "| `Two` | Another. | [script](../../consistency/tests/scripts/a_claim.txt); [stories](../../consistency/tests/integration/drawn/mod.rs) |",
+        "| `Two` | Another. | [script](../../consistency/tests/scripts/seals/a_claim.txt); [stories](../../consistency/tests/integration/drawn/mod.rs) |",
         "| `Sync` | A sync. | processes |",
         "| `Sealed` | A seal. | model; simulator |",
         "| `Unlisted` | No model has it. | simulator |",
@@ -784,6 +784,18 @@ fn tables_of_mutants_are_renewed_from_the_code() {
     );
     let otherwise = with("//! None.\n");
     assert_eq!(otherwise, ["docs/internals/mutants.md:1: mutants"]);
+}
+
+#[test]
+fn scripts_in_different_folders_must_have_different_names() {
+    let first = ("consistency/tests/scripts/clocks/a_claim.txt", "# A\n");
+    let longer = ("consistency/tests/scripts/seals/not_a_claim.txt", "# B\n");
+    let same = ("consistency/tests/scripts/seals/a_claim.txt", "# C\n");
+    assert_eq!(found(&[first, longer]), [""; 0]);
+    assert_eq!(
+        found(&[first, same]),
+        ["consistency/tests/scripts/seals/a_claim.txt:1: script-name"]
+    );
 }
 
 #[test]
