@@ -30,7 +30,7 @@ usage: cargo xtask COMMAND
   ci --offline     Run the timing-independent checks (build the tests first)
   ci --live        Run the checks that start real processes (build the tests first)
   fix              Run cargo fmt and clippy --fix, which change source files
-  tidy             Check dependency rules, core purity, length limits, banned text and docs
+  tidy             Check dependency rules, core purity, banned text and docs
   dist [--binary FILE] [--out DIR]
                    Build a .tar.gz, a .deb and the crates in target/packages. Without
                    --binary, this first builds the release binary, which is slow";

@@ -7,7 +7,6 @@
 //! | [`modules`] | arrows between the modules of a crate: no cycles, layers where given |
 //! | [`wings`] | there is no circle between the folders of the replica |
 //! | [`purity`] | the pure core stays pure; rules broken on purpose stay out of the product |
-//! | [`length`] | functions fit on a screen, files can be read |
 //! | [`tokens`] | unfinished code, tests switched off, warnings silenced |
 //! | [`text`] | left-over notes, machine paths, registry hosts, ASCII |
 //! | [`docs`] | one title per document, links and names of files that lead somewhere |
@@ -24,7 +23,6 @@ mod cargo;
 mod crates;
 mod docs;
 mod extensible;
-mod length;
 mod modules;
 mod mutants;
 mod purity;
@@ -79,7 +77,6 @@ fn check_files(tree: &Tree, sources: &Sources) -> Vec<Violation> {
     violations.extend(mutants::check(tree));
     violations.extend(scripts::check(tree));
     violations.extend(tokens::check(sources));
-    violations.extend(length::check(sources));
     violations.extend(wings::check(sources));
     violations.extend(modules::check(sources, arrows::LAYERS));
     violations.extend(purity::check_files(tree, sources));

@@ -12,8 +12,6 @@ use super::violation::Violation;
 pub(crate) struct Source {
     /// Relative to the workspace.
     pub(crate) path: String,
-    /// The whole content.
-    pub(crate) text: String,
     /// The content, parsed; spans tell lines.
     pub(crate) syntax: syn::File,
     /// The package it belongs to; empty when it stands outside of every crate.
@@ -40,7 +38,7 @@ impl Sources {
         let mut violations = Vec::new();
         for file in tree.files.iter().filter(|file| file.has_extension("rs")) {
             match syn::parse_file(&file.text) {
-                Ok(syntax) => files.push(source(&file.path, &file.text, syntax, &crates)),
+                Ok(syntax) => files.push(source(&file.path, syntax, &crates)),
                 Err(error) => {
                     let line = error.span().start().line;
                     violations.push(Violation::new(&file.path, line, "parse", error.to_string()));
@@ -73,14 +71,13 @@ fn crate_folders(tree: &Tree) -> Vec<(String, String)> {
     folders
 }
 
-fn source(path: &str, text: &str, syntax: syn::File, crates: &[(String, String)]) -> Source {
+fn source(path: &str, syntax: syn::File, crates: &[(String, String)]) -> Source {
     let owner = crates
         .iter()
         .find_map(|(folder, name)| Some((path.strip_prefix(folder.as_str())?, name)));
     let (inside, package) = owner.map_or((path, ""), |(inside, name)| (inside, name.as_str()));
     Source {
         path: path.to_owned(),
-        text: text.to_owned(),
         syntax,
         package: package.to_owned(),
         module: inside.strip_prefix("src/").and_then(module_path),
@@ -151,18 +148,6 @@ pub(crate) fn is_test_only(attributes: &[Attribute]) -> bool {
         let condition: String = list.tokens.to_string().split_whitespace().collect();
         list.path.is_ident("cfg") && (condition == "test" || condition.starts_with("all(test,"))
     })
-}
-
-/// Whether an attribute list makes a function a test: `test`, `tokio::test` and their like.
-pub(crate) fn is_test_function(attributes: &[Attribute]) -> bool {
-    let last_is_test = |attribute: &Attribute| {
-        attribute
-            .path()
-            .segments
-            .last()
-            .is_some_and(|segment| segment.ident == "test")
-    };
-    attributes.iter().any(last_is_test)
 }
 
 /// The outer attributes of an item.

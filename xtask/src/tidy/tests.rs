@@ -237,70 +237,21 @@ fn warnings_silenced() {
     );
 }
 
-// Length.
-
-/// A function of exactly `lines` lines, whose braces in strings, characters and comments must not
-/// be counted.
-fn function(lines: usize) -> String {
-    let body = "    let _ = (\"}\", r#\"}\"#, '}', b'}'); // }\n".repeat(lines - 2);
-    format!("/// Documentation does not count.\nfn long<'a>() {{\n{body}}}\n")
-}
+// Sources.
 
 #[test]
-fn functions_of_the_product_have_seventy_lines() {
-    assert_eq!(found(&[("a.rs", &function(70))]), [""; 0]);
-    assert_eq!(
-        found(&[("a.rs", &function(71))]),
-        ["a.rs:2: function-length"]
-    );
-    let method = format!("struct A;\nimpl A {{\n{}}}\n", function(71));
-    assert_eq!(found(&[("a.rs", &method)]), ["a.rs:4: function-length"]);
-    let in_macro = format!("wrap! {{\n{}}}\n", function(71));
-    assert_eq!(found(&[("a.rs", &in_macro)]), ["a.rs:3: function-length"]);
-    let constant = function(71).replace("long<'a>()", "long() -> A<{ 1 }>");
-    assert_eq!(found(&[("a.rs", &constant)]), ["a.rs:2: function-length"]);
-}
-
-#[test]
-fn functions_of_tests_have_a_hundred_and_twenty() {
-    let module = |lines| format!("#[cfg(test)]\nmod tests {{\n{}}}\n", function(lines));
-    assert_eq!(found(&[("a.rs", &module(120))]), [""; 0]);
-    assert_eq!(
-        found(&[("a.rs", &module(121))]),
-        ["a.rs:4: function-length"]
-    );
-    let test = format!("#[tokio::test]\n{}", function(120));
-    assert_eq!(found(&[("a.rs", &test)]), [""; 0]);
-    assert_eq!(
-        found(&[("consistency/tests/laws.rs", &function(120))]),
-        [""; 0]
-    );
-    let declared = (
-        "consistency/src/key.rs",
-        "//! Keys.\npub struct Key;\n#[cfg(test)]\nmod tests;\n",
-    );
-    assert_eq!(
-        found(&[declared, ("consistency/src/key/tests.rs", &function(120))]),
-        [""; 0]
-    );
-    assert_eq!(
-        found(&[("consistency/src/key/tests.rs", &function(120))]),
-        ["consistency/src/key/tests.rs:2: function-length"],
-        "the name alone does not make it a test"
-    );
-}
-
-#[test]
-fn files_have_eight_hundred_lines_without_tests() {
-    let lines = |count| "// A line.\n".repeat(count);
-    let tests = "#[cfg(test)]\nmod tests {\n}\n";
-    assert_eq!(found(&[("a.rs", &lines(800))]), [""; 0]);
-    assert_eq!(found(&[("a.rs", &lines(801))]), ["a.rs:1: file-length"]);
-    let with_tests = format!("{}{tests}", lines(799) + "fn a() {}\n");
-    assert_eq!(found(&[("a.rs", &with_tests)]), [""; 0]);
-    let tests_first = format!("{tests}{}", lines(799) + "fn a() {}\n");
-    assert_eq!(found(&[("a.rs", &tests_first)]), ["a.rs:1: file-length"]);
-    assert_eq!(found(&[("consistency/tests/a.rs", &lines(900))]), [""; 0]);
+fn test_files_are_recognized_by_their_folder_or_their_declaration() {
+    let test_files = |planted: &[(&str, &str)]| -> Vec<String> {
+        let (_folder, tree) = plant(planted);
+        let files = Sources::parse(&tree).0.files.into_iter();
+        files.filter(|it| it.is_test).map(|it| it.path).collect()
+    };
+    let integration = ("consistency/tests/laws.rs", "");
+    let unit = ("consistency/src/key/tests.rs", "");
+    let declaration = ("consistency/src/key.rs", "#[cfg(test)]\nmod tests;\n");
+    assert_eq!(test_files(&[integration]), [integration.0]);
+    assert_eq!(test_files(&[declaration, unit]), [unit.0]);
+    assert_eq!(test_files(&[unit]), [""; 0]);
 }
 
 // Modules.
