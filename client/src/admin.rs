@@ -97,7 +97,7 @@ impl Admin {
         time: Duration,
     ) -> Result<Admin, Error> {
         let token = token.map_or(Ok(TokenSource::Absent), TokenSource::fixed)?;
-        Admin::at(url, &Address::new(url, (certs, token), time)?, time).await
+        Admin::at(url, &Address::new(url, certs, token, time)?, time).await
     }
 
     pub(crate) async fn at(url: &str, address: &Address, time: Duration) -> Result<Admin, Error> {

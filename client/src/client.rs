@@ -365,8 +365,8 @@ impl Builder {
         let shared = Arc::new(Shared::default());
         let endpoint = |(region, url): &(Option<String>, String)| {
             let region = region.clone();
-            let (shown, shared) = ((self.certs.as_ref(), token.clone()), shared.clone());
-            Endpoint::new((url, region), shown, self.connect_timeout, shared).map(Arc::new)
+            let (certs, token, shared) = (self.certs.as_ref(), token.clone(), shared.clone());
+            Endpoint::new(url, region, certs, token, self.connect_timeout, shared).map(Arc::new)
         };
         let endpoints: Result<Vec<_>, Error> = self.endpoints.iter().map(endpoint).collect();
         let client = Client(Arc::new(Inner {
@@ -409,8 +409,8 @@ impl Builder {
     ///
     /// Fails like [`Admin::connect_as`].
     pub async fn connect_admin(&self, url: &str) -> Result<Admin, Error> {
-        let credentials = (self.certs.as_ref(), self.token.clone()?);
-        let address = Address::new(url, credentials, self.connect_timeout)?;
+        let token = self.token.clone()?;
+        let address = Address::new(url, self.certs.as_ref(), token, self.connect_timeout)?;
         Admin::at(url, &address, self.deadline).await
     }
 

@@ -86,7 +86,8 @@ impl Address {
     /// When the URL is no address of a node, or needs certificates that are not there.
     pub(crate) fn new(
         url: &str,
-        (certs, token): (Option<&Certs>, TokenSource),
+        certs: Option<&Certs>,
+        token: TokenSource,
         connect_timeout: Duration,
     ) -> Result<Address, Error> {
         let invalid = |why: String| Error::invalid(why).with_field("endpoint");

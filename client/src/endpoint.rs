@@ -175,12 +175,14 @@ pub(crate) struct Endpoint {
 impl Endpoint {
     /// Does not connect.
     pub(crate) fn new(
-        (url, region): (&str, Option<String>),
-        shown: (Option<&Certs>, TokenSource),
+        url: &str,
+        region: Option<String>,
+        certs: Option<&Certs>,
+        token: TokenSource,
         connect_timeout: Duration,
         shared: Arc<Shared>,
     ) -> Result<Endpoint, Error> {
-        let address = Address::new(url, shown, connect_timeout)?;
+        let address = Address::new(url, certs, token, connect_timeout)?;
         let health = Health {
             region: region.clone(),
             ..Health::default()

@@ -90,9 +90,14 @@ impl Discovery {
                 |it: &Endpoint| !it.is_discovered && it.health().node.as_ref() == Some(&node.name);
             let url = url_of(node);
             if !known.iter().any(|it| it.url == url || is_named(it)) {
-                let shown = (self.certs.as_ref(), self.token.clone());
-                let (place, shared) = ((&*url, Some(region.clone())), Arc::clone(client.shared()));
-                let mut endpoint = Endpoint::new(place, shown, self.connect_timeout, shared)?;
+                let mut endpoint = Endpoint::new(
+                    &url,
+                    Some(region.clone()),
+                    self.certs.as_ref(),
+                    self.token.clone(),
+                    self.connect_timeout,
+                    Arc::clone(client.shared()),
+                )?;
                 endpoint.is_discovered = true;
                 endpoint.set_role(Role::Gone);
                 client.add_endpoint(Arc::new(endpoint));

@@ -70,7 +70,7 @@ fn tables(tree: &Tree) -> Option<(&str, String)> {
         format!("{title}\n| mutant | what is broken | found by |\n| --- | --- | --- |\n")
     };
     let mut now = table(BEGIN);
-    for Rule { name, what, by } in rules(tree, CORE)? {
+    for Rule { name, what, by } in rules(tree, CORE.0, CORE.1)? {
         let model = is_modelled(tree, name)?.then(|| "model".to_owned());
         let others = by.split(", ").filter(|it| *it != "Model");
         let found = model.into_iter().chain(others.map(|it| finder(tree, it)));
@@ -78,7 +78,7 @@ fn tables(tree: &Tree) -> Option<(&str, String)> {
         now += &format!("| `{name}` | {what} | {found} |\n");
     }
     now += &table("\n## Rules of a process and its disk\n");
-    for Rule { name, what, .. } in rules(tree, DISK)? {
+    for Rule { name, what, .. } in rules(tree, DISK.0, DISK.1)? {
         let found = finders_of_disks(tree, name)?.join("; ");
         now += &format!("| `{name}` | {what} | {found} |\n");
     }
@@ -99,7 +99,7 @@ struct Rule<'a> {
 }
 
 /// The variants of an enum, or what a macro makes them of: `Name: Model, Script("a_claim");`.
-fn rules<'a>(tree: &'a Tree, (name, path): (&str, &str)) -> Option<Vec<Rule<'a>>> {
+fn rules<'a>(tree: &'a Tree, name: &str, path: &str) -> Option<Vec<Rule<'a>>> {
     let text = text(tree, path)?;
     let declared = text.split_once("\nrules! {\n");
     let (_, body) = declared.or_else(|| text.split_once(&format!("enum {name} {{\n")))?;
