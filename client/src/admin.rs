@@ -29,7 +29,7 @@ use crate::dial::{Address, Certs};
 use crate::error::{Applied, Error, ErrorKind, what_came_first};
 use crate::token::{RenewableBearer, TokenSource};
 
-type Connection = InterceptedService<Channel, RenewableBearer>;
+type AdminConnection = InterceptedService<Channel, RenewableBearer>;
 
 /// The longest reply that is read, bytes: the metrics of a node with hundreds of keyspaces.
 const REPLY_BYTES_MAX: usize = 64 << 20;
@@ -51,9 +51,9 @@ const REPLY_BYTES_MAX: usize = 64 << 20;
 #[derive(Clone, Debug)]
 pub struct Admin {
     url: String,
-    client: AdminClient<Connection>,
-    security: SecurityClient<Connection>,
-    cluster: ClusterClient<Connection>,
+    client: AdminClient<AdminConnection>,
+    security: SecurityClient<AdminConnection>,
+    cluster: ClusterClient<AdminConnection>,
     token: RenewableBearer,
     time: Duration,
 }

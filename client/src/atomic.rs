@@ -6,7 +6,7 @@ use hansa_proto::v1::atomic_change::Change;
 use hansa_proto::v1::atomic_condition::Expect;
 use hansa_proto::v1::pipe_request::Body;
 
-use crate::call::Effect;
+use crate::call::Idempotency;
 use crate::etag::Etag;
 
 /// A group of changes to rows of one partition key, for [`atomic`](crate::Client::atomic).
@@ -117,13 +117,13 @@ impl Atomic {
     }
 
     /// The request, and what repeating it would do.
-    pub(crate) fn request(self, keyspace: String) -> (Effect, Body) {
+    pub(crate) fn request(self, keyspace: String) -> (Idempotency, Body) {
         let counts =
             |change: &v1::AtomicChange| matches!(change.change, Some(Change::Increment(_)));
         let conditional = !self.conditions.is_empty() || self.expect_etag.is_some();
         let effect = match conditional || self.changes.iter().any(counts) {
-            true => Effect::Once,
-            false => Effect::Idempotent,
+            true => Idempotency::Once,
+            false => Idempotency::Idempotent,
         };
         let body = Body::Atomic(v1::AtomicRequest {
             keyspace,

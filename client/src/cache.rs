@@ -9,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use self::rows::{Rows, ServerClock};
+use self::rows::{CachedRows, ServerClock};
 use crate::changes::Changes;
 use crate::client::Client;
 use crate::consistency::Consistency;
@@ -28,7 +28,7 @@ const CONFIRMED_EVERY: Duration = Duration::from_millis(250);
 pub struct Cache {
     client: Client,
     keyspace: String,
-    rows: Arc<Mutex<Rows>>,
+    rows: Arc<Mutex<CachedRows>>,
     follower: JoinHandle<()>,
 }
 
@@ -81,7 +81,7 @@ impl Client {
 }
 
 /// Nothing panics while the lock is held.
-fn lock(rows: &Mutex<Rows>) -> MutexGuard<'_, Rows> {
+fn lock(rows: &Mutex<CachedRows>) -> MutexGuard<'_, CachedRows> {
     rows.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -89,7 +89,7 @@ fn lock(rows: &Mutex<Rows>) -> MutexGuard<'_, Rows> {
 async fn apply_next_page(
     client: &Client,
     changes: &mut Changes,
-    rows: &Mutex<Rows>,
+    rows: &Mutex<CachedRows>,
 ) -> Result<bool, Error> {
     let asked_at = Instant::now();
     let page = changes.next().await.unwrap_or_else(|| {

@@ -15,20 +15,20 @@ use crate::client::{Client, DEADLINE_MAX, TTL_MIN};
 use crate::consistency::{Consistency, Wish};
 use crate::error::{Applied, Error, ErrorKind};
 use crate::etag::Etag;
-use crate::execute::{Plan, Progress, execute};
+use crate::execute::{CallPlan, CallProgress, execute};
 use crate::key::Field;
 use crate::reply::Written;
 use crate::request_ids::Unfinished;
-use crate::retry::Safety;
-use crate::session::{Session, State};
-use crate::wire::{self, About, Decode};
+use crate::retry::RetrySafety;
+use crate::session::{Session, SessionState};
+use crate::wire::{self, CallSummary, Decode};
 
 /// The longest trace context that is sent, bytes: today's have 55.
 const TRACEPARENT_BYTES_MAX: usize = 512;
 
 /// What repeating an operation would do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Effect {
+pub(crate) enum Idempotency {
     /// It changes nothing.
     Read,
     /// It leaves the same state when it runs twice.
@@ -39,7 +39,7 @@ pub(crate) enum Effect {
 
 /// What a write is named by.
 #[derive(Clone, Debug)]
-enum Naming {
+enum RequestIdPolicy {
     /// A request id of its own.
     Fresh,
     /// No request id.
@@ -108,7 +108,7 @@ impl Caller {
 pub struct Call<R> {
     caller: Caller,
     pub(crate) body: RequestBody,
-    effect: Effect,
+    effect: Idempotency,
     decode: Decode<R>,
     level: Option<Consistency>,
     /// Take the place of the level, unless there are none.
@@ -120,7 +120,7 @@ pub struct Call<R> {
     context: Option<Etag>,
     /// The field of a map that it is about.
     field: Option<Field>,
-    naming: Naming,
+    naming: RequestIdPolicy,
     /// A W3C trace context; empty without one.
     traceparent: String,
     /// The name of the node that is asked first.
@@ -156,7 +156,7 @@ impl<R> Clone for Call<R> {
 impl<R> Call<R> {
     pub(crate) fn new(
         caller: impl Into<Caller>,
-        effect: Effect,
+        effect: Idempotency,
         body: RequestBody,
         decode: Decode<R>,
     ) -> Call<R> {
@@ -172,7 +172,7 @@ impl<R> Call<R> {
             ttl: None,
             context: None,
             field: None,
-            naming: Naming::Fresh,
+            naming: RequestIdPolicy::Fresh,
             traceparent: String::new(),
             node: None,
         }
@@ -275,21 +275,23 @@ impl<R> Call<R> {
         }
     }
 
-    fn plan(&self, started: Instant, time: Duration) -> Plan {
+    fn plan(&self, started: Instant, time: Duration) -> CallPlan {
         let level = self.level.unwrap_or(match (&self.body, &self.caller) {
             (RequestBody::CompareAndSet(_), _) => Consistency::Strong,
             (_, Caller::Session(_)) => Consistency::Session,
             (_, Caller::Client(_)) => Consistency::KeyspaceDefault,
         });
         let safety = match (self.effect, level, &self.naming) {
-            (Effect::Read, ..) => Safety::Read,
-            (_, _, Naming::Without) => Safety::Once,
-            (Effect::Idempotent, Consistency::Strong, _) => Safety::StrongIdempotent,
-            (Effect::Once, Consistency::Strong, _) => Safety::StrongOnce,
-            (Effect::Idempotent, ..) | (_, _, Naming::Again(_)) => Safety::LocalIdempotent,
-            (Effect::Once, ..) => Safety::Once,
+            (Idempotency::Read, ..) => RetrySafety::Read,
+            (_, _, RequestIdPolicy::Without) => RetrySafety::Once,
+            (Idempotency::Idempotent, Consistency::Strong, _) => RetrySafety::StrongIdempotent,
+            (Idempotency::Once, Consistency::Strong, _) => RetrySafety::StrongOnce,
+            (Idempotency::Idempotent, ..) | (_, _, RequestIdPolicy::Again(_)) => {
+                RetrySafety::LocalIdempotent
+            }
+            (Idempotency::Once, ..) => RetrySafety::Once,
         };
-        Plan {
+        CallPlan {
             body: self.body.clone(),
             level,
             wishes: self.wishes.clone(),
@@ -302,8 +304,8 @@ impl<R> Call<R> {
             token: Bytes::new(),
             request: None,
             repeats: match &self.naming {
-                Naming::Again(before) => Some(before.clone()),
-                Naming::Fresh | Naming::Without => None,
+                RequestIdPolicy::Again(before) => Some(before.clone()),
+                RequestIdPolicy::Fresh | RequestIdPolicy::Without => None,
             },
             issued: 0,
         }
@@ -349,7 +351,7 @@ impl<R> Call<R> {
                 "the deadline must be greater than 0 and at most 60 s",
             ));
         }
-        if !self.wishes.is_empty() && self.effect != Effect::Read {
+        if !self.wishes.is_empty() && self.effect != Idempotency::Read {
             return Err(Error::invalid(
                 "a write cannot use ranked consistency preferences (wishes): specify one level",
             ));
@@ -360,8 +362,8 @@ impl<R> Call<R> {
         wire::fits(&self.body)?;
         let plan = self.plan(started, time);
         let progress = match &plan.repeats {
-            Some(before) => Progress::repeating(before),
-            None => Progress::default(),
+            Some(before) => CallProgress::repeating(before),
+            None => CallProgress::default(),
         };
         let work = self.work(plan, &progress);
         // Around everything, connecting included: no attempt can outlive the call.
@@ -370,7 +372,7 @@ impl<R> Call<R> {
             Err(_) => Err(progress.deadline_error()),
         };
         let named = progress.named();
-        let about = About {
+        let about = CallSummary {
             attempts: progress.attempts.into_inner(),
             elapsed: started.elapsed(),
             request_id: named.as_ref().map(|named| named.id),
@@ -379,12 +381,12 @@ impl<R> Call<R> {
         reply.map_err(|error| error.of_write(named))
     }
 
-    fn reply(&self, mut body: ReplyBody, about: About) -> Result<R, Error> {
+    fn reply(&self, mut body: ReplyBody, about: CallSummary) -> Result<R, Error> {
         if let (RequestBody::Scan(asked), ReplyBody::Scan(page)) = (&self.body, &mut body) {
             // A node of 0.1.0 knows no prefix, and answers with all rows.
             page.rows.retain(|it| it.key.starts_with(&asked.key_prefix));
         }
-        let written = self.effect != Effect::Read;
+        let written = self.effect != Idempotency::Read;
         (self.decode)(body, about).ok_or_else(|| {
             let applied = if written { Applied::Maybe } else { Applied::No };
             let message = "the server's reply does not match the request: report this bug with the client \
@@ -393,11 +395,12 @@ impl<R> Call<R> {
         })
     }
 
-    async fn work(&self, mut plan: Plan, progress: &Progress) -> Result<ReplyBody, Error> {
-        if let Naming::Again(before) = &self.naming {
+    async fn work(&self, mut plan: CallPlan, progress: &CallProgress) -> Result<ReplyBody, Error> {
+        if let RequestIdPolicy::Again(before) = &self.naming {
             plan.request = Some((before.id.session, before.id.seq));
         }
-        let names = self.effect != Effect::Read && matches!(self.naming, Naming::Fresh);
+        let names =
+            self.effect != Idempotency::Read && matches!(self.naming, RequestIdPolicy::Fresh);
         match &self.caller {
             Caller::Session(session) => {
                 progress.queued.store(true, Ordering::Relaxed);
@@ -456,7 +459,7 @@ impl Call<Written> {
     /// that case the error reports [`Applied::Maybe`] and [`unfinished`](Error::unfinished) returns
     /// `None`. This method overrides an earlier [`repeat`](Call::repeat).
     pub fn without_request_id(mut self) -> Call<Written> {
-        self.naming = Naming::Without;
+        self.naming = RequestIdPolicy::Without;
         self
     }
 
@@ -482,13 +485,13 @@ impl Call<Written> {
     /// its error says nothing about the earlier call.
     pub fn repeat(mut self, before: &Unfinished) -> Call<Written> {
         self.level = Some(before.level);
-        self.naming = Naming::Again(before.clone());
+        self.naming = RequestIdPolicy::Again(before.clone());
         self
     }
 }
 
 /// Keeps what a reply or a failed condition says about what was seen.
-fn remember(client: &Client, state: &mut State, outcome: &Result<ReplyBody, Error>) {
+fn remember(client: &Client, state: &mut SessionState, outcome: &Result<ReplyBody, Error>) {
     state.issued = state.issued.max(client.shared().newest_hlc());
     let token = match outcome {
         Ok(body) => wire::header(body).map(|header| &header.session_token),

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::admin::Admin;
 use crate::dial::{Address, Certs};
-use crate::endpoint::{Endpoint, Role, Shared};
+use crate::endpoint::{Endpoint, EndpointRole, SharedEndpointState};
 use crate::error::Error;
 use crate::hedge::HEDGE_AFTER;
 use crate::request_ids::Lanes;
@@ -40,20 +40,20 @@ const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);
 /// measured round-trip time. The client monitors its endpoints in the background. When an endpoint
 /// is down or stops responding, calls go to the next endpoint until it recovers.
 #[derive(Clone, Debug)]
-pub struct Client(Arc<Inner>);
+pub struct Client(Arc<ClientState>);
 
 #[derive(Debug)]
-struct Inner {
+struct ClientState {
     /// None is ever taken out: calls know them by their places.
     endpoints: RwLock<Vec<Arc<Endpoint>>>,
     home: Option<String>,
     stays_home: bool,
     deadline: Duration,
     lanes: Lanes,
-    shared: Arc<Shared>,
+    shared: Arc<SharedEndpointState>,
 }
 
-impl Drop for Inner {
+impl Drop for ClientState {
     fn drop(&mut self) {
         // Wakes the discovery task, which then ends.
         self.shared.rediscover.notify_one();
@@ -137,14 +137,14 @@ impl Client {
                 .region
                 .as_deref()
                 .is_none_or(|name| self.may_ask(name));
-            (may_ask && health.role != Role::Gone).then_some(Candidate {
+            (may_ask && health.role != EndpointRole::Gone).then_some(Candidate {
                 index,
                 home,
                 round_trip: health.round_trip,
                 down: health.down
                     || endpoint.is_silent()
                     || write.is_some_and(|it| endpoint.is_stalled(it)),
-                standby: health.role == Role::Standby,
+                standby: health.role == EndpointRole::Standby,
             })
         };
         let endpoints = self.lock_endpoints();
@@ -187,7 +187,7 @@ impl Client {
         &self.0.lanes
     }
 
-    pub(crate) fn shared(&self) -> &Arc<Shared> {
+    pub(crate) fn shared(&self) -> &Arc<SharedEndpointState> {
         &self.0.shared
     }
 }
@@ -362,14 +362,14 @@ impl Builder {
                        faster or increase the timeout";
             Err(Error::invalid(why).with_field("token"))
         })?;
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(SharedEndpointState::default());
         let endpoint = |(region, url): &(Option<String>, String)| {
             let region = region.clone();
             let (certs, token, shared) = (self.certs.as_ref(), token.clone(), shared.clone());
             Endpoint::new(url, region, certs, token, self.connect_timeout, shared).map(Arc::new)
         };
         let endpoints: Result<Vec<_>, Error> = self.endpoints.iter().map(endpoint).collect();
-        let client = Client(Arc::new(Inner {
+        let client = Client(Arc::new(ClientState {
             endpoints: RwLock::new(endpoints?),
             home: self.home,
             stays_home: self.stays_home,

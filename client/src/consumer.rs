@@ -12,9 +12,9 @@ use hansa_proto::v1::consumers_request::{Action, From};
 use hansa_proto::v1::pipe_request::Body;
 use tokio::time::{Instant, timeout};
 
-use self::pending::{Outcome, Pending, Pull};
+use self::pending::{PendingPull, PullOutcome, PullParameters};
 use crate::admin::ConsumerStatus;
-use crate::call::{Call, Effect};
+use crate::call::{Call, Idempotency};
 use crate::changes::Start;
 use crate::client::Client;
 use crate::consistency::Consistency;
@@ -141,7 +141,7 @@ pub struct Consumer {
     /// The node that answered last.
     node: Option<String>,
     /// The pull in flight. It remains here if its caller's future is dropped.
-    pending: Option<Pending>,
+    pending: Option<PendingPull>,
 }
 
 impl fmt::Debug for Consumer {
@@ -198,13 +198,13 @@ impl Consumer {
             }
             left = wait.saturating_sub(started.elapsed());
         }
-        let pending = Pending::start(self.new_pull(max, left));
+        let pending = PendingPull::start(self.new_pull(max, left));
         let outcome = self.pending.insert(pending).outcome().await;
         self.collect(outcome, max)
     }
 
-    fn new_pull(&self, max: u32, wait: Duration) -> Pull {
-        Pull {
+    fn new_pull(&self, max: u32, wait: Duration) -> PullParameters {
+        PullParameters {
             client: self.client.clone(),
             request: v1::PullRequest {
                 max,
@@ -217,7 +217,7 @@ impl Consumer {
     }
 
     /// Ends the pending pull, and returns at most `max` of its changes.
-    fn collect(&mut self, outcome: Option<Outcome>, max: u32) -> Result<Vec<Delivery>, Error> {
+    fn collect(&mut self, outcome: Option<PullOutcome>, max: u32) -> Result<Vec<Delivery>, Error> {
         self.pending = None;
         let Some(outcome) = outcome else {
             return Ok(Vec::new());
@@ -264,7 +264,7 @@ impl Consumer {
             failed: failed.collect(),
             ..v1::AckRequest::default()
         });
-        let mut call = Call::new(&self.client, Effect::Read, body, wire::consumers::lost);
+        let mut call = Call::new(&self.client, Idempotency::Read, body, wire::consumers::lost);
         call.node = Some(node.clone());
         let handle = |text| Handle {
             text,
@@ -364,7 +364,7 @@ impl Client {
     /// This method changes nothing, so it is safe to cancel.
     pub async fn consumers(&self) -> Result<Vec<ConsumerStatus>, Error> {
         let body = Body::Consumers(v1::ConsumersRequest::default());
-        Call::new(self, Effect::Read, body, wire::consumers::listed).await
+        Call::new(self, Idempotency::Read, body, wire::consumers::listed).await
     }
 
     async fn change_consumer(&self, name: &str, action: Action, from: &Start) -> Result<(), Error> {
@@ -384,7 +384,7 @@ impl Client {
             from,
             options: None,
         });
-        let call = Call::new(self, Effect::Idempotent, body, wire::consumers::listed);
+        let call = Call::new(self, Idempotency::Idempotent, body, wire::consumers::listed);
         call.level(Consistency::Strong).await.map(drop)
     }
 }

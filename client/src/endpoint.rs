@@ -17,7 +17,7 @@ use crate::admin::{Admin, TopologyReply};
 use crate::dial::{Address, Certs};
 use crate::error::{Applied, Error, ErrorKind};
 use crate::hedge::Hedges;
-use crate::pipe::{Failure, SILENT_AFTER, Signal, Stream};
+use crate::pipe::{SILENT_AFTER, Stream, StreamFailure, StreamSignal};
 use crate::stall::{EVIDENCE_MIN, STALLED_AFTER, Stalls};
 use crate::token::TokenSource;
 use crate::write_time::{WriteClass, WriteTimes};
@@ -31,7 +31,7 @@ const REAUTHENTICATE_EVERY: Duration = Duration::from_secs(1);
 
 /// What all endpoints of a client share.
 #[derive(Debug, Default)]
-pub(crate) struct Shared {
+pub(crate) struct SharedEndpointState {
     /// The cluster that the first endpoint named; another one is refused.
     cluster: OnceLock<String>,
     /// The newest server clock value that any reply or greeting told.
@@ -52,7 +52,7 @@ const CLOCK_OLD_S: u64 = 300;
 
 static BEGAN: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-impl Shared {
+impl SharedEndpointState {
     pub(crate) fn saw_hlc(&self, hlc: u64) {
         self.newest_hlc.fetch_max(hlc, Ordering::Relaxed);
         let now = BEGAN.elapsed().as_secs();
@@ -83,7 +83,7 @@ impl Shared {
 
 /// The use that calls make of an endpoint. Only discovery changes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Role {
+pub(crate) enum EndpointRole {
     #[default]
     Active,
     /// Tried after the healthy active endpoints. Its node may not have its data yet, or has left.
@@ -103,18 +103,18 @@ pub(crate) struct Health {
     pub(crate) round_trip: Option<Duration>,
     /// The last connection attempt failed, or the connection broke while the node was silent.
     pub(crate) down: bool,
-    pub(crate) role: Role,
+    pub(crate) role: EndpointRole,
 }
 
 /// The outcome of a connection attempt; `None` while the attempt is in progress.
-type Outcome = Option<Result<Arc<Stream>, Error>>;
+type ConnectOutcome = Option<Result<Arc<Stream>, Error>>;
 
 #[derive(Debug, Default)]
-struct State {
+struct EndpointState {
     health: Health,
     stream: Option<Arc<Stream>>,
     /// The connection attempt in progress, which all calls share.
-    attempt: Option<watch::Receiver<Outcome>>,
+    attempt: Option<watch::Receiver<ConnectOutcome>>,
     /// Whether a [`probe`] task is running.
     is_probed: bool,
     /// When rejected credentials last caused a reconnection.
@@ -123,7 +123,7 @@ struct State {
     stalls: Stalls,
 }
 
-impl State {
+impl EndpointState {
     fn is_connected(&self) -> bool {
         self.stream.as_ref().is_some_and(|it| it.is_open())
     }
@@ -139,7 +139,7 @@ impl State {
 #[derive(Debug)]
 pub(crate) enum Connecting {
     Done(Arc<Stream>),
-    Pending(watch::Receiver<Outcome>),
+    Pending(watch::Receiver<ConnectOutcome>),
 }
 
 impl Connecting {
@@ -166,8 +166,8 @@ pub(crate) struct Endpoint {
     configured_region: Option<String>,
     address: Address,
     connect_timeout: Duration,
-    shared: Arc<Shared>,
-    state: Mutex<State>,
+    shared: Arc<SharedEndpointState>,
+    state: Mutex<EndpointState>,
     /// The node missed a ping, a handshake or a hedged read, and has sent nothing since.
     silent: AtomicBool,
 }
@@ -180,7 +180,7 @@ impl Endpoint {
         certs: Option<&Certs>,
         token: TokenSource,
         connect_timeout: Duration,
-        shared: Arc<Shared>,
+        shared: Arc<SharedEndpointState>,
     ) -> Result<Endpoint, Error> {
         let address = Address::new(url, certs, token, connect_timeout)?;
         let health = Health {
@@ -194,15 +194,15 @@ impl Endpoint {
             address,
             connect_timeout,
             shared,
-            state: Mutex::new(State {
+            state: Mutex::new(EndpointState {
                 health,
-                ..State::default()
+                ..EndpointState::default()
             }),
             silent: AtomicBool::new(false),
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, EndpointState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -211,10 +211,10 @@ impl Endpoint {
     }
 
     /// Calls in flight continue, whatever the new role is.
-    pub(crate) fn set_role(&self, role: Role) {
+    pub(crate) fn set_role(&self, role: EndpointRole) {
         let mut state = self.lock();
         state.health.role = role;
-        if role == Role::Gone {
+        if role == EndpointRole::Gone {
             state.stream = None;
         }
     }
@@ -249,8 +249,8 @@ impl Endpoint {
     pub(crate) async fn watch_write(
         &self,
         class: WriteClass,
-        call: impl Future<Output = Result<ReplyBody, Failure>>,
-    ) -> Result<ReplyBody, Failure> {
+        call: impl Future<Output = Result<ReplyBody, StreamFailure>>,
+    ) -> Result<ReplyBody, StreamFailure> {
         let mut write = WatchedWrite {
             endpoint: self,
             class,
@@ -345,17 +345,17 @@ impl Endpoint {
         true
     }
 
-    fn observe(self: &Arc<Self>, signal: Signal) {
+    fn observe(self: &Arc<Self>, signal: StreamSignal) {
         match signal {
-            Signal::Heard => self.silent.store(false, Ordering::Relaxed),
-            Signal::Silent => {
+            StreamSignal::Heard => self.silent.store(false, Ordering::Relaxed),
+            StreamSignal::Silent => {
                 if !self.silent.swap(true, Ordering::Relaxed) {
                     self.shared.rediscover.notify_one();
                 }
             }
-            Signal::Epoch(epoch) => self.shared.saw_epoch(epoch),
-            Signal::Closing => self.shared.rediscover.notify_one(),
-            Signal::Broken(lived) => {
+            StreamSignal::Epoch(epoch) => self.shared.saw_epoch(epoch),
+            StreamSignal::Closing => self.shared.rediscover.notify_one(),
+            StreamSignal::Broken(lived) => {
                 // A responsive node may close a stream for harmless reasons, so it keeps its rank
                 // unless reconnecting fails.
                 let mut state = self.lock();
@@ -473,10 +473,10 @@ async fn open(
     endpoint: Weak<Endpoint>,
     address: Address,
     limit: Duration,
-    outcome: watch::Sender<Outcome>,
+    outcome: watch::Sender<ConnectOutcome>,
 ) {
     let observed = Weak::clone(&endpoint);
-    let observer = move |signal: Signal| {
+    let observer = move |signal: StreamSignal| {
         if let Some(endpoint) = observed.upgrade() {
             endpoint.observe(signal);
         }
@@ -484,7 +484,7 @@ async fn open(
     let opening = timeout(limit, Stream::open(&address, observer.clone()));
     let report_silence = async {
         sleep(SILENT_AFTER).await;
-        observer(Signal::Silent);
+        observer(StreamSignal::Silent);
         pending::<()>().await;
     };
     let opened = tokio::select! {
@@ -510,7 +510,7 @@ async fn probe(endpoint: Weak<Endpoint>, mut pause: Duration) {
             return;
         };
         let mut state = endpoint.lock();
-        if state.health.role == Role::Gone || state.is_connected() {
+        if state.health.role == EndpointRole::Gone || state.is_connected() {
             state.is_probed = false;
             return;
         }

@@ -17,9 +17,9 @@ use crate::consistency::{Consistency, Wish};
 use crate::endpoint::Endpoint;
 use crate::error::{Applied, Error, ErrorKind};
 use crate::hedge::HEDGE_AFTER;
-use crate::pipe::{Failure, Slot, Stream};
+use crate::pipe::{RequestSlot, Stream, StreamFailure};
 use crate::request_ids::{RequestId, Unfinished};
-use crate::retry::{Ended, Next, Safety, next};
+use crate::retry::{AttemptFailure, RetrySafety, RetryTarget, next};
 use crate::write_time::WriteClass;
 use crate::{residency, wire};
 
@@ -35,11 +35,11 @@ const ANSWER_MARGIN: Duration = Duration::from_millis(10);
 
 /// What to ask for, the same in every attempt.
 #[derive(Debug)]
-pub(crate) struct Plan {
+pub(crate) struct CallPlan {
     pub(crate) body: RequestBody,
     pub(crate) level: Consistency,
     pub(crate) wishes: Vec<Wish>,
-    pub(crate) safety: Safety,
+    pub(crate) safety: RetrySafety,
     pub(crate) deadline: Instant,
     /// The total time that the call was given.
     pub(crate) time: Duration,
@@ -58,7 +58,7 @@ pub(crate) struct Plan {
 
 /// How far a call has come. It stands outside of the future that a deadline drops.
 #[derive(Debug, Default)]
-pub(crate) struct Progress {
+pub(crate) struct CallProgress {
     pub(crate) attempts: AtomicU32,
     /// A write is out that may have been applied.
     unknown: AtomicBool,
@@ -75,13 +75,13 @@ pub(crate) struct Progress {
     named: Mutex<Option<Unfinished>>,
 }
 
-impl Progress {
+impl CallProgress {
     /// That of a call which repeats an earlier one: that one may have been applied.
-    pub(crate) fn repeating(before: &Unfinished) -> Progress {
-        Progress {
+    pub(crate) fn repeating(before: &Unfinished) -> CallProgress {
+        CallProgress {
             unknown: AtomicBool::new(true),
             named: Mutex::new(Some(before.clone())),
-            ..Progress::default()
+            ..CallProgress::default()
         }
     }
 
@@ -98,8 +98,8 @@ impl Progress {
     ///
     /// A condition that did not hold is different. At level strong the servers agree on that as on any
     /// outcome and keep it under the request id, so it is what became of every attempt.
-    fn of_call(&self, safety: Safety, error: Error) -> Error {
-        let is_outcome = safety == Safety::StrongOnce && error.reason() == "CONDITION_FAILED";
+    fn of_call(&self, safety: RetrySafety, error: Error) -> Error {
+        let is_outcome = safety == RetrySafety::StrongOnce && error.reason() == "CONDITION_FAILED";
         match self.unknown.load(Ordering::Relaxed) && !is_outcome {
             true => error.after_unknown(),
             false => error,
@@ -171,21 +171,21 @@ impl Progress {
 
 /// Where the first request that was sent went: repetitions name it.
 #[derive(Clone, Debug)]
-struct First {
+struct FirstAttempt {
     endpoint: usize,
     node: String,
     region: String,
 }
 
 /// A reply to a read, or how the attempt ended.
-type ReadOutcome = Result<ReplyBody, (Ended, Error)>;
+type ReadOutcome = Result<ReplyBody, (AttemptFailure, Error)>;
 
 /// One call under way.
-struct Journey<'a> {
+struct CallExecution<'a> {
     client: &'a Client,
-    plan: &'a Plan,
-    progress: &'a Progress,
-    first: Option<First>,
+    plan: &'a CallPlan,
+    progress: &'a CallProgress,
+    first: Option<FirstAttempt>,
     /// The clock value of the request id, fixed by the first attempt that may have been applied.
     issued: Option<u64>,
     /// Endpoints asked in this round.
@@ -200,10 +200,10 @@ struct Journey<'a> {
 /// Makes attempts until one succeeds or none is allowed any more. The caller bounds the time.
 pub(crate) async fn execute(
     client: &Client,
-    plan: &Plan,
-    progress: &Progress,
+    plan: &CallPlan,
+    progress: &CallProgress,
 ) -> Result<ReplyBody, Error> {
-    let mut journey = Journey::new(client, plan, progress);
+    let mut execution = CallExecution::new(client, plan, progress);
     if let Some(before) = plan
         .repeats
         .as_ref()
@@ -212,21 +212,21 @@ pub(crate) async fn execute(
         // A process that has just begun does not know yet which endpoint leads to which node.
         client.find_node(&before.node).await;
     }
-    let (mut place, mut too_old) = (Next::Anywhere, None);
+    let (mut place, mut too_old) = (RetryTarget::Anywhere, None);
     loop {
-        let index = match journey.choose(place).await {
+        let index = match execution.choose(place).await {
             Ok(index) => index,
             Err(error) => return Err(progress.of_call(plan.safety, error)),
         };
         let attempt = progress.attempts.fetch_add(1, Ordering::Relaxed) + 1;
         let endpoint = &client.endpoint(index);
-        let (ended, error) = match journey.attempt(index, place).await {
+        let (ended, error) = match execution.attempt(index, place).await {
             Ok(reply) => return Ok(reply),
             Err(failed) => failed,
         };
         progress.not_reached(index, &error);
         let unknown = progress.unknown.load(Ordering::Relaxed);
-        let is_barred = journey.is_barred(index, &error);
+        let is_barred = execution.is_barred(index, &error);
         let error = progress.of_call(plan.safety, error.at(&endpoint.url, attempt));
         place = next(plan.safety, ended, unknown);
         if error.reason() == wire::changes::TOO_OLD {
@@ -239,13 +239,16 @@ pub(crate) async fn execute(
             ?place,
             "attempt failed"
         );
-        if place != Next::GiveUp && journey.retries_here(index, ended, &error).await {
+        if place != RetryTarget::GiveUp && execution.retries_here(index, ended, &error).await {
             continue;
         }
-        if place == Next::GiveUp
-            || matches!(ended, Ended::Limited | Ended::Unauthenticated)
+        if place == RetryTarget::GiveUp
+            || matches!(
+                ended,
+                AttemptFailure::Limited | AttemptFailure::Unauthenticated
+            )
             || is_barred
-            || !journey.goes_on(place, unknown)
+            || !execution.goes_on(place, unknown)
         {
             // Else an endpoint that is down would hide it for ever.
             return Err(too_old.unwrap_or_else(|| match error.kind() {
@@ -255,24 +258,28 @@ pub(crate) async fn execute(
                 _ => error,
             }));
         }
-        if ended == Ended::RefusedNow && journey.stays(error.retry_after()) {
-            journey.tried.remove(&index);
-            journey.pause(error.retry_after()).await;
+        if ended == AttemptFailure::RejectedTemporarily && execution.stays(error.retry_after()) {
+            execution.tried.remove(&index);
+            execution.pause(error.retry_after()).await;
         }
     }
 }
 
 /// Classifies an error that applied nothing, and replaces the connection if its credentials failed.
-fn rejected(endpoint: &Arc<Endpoint>, stream: &Arc<Stream>, reason: &str) -> Ended {
+fn rejected(endpoint: &Arc<Endpoint>, stream: &Arc<Stream>, reason: &str) -> AttemptFailure {
     match reason == "UNAUTHENTICATED" && endpoint.reauthenticate(stream) {
-        true => Ended::Unauthenticated,
-        false => Ended::refused(reason),
+        true => AttemptFailure::Unauthenticated,
+        false => AttemptFailure::refused(reason),
     }
 }
 
-impl<'a> Journey<'a> {
-    fn new(client: &'a Client, plan: &'a Plan, progress: &'a Progress) -> Journey<'a> {
-        Journey {
+impl<'a> CallExecution<'a> {
+    fn new(
+        client: &'a Client,
+        plan: &'a CallPlan,
+        progress: &'a CallProgress,
+    ) -> CallExecution<'a> {
+        CallExecution {
             client,
             plan,
             progress,
@@ -286,7 +293,7 @@ impl<'a> Journey<'a> {
     }
 
     /// The nearest allowed endpoint not asked in this round; after a pause a new round begins.
-    async fn choose(&mut self, place: Next) -> Result<usize, Error> {
+    async fn choose(&mut self, place: RetryTarget) -> Result<usize, Error> {
         let allowed = self.allowed(place);
         if allowed.is_empty() {
             return Err(self.nowhere(place));
@@ -304,14 +311,14 @@ impl<'a> Journey<'a> {
     }
 
     /// The error of a call that no endpoint may be asked for.
-    fn nowhere(&self, place: Next) -> Error {
+    fn nowhere(&self, place: RetryTarget) -> Error {
         let attempts = self.progress.attempts.load(Ordering::Relaxed);
         // Endpoints that had not greeted at the refusal have turned out to be elsewhere, too.
         if let Some(refusal) = &self.residency {
             return refusal.clone().at("", attempts);
         }
         let message = match (&self.first, place) {
-            (Some(first), Next::SameNode | Next::SameRegion) => format!(
+            (Some(first), RetryTarget::SameNode | RetryTarget::SameRegion) => format!(
                 "cannot retry: no endpoint is left in region `{}`, which received the first \
                  attempt",
                 first.region
@@ -324,18 +331,20 @@ impl<'a> Journey<'a> {
     }
 
     /// Endpoints the next attempt may go to, nearest first.
-    fn allowed(&self, place: Next) -> Vec<usize> {
+    fn allowed(&self, place: RetryTarget) -> Vec<usize> {
         let class = WriteClass::of(self.plan.level, self.plan.ack_regions);
-        let write = (self.plan.safety != Safety::Read).then_some(class);
+        let write = (self.plan.safety != RetrySafety::Read).then_some(class);
         let mut order = self.client.order_for(write);
         order.retain(|index| self.may_be_home(*index));
         let Some(first) = &self.first else {
             return self.first_allowed(order);
         };
         let fits = |index: &usize| match place {
-            Next::SameNode => *index == first.endpoint,
-            Next::SameRegion => self.client.region_of(*index).as_ref() == Some(&first.region),
-            Next::Anywhere | Next::GiveUp => true,
+            RetryTarget::SameNode => *index == first.endpoint,
+            RetryTarget::SameRegion => {
+                self.client.region_of(*index).as_ref() == Some(&first.region)
+            }
+            RetryTarget::Anywhere | RetryTarget::GiveUp => true,
         };
         order.into_iter().filter(fits).collect()
     }
@@ -389,10 +398,10 @@ impl<'a> Journey<'a> {
 
     /// Handles the errors that are about the user, which another node would also return. Returns
     /// true if the same endpoint should be tried again.
-    async fn retries_here(&mut self, index: usize, ended: Ended, error: &Error) -> bool {
+    async fn retries_here(&mut self, index: usize, ended: AttemptFailure, error: &Error) -> bool {
         match ended {
-            Ended::Limited => self.waits_for_rate(index, error).await,
-            Ended::Unauthenticated if !self.has_reauthenticated => {
+            AttemptFailure::Limited => self.waits_for_rate(index, error).await,
+            AttemptFailure::Unauthenticated if !self.has_reauthenticated => {
                 self.has_reauthenticated = true;
                 self.tried.remove(&index);
                 true
@@ -422,7 +431,7 @@ impl<'a> Journey<'a> {
     }
 
     /// Whether another attempt is worth it.
-    fn goes_on(&self, place: Next, unknown: bool) -> bool {
+    fn goes_on(&self, place: RetryTarget, unknown: bool) -> bool {
         let untried = || self.allowed(place).iter().any(|i| !self.tried.contains(i));
         unknown || self.pauses < PAUSES_MAX || untried()
     }
@@ -446,8 +455,12 @@ impl<'a> Journey<'a> {
     }
 
     /// One attempt at one endpoint, and for a read one more at the next one if that says nothing for long.
-    async fn attempt(&mut self, index: usize, place: Next) -> Result<ReplyBody, (Ended, Error)> {
-        if self.plan.safety != Safety::Read {
+    async fn attempt(
+        &mut self,
+        index: usize,
+        place: RetryTarget,
+    ) -> Result<ReplyBody, (AttemptFailure, Error)> {
+        if self.plan.safety != RetrySafety::Read {
             return self.write(index, place).await;
         }
         let (outcome, second) = self.read(index, place).await;
@@ -456,7 +469,7 @@ impl<'a> Journey<'a> {
     }
 
     /// A read, and who was asked beside the first.
-    async fn read(&self, index: usize, place: Next) -> (ReadOutcome, Option<usize>) {
+    async fn read(&self, index: usize, place: RetryTarget) -> (ReadOutcome, Option<usize>) {
         let mut first = pin!(self.read_at(index, place));
         // Who waits for changes expects silence, and what is said of a consumer is for one node.
         use RequestBody::{Ack, Changes, Consumers, Overlap, Pull};
@@ -488,7 +501,7 @@ impl<'a> Journey<'a> {
     }
 
     /// The endpoint to ask beside this one, when it is time to and allowed.
-    async fn second(&self, index: usize, place: Next) -> usize {
+    async fn second(&self, index: usize, place: RetryTarget) -> usize {
         let first = self.client.endpoint(index);
         let round_trip = |index: &usize| self.client.endpoint(*index).health().round_trip;
         let order = self.client.order();
@@ -510,16 +523,20 @@ impl<'a> Journey<'a> {
     }
 
     /// Waits until the stream has capacity for the request.
-    async fn reserve(&self, stream: &Stream) -> Result<Slot, (Ended, Error)> {
+    async fn reserve(&self, stream: &Stream) -> Result<RequestSlot, (AttemptFailure, Error)> {
         self.progress.awaits_slot.store(true, Ordering::Relaxed);
         let slot = stream.reserve(&self.plan.body).await;
         self.progress.awaits_slot.store(false, Ordering::Relaxed);
-        slot.map_err(|error| (Ended::NotSent, error))
+        slot.map_err(|error| (AttemptFailure::NotSent, error))
     }
 
     /// Rejects a write that probably cannot finish before the deadline. A retry after an unknown
     /// outcome is always sent, because it can only make the outcome clearer.
-    fn check_time(&self, endpoint: &Endpoint, class: WriteClass) -> Result<(), (Ended, Error)> {
+    fn check_time(
+        &self,
+        endpoint: &Endpoint,
+        class: WriteClass,
+    ) -> Result<(), (AttemptFailure, Error)> {
         let left = self.plan.deadline.saturating_duration_since(Instant::now());
         if self.progress.unknown.load(Ordering::Relaxed)
             || left >= endpoint.time_for_write(class, self.plan.time)
@@ -537,14 +554,14 @@ impl<'a> Journey<'a> {
             "DEADLINE_EXCEEDED",
             message,
         );
-        Err((Ended::RefusedForGood, error))
+        Err((AttemptFailure::RejectedPermanently, error))
     }
 
     /// A read at one endpoint.
-    async fn read_at(&self, index: usize, place: Next) -> ReadOutcome {
+    async fn read_at(&self, index: usize, place: RetryTarget) -> ReadOutcome {
         let endpoint = &self.client.endpoint(index);
         let stream = endpoint.stream().await;
-        let stream = stream.map_err(|error| (Ended::NotSent, error))?;
+        let stream = stream.map_err(|error| (AttemptFailure::NotSent, error))?;
         self.admits(place, &stream.hello)?;
         let slot = self.reserve(&stream).await?;
         let body = self.request(endpoint, None);
@@ -552,19 +569,21 @@ impl<'a> Journey<'a> {
         let shared = self.client.shared();
         shared.saw_hlc(outcome.as_ref().map_or(0, wire::server_hlc));
         match outcome {
-            Err(Failure::NotSent(error)) => Err((Ended::NotSent, error)),
-            Err(Failure::Broken(why)) => Err((Ended::Broken, self.broken(&why))),
+            Err(StreamFailure::NotSent(error)) => Err((AttemptFailure::NotSent, error)),
+            Err(StreamFailure::Broken(why)) => Err((AttemptFailure::Broken, self.broken(&why))),
             // A node finds no body in a request that is newer than itself.
             Ok(ReplyBody::Error(refusal)) if refusal.field == "body" => {
                 let message = "this node's version does not support the request: upgrade the node";
                 let error = Error::new(ErrorKind::Invalid, Applied::No, "NOT_SERVED", message);
-                Err((Ended::RefusedHere, error))
+                Err((AttemptFailure::RejectedByNode, error))
             }
             Ok(ReplyBody::Error(refusal)) => {
                 let error = wire::error(refusal, true);
                 let ended = match (&self.plan.body, error.reason()) {
                     // A cursor is valid in every region, and a stream that kept retrying in a cut-off region would never advance.
-                    (RequestBody::Changes(_), "QUORUM_UNREACHABLE") => Ended::RefusedHere,
+                    (RequestBody::Changes(_), "QUORUM_UNREACHABLE") => {
+                        AttemptFailure::RejectedByNode
+                    }
                     (_, reason) => rejected(endpoint, &stream, reason),
                 };
                 Err((ended, error))
@@ -577,12 +596,16 @@ impl<'a> Journey<'a> {
     }
 
     /// A write at one endpoint.
-    async fn write(&mut self, index: usize, place: Next) -> Result<ReplyBody, (Ended, Error)> {
+    async fn write(
+        &mut self,
+        index: usize,
+        place: RetryTarget,
+    ) -> Result<ReplyBody, (AttemptFailure, Error)> {
         let endpoint = &self.client.endpoint(index);
         let stream = endpoint
             .stream()
             .await
-            .map_err(|error| (Ended::NotSent, error))?;
+            .map_err(|error| (AttemptFailure::NotSent, error))?;
         self.admits(place, &stream.hello)?;
         let slot = self.reserve(&stream).await?;
         let class = WriteClass::of(self.plan.level, self.plan.ack_regions);
@@ -596,10 +619,10 @@ impl<'a> Journey<'a> {
         let clock = outcome.as_ref().map_or(0, wire::server_hlc);
         self.client.shared().saw_hlc(clock);
         match outcome {
-            Err(Failure::NotSent(error)) => Err((Ended::NotSent, error)),
-            Err(Failure::Broken(why)) => {
+            Err(StreamFailure::NotSent(error)) => Err((AttemptFailure::NotSent, error)),
+            Err(StreamFailure::Broken(why)) => {
                 self.sent(index, &stream);
-                Err((Ended::Broken, self.broken(&why)))
+                Err((AttemptFailure::Broken, self.broken(&why)))
             }
             Ok(ReplyBody::Error(refusal)) => {
                 let error = wire::error(refusal, false);
@@ -612,7 +635,7 @@ impl<'a> Journey<'a> {
                 if error.applied() == Applied::Maybe {
                     endpoint.record_write(class, began.elapsed());
                     self.sent(index, &stream);
-                    return Err((Ended::RefusedForGood, error));
+                    return Err((AttemptFailure::RejectedPermanently, error));
                 }
                 self.progress
                     .unknown
@@ -629,26 +652,27 @@ impl<'a> Journey<'a> {
 
     /// Holds the greeting against where the attempt may go: what was known when the endpoint was
     /// chosen may be missing or out of date.
-    fn admits(&self, place: Next, hello: &v1::Hello) -> Result<(), (Ended, Error)> {
+    fn admits(&self, place: RetryTarget, hello: &v1::Hello) -> Result<(), (AttemptFailure, Error)> {
         let refused = |ended, message| Err((ended, Error::unreachable(message)));
         if !self.client.may_ask(&hello.region) {
             let elsewhere = format!(
                 "this endpoint is in region `{}`, but the client is restricted to its home region",
                 hello.region
             );
-            return refused(Ended::NotSent, elsewhere);
+            return refused(AttemptFailure::NotSent, elsewhere);
         }
-        residency::check(hello, &self.plan.body).map_err(|error| (Ended::RefusedHere, error))?;
+        residency::check(hello, &self.plan.body)
+            .map_err(|error| (AttemptFailure::RejectedByNode, error))?;
         match (&self.first, place) {
-            (Some(first), Next::SameNode) if first.node != hello.node => {
+            (Some(first), RetryTarget::SameNode) if first.node != hello.node => {
                 let other = "cannot retry: a different node has taken over this address".to_owned();
-                refused(Ended::RefusedForGood, other)
+                refused(AttemptFailure::RejectedPermanently, other)
             }
-            (Some(first), Next::SameRegion) if first.region != hello.region => {
+            (Some(first), RetryTarget::SameRegion) if first.region != hello.region => {
                 let other =
                     "cannot retry: a node in a different region has taken over this address"
                         .to_owned();
-                refused(Ended::NotSent, other)
+                refused(AttemptFailure::NotSent, other)
             }
             _ => Ok(()),
         }
@@ -738,7 +762,7 @@ impl<'a> Journey<'a> {
         self.progress.sent.store(true, Ordering::Relaxed);
         let unknown = self.progress.unknown.load(Ordering::Relaxed);
         if unknown && self.first.is_none() {
-            self.first = Some(First {
+            self.first = Some(FirstAttempt {
                 endpoint: index,
                 node: stream.hello.node.clone(),
                 region: stream.hello.region.clone(),
@@ -750,7 +774,7 @@ impl<'a> Journey<'a> {
     fn broken(&self, why: &str) -> Error {
         let reason = "CONNECTION_BROKEN";
         match self.plan.safety {
-            Safety::Read => Error::new(ErrorKind::Unavailable, Applied::No, reason, why),
+            RetrySafety::Read => Error::new(ErrorKind::Unavailable, Applied::No, reason, why),
             _ => Error::new(
                 ErrorKind::Indeterminate,
                 Applied::Maybe,

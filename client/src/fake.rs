@@ -33,7 +33,7 @@ use tokio::runtime::{Builder, Runtime};
 use crate::consistency::Consistency;
 use crate::error::Applied;
 
-use data::Data;
+use data::FakeStore;
 use service::Service;
 
 /// A fault to inject into one request. Queue faults with [`Node::fault`]; each fault is used once.
@@ -84,20 +84,20 @@ pub struct Seen {
 
 /// What the nodes share.
 #[derive(Debug, Default)]
-struct Shared {
+struct ClusterState {
     /// The names of all nodes.
     nodes: Vec<String>,
-    data: Mutex<Data>,
+    data: Mutex<FakeStore>,
     seen: Mutex<Vec<Seen>>,
     links: Mutex<Vec<(String, bool)>>,
-    options: Mutex<Options>,
+    options: Mutex<TestOptions>,
     /// Each request that [`Fault::Silence`] keeps open holds a clone.
     unanswered: Arc<()>,
 }
 
 /// Behavior that only this crate's tests can select.
 #[derive(Debug, Default)]
-pub(crate) struct Options {
+pub(crate) struct TestOptions {
     /// Acts like a node that supports neither cancellation nor pings.
     pub(crate) is_old_version: bool,
     /// The only token that is accepted. Without it, no token is needed.
@@ -114,7 +114,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// A group of fake nodes that share one copy of the data.
 #[derive(Debug)]
 pub struct Cluster {
-    shared: Arc<Shared>,
+    shared: Arc<ClusterState>,
     /// The nodes, in the order of the regions passed to [`Cluster::start`].
     pub nodes: Vec<Node>,
 }
@@ -134,9 +134,9 @@ impl Cluster {
             format!("{region}-{}", before.count() + 1)
         };
         let names: Vec<String> = regions.iter().enumerate().map(name).collect();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ClusterState {
             nodes: names.clone(),
-            ..Shared::default()
+            ..ClusterState::default()
         });
         let start = |(region, name): (&&str, String)| Node::start(region, name, shared.clone());
         let nodes = regions.iter().zip(names).map(start);
@@ -163,7 +163,7 @@ impl Cluster {
     }
 
     #[cfg(test)]
-    pub(crate) fn options(&self) -> MutexGuard<'_, Options> {
+    pub(crate) fn options(&self) -> MutexGuard<'_, TestOptions> {
         lock(&self.shared.options)
     }
 
@@ -183,7 +183,7 @@ pub struct Node {
     pub region: String,
     address: SocketAddr,
     faults: Arc<Mutex<VecDeque<Fault>>>,
-    shared: Arc<Shared>,
+    shared: Arc<ClusterState>,
     /// Dropping it closes every connection at once; `None` while stopped.
     runtime: Option<Runtime>,
     /// The node's only thread is blocked until this sender is dropped.
@@ -194,7 +194,7 @@ pub struct Node {
 }
 
 impl Node {
-    fn start(region: &str, name: String, shared: Arc<Shared>) -> io::Result<Node> {
+    fn start(region: &str, name: String, shared: Arc<ClusterState>) -> io::Result<Node> {
         let mut address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         // Linux lets a socket listen beside one that is only bound, if both say `SO_REUSEADDR`: socket(7).
         let reserved = cfg!(target_os = "linux")

@@ -5,7 +5,7 @@ use hansa_proto::v1;
 use hansa_proto::v1::pipe_request::Body;
 
 use crate::atomic::Atomic;
-use crate::call::{Call, Effect};
+use crate::call::{Call, Idempotency};
 use crate::client::Client;
 use crate::etag::Etag;
 use crate::key::Key;
@@ -38,7 +38,7 @@ macro_rules! operations {
             ///
             /// Reading an absent row is not an error.
             pub fn get(&self, keyspace: impl Into<String>, key: impl Into<Key>) -> Call<Got> {
-                Call::new(self, Effect::Read, get(keyspace, key, None), wire::got)
+                Call::new(self, Idempotency::Read, get(keyspace, key, None), wire::got)
             }
 
             /// Like [`get`](Client::get), but the reply omits the value if the row still has the
@@ -53,7 +53,7 @@ macro_rules! operations {
                 if let Body::Get(request) = &mut body {
                     request.options.get_or_insert_default().unless_etag = known.0.clone();
                 }
-                Call::new(self, Effect::Read, body, wire::checked)
+                Call::new(self, Idempotency::Read, body, wire::checked)
             }
 
             /// Writes a register. The value can be empty and can have up to 1 MiB.
@@ -68,7 +68,7 @@ macro_rules! operations {
                 value: impl Into<Bytes>,
             ) -> Call<Written> {
                 let body = put(keyspace, key, value);
-                Call::new(self, Effect::Idempotent, body, wire::written)
+                Call::new(self, Idempotency::Idempotent, body, wire::written)
             }
 
             /// Deletes a row. Deleting an absent row is not an error.
@@ -84,7 +84,7 @@ macro_rules! operations {
                 key: impl Into<Key>,
             ) -> Call<Written> {
                 let body = delete(keyspace, key);
-                Call::new(self, Effect::Idempotent, body, wire::written)
+                Call::new(self, Idempotency::Idempotent, body, wire::written)
             }
 
             /// Compare-and-set: writes or deletes a register if it matches `expect`.
@@ -100,7 +100,7 @@ macro_rules! operations {
                 value: Option<Bytes>,
             ) -> Call<Written> {
                 let body = cas(keyspace, key, expect, value);
-                Call::new(self, Effect::Once, body, wire::written)
+                Call::new(self, Idempotency::Once, body, wire::written)
             }
 
             /// Adds `by` to a counter or a quota. `by` may be negative.
@@ -116,7 +116,7 @@ macro_rules! operations {
                 by: i64,
             ) -> Call<Written> {
                 let body = update(keyspace, key, v1::update_request::Change::Increment(by));
-                Call::new(self, Effect::Once, body, wire::written)
+                Call::new(self, Idempotency::Once, body, wire::written)
             }
 
             /// Adds an element of up to 4096 bytes to a set.
@@ -131,7 +131,7 @@ macro_rules! operations {
             ) -> Call<Written> {
                 let change = v1::update_request::Change::Add(element.into());
                 let body = update(keyspace, key, change);
-                Call::new(self, Effect::Idempotent, body, wire::written)
+                Call::new(self, Idempotency::Idempotent, body, wire::written)
             }
 
             /// Removes an element from a set. A concurrent add of the same element wins over the
@@ -144,7 +144,7 @@ macro_rules! operations {
             ) -> Call<Written> {
                 let change = v1::update_request::Change::Remove(element.into());
                 let body = update(keyspace, key, change);
-                Call::new(self, Effect::Idempotent, body, wire::written)
+                Call::new(self, Idempotency::Idempotent, body, wire::written)
             }
 
             /// Changes several rows of one partition key atomically: either all changes are applied
@@ -171,7 +171,7 @@ macro_rules! operations {
                 on: bool,
             ) -> Call<Written> {
                 let body = update(keyspace, key, v1::update_request::Change::Turn(on));
-                Call::new(self, Effect::Idempotent, body, wire::written)
+                Call::new(self, Idempotency::Idempotent, body, wire::written)
             }
 
             /// Checks whether a set contains an element of up to 4096 bytes.
@@ -182,7 +182,7 @@ macro_rules! operations {
                 element: impl Into<Bytes>,
             ) -> Call<Contained> {
                 let body = get(keyspace, key, Some(element.into()));
-                Call::new(self, Effect::Read, body, wire::contained)
+                Call::new(self, Idempotency::Read, body, wire::contained)
             }
 
             /// Reads 1 to 100 registers or counters from one keyspace.
@@ -194,7 +194,7 @@ macro_rules! operations {
                 keyspace: impl Into<String>,
                 keys: impl IntoIterator<Item = K>,
             ) -> Call<Batch> {
-                Call::new(self, Effect::Read, batch(keyspace, keys), wire::batch)
+                Call::new(self, Idempotency::Read, batch(keyspace, keys), wire::batch)
             }
 
             /// Lists the elements of a set, at level eventual or session.
@@ -205,7 +205,7 @@ macro_rules! operations {
                 keyspace: impl Into<String>,
                 key: impl Into<Key>,
             ) -> Call<Members> {
-                Call::new(self, Effect::Read, members(keyspace, key), wire::members)
+                Call::new(self, Idempotency::Read, members(keyspace, key), wire::members)
             }
 
             /// Counts the elements that two sets have in common, without revealing the elements.
@@ -228,7 +228,7 @@ macro_rules! operations {
                     at_least,
                     options: None,
                 });
-                Call::new(self, Effect::Read, body, wire::overlap)
+                Call::new(self, Idempotency::Read, body, wire::overlap)
             }
 
             /// Lists the fields of one map, at level eventual or session.
@@ -237,7 +237,7 @@ macro_rules! operations {
             /// Await the call for one page, or use [`pages`](Call::pages) to read all pages.
             pub fn fields(&self, keyspace: impl Into<String>, key: impl Into<Key>) -> Call<Page> {
                 let body = scan(keyspace, key, true);
-                Call::new(self, Effect::Read, body, wire::page)
+                Call::new(self, Idempotency::Read, body, wire::page)
             }
 
             /// Scans all rows of a keyspace, shard by shard, at level eventual or session.
@@ -245,7 +245,7 @@ macro_rules! operations {
             /// Await the call for one page, or use [`pages`](Call::pages) to read all pages.
             pub fn scan(&self, keyspace: impl Into<String>) -> Call<Page> {
                 let body = scan(keyspace, Key::default(), false);
-                Call::new(self, Effect::Read, body, wire::page)
+                Call::new(self, Idempotency::Read, body, wire::page)
             }
 
             /// Scans the rows whose partition key starts with `prefix`, shard by shard.
@@ -258,14 +258,14 @@ macro_rules! operations {
                     key_prefix: prefix.into(),
                     ..v1::ScanRequest::default()
                 });
-                Call::new(self, Effect::Read, body, wire::page)
+                Call::new(self, Idempotency::Read, body, wire::page)
             }
 
             /// Scans the rows of one partition key in sort key order, at level eventual or session.
             ///
             /// If `key` has a sort key, only rows whose sort key starts with it are returned.
             pub fn scan_key(&self, keyspace: impl Into<String>, key: impl Into<Key>) -> Call<Page> {
-                Call::new(self, Effect::Read, scan(keyspace, key, false), wire::page)
+                Call::new(self, Idempotency::Read, scan(keyspace, key, false), wire::page)
             }
         }
     )*};

@@ -1,7 +1,7 @@
 //! One long-lived stream to a node: many requests at once, replies in any order.
 //!
 //! A stream over `Kv.Pipe` costs a tenth of the CPU of unary calls. A background task delivers the
-//! replies, pings the node when the stream is quiet, and reports [`Signal`]s to the endpoint. When
+//! replies, pings the node when the stream is quiet, and reports [`StreamSignal`]s to the endpoint. When
 //! the connection breaks, every open call fails. Dropping the stream closes the connection.
 
 use std::collections::HashMap;
@@ -35,7 +35,7 @@ pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(1);
 
 /// How a call on a stream ended without a reply.
 #[derive(Debug)]
-pub(crate) enum Failure {
+pub(crate) enum StreamFailure {
     /// The request never left.
     NotSent(Error),
     /// It left, and the stream broke before the reply came; why.
@@ -44,7 +44,7 @@ pub(crate) enum Failure {
 
 /// An observation about the node. Signals do not depend on any caller waiting for a reply.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Signal {
+pub(crate) enum StreamSignal {
     /// A message arrived.
     Heard,
     /// The node did not respond within [`SILENT_AFTER`].
@@ -59,7 +59,7 @@ pub(crate) enum Signal {
 
 /// The right to send one request.
 #[derive(Debug)]
-pub(crate) struct Slot {
+pub(crate) struct RequestSlot {
     in_flight: OwnedSemaphorePermit,
     /// For a waiting read at a node that has only one limit: its share of that limit.
     shared: Option<OwnedSemaphorePermit>,
@@ -68,7 +68,7 @@ pub(crate) struct Slot {
 
 /// A request that the node has not answered yet.
 #[derive(Debug)]
-struct Open {
+struct OpenRequest {
     caller: oneshot::Sender<pipe_reply::Body>,
     in_flight: OwnedSemaphorePermit,
     _shared: Option<OwnedSemaphorePermit>,
@@ -89,9 +89,9 @@ impl Outgoing {
 
 /// The state that callers share with the background task.
 #[derive(Debug)]
-struct Calls {
+struct SharedStreamState {
     /// Open requests by ID; `None` once the stream has broken.
-    open: Mutex<Option<HashMap<u64, Open>>>,
+    open: Mutex<Option<HashMap<u64, OpenRequest>>>,
     why_broken: OnceLock<String>,
     next_id: AtomicU64,
     outbox: mpsc::UnboundedSender<Outgoing>,
@@ -102,8 +102,8 @@ struct Calls {
     waiting_slots: Arc<Semaphore>,
 }
 
-impl Calls {
-    fn new(hello: &Hello, outbox: mpsc::UnboundedSender<Outgoing>) -> Calls {
+impl SharedStreamState {
+    fn new(hello: &Hello, outbox: mpsc::UnboundedSender<Outgoing>) -> SharedStreamState {
         let in_flight = match hello.in_flight_max {
             0 => IN_FLIGHT_DEFAULT,
             bound => bound as usize,
@@ -113,7 +113,7 @@ impl Calls {
             bound => bound as usize,
         };
         let slots = |count: usize| Arc::new(Semaphore::new(count.min(Semaphore::MAX_PERMITS)));
-        Calls {
+        SharedStreamState {
             open: Mutex::new(Some(HashMap::new())),
             why_broken: OnceLock::new(),
             next_id: AtomicU64::new(1),
@@ -124,7 +124,7 @@ impl Calls {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<HashMap<u64, Open>>> {
+    fn lock(&self) -> MutexGuard<'_, Option<HashMap<u64, OpenRequest>>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -132,7 +132,7 @@ impl Calls {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn remove(&self, id: u64) -> Option<Open> {
+    fn remove(&self, id: u64) -> Option<OpenRequest> {
         self.lock().as_mut().and_then(|open| open.remove(&id))
     }
 
@@ -184,7 +184,7 @@ pub(crate) struct Stream {
     pub(crate) hello: Hello,
     /// How long that took on a standing connection: one round trip.
     pub(crate) greeted_in: Duration,
-    calls: Arc<Calls>,
+    calls: Arc<SharedStreamState>,
     receiver: JoinHandle<()>,
 }
 
@@ -198,7 +198,7 @@ impl Stream {
     /// Connects and waits for the handshake. The caller bounds the time.
     pub(crate) async fn open(
         address: &Address,
-        observer: impl Fn(Signal) + Send + Sync + 'static,
+        observer: impl Fn(StreamSignal) + Send + Sync + 'static,
     ) -> Result<Stream, Error> {
         let connection = address.connect().await?;
         let mut client = KvClient::new(connection)
@@ -222,8 +222,8 @@ impl Stream {
                 ));
             }
         };
-        let calls = Arc::new(Calls::new(&hello, outbox));
-        let receiver = Receiver {
+        let calls = Arc::new(SharedStreamState::new(&hello, outbox));
+        let receiver = ReceiveTask {
             calls: Arc::clone(&calls),
             observer,
             epoch: hello.epoch,
@@ -246,7 +246,7 @@ impl Stream {
     ///
     /// # Errors
     /// Fails if the stream breaks first.
-    pub(crate) async fn reserve(&self, body: &pipe_request::Body) -> Result<Slot, Error> {
+    pub(crate) async fn reserve(&self, body: &pipe_request::Body) -> Result<RequestSlot, Error> {
         use pipe_request::Body::{Changes, Pull};
         let (calls, waits) = (&self.calls, matches!(body, Changes(_) | Pull(_)));
         let own = if waits {
@@ -259,7 +259,7 @@ impl Stream {
             true => Some(acquire(&calls.slots).await?),
             false => None,
         };
-        Ok(Slot {
+        Ok(RequestSlot {
             in_flight,
             shared,
             outbox: acquire(&calls.outbox_slots).await?,
@@ -270,20 +270,20 @@ impl Stream {
     /// Dropping the future cancels the request.
     pub(crate) async fn call(
         &self,
-        slot: Slot,
+        slot: RequestSlot,
         body: pipe_request::Body,
         sent: &AtomicBool,
-    ) -> Result<pipe_reply::Body, Failure> {
+    ) -> Result<pipe_reply::Body, StreamFailure> {
         let id = self.calls.next_id();
         let (caller, answer) = oneshot::channel();
-        let open = Open {
+        let open = OpenRequest {
             caller,
             in_flight: slot.in_flight,
             _shared: slot.shared,
         };
         match self.calls.lock().as_mut() {
             Some(calls) => calls.insert(id, open),
-            None => return Err(Failure::NotSent(connection_broke())),
+            None => return Err(StreamFailure::NotSent(connection_broke())),
         };
         let _cancel = CancelOnDrop { stream: self, id };
         let request = PipeRequest {
@@ -292,13 +292,13 @@ impl Stream {
             ..PipeRequest::default()
         };
         if !self.calls.send(request, Some(slot.outbox)) {
-            return Err(Failure::NotSent(connection_broke()));
+            return Err(StreamFailure::NotSent(connection_broke()));
         }
         sent.store(true, Ordering::Relaxed);
         answer.await.map_err(|_| {
             let why = self.calls.why_broken.get();
             let why = why.map_or("the node sent an empty reply", String::as_str);
-            Failure::Broken(format!(
+            StreamFailure::Broken(format!(
                 "the connection broke before the reply arrived: {why}"
             ))
         })
@@ -339,8 +339,8 @@ impl Drop for CancelOnDrop<'_> {
 }
 
 /// The background task of a stream.
-struct Receiver<O> {
-    calls: Arc<Calls>,
+struct ReceiveTask<O> {
+    calls: Arc<SharedStreamState>,
     observer: O,
     /// The newest topology epoch that the node has reported.
     epoch: u64,
@@ -348,7 +348,7 @@ struct Receiver<O> {
     is_closing: bool,
 }
 
-impl<O: Fn(Signal)> Receiver<O> {
+impl<O: Fn(StreamSignal)> ReceiveTask<O> {
     async fn run(mut self, mut replies: Streaming<PipeReply>) {
         let opened = Instant::now();
         let (mut heard, mut has_pinged) = (opened, false);
@@ -372,7 +372,7 @@ impl<O: Fn(Signal)> Receiver<O> {
                     let (now, mut next) = (Instant::now(), heard + PING_AFTER);
                     if now >= next {
                         match std::mem::replace(&mut has_pinged, true) {
-                            true => (self.observer)(Signal::Silent),
+                            true => (self.observer)(StreamSignal::Silent),
                             false => self.calls.ping(),
                         }
                         next = now + SILENT_AFTER;
@@ -383,11 +383,11 @@ impl<O: Fn(Signal)> Receiver<O> {
         };
         tracing::debug!(why, "stream ended");
         self.calls.close(why);
-        (self.observer)(Signal::Broken(opened.elapsed()));
+        (self.observer)(StreamSignal::Broken(opened.elapsed()));
     }
 
     fn deliver(&mut self, reply: PipeReply) {
-        (self.observer)(Signal::Heard);
+        (self.observer)(StreamSignal::Heard);
         let open = self.calls.remove(reply.id);
         let Some(body) = reply.body else {
             return;
@@ -398,14 +398,14 @@ impl<O: Fn(Signal)> Receiver<O> {
         };
         if epoch > self.epoch {
             self.epoch = epoch;
-            (self.observer)(Signal::Epoch(epoch));
+            (self.observer)(StreamSignal::Epoch(epoch));
         }
         let Some(open) = open else {
             return;
         };
         let closes = matches!(&body, pipe_reply::Body::Error(it) if it.reason == "SHUTTING_DOWN");
         if closes && !self.is_closing {
-            (self.observer)(Signal::Closing);
+            (self.observer)(StreamSignal::Closing);
         }
         self.is_closing = closes;
         // The caller may have stopped waiting.

@@ -20,7 +20,7 @@ pub(crate) const TOKEN_BYTES_MAX: usize = 160;
 
 /// What travels.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Portable {
+pub(crate) struct SessionExport {
     pub(crate) lane: Lane,
     /// The newest server clock value the session was told; 0 before its first call.
     pub(crate) issued: u64,
@@ -28,7 +28,7 @@ pub(crate) struct Portable {
     pub(crate) token: Bytes,
 }
 
-impl Portable {
+impl SessionExport {
     pub(crate) fn write(&self) -> String {
         let mut out = BytesMut::with_capacity(FIXED_BYTES + self.token.len() + CHECK_BYTES);
         out.put_u64(self.lane.session);
@@ -39,7 +39,7 @@ impl Portable {
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(&out))
     }
 
-    pub(crate) fn read(text: &str) -> Result<Portable, Error> {
+    pub(crate) fn read(text: &str) -> Result<SessionExport, Error> {
         let refused =
             |reason, message: String| Error::new(ErrorKind::Invalid, Applied::No, reason, message);
         let Some(body) = text.trim().strip_prefix(PREFIX) else {
@@ -76,7 +76,7 @@ impl Portable {
             next_seq: body.get_u32(),
         };
         let issued = body.get_u64();
-        Ok(Portable {
+        Ok(SessionExport {
             lane,
             issued,
             token: body,
@@ -105,8 +105,8 @@ mod tests {
 
     use super::*;
 
-    fn session(token: &'static [u8]) -> Portable {
-        Portable {
+    fn session(token: &'static [u8]) -> SessionExport {
+        SessionExport {
             lane: Lane {
                 session: 1 << 63,
                 next_seq: 42,
@@ -120,7 +120,7 @@ mod tests {
     fn sessions_come_back() {
         for token in [&b""[..], &[0xff; 160]] {
             let session = session(token);
-            assert_eq!(Portable::read(&session.write()).unwrap(), session);
+            assert_eq!(SessionExport::read(&session.write()).unwrap(), session);
         }
     }
 
@@ -128,7 +128,7 @@ mod tests {
     fn random_session_exports_round_trip() {
         let mut random = StdRng::seed_from_u64(1);
         for length in 0..=TOKEN_BYTES_MAX {
-            let session = Portable {
+            let session = SessionExport {
                 lane: Lane {
                     session: random.random(),
                     next_seq: random.random(),
@@ -136,7 +136,7 @@ mod tests {
                 issued: random.random(),
                 token: (0..length).map(|_| random.random::<u8>()).collect(),
             };
-            assert_eq!(Portable::read(&session.write()).unwrap(), session);
+            assert_eq!(SessionExport::read(&session.write()).unwrap(), session);
         }
     }
 
@@ -147,10 +147,10 @@ mod tests {
             let mut changed = text.clone().into_bytes();
             changed[at] = if changed[at] == b'A' { b'B' } else { b'A' };
             assert!(
-                Portable::read(&String::from_utf8(changed).unwrap()).is_err(),
+                SessionExport::read(&String::from_utf8(changed).unwrap()).is_err(),
                 "at {at}"
             );
-            assert!(Portable::read(&text[..at]).is_err(), "cut at {at}");
+            assert!(SessionExport::read(&text[..at]).is_err(), "cut at {at}");
         }
         for (text, reason) in [
             ("hansa2.AAAA", "SESSION_TOKEN_NEWER"),
@@ -159,7 +159,7 @@ mod tests {
             ("hansa", "SESSION_TOKEN_MALFORMED"),
             ("", "SESSION_TOKEN_MALFORMED"),
         ] {
-            let error = Portable::read(text).unwrap_err();
+            let error = SessionExport::read(text).unwrap_err();
             assert_eq!((error.reason(), error.kind()), (reason, ErrorKind::Invalid));
         }
     }

@@ -129,9 +129,9 @@ pub(crate) struct Lanes(Mutex<Vec<Lane>>);
 
 impl Lanes {
     /// Borrows a lane; it comes back when the loan is dropped.
-    pub(crate) fn borrow(&self) -> Loan<'_> {
+    pub(crate) fn borrow(&self) -> BorrowedLane<'_> {
         let lane = self.idle().pop().unwrap_or_else(Lane::random);
-        Loan { lanes: self, lane }
+        BorrowedLane { lanes: self, lane }
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<Lane>> {
@@ -141,13 +141,13 @@ impl Lanes {
 
 /// A borrowed lane.
 #[derive(Debug)]
-pub(crate) struct Loan<'a> {
+pub(crate) struct BorrowedLane<'a> {
     lanes: &'a Lanes,
     /// The lane.
     pub(crate) lane: Lane,
 }
 
-impl Drop for Loan<'_> {
+impl Drop for BorrowedLane<'_> {
     fn drop(&mut self) {
         self.lanes.idle().push(self.lane);
     }

@@ -9,7 +9,7 @@
 
 /// How safe a request is to repeat after its outcome became unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Safety {
+pub(crate) enum RetrySafety {
     /// Changes nothing.
     Read,
     /// Put, delete, add or remove at level strong: deduplicated everywhere by the request id.
@@ -25,33 +25,33 @@ pub(crate) enum Safety {
 
 /// How an attempt ended without a result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Ended {
+pub(crate) enum AttemptFailure {
     /// Never left this process.
     NotSent,
     /// Was sent; the connection broke before the answer.
     Broken,
     /// Was refused, nothing applied, and another node may do better.
-    RefusedHere,
+    RejectedByNode,
     /// Was refused, nothing applied, and the same node may do better in a moment; another one if it
     /// does not.
-    RefusedNow,
+    RejectedTemporarily,
     /// Was refused, nothing applied, and the user has to wait: other nodes are not there to get round its rate.
     Limited,
     /// Was rejected for its credentials, nothing applied, and a new connection may have newer ones.
     Unauthenticated,
     /// Was refused for good.
-    RefusedForGood,
+    RejectedPermanently,
 }
 
-impl Ended {
+impl AttemptFailure {
     /// What a refusal that applied nothing allows, by its stable reason.
     ///
     /// `QUORUM_UNREACHABLE` and `SESSION_UNAVAILABLE` are for good: the caller chose the level and
     /// the region, and is told at once that they do not go together now.
-    pub(crate) fn refused(reason: &str) -> Ended {
+    pub(crate) fn refused(reason: &str) -> AttemptFailure {
         match reason {
-            "OVERLOADED" => Ended::RefusedNow,
-            "RATE_LIMITED" => Ended::Limited,
+            "OVERLOADED" => AttemptFailure::RejectedTemporarily,
+            "RATE_LIMITED" => AttemptFailure::Limited,
             "ACCESS_UNKNOWN"
             | "KEY_UNREACHABLE"
             | "RESIDENCY"
@@ -62,15 +62,15 @@ impl Ended {
             | "CURSOR_TOO_OLD"
             | "DAMAGED"
             | "STORE_FAILED"
-            | "SHUTTING_DOWN" => Ended::RefusedHere,
-            _ => Ended::RefusedForGood,
+            | "SHUTTING_DOWN" => AttemptFailure::RejectedByNode,
+            _ => AttemptFailure::RejectedPermanently,
         }
     }
 }
 
 /// Where the next attempt may go.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Next {
+pub(crate) enum RetryTarget {
     /// Any endpoint, another one first.
     Anywhere,
     /// Endpoints of the region of the first attempt that was sent.
@@ -83,18 +83,18 @@ pub(crate) enum Next {
 
 /// Where to go after an attempt `ended`. `unknown` says that this attempt or an earlier one may have
 /// been applied.
-pub(crate) fn next(safety: Safety, ended: Ended, unknown: bool) -> Next {
-    if ended == Ended::RefusedForGood {
-        return Next::GiveUp;
+pub(crate) fn next(safety: RetrySafety, ended: AttemptFailure, unknown: bool) -> RetryTarget {
+    if ended == AttemptFailure::RejectedPermanently {
+        return RetryTarget::GiveUp;
     }
     if !unknown {
-        return Next::Anywhere;
+        return RetryTarget::Anywhere;
     }
     match safety {
-        Safety::Read | Safety::StrongIdempotent => Next::Anywhere,
-        Safety::StrongOnce => Next::SameRegion,
-        Safety::LocalIdempotent => Next::SameNode,
-        Safety::Once => Next::GiveUp,
+        RetrySafety::Read | RetrySafety::StrongIdempotent => RetryTarget::Anywhere,
+        RetrySafety::StrongOnce => RetryTarget::SameRegion,
+        RetrySafety::LocalIdempotent => RetryTarget::SameNode,
+        RetrySafety::Once => RetryTarget::GiveUp,
     }
 }
 
@@ -105,30 +105,46 @@ mod tests {
     #[test]
     fn a_broken_write_goes_on_only_where_it_is_known_again() {
         let places = [
-            (Safety::Read, Next::Anywhere),
-            (Safety::StrongIdempotent, Next::Anywhere),
-            (Safety::StrongOnce, Next::SameRegion),
-            (Safety::LocalIdempotent, Next::SameNode),
-            (Safety::Once, Next::GiveUp),
+            (RetrySafety::Read, RetryTarget::Anywhere),
+            (RetrySafety::StrongIdempotent, RetryTarget::Anywhere),
+            (RetrySafety::StrongOnce, RetryTarget::SameRegion),
+            (RetrySafety::LocalIdempotent, RetryTarget::SameNode),
+            (RetrySafety::Once, RetryTarget::GiveUp),
         ];
         for (safety, place) in places {
-            assert_eq!(next(safety, Ended::Broken, true), place, "{safety:?}");
+            assert_eq!(
+                next(safety, AttemptFailure::Broken, true),
+                place,
+                "{safety:?}"
+            );
             // A later attempt that was not sent or refused does not forget the broken one.
-            assert_eq!(next(safety, Ended::NotSent, true), place, "{safety:?}");
-            assert_eq!(next(safety, Ended::RefusedNow, true), place, "{safety:?}");
+            assert_eq!(
+                next(safety, AttemptFailure::NotSent, true),
+                place,
+                "{safety:?}"
+            );
+            assert_eq!(
+                next(safety, AttemptFailure::RejectedTemporarily, true),
+                place,
+                "{safety:?}"
+            );
         }
     }
 
     #[test]
     fn what_left_nothing_behind_may_go_anywhere() {
-        for ended in [Ended::NotSent, Ended::RefusedHere, Ended::RefusedNow] {
-            assert_eq!(next(Safety::Once, ended, false), Next::Anywhere);
+        for ended in [
+            AttemptFailure::NotSent,
+            AttemptFailure::RejectedByNode,
+            AttemptFailure::RejectedTemporarily,
+        ] {
+            assert_eq!(next(RetrySafety::Once, ended, false), RetryTarget::Anywhere);
         }
     }
 
     #[test]
     fn a_missing_quorum_is_told_at_once() {
-        let ended = Ended::refused("QUORUM_UNREACHABLE");
-        assert_eq!(next(Safety::Read, ended, false), Next::GiveUp);
+        let ended = AttemptFailure::refused("QUORUM_UNREACHABLE");
+        assert_eq!(next(RetrySafety::Read, ended, false), RetryTarget::GiveUp);
     }
 }

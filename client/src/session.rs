@@ -7,12 +7,12 @@ use tokio::sync::Mutex;
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::portable::{Portable, TOKEN_BYTES_MAX};
+use crate::portable::{SessionExport, TOKEN_BYTES_MAX};
 use crate::request_ids::Lane;
 
 /// What changes from call to call.
 #[derive(Debug)]
-pub(crate) struct State {
+pub(crate) struct SessionState {
     pub(crate) lane: Lane,
     /// The newest server clock value that its client was told before its latest call ended.
     pub(crate) issued: u64,
@@ -37,12 +37,12 @@ pub(crate) struct State {
 #[derive(Clone, Debug)]
 pub struct Session {
     client: Client,
-    pub(crate) state: Arc<Mutex<State>>,
+    pub(crate) state: Arc<Mutex<SessionState>>,
 }
 
 impl Session {
     pub(crate) fn new(client: Client, lane: Lane, issued: u64, token: Bytes) -> Session {
-        let state = State {
+        let state = SessionState {
             lane,
             issued,
             token,
@@ -94,7 +94,7 @@ impl Session {
             Some(next) => lane.next_seq = next,
             None => lane = Lane::random(),
         }
-        let portable = Portable {
+        let portable = SessionExport {
             lane,
             issued: state.issued,
             token: state.token.clone(),
@@ -134,11 +134,11 @@ impl Client {
     /// `SESSION_TOKEN_NEWER` if it uses a newer format. If the session comes from another cluster,
     /// the server rejects its calls.
     pub fn resume(&self, exported: &str) -> Result<Session, Error> {
-        let Portable {
+        let SessionExport {
             lane,
             issued,
             token,
-        } = Portable::read(exported)?;
+        } = SessionExport::read(exported)?;
         Ok(Session::new(self.clone(), lane, issued, token))
     }
 }

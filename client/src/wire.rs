@@ -27,14 +27,14 @@ const VALUE_BYTES_MAX: usize = 1 << 20;
 
 /// What the SDK itself knows about a finished call.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct About {
+pub(crate) struct CallSummary {
     pub(crate) attempts: u32,
     pub(crate) elapsed: Duration,
     pub(crate) request_id: Option<RequestId>,
 }
 
 /// Takes a reply apart; `None` when it is not the reply to the request.
-pub(crate) type Decode<R> = fn(ReplyBody, About) -> Option<R>;
+pub(crate) type Decode<R> = fn(ReplyBody, CallSummary) -> Option<R>;
 
 pub(crate) fn level(level: Consistency) -> v1::Level {
     match level {
@@ -295,7 +295,7 @@ pub(crate) fn error(refusal: v1::Error, is_read: bool) -> Error {
         .with_retry_after(hint)
 }
 
-fn receipt(header: Option<v1::ReplyHeader>, about: About) -> Option<Receipt> {
+fn receipt(header: Option<v1::ReplyHeader>, about: CallSummary) -> Option<Receipt> {
     let header = header?;
     let level = header.level();
     let receipt = header.receipt.unwrap_or_default();
@@ -342,7 +342,7 @@ fn path(path: v1::Path) -> Option<Path> {
     }
 }
 
-pub(crate) fn got(body: ReplyBody, about: About) -> Option<Got> {
+pub(crate) fn got(body: ReplyBody, about: CallSummary) -> Option<Got> {
     let ReplyBody::Get(reply) = body else {
         return None;
     };
@@ -361,7 +361,7 @@ pub(crate) fn got(body: ReplyBody, about: About) -> Option<Got> {
     })
 }
 
-pub(crate) fn checked(body: ReplyBody, about: About) -> Option<Checked> {
+pub(crate) fn checked(body: ReplyBody, about: CallSummary) -> Option<Checked> {
     let is_known = matches!(&body, ReplyBody::Get(it) if it.found && it.content.is_none());
     let got = got(body, about)?;
     Some(match is_known {
@@ -370,7 +370,7 @@ pub(crate) fn checked(body: ReplyBody, about: About) -> Option<Checked> {
     })
 }
 
-pub(crate) fn overlap(body: ReplyBody, about: About) -> Option<Overlap> {
+pub(crate) fn overlap(body: ReplyBody, about: CallSummary) -> Option<Overlap> {
     let ReplyBody::Overlap(reply) = body else {
         return None;
     };
@@ -380,7 +380,7 @@ pub(crate) fn overlap(body: ReplyBody, about: About) -> Option<Overlap> {
     })
 }
 
-pub(crate) fn contained(body: ReplyBody, about: About) -> Option<Contained> {
+pub(crate) fn contained(body: ReplyBody, about: CallSummary) -> Option<Contained> {
     let got = got(body, about)?;
     Some(Contained {
         member: got.found.value.is_some(),
@@ -388,7 +388,7 @@ pub(crate) fn contained(body: ReplyBody, about: About) -> Option<Contained> {
     })
 }
 
-pub(crate) fn written(body: ReplyBody, about: About) -> Option<Written> {
+pub(crate) fn written(body: ReplyBody, about: CallSummary) -> Option<Written> {
     let (header, etag, total) = match body {
         ReplyBody::Put(reply) => (reply.header, reply.etag, None),
         ReplyBody::Delete(reply) => (reply.header, reply.etag, None),
@@ -404,7 +404,7 @@ pub(crate) fn written(body: ReplyBody, about: About) -> Option<Written> {
     })
 }
 
-pub(crate) fn batch(body: ReplyBody, about: About) -> Option<Batch> {
+pub(crate) fn batch(body: ReplyBody, about: CallSummary) -> Option<Batch> {
     let ReplyBody::BatchGet(reply) = body else {
         return None;
     };
@@ -426,7 +426,7 @@ pub(crate) fn batch(body: ReplyBody, about: About) -> Option<Batch> {
     })
 }
 
-pub(crate) fn page(body: ReplyBody, about: About) -> Option<Page> {
+pub(crate) fn page(body: ReplyBody, about: CallSummary) -> Option<Page> {
     let ReplyBody::Scan(reply) = body else {
         return None;
     };
@@ -454,7 +454,7 @@ pub(crate) fn page(body: ReplyBody, about: About) -> Option<Page> {
     })
 }
 
-pub(crate) fn members(body: ReplyBody, about: About) -> Option<Members> {
+pub(crate) fn members(body: ReplyBody, about: CallSummary) -> Option<Members> {
     let ReplyBody::Members(reply) = body else {
         return None;
     };

@@ -8,18 +8,18 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow, ensure};
 use serde::Deserialize;
 
-use crate::connect::Reach;
+use crate::connect::ConnectionOptions;
 use crate::file::read_text;
 use crate::follow::Source;
 use sink::Sink;
-pub(crate) use sink::Work;
+pub(crate) use sink::SinkKind;
 
 /// The one format of the file that this version reads.
 const FORMAT: u32 = 1;
 
 pub(crate) struct Config {
-    pub(crate) reach: Reach,
-    pub(crate) sinks: Vec<(Source, Work)>,
+    pub(crate) connection: ConnectionOptions,
+    pub(crate) sinks: Vec<(Source, SinkKind)>,
 }
 
 #[derive(Deserialize)]
@@ -63,7 +63,7 @@ impl Config {
             sinks.push((sink.source(), work));
         }
         let endpoints = file.endpoints.iter();
-        let reach = Reach {
+        let connection = ConnectionOptions {
             endpoints: endpoints
                 .map(|(region, url)| format!("{region}={url}"))
                 .collect(),
@@ -72,7 +72,7 @@ impl Config {
             user: file.user,
             token_file: file.token_file,
         };
-        Ok(Config { reach, sinks })
+        Ok(Config { connection, sinks })
     }
 }
 

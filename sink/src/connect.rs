@@ -7,7 +7,7 @@ use hansa_client::{Certs, Client};
 
 /// How the cluster is reached.
 #[derive(clap::Args)]
-pub(crate) struct Reach {
+pub(crate) struct ConnectionOptions {
     /// Connect to these nodes (comma-separated, each URL or REGION=URL)
     #[arg(long, env = "HANSA_ENDPOINTS", value_delimiter = ',', required = true)]
     pub(crate) endpoints: Vec<String>,
@@ -25,7 +25,7 @@ pub(crate) struct Reach {
     pub(crate) token_file: Option<PathBuf>,
 }
 
-impl Reach {
+impl ConnectionOptions {
     pub(crate) async fn client(&self) -> anyhow::Result<Client> {
         let mut builder = Client::builder();
         for endpoint in &self.endpoints {

@@ -22,7 +22,7 @@ const SUBJECT_BYTES_MAX: usize = 2048;
 const ALERT_LIVES: Duration = Duration::from_secs(24 * 3600);
 
 /// What is counted, and where alerts go.
-pub(crate) struct Rule {
+pub(crate) struct AlertRule {
     /// The top-level field of JSON values to count by; `None` for the partition key.
     pub(crate) field: Option<String>,
     pub(crate) window: Duration,
@@ -51,7 +51,7 @@ struct Window {
 }
 
 /// Counts until an error that does not pass.
-pub(crate) async fn run(client: &Client, source: &Source, rule: &Rule) -> anyhow::Result<()> {
+pub(crate) async fn run(client: &Client, source: &Source, rule: &AlertRule) -> anyhow::Result<()> {
     let saved = insist(source, || {
         client
             .get(&rule.alerts, &*source.name)
@@ -119,7 +119,7 @@ impl Window {
     }
 }
 
-impl Rule {
+impl AlertRule {
     /// What a change counts for: nothing if it is a delete, or lacks the field.
     fn subject(&self, change: &Change) -> Option<Bytes> {
         // A value whose time to live is over when it is told comes as an end: it was written all the same.
@@ -148,7 +148,7 @@ impl Rule {
 async fn alert(
     client: &Client,
     source: &Source,
-    rule: &Rule,
+    rule: &AlertRule,
     subject: &[u8],
     from_ms: i64,
 ) -> anyhow::Result<()> {

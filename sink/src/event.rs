@@ -15,23 +15,23 @@ use crate::follow::milliseconds;
 const TIME_MS_MAX: i64 = 253_402_300_799_999;
 
 /// What a change holds, by the media type that its bytes allow.
-pub(crate) enum Data {
+pub(crate) enum Payload {
     Json(Bytes),
     Text(Bytes),
     Binary(Bytes),
 }
 
-impl Data {
+impl Payload {
     /// Nothing for a delete, an end, and a row that only is there: an element of a set, a flag.
-    pub(crate) fn of(change: &Change) -> Option<Data> {
-        let json = |it: Json| Some(Data::Json(it.to_string().into()));
+    pub(crate) fn of(change: &Change) -> Option<Payload> {
+        let json = |it: Json| Some(Payload::Json(it.to_string().into()));
         match &change.value {
             _ if !change.registers.is_empty() => {
                 let registers = change.registers.iter();
                 let registers = registers.map(|(sort, it)| (text(sort), STANDARD.encode(it)));
                 json(json!({"registers": registers.collect::<Json>()}))
             }
-            Some(Value::Bytes(bytes)) => Some(Data::of_bytes(bytes.clone())),
+            Some(Value::Bytes(bytes)) => Some(Payload::of_bytes(bytes.clone())),
             Some(Value::Total(total)) => json(json!(total)),
             Some(Value::Siblings(values)) => {
                 let values = values.iter().map(|it| STANDARD.encode(it));
@@ -42,26 +42,26 @@ impl Data {
     }
 
     /// JSON is what a strict parser takes whole: one value that is nested without end must not spoil its batch at the receiver.
-    fn of_bytes(bytes: Bytes) -> Data {
+    fn of_bytes(bytes: Bytes) -> Payload {
         if serde_json::from_slice::<Json>(&bytes).is_ok() {
-            Data::Json(bytes)
+            Payload::Json(bytes)
         } else if str::from_utf8(&bytes).is_ok() {
-            Data::Text(bytes)
+            Payload::Text(bytes)
         } else {
-            Data::Binary(bytes)
+            Payload::Binary(bytes)
         }
     }
 
     pub(crate) fn media_type(&self) -> &'static str {
         match self {
-            Data::Json(_) => "application/json",
-            Data::Text(_) => "text/plain; charset=utf-8",
-            Data::Binary(_) => "application/octet-stream",
+            Payload::Json(_) => "application/json",
+            Payload::Text(_) => "text/plain; charset=utf-8",
+            Payload::Binary(_) => "application/octet-stream",
         }
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {
-        let (Data::Json(bytes) | Data::Text(bytes) | Data::Binary(bytes)) = self;
+        let (Payload::Json(bytes) | Payload::Text(bytes) | Payload::Binary(bytes)) = self;
         bytes
     }
 }
@@ -168,8 +168,8 @@ mod tests {
     fn what_a_parser_may_choke_on_is_no_json() {
         let deep = "[".repeat(500) + &"]".repeat(500);
         for text in ["", "{} {}", "1e999", r#""\ud800""#, &deep] {
-            let data = Data::of_bytes(text.to_owned().into());
-            assert!(matches!(data, Data::Text(_)), "{text}");
+            let data = Payload::of_bytes(text.to_owned().into());
+            assert!(matches!(data, Payload::Text(_)), "{text}");
         }
     }
 

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use hansa_client::{Applied, ChangePage, Changes, Client, Error, Start};
 
 /// How often a sink says what holds it up: an outage of hours must not fill the log.
-const SAY_EVERY: Duration = Duration::from_secs(30);
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How long to pause before a call is made again: as long as a stream does.
 pub(crate) const PAUSE: Duration = Duration::from_millis(500);
@@ -24,28 +24,31 @@ pub(crate) struct Source {
 pub(crate) struct Follower<'a> {
     name: &'a str,
     changes: Changes,
-    voice: Voice,
+    log: ThrottledLog,
 }
 
 /// Says what holds a sink up, but not too often.
-pub(crate) struct Voice {
+pub(crate) struct ThrottledLog {
     name: String,
-    said_at: Mutex<Option<Instant>>,
+    logged_at: Mutex<Option<Instant>>,
 }
 
-impl Voice {
-    pub(crate) fn new(name: &str) -> Voice {
-        Voice {
+impl ThrottledLog {
+    pub(crate) fn new(name: &str) -> ThrottledLog {
+        ThrottledLog {
             name: name.to_owned(),
-            said_at: Mutex::new(None),
+            logged_at: Mutex::new(None),
         }
     }
 
-    pub(crate) fn say(&self, what: &str) {
-        let mut said_at = self.said_at.lock().unwrap_or_else(PoisonError::into_inner);
-        if said_at.is_none_or(|it| it.elapsed() >= SAY_EVERY) {
+    pub(crate) fn warn(&self, what: &str) {
+        let mut logged_at = self
+            .logged_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if logged_at.is_none_or(|it| it.elapsed() >= LOG_INTERVAL) {
             eprintln!("sink {}: {what}", self.name);
-            *said_at = Some(Instant::now());
+            *logged_at = Some(Instant::now());
         }
     }
 }
@@ -58,7 +61,7 @@ impl Source {
         Follower {
             name: &self.name,
             changes: changes.stable().from(start),
-            voice: Voice::new(&self.name),
+            log: ThrottledLog::new(&self.name),
         }
     }
 }
@@ -83,7 +86,7 @@ impl Follower<'_> {
                         );
                     }
                     if !page.waits_for.is_empty() {
-                        self.voice.say(&format!(
+                        self.log.warn(&format!(
                             "waiting for these replicas to catch up: {}",
                             page.waits_for.join(", ")
                         ));
@@ -91,7 +94,7 @@ impl Follower<'_> {
                     return Ok(page);
                 }
                 Err(error) if Changes::goes_on_after(&error) => {
-                    self.voice.say(&format!("retrying after an error: {error}"))
+                    self.log.warn(&format!("retrying after an error: {error}"))
                 }
                 Err(error) => return Err(error.into()),
             }

@@ -14,7 +14,7 @@ use parquet::schema::types::Type;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::connect::Reach;
+use crate::connect::ConnectionOptions;
 
 /// How many puts are under way at once: enough to share a node's syncs, and well below the 1024 of one connection.
 const PUTS_MAX: usize = 128;
@@ -23,7 +23,7 @@ const PUTS_MAX: usize = 128;
 #[derive(clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
-    table: Table,
+    table: ParquetInput,
     /// Write the rows to this register keyspace
     #[arg(long, value_name = "KEYSPACE")]
     into: String,
@@ -31,11 +31,11 @@ pub(crate) struct Options {
     #[arg(long, value_parser = humantime::parse_duration)]
     ttl: Option<Duration>,
     #[command(flatten)]
-    reach: Reach,
+    connection: ConnectionOptions,
 }
 
 #[derive(clap::Args, Clone)]
-struct Table {
+struct ParquetInput {
     /// Path to the Parquet file
     file: PathBuf,
     /// Read the partition key from this column
@@ -61,7 +61,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     while rows.recv().await.is_some() {}
     std::panic::set_hook(usual);
     finish(reading).await.with_context(unread)?;
-    let client = options.reach.client().await?;
+    let client = options.connection.client().await?;
     let (rows, reading) = options.table.read();
     let partly = || {
         format!(
@@ -116,7 +116,7 @@ async fn finish(reading: JoinHandle<anyhow::Result<()>>) -> anyhow::Result<()> {
     reading.await.map_err(damaged)?
 }
 
-impl Table {
+impl ParquetInput {
     fn read(&self) -> (Rows, JoinHandle<anyhow::Result<()>>) {
         let (table, (to, rows)) = (self.clone(), mpsc::channel(PUTS_MAX));
         (rows, tokio::task::spawn_blocking(move || table.send(&to)))

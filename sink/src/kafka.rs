@@ -14,9 +14,9 @@ use rdkafka::producer::{DeliveryFuture, FutureProducer, FutureRecord, Producer a
 use serde_json::{Value as Json, json};
 use tokio::time::{Instant, timeout_at};
 
-use crate::event::{self, Data};
-use crate::follow::{Source, Voice};
-use crate::member::{Carrier, Outcome};
+use crate::event::{self, Payload};
+use crate::follow::{Source, ThrottledLog};
+use crate::member::{DeliveryOutcome, Destination};
 pub(crate) use settings::Topic;
 
 /// How the key of a row of several parts begins.
@@ -29,22 +29,22 @@ pub(crate) struct Kafka {
     keyspace: String,
     topic: String,
     timeout: Duration,
-    producer: FutureProducer<Troubles>,
+    producer: FutureProducer<BrokerErrorLog>,
 }
 
 /// Says why brokers are not reached: a message only learns that its time is over.
-struct Troubles(Voice);
+struct BrokerErrorLog(ThrottledLog);
 
-impl ClientContext for Troubles {
+impl ClientContext for BrokerErrorLog {
     fn error(&self, _: KafkaError, reason: &str) {
-        self.0.say(&format!("Kafka: {reason}"));
+        self.0.warn(&format!("Kafka: {reason}"));
     }
 }
 
 impl Kafka {
     pub(crate) fn open(source: &Source, topic: Topic) -> anyhow::Result<Kafka> {
-        let troubles = Troubles(Voice::new(&source.name));
-        let producer = topic.settings.create_with_context(troubles);
+        let error_log = BrokerErrorLog(ThrottledLog::new(&source.name));
+        let producer = topic.settings.create_with_context(error_log);
         Ok(Kafka {
             keyspace: source.keyspace.clone(),
             topic: topic.name,
@@ -54,7 +54,7 @@ impl Kafka {
     }
 
     fn send(&self, change: &Change) -> Result<DeliveryFuture, KafkaError> {
-        let data = Data::of(change);
+        let data = Payload::of(change);
         let mut headers = OwnedHeaders::new();
         for (name, value) in event::attributes(&self.keyspace, change) {
             let value = match value {
@@ -78,7 +78,7 @@ impl Kafka {
         let mut record = FutureRecord::to(&self.topic).key(&key).headers(headers);
         // A message without a value deletes its key, so an element of a set gets an empty one.
         if !event::is_gone(change) {
-            record = record.payload(data.as_ref().map_or(&[][..], Data::bytes));
+            record = record.payload(data.as_ref().map_or(&[][..], Payload::bytes));
         }
         self.producer.send_result(record).map_err(|it| it.0)
     }
@@ -98,9 +98,9 @@ fn key(partition: &[u8], rest: [Option<&[u8]>; 3]) -> Vec<u8> {
     parts.to_string().into_bytes()
 }
 
-impl Carrier for Kafka {
-    async fn carry(&self, deliveries: Vec<Delivery>) -> Outcome {
-        let (mut outcome, due) = (Outcome::default(), Instant::now() + self.timeout);
+impl Destination for Kafka {
+    async fn deliver(&self, deliveries: Vec<Delivery>) -> DeliveryOutcome {
+        let (mut outcome, due) = (DeliveryOutcome::default(), Instant::now() + self.timeout);
         let sent: Vec<_> = deliveries
             .into_iter()
             .map(|it| (self.send(&it.change), it.handle))

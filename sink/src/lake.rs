@@ -4,8 +4,8 @@
 //! is in the table once: who fails to make the next commit drops what it has read and goes on behind the newest one.
 
 mod columns;
+mod location;
 mod log;
-mod place;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use hansa_client::{Change, Client, Cursor, Start};
 use tokio::time::{Instant, timeout_at};
 
 use crate::follow::Source;
-use log::{Mark, Table};
-pub(crate) use place::Place;
+pub(crate) use location::TableLocation;
+use log::{DeltaTable, StreamPosition};
 
 /// How many bytes of changes wait for a commit before it is made early: they are in memory, and make files of a good size.
 const WAITING_BYTES_MAX: usize = 64 << 20;
@@ -26,13 +26,13 @@ const IDLE_EVERY: Duration = Duration::from_secs(600);
 
 /// Where a table is, and how often it gets a commit.
 pub(crate) struct Lake {
-    pub(crate) place: Place,
+    pub(crate) location: TableLocation,
     pub(crate) every: Duration,
 }
 
 /// Feeds the table until an error that does not pass.
 pub(crate) async fn run(client: &Client, source: &Source, lake: &Lake) -> anyhow::Result<()> {
-    let mut table = Table::new(lake.place.open()?);
+    let mut table = DeltaTable::new(lake.location.open()?);
     loop {
         feed(client, source, lake.every, &mut table).await?;
         eprintln!(
@@ -47,7 +47,7 @@ async fn feed(
     client: &Client,
     source: &Source,
     every: Duration,
-    table: &mut Table,
+    table: &mut DeltaTable,
 ) -> anyhow::Result<()> {
     let mark = table.newest_mark().await?;
     if let Some(mark) = &mark {
@@ -94,7 +94,7 @@ async fn feed(
                     tokio::task::spawn_blocking(move || columns::parquet(&changes)).await??;
                 files.push(table.write(&day, file).await?);
             }
-            let mark = Mark {
+            let mark = StreamPosition {
                 keyspace: source.keyspace.clone(),
                 key_prefix: source.key_prefix.clone(),
                 cursor: page.cursor.to_string(),

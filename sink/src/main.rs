@@ -21,7 +21,7 @@ use clap::Parser;
 use hansa_client::Client;
 use tokio::task::JoinSet;
 
-use config::{Config, Work};
+use config::{Config, SinkKind};
 use follow::Source;
 use kafka::Kafka;
 
@@ -59,7 +59,7 @@ async fn main() -> ExitCode {
 /// No signal is handled: every sink may be killed at any moment, and goes on from what it has saved.
 async fn run(file: &Path) -> anyhow::Result<ExitCode> {
     let config = Config::read(file).with_context(|| file.display().to_string())?;
-    let client = config.reach.client().await?;
+    let client = config.connection.client().await?;
     let mut running = JoinSet::new();
     for (source, work) in config.sinks {
         let client = client.clone();
@@ -78,14 +78,14 @@ async fn run(file: &Path) -> anyhow::Result<ExitCode> {
     Ok(ALL_STOPPED.into())
 }
 
-async fn serve(client: &Client, source: &Source, work: Work) -> anyhow::Result<()> {
+async fn serve(client: &Client, source: &Source, work: SinkKind) -> anyhow::Result<()> {
     match work {
-        Work::Lake(lake) => lake::run(client, source, &lake).await,
-        Work::Detect(rule) => detect::run(client, source, &rule).await,
-        Work::Webhook(membership, webhook) => {
+        SinkKind::Lake(lake) => lake::run(client, source, &lake).await,
+        SinkKind::Detect(rule) => detect::run(client, source, &rule).await,
+        SinkKind::Webhook(membership, webhook) => {
             member::run(client, source, &membership, webhook).await
         }
-        Work::Kafka(membership, topic) => {
+        SinkKind::Kafka(membership, topic) => {
             member::run(client, source, &membership, Kafka::open(source, topic)?).await
         }
     }

@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail};
 use hansa_client::{Client, ConsumerSpec, Delivery, Failed, Handle};
 use tokio::task::JoinSet;
 
-use crate::follow::{PAUSE, Source, Voice, may_pass};
+use crate::follow::{PAUSE, Source, ThrottledLog, may_pass};
 
 /// How many pulls are worked on at once, so that a slow answer does not hold up other keys.
 const PULLS: usize = 4;
@@ -31,7 +31,7 @@ pub(crate) struct Membership {
 
 /// What became of the changes of one pull.
 #[derive(Default)]
-pub(crate) struct Outcome {
+pub(crate) struct DeliveryOutcome {
     pub(crate) done: Vec<Handle>,
     pub(crate) failed: Vec<Failed>,
     /// How long to wait before the next pull.
@@ -40,7 +40,7 @@ pub(crate) struct Outcome {
     pub(crate) end: Option<anyhow::Error>,
 }
 
-impl Outcome {
+impl DeliveryOutcome {
     pub(crate) fn fail(&mut self, handle: Handle, why: &str, after: Option<Duration>) {
         let why = why.to_owned();
         self.failed.push(Failed { handle, after, why });
@@ -48,9 +48,9 @@ impl Outcome {
 }
 
 /// Where changes are carried to.
-pub(crate) trait Carrier: Send + Sync + 'static {
+pub(crate) trait Destination: Send + Sync + 'static {
     /// Takes no longer than the membership's timeout.
-    fn carry(&self, deliveries: Vec<Delivery>) -> impl Future<Output = Outcome> + Send;
+    fn deliver(&self, deliveries: Vec<Delivery>) -> impl Future<Output = DeliveryOutcome> + Send;
 }
 
 /// Makes the consumer if it is missing, and serves it until an error that does not pass.
@@ -58,10 +58,10 @@ pub(crate) async fn run(
     client: &Client,
     source: &Source,
     membership: &Membership,
-    carrier: impl Carrier,
+    destination: impl Destination,
 ) -> anyhow::Result<()> {
-    let voice = Voice::new(&source.name);
-    create(client, &source.name, &membership.spec, &voice).await?;
+    let log = ThrottledLog::new(&source.name);
+    create(client, &source.name, &membership.spec, &log).await?;
     eprintln!(
         "sink {}: reading changes from {}",
         source.name, source.keyspace
@@ -71,9 +71,9 @@ pub(crate) async fn run(
         source: source.clone(),
         batch: membership.batch,
         answer_within: membership.timeout + ANSWER_MARGIN,
-        carrier,
-        of_cluster: voice,
-        of_carrier: Voice::new(&source.name),
+        destination,
+        cluster_log: log,
+        destination_log: ThrottledLog::new(&source.name),
     });
     let mut pulls = JoinSet::new();
     for _ in 0..PULLS {
@@ -89,12 +89,12 @@ async fn create(
     client: &Client,
     name: &str,
     spec: &ConsumerSpec,
-    voice: &Voice,
+    log: &ThrottledLog,
 ) -> anyhow::Result<()> {
     loop {
         match client.create_consumer(name, spec).await {
             Err(error) if may_pass(&error) => {
-                voice.say(&format!("retrying after an error: {error}"));
+                log.warn(&format!("retrying after an error: {error}"));
                 tokio::time::sleep(PAUSE).await;
             }
             Err(error) if error.reason() == "CONSUMER_EXISTS" => bail!(
@@ -111,13 +111,13 @@ struct Member<C> {
     source: Source,
     batch: u32,
     answer_within: Duration,
-    carrier: C,
-    /// A voice for each side, so that the troubles of one do not hide those of the other.
-    of_cluster: Voice,
-    of_carrier: Voice,
+    destination: C,
+    /// A log for each side, so that the troubles of one do not hide those of the other.
+    cluster_log: ThrottledLog,
+    destination_log: ThrottledLog,
 }
 
-impl<C: Carrier> Member<C> {
+impl<C: Destination> Member<C> {
     async fn serve(self: Arc<Self>) -> anyhow::Result<()> {
         let consumer = self
             .client
@@ -132,17 +132,17 @@ impl<C: Carrier> Member<C> {
                     continue;
                 }
             };
-            let outcome = self.carrier.carry(deliveries).await;
+            let outcome = self.destination.deliver(deliveries).await;
             if let (Some(first), None) = (outcome.failed.first(), &outcome.end) {
                 let (count, why) = (outcome.failed.len(), &first.why);
-                self.of_carrier
-                    .say(&format!("delivery failed for {count} change(s): {why}"));
+                self.destination_log
+                    .warn(&format!("delivery failed for {count} change(s): {why}"));
             }
             match consumer.ack(outcome.done, outcome.failed).await {
                 Ok(lost) if lost.is_empty() => {}
-                Ok(_) => self
-                    .of_cluster
-                    .say("an acknowledgment arrived too late: its changes will be delivered again"),
+                Ok(_) => self.cluster_log.warn(
+                    "an acknowledgment arrived too late: its changes will be delivered again",
+                ),
                 Err(error) => self.bear(error).await?,
             }
             if let Some(end) = outcome.end {
@@ -159,8 +159,8 @@ impl<C: Carrier> Member<C> {
         if !may_pass(&error) {
             return Err(error.into());
         }
-        self.of_cluster
-            .say(&format!("retrying after an error: {error}"));
+        self.cluster_log
+            .warn(&format!("retrying after an error: {error}"));
         tokio::time::sleep(PAUSE).await;
         Ok(())
     }

@@ -21,10 +21,10 @@ use serde_json::Value as Json;
 use serde_json::value::RawValue;
 use uuid::Uuid;
 
-use crate::event::{self, Data};
+use crate::event::{self, Payload};
 use crate::follow::milliseconds;
-use crate::member::{Carrier, Outcome};
-use answer::Answer;
+use crate::member::{DeliveryOutcome, Destination};
+use answer::WebhookResponse;
 pub(crate) use filter::Filter;
 pub(crate) use sign::Secrets;
 
@@ -49,10 +49,10 @@ impl std::error::Error for Gone {}
 
 pub(crate) struct Webhook {
     filter: Filter,
-    receiver: Arc<Receiver>,
+    receiver: Arc<WebhookEndpoint>,
 }
 
-struct Receiver {
+struct WebhookEndpoint {
     keyspace: String,
     url: Url,
     secrets: Secrets,
@@ -92,7 +92,7 @@ impl Webhook {
             "cannot create an HTTPS client: install the system's CA certificates, or set \
              SSL_CERT_FILE to a CA bundle",
         )?;
-        let receiver = Arc::new(Receiver {
+        let receiver = Arc::new(WebhookEndpoint {
             keyspace: keyspace.to_owned(),
             url,
             secrets,
@@ -102,9 +102,9 @@ impl Webhook {
     }
 }
 
-impl Carrier for Webhook {
-    async fn carry(&self, deliveries: Vec<Delivery>) -> Outcome {
-        let mut outcome = Outcome::default();
+impl Destination for Webhook {
+    async fn deliver(&self, deliveries: Vec<Delivery>) -> DeliveryOutcome {
+        let mut outcome = DeliveryOutcome::default();
         let mut batches: [Vec<Delivery>; 1 + RETRY_REQUESTS] = Default::default();
         let mut retries = 0;
         for delivery in deliveries {
@@ -131,7 +131,7 @@ impl Carrier for Webhook {
     }
 }
 
-fn note(outcome: &mut Outcome, sent: Vec<(Handle, Uuid)>, answer: &Answer) {
+fn note(outcome: &mut DeliveryOutcome, sent: Vec<(Handle, Uuid)>, answer: &WebhookResponse) {
     for (handle, id) in sent {
         match &answer.failed {
             Ok(ids) if !ids.contains(&id) => outcome.done.push(handle),
@@ -153,14 +153,16 @@ fn note(outcome: &mut Outcome, sent: Vec<(Handle, Uuid)>, answer: &Answer) {
     }
 }
 
-impl Receiver {
-    async fn post(self: Arc<Self>, batch: Vec<Delivery>) -> (Vec<(Handle, Uuid)>, Answer) {
+impl WebhookEndpoint {
+    async fn post(self: Arc<Self>, batch: Vec<Delivery>) -> (Vec<(Handle, Uuid)>, WebhookResponse) {
         let ids: Vec<Uuid> = batch.iter().map(|it| event::id(&it.change)).collect();
         let events = batch.iter().map(|it| self.event(&it.change));
         let events = events.collect::<serde_json::Result<Vec<Event>>>();
         let answer = match events.and_then(|it| serde_json::to_vec(&it)) {
-            Ok(body) => Answer::read(self.request(&ids, body).send().await, &ids).await,
-            Err(error) => Answer::none(format!("cannot build the webhook request: {error}")),
+            Ok(body) => WebhookResponse::read(self.request(&ids, body).send().await, &ids).await,
+            Err(error) => {
+                WebhookResponse::none(format!("cannot build the webhook request: {error}"))
+            }
         };
         let handles = batch.into_iter().map(|it| it.handle);
         (handles.zip(ids).collect(), answer)
@@ -184,14 +186,14 @@ impl Receiver {
     fn event(&self, change: &Change) -> serde_json::Result<Event> {
         let mut members = BTreeMap::from_iter(event::attributes(&self.keyspace, change));
         let mut json = None;
-        if let Some(data) = Data::of(change) {
+        if let Some(data) = Payload::of(change) {
             members.insert("datacontenttype", data.media_type().into());
             match data {
-                Data::Json(bytes) => json = Some(serde_json::from_slice(&bytes)?),
-                Data::Text(bytes) => {
+                Payload::Json(bytes) => json = Some(serde_json::from_slice(&bytes)?),
+                Payload::Text(bytes) => {
                     members.insert("data", String::from_utf8_lossy(&bytes).into());
                 }
-                Data::Binary(bytes) => {
+                Payload::Binary(bytes) => {
                     members.insert("data_base64", STANDARD.encode(bytes).into());
                 }
             }

@@ -13,7 +13,7 @@ use crate::{documented, end_to_end, tidy};
 
 /// What a gate needs of the machine. The build machine runs the two last kinds beside each other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Kind {
+pub(crate) enum GateKind {
     /// Builds what the others run.
     Build,
     /// The tests.
@@ -25,10 +25,10 @@ pub(crate) enum Kind {
 }
 
 /// One gate.
-struct Step(&'static str, Kind, Work);
+struct Step(&'static str, GateKind, GateAction);
 
 /// What a gate does.
-enum Work {
+enum GateAction {
     /// `cargo` with these arguments.
     Cargo(&'static [&'static str]),
     /// `hansa-jepsen` as the gate `build` made it: optimized, and with its assertions on.
@@ -44,23 +44,31 @@ enum Work {
 /// The gates every change must pass, in order. The offline ones begin with the harness: cargo builds one thing at a time, and
 /// `cargo test` beside them is to get its turn first.
 const STEPS: &[Step] = &[
-    Step("build", Kind::Build, Work::Cargo(BUILD)),
-    Step("test", Kind::Tests, Work::Cargo(TEST)),
-    Step("fmt", Kind::Offline, Work::Cargo(FMT)),
-    Step("sim", Kind::Offline, Work::Harness(SIM)),
-    Step("model", Kind::Offline, Work::Harness(MODEL)),
-    Step("clippy", Kind::Offline, Work::Cargo(CLIPPY)),
-    Step("clippy-slow", Kind::Offline, Work::Cargo(CLIPPY_END_TO_END)),
-    Step("compat", Kind::Offline, Work::Cargo(COMPAT)),
-    Step("doc", Kind::Offline, Work::Cargo(DOC)),
-    Step("tidy", Kind::Offline, Work::Tidy),
-    Step("test-mutants", Kind::Offline, Work::Cargo(TEST_MUTANTS)),
-    Step("end-to-end", Kind::Live, Work::EndToEnd),
-    Step("run", Kind::Live, Work::Harness(RUN)),
-    Step("features", Kind::Live, Work::Harness(FEATURES)),
-    Step("sdk", Kind::Live, Work::Harness(SDK)),
-    Step("matrix", Kind::Live, Work::Harness(MATRIX)),
-    Step("documented", Kind::Live, Work::Documented),
+    Step("build", GateKind::Build, GateAction::Cargo(BUILD)),
+    Step("test", GateKind::Tests, GateAction::Cargo(TEST)),
+    Step("fmt", GateKind::Offline, GateAction::Cargo(FMT)),
+    Step("sim", GateKind::Offline, GateAction::Harness(SIM)),
+    Step("model", GateKind::Offline, GateAction::Harness(MODEL)),
+    Step("clippy", GateKind::Offline, GateAction::Cargo(CLIPPY)),
+    Step(
+        "clippy-slow",
+        GateKind::Offline,
+        GateAction::Cargo(CLIPPY_END_TO_END),
+    ),
+    Step("compat", GateKind::Offline, GateAction::Cargo(COMPAT)),
+    Step("doc", GateKind::Offline, GateAction::Cargo(DOC)),
+    Step("tidy", GateKind::Offline, GateAction::Tidy),
+    Step(
+        "test-mutants",
+        GateKind::Offline,
+        GateAction::Cargo(TEST_MUTANTS),
+    ),
+    Step("end-to-end", GateKind::Live, GateAction::EndToEnd),
+    Step("run", GateKind::Live, GateAction::Harness(RUN)),
+    Step("features", GateKind::Live, GateAction::Harness(FEATURES)),
+    Step("sdk", GateKind::Live, GateAction::Harness(SDK)),
+    Step("matrix", GateKind::Live, GateAction::Harness(MATRIX)),
+    Step("documented", GateKind::Live, GateAction::Documented),
 ];
 
 /// Optimizes the harness and the storage engines.
@@ -150,17 +158,17 @@ const TEST_MUTANTS: &[&str] = &[
 ];
 
 /// Runs every gate of these kinds, also after one failed, so that one run tells everything. True when all passed.
-pub(crate) fn run(root: &Path, kinds: &[Kind]) -> anyhow::Result<bool> {
+pub(crate) fn run(root: &Path, kinds: &[GateKind]) -> anyhow::Result<bool> {
     let mut results = Vec::new();
     for Step(name, _, work) in STEPS.iter().filter(|step| kinds.contains(&step.1)) {
         println!("xtask: {name}");
         let began = Instant::now();
         let passed = match work {
-            Work::Cargo(arguments) => cargo(root, arguments)?,
-            Work::Harness(arguments) => succeeds(harness(root, arguments))?,
-            Work::Documented => documented::run(root, &target(root))?,
-            Work::EndToEnd => end_to_end::run(root, OPTIMIZED)?,
-            Work::Tidy => tidy::run(root)?,
+            GateAction::Cargo(arguments) => cargo(root, arguments)?,
+            GateAction::Harness(arguments) => succeeds(harness(root, arguments))?,
+            GateAction::Documented => documented::run(root, &target(root))?,
+            GateAction::EndToEnd => end_to_end::run(root, OPTIMIZED)?,
+            GateAction::Tidy => tidy::run(root)?,
         };
         results.push((name, passed, began.elapsed()));
     }
@@ -227,17 +235,17 @@ mod tests {
 
     use super::*;
 
-    fn names(kind: Kind) -> Vec<&'static str> {
+    fn names(kind: GateKind) -> Vec<&'static str> {
         let steps = STEPS.iter().filter(|step| step.1 == kind);
         steps.map(|step| step.0).collect()
     }
 
     #[test]
     fn no_gate_is_missing_and_the_build_comes_first() {
-        assert_eq!((STEPS[0].0, STEPS[0].1), ("build", Kind::Build));
-        assert_eq!(names(Kind::Tests), ["test"]);
+        assert_eq!((STEPS[0].0, STEPS[0].1), ("build", GateKind::Build));
+        assert_eq!(names(GateKind::Tests), ["test"]);
         assert_eq!(
-            names(Kind::Offline),
+            names(GateKind::Offline),
             [
                 "fmt",
                 "sim",
@@ -251,7 +259,7 @@ mod tests {
             ]
         );
         assert_eq!(
-            names(Kind::Live),
+            names(GateKind::Live),
             [
                 "end-to-end",
                 "run",

@@ -21,7 +21,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 
-use ci::Kind::{self, Build, Live, Offline, Tests};
+use ci::GateKind::{self, Build, Live, Offline, Tests};
 
 const USAGE: &str = "\
 usage: cargo xtask COMMAND
@@ -38,7 +38,7 @@ usage: cargo xtask COMMAND
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let gates = |kinds: &[Kind]| workspace_root().and_then(|root| ci::run(&root, kinds));
+    let gates = |kinds: &[GateKind]| workspace_root().and_then(|root| ci::run(&root, kinds));
     let outcome = match words.as_slice() {
         ["ci"] => gates(&[Build, Tests, Offline, Live]),
         ["ci", "--no-tests"] => gates(&[Build, Offline, Live]),

@@ -37,7 +37,7 @@ pub(super) struct ServerClock {
 ///
 /// All byte strings are copies. The ones in a reply are slices of a receive buffer, and would keep the whole buffer alive.
 #[derive(Default)]
-pub(super) struct Rows {
+pub(super) struct CachedRows {
     /// Every row that exists. A counter whose total has overflowed has no value.
     present: BTreeMap<Key, Found>,
     /// Some deleted, expired or unwritten rows, as a node returns them: with an etag, and with the value 0 for a deleted counter.
@@ -104,7 +104,7 @@ fn copy_value(value: &Value) -> Value {
     }
 }
 
-impl Rows {
+impl CachedRows {
     /// Applies a page that was requested at `clock.asked_at` and arrived at `now`.
     pub(super) fn apply_page(
         &mut self,
@@ -113,7 +113,7 @@ impl Rows {
         now: Instant,
     ) -> Result<(), Error> {
         if page.reset {
-            *self = Rows::default();
+            *self = CachedRows::default();
         }
         if page.again {
             // This node lacks writes that the copy has, and may deliver older versions.
@@ -244,9 +244,9 @@ impl Rows {
 
     /// Frees the rows, and makes all later reads fail.
     pub(super) fn end(&mut self, error: Error) {
-        *self = Rows {
+        *self = CachedRows {
             ended: Some(error),
-            ..Rows::default()
+            ..CachedRows::default()
         };
     }
 

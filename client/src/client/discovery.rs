@@ -7,9 +7,9 @@ use hansa_proto::v1::{NodeInfo, TopologyReply};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::{Client, Inner};
+use super::{Client, ClientState};
 use crate::dial::Certs;
-use crate::endpoint::{Endpoint, Role, Shared};
+use crate::endpoint::{Endpoint, EndpointRole, SharedEndpointState};
 use crate::error::{Error, ErrorKind};
 use crate::hedge::HEDGE_AFTER;
 use crate::token::TokenSource;
@@ -99,7 +99,7 @@ impl Discovery {
                     Arc::clone(client.shared()),
                 )?;
                 endpoint.is_discovered = true;
-                endpoint.set_role(Role::Gone);
+                endpoint.set_role(EndpointRole::Gone);
                 client.add_endpoint(Arc::new(endpoint));
             }
         }
@@ -112,15 +112,15 @@ impl Discovery {
             let role = match (topology.moving.is_some(), is_listed) {
                 // The topology does not show which nodes still lack their shards. Such a node
                 // forwards every request, which is slower but better than no node.
-                (true, true) if before == Role::Gone => Role::Standby,
+                (true, true) if before == EndpointRole::Gone => EndpointRole::Standby,
                 // Leaving nodes serve until rebalancing ends.
                 (true, _) => before,
-                (false, true) => Role::Active,
-                (false, false) if endpoint.is_discovered => Role::Gone,
-                (false, false) => Role::Standby,
+                (false, true) => EndpointRole::Active,
+                (false, false) if endpoint.is_discovered => EndpointRole::Gone,
+                (false, false) => EndpointRole::Standby,
             };
             endpoint.set_role(role);
-            if before == Role::Gone && role != Role::Gone {
+            if before == EndpointRole::Gone && role != EndpointRole::Gone {
                 // The handshake measures the round trip, which decides the endpoint's rank.
                 endpoint.connect();
             }
@@ -132,8 +132,8 @@ impl Discovery {
     /// `outcome` is the result of the first look.
     pub(super) async fn keep(
         mut self,
-        client: Weak<Inner>,
-        shared: Arc<Shared>,
+        client: Weak<ClientState>,
+        shared: Arc<SharedEndpointState>,
         every: Duration,
         mut outcome: Result<(), Error>,
     ) {
@@ -168,7 +168,7 @@ pub(super) fn is_permanent(error: &Error) -> bool {
 fn candidates(client: &Client) -> Vec<Arc<Endpoint>> {
     let used = client.order().into_iter().map(|it| client.endpoint(it));
     let newest_first = client.all_endpoints().into_iter().rev();
-    let gone = newest_first.filter(|it| it.health().role == Role::Gone);
+    let gone = newest_first.filter(|it| it.health().role == EndpointRole::Gone);
     used.chain(gone).collect()
 }
 

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::milliseconds;
-use crate::call::{Call, Effect};
+use crate::call::{Call, Idempotency};
 use crate::changes::Changes;
 use crate::client::{Client, DEADLINE_MAX};
 use crate::error::Error;
@@ -27,34 +27,34 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const CANCEL_PAUSE: Duration = Duration::from_millis(500);
 
 /// The name of the node that replied and the changes that it delivered.
-pub(super) type Outcome = Result<(String, Vec<Delivery>), Error>;
+pub(super) type PullOutcome = Result<(String, Vec<Delivery>), Error>;
 
 /// Holds the outcome until either the caller or the task takes it.
 #[derive(Default)]
-struct Slot(Mutex<Option<Outcome>>);
+struct OutcomeSlot(Mutex<Option<PullOutcome>>);
 
-impl Slot {
-    fn replace(&self, outcome: Option<Outcome>) -> Option<Outcome> {
+impl OutcomeSlot {
+    fn replace(&self, outcome: Option<PullOutcome>) -> Option<PullOutcome> {
         let mut slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::replace(&mut *slot, outcome)
     }
 }
 
 /// A pull in flight. Dropping it cancels the pull and releases any changes that the pull has taken.
-pub(super) struct Pending {
-    slot: Arc<Slot>,
+pub(super) struct PendingPull {
+    slot: Arc<OutcomeSlot>,
     arrived: watch::Receiver<()>,
 }
 
-impl Pending {
-    pub(super) fn start(pull: Pull) -> Pending {
-        let (slot, (sender, arrived)) = (Arc::<Slot>::default(), watch::channel(()));
+impl PendingPull {
+    pub(super) fn start(pull: PullParameters) -> PendingPull {
+        let (slot, (sender, arrived)) = (Arc::<OutcomeSlot>::default(), watch::channel(()));
         tokio::spawn(pull.run(Arc::clone(&slot), sender));
-        Pending { slot, arrived }
+        PendingPull { slot, arrived }
     }
 
     /// Waits for the outcome. Returns `None` if the outcome was not collected in time. Safe to cancel.
-    pub(super) async fn outcome(&mut self) -> Option<Outcome> {
+    pub(super) async fn outcome(&mut self) -> Option<PullOutcome> {
         // An error means that the task has ended.
         let _ = self.arrived.changed().await;
         self.slot.replace(None)
@@ -62,15 +62,15 @@ impl Pending {
 }
 
 /// The parameters of one pull.
-pub(super) struct Pull {
+pub(super) struct PullParameters {
     pub(super) client: Client,
     pub(super) request: v1::PullRequest,
     /// The name of the node to try first.
     pub(super) node: Option<String>,
 }
 
-impl Pull {
-    async fn run(self, slot: Arc<Slot>, caller: watch::Sender<()>) {
+impl PullParameters {
+    async fn run(self, slot: Arc<OutcomeSlot>, caller: watch::Sender<()>) {
         let mut call = pin!(self.call(&caller));
         let outcome = loop {
             // The call continues during the cancellation, because a reply with changes may already be in flight.
@@ -99,7 +99,7 @@ impl Pull {
     }
 
     /// Sends the pull, and repeats it after temporary errors until its wait is over.
-    async fn call(&self, caller: &watch::Sender<()>) -> Outcome {
+    async fn call(&self, caller: &watch::Sender<()>) -> PullOutcome {
         let (started, wait) = (
             Instant::now(),
             Duration::from_millis(self.request.wait_ms.into()),
@@ -110,7 +110,12 @@ impl Pull {
                 wait_ms: milliseconds(left),
                 ..self.request.clone()
             });
-            let mut call = Call::new(&self.client, Effect::Read, body, wire::consumers::pulled);
+            let mut call = Call::new(
+                &self.client,
+                Idempotency::Read,
+                body,
+                wire::consumers::pulled,
+            );
             call.node.clone_from(&self.node);
             let time = left.saturating_add(self.client.deadline());
             let outcome = call.deadline(time.min(DEADLINE_MAX)).await;
@@ -160,7 +165,7 @@ impl Pull {
             consumer: self.request.consumer.clone(),
             ..request
         });
-        let mut call = Call::new(&self.client, Effect::Read, body, wire::consumers::lost);
+        let mut call = Call::new(&self.client, Idempotency::Read, body, wire::consumers::lost);
         call.node = node;
         if let Err(error) = call.await {
             tracing::debug!(reason = error.reason(), "cannot release a pull's changes");

@@ -10,10 +10,10 @@ use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body as Request;
 
 /// Keyspace, partition key, sort key, element.
-type Name = (String, Bytes, Bytes, Option<Bytes>);
+type RowKey = (String, Bytes, Bytes, Option<Bytes>);
 
 #[derive(Clone, PartialEq, Debug)]
-enum Content {
+enum RowValue {
     Bytes(Bytes),
     Total(i64),
     /// Reads return 0, and scans omit the row.
@@ -22,8 +22,8 @@ enum Content {
 }
 
 #[derive(Clone, Debug)]
-struct Stored {
-    content: Content,
+struct StoredRow {
+    content: RowValue,
     version: u64,
     /// Unix time in milliseconds; 0 = never.
     expires_at_ms: u64,
@@ -37,7 +37,7 @@ fn now_ms() -> u64 {
 
 /// A refusal: gRPC code and stable reason.
 #[derive(Clone, PartialEq, Debug)]
-pub(super) struct Refused {
+pub(super) struct Rejection {
     pub(super) code: i32,
     pub(super) reason: &'static str,
     pub(super) applied: v1::Applied,
@@ -45,9 +45,9 @@ pub(super) struct Refused {
     pub(super) etag: Bytes,
 }
 
-fn refused(code: i32, reason: &'static str, message: &'static str) -> Refused {
+fn refused(code: i32, reason: &'static str, message: &'static str) -> Rejection {
     let etag = Bytes::new();
-    Refused {
+    Rejection {
         code,
         reason,
         applied: v1::Applied::No,
@@ -64,7 +64,7 @@ pub(super) fn check_request_id(
     nodes: &[String],
     node: &str,
     level: v1::Level,
-) -> Result<(), Refused> {
+) -> Result<(), Rejection> {
     let invalid = |message| Err(refused(3, "INVALID", message));
     if id.session == 0 || id.seq == 0 || id.issued_hlc == 0 {
         return invalid("every part of a request ID must be nonzero");
@@ -81,7 +81,7 @@ pub(super) fn check_request_id(
     if level != v1::Level::Strong && id.first_node != node {
         let message =
             "another node received the first attempt, and only that node knows the outcome";
-        return Err(Refused {
+        return Err(Rejection {
             applied: v1::Applied::Maybe,
             ..refused(2, "UNKNOWN_OUTCOME", message)
         });
@@ -98,8 +98,8 @@ pub(super) fn or_default(level: v1::Level) -> v1::Level {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Data {
-    rows: BTreeMap<Name, Stored>,
+pub(super) struct FakeStore {
+    rows: BTreeMap<RowKey, StoredRow>,
     /// Rises with every write.
     pub(super) version: u64,
     pub(super) executed: u64,
@@ -116,7 +116,7 @@ fn type_of(keyspace: &str) -> Option<&'static str> {
     }
 }
 
-fn check(keyspace: &str, types: &[&str]) -> Result<(), Refused> {
+fn check(keyspace: &str, types: &[&str]) -> Result<(), Rejection> {
     match type_of(keyspace) {
         None => Err(refused(
             5,
@@ -132,14 +132,14 @@ fn check(keyspace: &str, types: &[&str]) -> Result<(), Refused> {
     }
 }
 
-impl Data {
+impl FakeStore {
     /// Executes a request, or answers it from memory, and puts the header into the reply.
     pub(super) fn answer(
         &mut self,
         request: &Request,
         options: &v1::RequestOptions,
         header: impl FnOnce(u64) -> v1::ReplyHeader,
-    ) -> Result<Reply, Refused> {
+    ) -> Result<Reply, Rejection> {
         let strong = options.level() == v1::Level::Strong;
         let id = options.request_id.as_ref().map(|id| (id.session, id.seq));
         if strong && let Some(known) = id.and_then(|id| self.answered.get(&id)) {
@@ -166,13 +166,13 @@ impl Data {
         Ok(reply)
     }
 
-    fn execute(&mut self, request: &Request) -> Result<Reply, Refused> {
+    fn execute(&mut self, request: &Request) -> Result<Reply, Rejection> {
         match request {
             Request::Get(r) => self.get(r),
             Request::Put(r) => {
                 check(&r.keyspace, &["register"])?;
                 let name = (r.keyspace.clone(), r.key.clone(), r.sort.clone(), None);
-                let etag = self.write(name.clone(), Some(Content::Bytes(r.value.clone())));
+                let etag = self.write(name.clone(), Some(RowValue::Bytes(r.value.clone())));
                 self.end_after(&name, r.ttl_ms);
                 Ok(Reply::Put(v1::PutReply { header: None, etag }))
             }
@@ -180,7 +180,7 @@ impl Data {
                 check(&r.keyspace, &["register", "counter"])?;
                 let name = (r.keyspace.clone(), r.key.clone(), r.sort.clone(), None);
                 let counter = type_of(&r.keyspace) == Some("counter");
-                let etag = self.write(name, counter.then_some(Content::DeletedCounter));
+                let etag = self.write(name, counter.then_some(RowValue::DeletedCounter));
                 Ok(Reply::Delete(v1::DeleteReply { header: None, etag }))
             }
             Request::CompareAndSet(r) => self.compare_and_set(r),
@@ -204,13 +204,13 @@ impl Data {
         }
     }
 
-    fn write(&mut self, name: Name, content: Option<Content>) -> Bytes {
+    fn write(&mut self, name: RowKey, content: Option<RowValue>) -> Bytes {
         self.executed += 1;
         self.version += 1;
         let version = self.version;
         match content {
             Some(content) => {
-                let stored = Stored {
+                let stored = StoredRow {
                     content,
                     version,
                     expires_at_ms: 0,
@@ -223,13 +223,13 @@ impl Data {
     }
 
     /// What was just written ends after this time; 0 = never.
-    fn end_after(&mut self, name: &Name, ttl_ms: u64) {
+    fn end_after(&mut self, name: &RowKey, ttl_ms: u64) {
         if let Some(stored) = self.rows.get_mut(name).filter(|_| ttl_ms > 0) {
             stored.expires_at_ms = now_ms().saturating_add(ttl_ms);
         }
     }
 
-    fn get(&self, r: &v1::GetRequest) -> Result<Reply, Refused> {
+    fn get(&self, r: &v1::GetRequest) -> Result<Reply, Rejection> {
         check(&r.keyspace, &["register", "counter", "set"])?;
         if (type_of(&r.keyspace) == Some("set")) != r.element.is_some() {
             return Err(refused(
@@ -249,10 +249,10 @@ impl Data {
             header: None,
             found: stored.is_some(),
             content: stored.and_then(|stored| match &stored.content {
-                Content::Bytes(bytes) => Some(v1::get_reply::Content::Value(bytes.clone())),
-                Content::Total(total) => Some(v1::get_reply::Content::Total(*total)),
-                Content::DeletedCounter => Some(v1::get_reply::Content::Total(0)),
-                Content::Member => None,
+                RowValue::Bytes(bytes) => Some(v1::get_reply::Content::Value(bytes.clone())),
+                RowValue::Total(total) => Some(v1::get_reply::Content::Total(*total)),
+                RowValue::DeletedCounter => Some(v1::get_reply::Content::Total(0)),
+                RowValue::Member => None,
             }),
             etag: stored
                 .map(|stored| etag(stored.version))
@@ -261,7 +261,7 @@ impl Data {
         }))
     }
 
-    fn compare_and_set(&mut self, r: &v1::CompareAndSetRequest) -> Result<Reply, Refused> {
+    fn compare_and_set(&mut self, r: &v1::CompareAndSetRequest) -> Result<Reply, Rejection> {
         use v1::compare_and_set_request::Expect;
         check(&r.keyspace, &["register"])?;
         let name = (r.keyspace.clone(), r.key.clone(), r.sort.clone(), None);
@@ -270,7 +270,7 @@ impl Data {
             (Some(Expect::ExpectAbsent(_)), found) => found.is_none(),
             (Some(Expect::ExpectEtag(wanted)), Some(found)) => *wanted == etag(found.version),
             (Some(Expect::ExpectValue(wanted)), Some(found)) => {
-                found.content == Content::Bytes(wanted.clone())
+                found.content == RowValue::Bytes(wanted.clone())
             }
             _ => false,
         };
@@ -278,9 +278,9 @@ impl Data {
             let etag = found.map(|found| etag(found.version)).unwrap_or_default();
             let message = "the row does not match the condition";
             let refused = refused(10, "CONDITION_FAILED", message);
-            return Err(Refused { etag, ..refused });
+            return Err(Rejection { etag, ..refused });
         }
-        let etag = self.write(name.clone(), r.value.clone().map(Content::Bytes));
+        let etag = self.write(name.clone(), r.value.clone().map(RowValue::Bytes));
         self.end_after(&name, r.ttl_ms);
         let header = None;
         Ok(Reply::CompareAndSet(v1::CompareAndSetReply {
@@ -289,28 +289,28 @@ impl Data {
         }))
     }
 
-    fn update(&mut self, r: &v1::UpdateRequest) -> Result<Reply, Refused> {
+    fn update(&mut self, r: &v1::UpdateRequest) -> Result<Reply, Rejection> {
         use v1::update_request::Change;
         let name = |element| (r.keyspace.clone(), r.key.clone(), r.sort.clone(), element);
         let (etag, total) = match &r.change {
             Some(Change::Increment(by)) => {
                 check(&r.keyspace, &["counter"])?;
                 let before = match self.rows.get(&name(None)).map(|stored| &stored.content) {
-                    Some(Content::Total(total)) => *total,
+                    Some(RowValue::Total(total)) => *total,
                     _ => 0,
                 };
                 let Some(total) = before.checked_add(*by) else {
                     return Err(refused(11, "OVERFLOW", "the counter would overflow"));
                 };
                 (
-                    self.write(name(None), Some(Content::Total(total))),
+                    self.write(name(None), Some(RowValue::Total(total))),
                     Some(total),
                 )
             }
             Some(Change::Add(element)) => {
                 check(&r.keyspace, &["set"])?;
                 (
-                    self.write(name(Some(element.clone())), Some(Content::Member)),
+                    self.write(name(Some(element.clone())), Some(RowValue::Member)),
                     None,
                 )
             }
@@ -335,7 +335,7 @@ impl Data {
     }
 
     /// One change after the other; the first that is refused takes back those before it.
-    fn atomic(&mut self, r: &v1::AtomicRequest) -> Result<Reply, Refused> {
+    fn atomic(&mut self, r: &v1::AtomicRequest) -> Result<Reply, Rejection> {
         let (rows, executed) = (self.rows.clone(), self.executed);
         for change in &r.changes {
             let nothing = || refused(3, "INVALID", "changes: each change needs an operation");
@@ -349,7 +349,7 @@ impl Data {
         Ok(Reply::Atomic(v1::AtomicReply::default()))
     }
 
-    fn batch_get(&self, r: &v1::BatchGetRequest) -> Result<Reply, Refused> {
+    fn batch_get(&self, r: &v1::BatchGetRequest) -> Result<Reply, Rejection> {
         check(&r.keyspace, &["register", "counter"])?;
         let row = |key: &v1::BatchKey| {
             let name = (r.keyspace.clone(), key.key.clone(), key.sort.clone(), None);
@@ -357,10 +357,10 @@ impl Data {
             v1::BatchRow {
                 found: stored.is_some(),
                 content: stored.and_then(|stored| match &stored.content {
-                    Content::Bytes(bytes) => Some(v1::batch_row::Content::Value(bytes.clone())),
-                    Content::Total(total) => Some(v1::batch_row::Content::Total(*total)),
-                    Content::DeletedCounter => Some(v1::batch_row::Content::Total(0)),
-                    Content::Member => None,
+                    RowValue::Bytes(bytes) => Some(v1::batch_row::Content::Value(bytes.clone())),
+                    RowValue::Total(total) => Some(v1::batch_row::Content::Total(*total)),
+                    RowValue::DeletedCounter => Some(v1::batch_row::Content::Total(0)),
+                    RowValue::Member => None,
                 }),
                 etag: stored
                     .map(|stored| etag(stored.version))
@@ -375,25 +375,25 @@ impl Data {
     }
 
     /// The page tokens are row counts.
-    fn scan(&self, r: &v1::ScanRequest) -> Result<Reply, Refused> {
+    fn scan(&self, r: &v1::ScanRequest) -> Result<Reply, Rejection> {
         check(&r.keyspace, &["register", "counter", "set"])?;
         let from = (r.keyspace.clone(), Bytes::new(), Bytes::new(), None);
         let rows = self
             .rows
             .range((Bound::Included(from), Bound::Unbounded))
             .take_while(|(name, _)| name.0 == r.keyspace)
-            .filter(|(_, stored)| stored.content != Content::DeletedCounter)
+            .filter(|(_, stored)| stored.content != RowValue::DeletedCounter)
             .filter(|(name, _)| r.key.is_empty() || name.1 == r.key)
             .filter(|(name, _)| name.2.starts_with(&r.sort_prefix));
-        let row = |(name, stored): (&Name, &Stored)| v1::ScanRow {
+        let row = |(name, stored): (&RowKey, &StoredRow)| v1::ScanRow {
             key: name.1.clone(),
             sort: name.2.clone(),
             element: name.3.clone(),
             field: None,
             content: match &stored.content {
-                Content::Bytes(bytes) => Some(v1::scan_row::Content::Value(bytes.clone())),
-                Content::Total(total) => Some(v1::scan_row::Content::Total(*total)),
-                Content::Member | Content::DeletedCounter => None,
+                RowValue::Bytes(bytes) => Some(v1::scan_row::Content::Value(bytes.clone())),
+                RowValue::Total(total) => Some(v1::scan_row::Content::Total(*total)),
+                RowValue::Member | RowValue::DeletedCounter => None,
             },
             etag: etag(stored.version),
             expires_at_ms: stored.expires_at_ms,
@@ -407,7 +407,7 @@ impl Data {
         }))
     }
 
-    fn members(&self, r: &v1::MembersRequest) -> Result<Reply, Refused> {
+    fn members(&self, r: &v1::MembersRequest) -> Result<Reply, Rejection> {
         check(&r.keyspace, &["set"])?;
         let from = (r.keyspace.clone(), r.key.clone(), r.sort.clone(), None);
         let elements = self
@@ -470,7 +470,7 @@ fn page<T>(
     rows: impl Iterator<Item = T>,
     size: u32,
     token: &Bytes,
-) -> Result<(Vec<T>, Bytes), Refused> {
+) -> Result<(Vec<T>, Bytes), Rejection> {
     let size = if size == 0 { 100 } else { size as usize };
     let text = str::from_utf8(token).unwrap_or("?");
     let skip = if text.is_empty() {

@@ -19,8 +19,8 @@ use tonic::{Response, Status, Streaming};
 use crate::consistency::Consistency;
 use crate::error::Applied;
 
-use super::data::{Refused, check_request_id, or_default};
-use super::{Fault, Seen, Shared, lock};
+use super::data::{Rejection, check_request_id, or_default};
+use super::{ClusterState, Fault, Seen, lock};
 
 const CLUSTER: &str = "fake";
 /// Where the pretended server clock starts, any number but 0; every write moves it on by 1.
@@ -31,7 +31,7 @@ pub(super) struct Service {
     pub(super) node: String,
     pub(super) region: String,
     pub(super) faults: Arc<Mutex<VecDeque<Fault>>>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<ClusterState>,
 }
 
 type Outbox = mpsc::Sender<Result<v1::PipeReply, Status>>;
@@ -218,7 +218,7 @@ impl Service {
         };
         let answer = checked.and_then(|()| lock(&self.shared.data).answer(body, &options, header));
         answer.unwrap_or_else(|refused| {
-            let Refused {
+            let Rejection {
                 code,
                 reason,
                 applied,

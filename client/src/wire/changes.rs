@@ -6,7 +6,7 @@ use hansa_proto::v1;
 use hansa_proto::v1::change::Content;
 use hansa_proto::v1::pipe_reply::Body;
 
-use super::{About, expiry, field, receipt};
+use super::{CallSummary, expiry, field, receipt};
 use crate::etag::Etag;
 use crate::key::Key;
 use crate::reply::{Change, ChangeKind, ChangePage, Cursor, Lost, Value};
@@ -23,7 +23,7 @@ pub(crate) fn unix_ms(time: SystemTime) -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-pub(crate) fn page(body: Body, about: About) -> Option<ChangePage> {
+pub(crate) fn page(body: Body, about: CallSummary) -> Option<ChangePage> {
     let Body::Changes(reply) = body else {
         return None;
     };

@@ -3,11 +3,11 @@
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body;
 
-use super::{About, changes, receipt};
+use super::{CallSummary, changes, receipt};
 use crate::reply::{Delivery, Handle};
 
 /// The node that answered, and what it handed out.
-pub(crate) fn pulled(body: Body, about: About) -> Option<(String, Vec<Delivery>)> {
+pub(crate) fn pulled(body: Body, about: CallSummary) -> Option<(String, Vec<Delivery>)> {
     let Body::Pull(reply) = body else {
         return None;
     };
@@ -27,14 +27,14 @@ pub(crate) fn pulled(body: Body, about: About) -> Option<(String, Vec<Delivery>)
     Some((node, deliveries))
 }
 
-pub(crate) fn lost(body: Body, _: About) -> Option<Vec<String>> {
+pub(crate) fn lost(body: Body, _: CallSummary) -> Option<Vec<String>> {
     match body {
         Body::Ack(reply) => Some(reply.lost),
         _ => None,
     }
 }
 
-pub(crate) fn listed(body: Body, _: About) -> Option<Vec<v1::ConsumerStatus>> {
+pub(crate) fn listed(body: Body, _: CallSummary) -> Option<Vec<v1::ConsumerStatus>> {
     match body {
         Body::Consumers(reply) => Some(reply.consumers),
         _ => None,

@@ -32,22 +32,22 @@ pub struct Chain {
 pub struct Validity {
     file: PathBuf,
     /// The certificate that becomes valid last.
-    latest_start: Period,
+    latest_start: ValidityPeriod,
     /// The certificate that expires first.
-    earliest_end: Period,
+    earliest_end: ValidityPeriod,
 }
 
 /// The dates of one certificate.
 #[derive(Clone, Copy, Debug)]
-struct Period {
-    role: Role,
+struct ValidityPeriod {
+    role: ChainPosition,
     not_before: ASN1Time,
     not_after: ASN1Time,
 }
 
 /// The position of a certificate in its chain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Role {
+enum ChainPosition {
     Leaf,
     Intermediate,
     Authority,
@@ -161,14 +161,18 @@ impl Chain {
     pub fn check_not_expired(&self, now: SystemTime) -> Result<(), CertsError> {
         let mut path = match self.trusted_path(KeyUsage::client_auth(), now) {
             Ok(path) => path,
-            Err(_) => vec![self.period(Role::Leaf, &self.presented[0])?],
+            Err(_) => vec![self.period(ChainPosition::Leaf, &self.presented[0])?],
         };
-        path.retain(|it| it.role != Role::Authority);
+        path.retain(|it| it.role != ChainPosition::Authority);
         self.validity_of(&path)?.check_end(now)
     }
 
     /// Returns the dates of the certificates from the leaf to the CA, even if they are not all valid at `now`.
-    fn trusted_path(&self, usage: KeyUsage, now: SystemTime) -> Result<Vec<Period>, CertsError> {
+    fn trusted_path(
+        &self,
+        usage: KeyUsage,
+        now: SystemTime,
+    ) -> Result<Vec<ValidityPeriod>, CertsError> {
         let rejected = |error: webpki::Error| unusable(&self.file, explain(&error));
         let leaf = EndEntityCert::try_from(&self.presented[0]).map_err(rejected)?;
         let mut anchors = Vec::new();
@@ -202,15 +206,15 @@ impl Chain {
         &self,
         path: &'p VerifiedPath<'p>,
         anchors: &[TrustAnchor<'_>],
-    ) -> Result<Vec<Period>, CertsError> {
-        let mut periods = vec![self.period(Role::Leaf, &self.presented[0])?];
+    ) -> Result<Vec<ValidityPeriod>, CertsError> {
+        let mut periods = vec![self.period(ChainPosition::Leaf, &self.presented[0])?];
         for intermediate in path.intermediate_certificates() {
-            periods.push(self.period(Role::Intermediate, &intermediate.der())?);
+            periods.push(self.period(ChainPosition::Intermediate, &intermediate.der())?);
         }
         let mut issuers = Vec::new();
         for (anchor, certificate) in anchors.iter().zip(&self.authorities) {
             if anchor == path.anchor() {
-                issuers.push(self.period(Role::Authority, certificate)?);
+                issuers.push(self.period(ChainPosition::Authority, certificate)?);
             }
         }
         // A CA that was extended with the same key may be listed twice.
@@ -222,17 +226,21 @@ impl Chain {
         Ok(periods)
     }
 
-    fn period(&self, role: Role, certificate: &[u8]) -> Result<Period, CertsError> {
+    fn period(
+        &self,
+        role: ChainPosition,
+        certificate: &[u8],
+    ) -> Result<ValidityPeriod, CertsError> {
         let parsed = X509Certificate::from_der(certificate);
         let (_, parsed) = parsed.map_err(|error| unusable(&self.file, error))?;
-        Ok(Period {
+        Ok(ValidityPeriod {
             role,
             not_before: parsed.validity().not_before,
             not_after: parsed.validity().not_after,
         })
     }
 
-    fn validity_of(&self, path: &[Period]) -> Result<Validity, CertsError> {
+    fn validity_of(&self, path: &[ValidityPeriod]) -> Result<Validity, CertsError> {
         let start = path.iter().max_by_key(|it| it.not_before.timestamp());
         // If a certificate expires together with its issuer, report the issuer: renewing the certificate alone would not help.
         let end = path.iter().rev().min_by_key(|it| it.not_after.timestamp());
@@ -263,7 +271,7 @@ impl Validity {
     /// Whether the first certificate to expire belongs to a root or intermediate CA.
     #[must_use]
     pub fn ends_with_authority(&self) -> bool {
-        self.earliest_end.role != Role::Leaf
+        self.earliest_end.role != ChainPosition::Leaf
     }
 
     /// Checks that the whole chain is valid at `now`.
@@ -290,21 +298,23 @@ impl Validity {
         }
         let role = self.earliest_end.role;
         let remedy = match role {
-            Role::Leaf => "renew it with `hansa certs renew`",
-            Role::Intermediate => "request a new chain from your certificate authority",
-            Role::Authority => "replace the certificate authority with `hansa certs renew --ca`",
+            ChainPosition::Leaf => "renew it with `hansa certs renew`",
+            ChainPosition::Intermediate => "request a new chain from your certificate authority",
+            ChainPosition::Authority => {
+                "replace the certificate authority with `hansa certs renew --ca`"
+            }
         };
         let why = format!("{} expired on {}; {remedy}", role.noun(), self.ends());
         Err(unusable(&self.file, why))
     }
 }
 
-impl Role {
+impl ChainPosition {
     fn noun(self) -> &'static str {
         match self {
-            Role::Leaf => "the certificate",
-            Role::Intermediate => "an intermediate certificate in this file",
-            Role::Authority => "the certificate of its issuer in ca.crt",
+            ChainPosition::Leaf => "the certificate",
+            ChainPosition::Intermediate => "an intermediate certificate in this file",
+            ChainPosition::Authority => "the certificate of its issuer in ca.crt",
         }
     }
 }

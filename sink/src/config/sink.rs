@@ -9,10 +9,10 @@ use anyhow::{Context as _, bail, ensure};
 use hansa_client::{ConsumerSpec, Start};
 use serde::Deserialize;
 
-use crate::detect::Rule;
+use crate::detect::AlertRule;
 use crate::follow::Source;
 use crate::kafka::Topic;
-use crate::lake::{Lake, Place};
+use crate::lake::{Lake, TableLocation};
 use crate::member::Membership;
 use crate::webhook::{Filter, Secrets, Webhook};
 
@@ -46,9 +46,9 @@ const OF_MEMBERS: &[&str] = &[
 ];
 
 /// What a sink does with its changes.
-pub(crate) enum Work {
+pub(crate) enum SinkKind {
     Lake(Lake),
-    Detect(Rule),
+    Detect(AlertRule),
     Webhook(Membership, Webhook),
     Kafka(Membership, Topic),
 }
@@ -106,7 +106,7 @@ impl Sink {
         }
     }
 
-    pub(super) fn work(&self) -> anyhow::Result<Work> {
+    pub(super) fn work(&self) -> anyhow::Result<SinkKind> {
         let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_".contains(it);
         ensure!(
             !self.name.is_empty() && self.name.chars().all(is_plain),
@@ -149,16 +149,16 @@ impl Sink {
         Ok(())
     }
 
-    fn lake(&self, to: &str) -> anyhow::Result<Work> {
+    fn lake(&self, to: &str) -> anyhow::Result<SinkKind> {
         self.takes_only("a table", &[&["every"]])?;
         let every = self.every.as_ref();
-        Ok(Work::Lake(Lake {
-            place: Place::parse(to)?,
+        Ok(SinkKind::Lake(Lake {
+            location: TableLocation::parse(to)?,
             every: every.map_or(Ok(EVERY), |it| time("every", it, SPANS))?,
         }))
     }
 
-    fn rule(&self, count: &Count, alerts: &str) -> anyhow::Result<Work> {
+    fn rule(&self, count: &Count, alerts: &str) -> anyhow::Result<SinkKind> {
         self.takes_only("alerts", &[])?;
         let (own, prefix) = (format!("{}/", self.name), &self.from.key_prefix);
         let overlaps = own.starts_with(prefix) || prefix.starts_with(&own);
@@ -174,7 +174,7 @@ impl Sink {
                 count.by
             ),
         };
-        Ok(Work::Detect(Rule {
+        Ok(SinkKind::Detect(AlertRule {
             field,
             window: time("window", &count.window, SPANS)?,
             above: count.above,
@@ -182,7 +182,7 @@ impl Sink {
         }))
     }
 
-    fn webhook(&self, to: &str) -> anyhow::Result<Work> {
+    fn webhook(&self, to: &str) -> anyhow::Result<SinkKind> {
         self.takes_only("a webhook", &[OF_MEMBERS, &["secret_file", "match"]])?;
         let membership = self.membership(Beginning::Now, BATCH)?;
         let filter = Filter::new(self.from.fields.as_ref().unwrap_or(&BTreeMap::new()))?;
@@ -190,17 +190,17 @@ impl Sink {
         let secrets =
             Secrets::read(file.context("webhook requests must be signed: set `secret_file`")?)?;
         let webhook = Webhook::new(&self.from.keyspace, to, secrets, filter, membership.timeout)?;
-        Ok(Work::Webhook(membership, webhook))
+        Ok(SinkKind::Webhook(membership, webhook))
     }
 
-    fn kafka(&self, address: &str) -> anyhow::Result<Work> {
+    fn kafka(&self, address: &str) -> anyhow::Result<SinkKind> {
         self.takes_only("Kafka", &[OF_MEMBERS, &["kafka"]])?;
         let mut membership = self.membership(Beginning::Rows, BATCH_MAX)?;
         // A write that has lost must not be the last message of its key.
         membership.spec = membership.spec.current_only();
         let more = self.kafka.clone().unwrap_or_default();
         let topic = Topic::new(address, &more, membership.timeout)?;
-        Ok(Work::Kafka(membership, topic))
+        Ok(SinkKind::Kafka(membership, topic))
     }
 
     /// With the kind's defaults for `start` and `batch`.

@@ -18,7 +18,7 @@ const LOG: &str = "_delta_log";
 
 /// How far a table has come; stands in a commit as `commitInfo.hansa`.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Mark {
+pub(super) struct StreamPosition {
     pub(super) keyspace: String,
     pub(super) key_prefix: String,
     pub(super) cursor: String,
@@ -26,7 +26,7 @@ pub(super) struct Mark {
     pub(super) position: i64,
 }
 
-pub(super) struct Table {
+pub(super) struct DeltaTable {
     store: Arc<dyn ObjectStore>,
     /// The version that the next commit gets.
     next: u64,
@@ -36,13 +36,13 @@ fn entry(version: u64) -> Path {
     Path::from(format!("{LOG}/{version:020}.json"))
 }
 
-impl Table {
-    pub(super) fn new(store: Arc<dyn ObjectStore>) -> Table {
-        Table { store, next: 0 }
+impl DeltaTable {
+    pub(super) fn new(store: Arc<dyn ObjectStore>) -> DeltaTable {
+        DeltaTable { store, next: 0 }
     }
 
     /// Reads the log anew; `None` where there is no table yet. Commits of other programs, which compact files, are passed over.
-    pub(super) async fn newest_mark(&mut self) -> anyhow::Result<Option<Mark>> {
+    pub(super) async fn newest_mark(&mut self) -> anyhow::Result<Option<StreamPosition>> {
         let listed = self
             .store
             .list_with_delimiter(Some(&LOG.into()))
@@ -67,7 +67,9 @@ impl Table {
             let bytes = self.store.get(&path).await?.bytes().await?;
             for action in serde_json::Deserializer::from_slice(&bytes).into_iter::<Json>() {
                 if let Some(mark) = action.with_context(damaged)?.pointer("/commitInfo/hansa") {
-                    return Mark::deserialize(mark).map(Some).with_context(damaged);
+                    return StreamPosition::deserialize(mark)
+                        .map(Some)
+                        .with_context(damaged);
                 }
             }
         }
@@ -96,7 +98,11 @@ impl Table {
     }
 
     /// Makes the next version, if it is absent. False when it is there: the log has to be read anew then.
-    pub(super) async fn commit(&mut self, files: Vec<Json>, mark: &Mark) -> anyhow::Result<bool> {
+    pub(super) async fn commit(
+        &mut self,
+        files: Vec<Json>,
+        mark: &StreamPosition,
+    ) -> anyhow::Result<bool> {
         let now = milliseconds(SystemTime::now());
         let mut actions = vec![
             json!({"commitInfo": {"timestamp": now, "operation": "STREAMING UPDATE", "hansa": mark}}),

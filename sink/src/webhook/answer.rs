@@ -18,18 +18,21 @@ const AFTER_MIN: Duration = Duration::from_secs(1);
 const AFTER_MAX: Duration = Duration::from_secs(300);
 
 /// The answer to one request.
-pub(super) struct Answer {
+pub(super) struct WebhookResponse {
     pub(super) status: Option<StatusCode>,
     pub(super) after: Option<Duration>,
     /// The ids that have failed, or why all have. Nothing that the receiver wrote is in that text: it goes into logs.
     pub(super) failed: Result<HashSet<Uuid>, String>,
 }
 
-impl Answer {
-    pub(super) async fn read(response: reqwest::Result<Response>, sent: &[Uuid]) -> Answer {
+impl WebhookResponse {
+    pub(super) async fn read(
+        response: reqwest::Result<Response>,
+        sent: &[Uuid],
+    ) -> WebhookResponse {
         let response = match response {
             Ok(response) => response,
-            Err(error) => return Answer::none(unanswered(error)),
+            Err(error) => return WebhookResponse::none(unanswered(error)),
         };
         let (status, after) = (response.status(), response.headers().get(RETRY_AFTER));
         let after = after.and_then(|it| retry_after(it.to_str().ok()?, SystemTime::now()));
@@ -43,15 +46,15 @@ impl Answer {
         } else {
             Err(format!("the webhook returned {status}"))
         };
-        Answer {
+        WebhookResponse {
             status: Some(status),
             after,
             failed,
         }
     }
 
-    pub(super) fn none(why: String) -> Answer {
-        Answer {
+    pub(super) fn none(why: String) -> WebhookResponse {
+        WebhookResponse {
             status: None,
             after: None,
             failed: Err(why),

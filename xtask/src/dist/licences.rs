@@ -54,11 +54,11 @@ struct Node {
 #[derive(Deserialize)]
 struct Edge {
     pkg: String,
-    dep_kinds: Vec<Kind>,
+    dep_kinds: Vec<DependencyKind>,
 }
 
 #[derive(Deserialize)]
-struct Kind {
+struct DependencyKind {
     /// `None` for what is compiled in, else `dev` or `build`.
     kind: Option<String>,
 }

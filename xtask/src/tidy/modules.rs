@@ -33,7 +33,7 @@ pub(crate) fn check(sources: &Sources, layers: &[Layers]) -> Vec<Violation> {
     }
     let mut violations = Vec::new();
     for (package, files) in crates {
-        let graph = Graph::of(&files);
+        let graph = ModuleGraph::of(&files);
         violations.extend(graph.hidden.iter().cloned());
         violations.extend(graph.cycles());
         let found = layers
@@ -48,23 +48,23 @@ pub(crate) fn check(sources: &Sources, layers: &[Layers]) -> Vec<Violation> {
 
 /// Where one module first uses another.
 #[derive(Clone, Debug)]
-struct Site {
+struct UseSite {
     path: String,
     line: usize,
 }
 
 /// The modules of one crate and who uses whom.
-struct Graph {
+struct ModuleGraph {
     /// Every top-level module and its file.
     modules: BTreeMap<String, String>,
-    edges: BTreeMap<String, BTreeMap<String, Site>>,
+    edges: BTreeMap<String, BTreeMap<String, UseSite>>,
     /// Imports that hide what they use.
     hidden: Vec<Violation>,
 }
 
-impl Graph {
-    fn of(files: &[&Source]) -> Graph {
-        let mut graph = Graph {
+impl ModuleGraph {
+    fn of(files: &[&Source]) -> ModuleGraph {
+        let mut graph = ModuleGraph {
             modules: BTreeMap::new(),
             edges: BTreeMap::new(),
             hidden: Vec::new(),
@@ -110,7 +110,7 @@ impl Graph {
                 exports.get(&name)
             };
             if let Some(target) = target.filter(|target| **target != module[0]) {
-                let site = Site {
+                let site = UseSite {
                     path: file.path.clone(),
                     line,
                 };
@@ -138,7 +138,7 @@ impl Graph {
                         && self.shortest_way(other, module).is_some()
                 });
                 told.extend(reached.map(String::as_str));
-                let sites: Vec<&Site> = cycle
+                let sites: Vec<&UseSite> = cycle
                     .windows(2)
                     .map(|pair| &self.edges[pair[0]][pair[1]])
                     .collect();
@@ -233,10 +233,10 @@ fn leaves(tree: &UseTree, top: Option<&str>, exports: &mut Vec<(String, String)>
 }
 
 /// A name used at the root of the crate, and the line.
-type Use = (String, usize);
+type RootNameUse = (String, usize);
 
 /// Collects what `items`, standing `depth` modules below the root, use at the root.
-fn in_items(items: &[Item], depth: usize, uses: &mut Vec<Use>) {
+fn in_items(items: &[Item], depth: usize, uses: &mut Vec<RootNameUse>) {
     for item in items.iter().filter(|item| !is_test_only(attributes(item))) {
         match item {
             Item::Mod(module) => {
@@ -248,7 +248,7 @@ fn in_items(items: &[Item], depth: usize, uses: &mut Vec<Use>) {
     }
 }
 
-fn in_tokens(tokens: TokenStream, depth: usize, uses: &mut Vec<Use>) {
+fn in_tokens(tokens: TokenStream, depth: usize, uses: &mut Vec<RootNameUse>) {
     let tokens: Vec<TokenTree> = tokens.into_iter().collect();
     let mut index = 0;
     while let Some(token) = tokens.get(index) {
@@ -266,7 +266,12 @@ fn in_tokens(tokens: TokenStream, depth: usize, uses: &mut Vec<Use>) {
 
 /// Follows the path whose first segment stands at `index`, `depth` modules below the root, to the
 /// first name that stands at the root. Returns the index behind what it used.
-fn follow(tokens: &[TokenTree], mut index: usize, mut depth: usize, uses: &mut Vec<Use>) -> usize {
+fn follow(
+    tokens: &[TokenTree],
+    mut index: usize,
+    mut depth: usize,
+    uses: &mut Vec<RootNameUse>,
+) -> usize {
     loop {
         match tokens.get(index) {
             Some(TokenTree::Ident(name)) if name == "crate" => depth = 0,

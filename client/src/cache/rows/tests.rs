@@ -32,23 +32,23 @@ fn removal(kind: ChangeKind, etag: &'static str) -> Change {
 }
 
 /// An empty copy of a register keyspace whose initial scan ended at `start`.
-fn scanned(start: Instant) -> Rows {
-    Rows {
+fn scanned(start: Instant) -> CachedRows {
+    CachedRows {
         complete_until: Some(start),
         removals_since: Some(start),
         holds_counters: Some(false),
-        ..Rows::default()
+        ..CachedRows::default()
     }
 }
 
-fn get(rows: &Rows, now: Instant) -> Option<Found> {
+fn get(rows: &CachedRows, now: Instant) -> Option<Found> {
     let cached = rows.get(&"k".into(), now, 2 * SECOND).unwrap();
     cached.map(|it| it.found)
 }
 
 #[test]
 fn a_row_is_not_served_from_memory_while_its_replacement_may_be_missing() {
-    let (mut rows, start) = (Rows::default(), Instant::now());
+    let (mut rows, start) = (CachedRows::default(), Instant::now());
     rows.apply(&put("first"), start).unwrap();
     let bytes = rows.bytes;
     assert!(get(&rows, start + SECOND).is_none());
@@ -70,7 +70,7 @@ fn a_row_is_not_served_from_memory_while_its_replacement_may_be_missing() {
 
 #[test]
 fn rows_do_not_keep_the_receive_buffer_alive() {
-    let (mut rows, now) = (Rows::default(), Instant::now());
+    let (mut rows, now) = (CachedRows::default(), Instant::now());
     let buffer = Bytes::from((0..=255).collect::<Vec<u8>>());
     let slice = |at: usize| buffer.slice(at..at + 1);
     let change = |at: usize, kind, value, current| Change {
@@ -106,7 +106,7 @@ fn rows_do_not_keep_the_receive_buffer_alive() {
 
 #[test]
 fn the_limit_counts_etags_and_evicts_absent_rows_first() {
-    let (mut rows, now) = (Rows::default(), Instant::now());
+    let (mut rows, now) = (CachedRows::default(), Instant::now());
     let etag = Etag(vec![0; 1 << 20].into());
     let mut add = |kind, number: usize| {
         let change = Change {

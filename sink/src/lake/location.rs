@@ -10,22 +10,24 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 
-pub(crate) enum Place {
+pub(crate) enum TableLocation {
     Folder(PathBuf),
     Bucket { name: String, prefix: Path },
 }
 
-impl Place {
+impl TableLocation {
     /// Its errors do not repeat the address, which may hold a password.
-    pub(crate) fn parse(address: &str) -> anyhow::Result<Place> {
+    pub(crate) fn parse(address: &str) -> anyhow::Result<TableLocation> {
         match address.split_once("://") {
-            Some(("file", folder)) if folder.starts_with('/') => Ok(Place::Folder(folder.into())),
+            Some(("file", folder)) if folder.starts_with('/') => {
+                Ok(TableLocation::Folder(folder.into()))
+            }
             Some(("s3", rest)) => {
                 let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
                 let is_plain = |it: char| it.is_ascii_alphanumeric() || "-._".contains(it);
                 match Path::parse(prefix) {
                     Ok(prefix) if !name.is_empty() && name.chars().all(is_plain) => {
-                        Ok(Place::Bucket {
+                        Ok(TableLocation::Bucket {
                             name: name.to_owned(),
                             prefix,
                         })
@@ -44,13 +46,13 @@ impl Place {
 
     pub(super) fn open(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
         Ok(match self {
-            Place::Folder(folder) => {
+            TableLocation::Folder(folder) => {
                 std::fs::create_dir_all(folder)
                     .with_context(|| format!("cannot create directory {}", folder.display()))?;
                 // Without a sync, which is off by default, a commit could outlive the file that it names.
                 Arc::new(LocalFileSystem::new_with_prefix(folder)?.with_fsync(true))
             }
-            Place::Bucket { name, prefix } => {
+            TableLocation::Bucket { name, prefix } => {
                 let bucket = AmazonS3Builder::from_env().with_bucket_name(name).build()?;
                 Arc::new(PrefixStore::new(bucket, prefix.clone()))
             }
