@@ -1,5 +1,5 @@
 //! The configuration: one numbered value that says what a cluster is like. Its next version is decided by the deciders of the
-//! present one (`replica/membership/chain.rs`). Until a topology is applied every node goes by its own file for that.
+//! present one (`replica/membership/reconfigure/chain.rs`). Until a topology is applied every node goes by its own file for that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;

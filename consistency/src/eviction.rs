@@ -1,4 +1,4 @@
-//! What is said of a region that was evicted: see `replica/membership/stores.rs`.
+//! What is said of a region that was evicted: see `replica/membership/rejoin/stores.rs`.
 
 use std::collections::BTreeMap;
 

@@ -27,6 +27,7 @@ pub mod key;
 pub mod layout;
 pub mod limits;
 pub mod message;
+pub mod mutants;
 pub mod port;
 pub mod quorum;
 pub mod record;
@@ -34,10 +35,12 @@ pub mod register;
 pub mod replica;
 pub mod request;
 pub mod roster;
-pub mod rules;
 pub mod session;
 pub mod sketch;
 pub mod tombstone;
 pub mod topology;
 pub mod value;
 pub mod version;
+
+/// The former name of [`mutants`].
+pub use mutants as rules;

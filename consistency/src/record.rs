@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{RegionId, Row};
-use crate::rules::{Mutant, Rules};
+use crate::mutants::{Mutant, Rules};
 use crate::session::Context;
 use crate::value::State;
 use crate::version::Ballot;

@@ -7,13 +7,13 @@
 //!
 //! The folders are *wings*. Each keeps its state in one value with private fields, whose methods reach nothing else and may be called
 //! from anywhere. So may methods of [`Replica`] that only look. Those that change it a wing calls only in the wings below; for those above
-//! it leaves `news`. So no wing is entered again while it is at work. From top to bottom:
+//! it leaves `internal_events`. So no wing is entered again while it is at work. From top to bottom:
 //!
 //! | folder | what |
 //! | --- | --- |
 //! | `dispatch/` | which wing gets an event, a message, a timer or news |
 //! | `membership/` | who counts, and how a node comes back |
-//! | `upkeep/` | housekeeping: tombstones, repair, conflicts |
+//! | `maintenance/` | housekeeping: tombstones, repair, conflicts |
 //! | `strong/` | operations at level strong |
 //! | `sessions/` | up to when the writes of others are here, and who waits for that |
 //! | `eventual/` | operations at levels eventual and session |
@@ -23,7 +23,7 @@
 //!
 //! | file | what |
 //! | --- | --- |
-//! | `turn`, `news`, `jobs` | one step at work; what is left to do in it; open requests |
+//! | `step`, `internal_events`, `pending` | one step at work; what is left to do in it; open requests |
 //! | `admission`, `replies` | which requests are taken; what clients are told |
 //! | `stored`, `rows`, `damage` | reading records, pages and runs; what follows when a row changes, or is not what was written |
 //! | `peer`, `seen`, `shard`, `seals`, `tally` | what is known of one peer and of its store, of one shard and its writers, of all shards together |
@@ -33,12 +33,15 @@ mod admission;
 mod damage;
 mod dispatch;
 mod eventual;
-mod jobs;
+mod internal_events;
 mod logs;
+mod maintenance;
 mod membership;
-mod news;
 mod peer;
+mod pending;
 mod random;
+#[cfg(test)]
+mod replication_tests;
 mod replies;
 mod rows;
 mod seals;
@@ -46,14 +49,11 @@ mod seen;
 mod sessions;
 mod shard;
 mod status;
+mod step;
 mod stored;
-#[cfg(test)]
-mod stream_tests;
 mod strong;
 mod tally;
 mod trips;
-mod turn;
-mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -65,31 +65,32 @@ use crate::clock::{Clock, ClockAhead, Hlc, Now};
 use crate::effect::Effect;
 use crate::key::{NodeId, OpId, RegionId, Row, ShardId};
 use crate::message::{Envelope, Message};
+use crate::mutants::{Mutant, Rules};
 use crate::port::{Damaged, Reader};
 use crate::request::{Reason, Refusal};
-use crate::rules::{Mutant, Rules};
 use crate::topology::Topology;
 use crate::version::{Ballot, Origin};
 
-use jobs::{JobId, Jobs};
 pub(crate) use logs::history::{Place, history_begin, log_ends};
 pub use logs::truncation::Retention;
-pub use membership::lost::obstacle::Obstacle;
-pub use membership::lost::unrecoverable::KEYSPACE_LOST;
-pub use membership::moving::MoveStatus;
-pub use membership::start::{Standing, next_start};
-pub use membership::stores::outliving;
-use membership::{configured, moving, start};
+pub use maintenance::repair::{PairProgress, RepairProgress};
+pub use membership::reconfigure::moving::MoveStatus;
+use membership::reconfigure::{configured, moving};
+pub use membership::rejoin::lost::obstacle::Obstacle;
+pub use membership::rejoin::lost::unrecoverable::KEYSPACE_LOST;
+use membership::rejoin::start;
+pub use membership::rejoin::start::{Standing, next_start};
+pub use membership::rejoin::stores::outliving;
 use peer::{Peer, first_number};
+use pending::{JobId, Jobs};
 use random::Random;
 pub(crate) use replies::found;
 pub use sessions::resolved::{ChangeLevel, Resolved};
 use sessions::time;
 use shard::Shard;
 pub use status::{PeerStatus, Status, digest};
-use turn::Turn;
-pub(crate) use turn::damaged;
-pub use upkeep::repair::{PairProgress, RepairProgress};
+use step::Turn;
+pub(crate) use step::damaged;
 
 /// What a replica is told about itself.
 #[derive(Clone, Debug)]
@@ -207,7 +208,7 @@ pub struct Replica {
     logs: logs::Logs,
     sessions: sessions::Sessions,
     membership: membership::Membership,
-    upkeep: upkeep::Upkeep,
+    upkeep: maintenance::Upkeep,
 }
 
 impl Replica {
@@ -240,7 +241,7 @@ impl Replica {
                 (opened, rules),
                 reader,
             )?,
-            upkeep: upkeep::Upkeep::open(reader),
+            upkeep: maintenance::Upkeep::open(reader),
             me,
             topology,
             rules,

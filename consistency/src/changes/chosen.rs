@@ -4,8 +4,8 @@
 use super::Reading;
 use crate::clock::Hlc;
 use crate::key::RegionId;
+use crate::mutants::{Mutant, Rules};
 use crate::record::Change;
-use crate::rules::{Mutant, Rules};
 use crate::version::{Ballot, Stamp};
 
 /// The version that a change carries as chosen.

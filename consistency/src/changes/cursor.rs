@@ -9,8 +9,8 @@ use super::Page;
 use crate::clock::{Hlc, Now};
 use crate::gap::Gap;
 use crate::key::{ClusterId, KeyspaceId, RegionId};
+use crate::mutants::Mutant;
 use crate::replica::Resolved;
-use crate::rules::Mutant;
 use crate::session::{Context, SessionToken, TokenError};
 
 const VERSION: u8 = 1;

@@ -12,10 +12,10 @@ use super::{ChangesError, Cursor, Kind, Reading, RowChange, decode};
 use crate::clock::Hlc;
 use crate::key::Row;
 use crate::limits::ENDS_MAX;
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
 use crate::replica::Resolved;
-use crate::rules::Mutant;
 use crate::topology::ValueType;
 
 /// The rows of a keyspace that end by themselves, as far as they are not forgotten. It may name too many.

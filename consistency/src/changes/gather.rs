@@ -5,8 +5,8 @@
 use super::{Cursor, Kind, Page, RowChange};
 use crate::clock::Hlc;
 use crate::key::RegionId;
+use crate::mutants::{Mutant, Rules};
 use crate::replica::Resolved;
-use crate::rules::{Mutant, Rules};
 use crate::session::Context;
 
 impl Resolved {

@@ -9,10 +9,10 @@ use crate::clock::Hlc;
 use crate::key::{RegionId, ShardId};
 use crate::layout;
 use crate::limits::CHANGES_READ_AHEAD_BYTES;
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Entry;
 use crate::replica::{Place, history_begin, log_ends};
-use crate::rules::Mutant;
 use crate::version::{Origin, Seq};
 
 /// One log, read from some entry on.

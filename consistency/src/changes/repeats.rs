@@ -10,8 +10,8 @@ use super::chosen::{chosen, outdoes};
 use super::{ChangesError, Reading};
 use crate::clock::Hlc;
 use crate::key::{Row, ShardId};
+use crate::mutants::Mutant;
 use crate::record::Change;
-use crate::rules::Mutant;
 use crate::version::Stamp;
 
 /// Versions of the rows of one shard, with their places among the changes.

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::mutants::{Mutant, Rules};
 use crate::register::strong_value::StrongValue;
-use crate::rules::{Mutant, Rules};
 use crate::version::Ballot;
 
 /// The acceptor's record of one row. An absent one promised and accepted nothing.

@@ -12,12 +12,12 @@
 //! ballot is sent one way only. Whoever hears nothing goes on under a new ballot.
 
 use crate::key::NodeId;
+use crate::mutants::Mutant;
 use crate::quorum::Voters;
 use crate::register::acceptor::{Nack, Slot};
 use crate::register::batch::{Batch, Executed, recalls_any};
 use crate::register::proposer::{Base, Promise};
 use crate::register::strong_value::Place;
-use crate::rules::Mutant;
 use crate::version::Ballot;
 
 /// What the replicas that a group came through have promised.
@@ -100,8 +100,8 @@ mod tests {
     use super::*;
     use crate::clock::Hlc;
     use crate::key::RegionId;
+    use crate::mutants::Rules;
     use crate::register::{Action, Expect, Operation, Outcome, Watermark};
-    use crate::rules::Rules;
     use crate::session::Context;
     use crate::topology::ValueType;
     use crate::version::Origin;

@@ -9,10 +9,10 @@
 //! new ballot.
 
 use crate::key::NodeId;
+use crate::mutants::{Mutant, Rules};
 use crate::quorum::{Tally, Voters};
 use crate::register::acceptor::Slot;
 use crate::register::proposer::Base;
-use crate::rules::{Mutant, Rules};
 use crate::version::Ballot;
 
 /// The ballot that an accept asks for along with its own, and who promised it.

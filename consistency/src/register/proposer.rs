@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use crate::key::NodeId;
+use crate::mutants::{Mutant, Rules};
 use crate::quorum::{Tally, Voters};
 use crate::register::batch::Batch;
 use crate::register::strong_value::{Outcome, Place, StrongValue};
-use crate::rules::{Mutant, Rules};
 use crate::session::Context;
 use crate::value::State;
 use crate::version::Ballot;

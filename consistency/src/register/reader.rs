@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::key::NodeId;
+use crate::mutants::{Mutant, Rules};
 use crate::quorum::Voters;
 use crate::register::proposer::Eventual;
 use crate::register::strong_value::StrongValue;
-use crate::rules::{Mutant, Rules};
 use crate::version::Ballot;
 
 /// One acceptor's answer to a strong read.

@@ -5,7 +5,7 @@ use crate::port::{Damaged, Family};
 use crate::request::{Reason, Refusal};
 
 use super::Replica;
-use super::turn::Turn;
+use super::step::Turn;
 
 impl Replica {
     /// Meets a damaged record: a row is fetched from a peer; the vote is lost when it was anything else.

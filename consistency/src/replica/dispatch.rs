@@ -17,9 +17,9 @@ use crate::layout;
 use crate::message::{Envelope, Message};
 use crate::port::{Damaged, Family, Reader};
 
-use super::news::News;
+use super::internal_events::News;
 use super::sessions::time::Told;
-use super::turn::Turn;
+use super::step::Turn;
 use super::{Replica, Timer};
 
 impl Replica {

@@ -20,7 +20,7 @@ mod spreading;
 
 use crate::clock::Hlc;
 
-use super::jobs::JobId;
+use super::pending::JobId;
 
 /// What is remembered of local writes beside their entries.
 #[derive(Debug)]

@@ -2,26 +2,21 @@
 //!
 //! | file | what |
 //! | --- | --- |
-//! | `absence` | how a move does without nodes that do not answer, and how those catch up |
-//! | `chain` | how the next configuration is decided |
-//! | `configured` | what a replica does with a new configuration, and how that spreads |
 //! | `format1` | what nodes of the first format need |
-//! | `lost` | how a node comes back that has lost data |
-//! | `moving` | a node's part in a move: its roles, its reports, deleting what it holds no more |
+//! | `reconfigure/absence` | how a move does without nodes that do not answer, and how those catch up |
+//! | `reconfigure/chain` | how the next configuration is decided |
+//! | `reconfigure/configured` | what a replica does with a new configuration, and how that spreads |
+//! | `reconfigure/moving` | a node's part in a move: its roles, its reports, deleting what it holds no more |
+//! | `rejoin/lost` | how a node comes back that has lost data |
+//! | `rejoin/start` | may this start vote? |
+//! | `rejoin/stores` | which store of a node counts, after its region was evicted |
 //! | `seal` | where a writer's logs end, when it is silent and when it goes on |
-//! | `start` | may this start vote? |
-//! | `stores` | which store of a node counts, after its region was evicted |
 //! | `transfer` | how a node gets what the other replicas of a shard hold |
 
-pub(super) mod absence;
-pub(super) mod chain;
-pub(super) mod configured;
 mod format1;
-pub(super) mod lost;
-pub(super) mod moving;
+pub(super) mod reconfigure;
+pub(super) mod rejoin;
 pub(super) mod seal;
-pub(super) mod start;
-pub(super) mod stores;
 pub(super) mod transfer;
 
 use std::sync::Arc;
@@ -30,10 +25,12 @@ use crate::clock::Hlc;
 use crate::configuration::Configuration;
 use crate::key::NodeId;
 use crate::message::Envelope;
+use crate::mutants::Rules;
 use crate::port::{Damaged, Reader};
-use crate::rules::Rules;
 
-use super::jobs::JobId;
+use self::reconfigure::{absence, chain, moving};
+use self::rejoin::{lost, start, stores};
+use super::pending::JobId;
 use super::{Opened, Replica, Standing};
 
 /// Who counts, as far as this node knows, and whether it does itself. The rest of the replica may only look.

@@ -4,14 +4,14 @@ use crate::clock::Hlc;
 use crate::conflict::Conflict;
 use crate::key::{Row, ShardId};
 use crate::layout;
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::Record;
-use crate::rules::Mutant;
 use crate::value::State;
 
 use super::Replica;
 use super::shard::Watermarks;
-use super::turn::Turn;
+use super::step::Turn;
 
 impl Replica {
     /// The row of the eventual view.

@@ -1,12 +1,12 @@
 //! What this node has seen of a peer's store is written down before anything rests on it. So it can tell the peer when that store
-//! comes back shorter (`membership/start.rs`).
+//! comes back shorter (`membership/rejoin/start.rs`).
 
 use crate::key::NodeId;
 use crate::layout;
 use crate::port::Family;
 
 use super::Replica;
-use super::turn::Turn;
+use super::step::Turn;
 
 impl Replica {
     /// Writes down what was seen of a peer.

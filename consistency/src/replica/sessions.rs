@@ -23,8 +23,8 @@ use std::time::Duration;
 
 use crate::key::{NodeId, ShardId};
 
-use super::jobs::JobId;
 use super::peer::Peer;
+use super::pending::JobId;
 
 /// Who waits for the writes of others, and the heartbeats that tell of those.
 #[derive(Debug, Default)]

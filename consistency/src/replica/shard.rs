@@ -21,8 +21,8 @@ use crate::request::{Refusal, Reply};
 use crate::roster::{Member, Roster, Version};
 use crate::version::{Dot, Origin, Seq, ShardEpoch};
 
-use super::jobs::JobId;
 use super::peer::Behind;
+use super::pending::JobId;
 use super::seals::Seals;
 use super::tally::Count;
 

@@ -14,7 +14,7 @@ use crate::key::{KeyspaceId, NodeId, RegionId, ShardId};
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
 
-use super::turn::damaged;
+use super::step::damaged;
 use super::{MoveStatus, Obstacle, RepairProgress, Replica, Standing, time};
 
 /// One peer, as this replica sees it.

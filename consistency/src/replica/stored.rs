@@ -4,7 +4,7 @@ use std::ops::{ControlFlow, RangeInclusive};
 
 use bytes::Bytes;
 
-use super::turn::{Turn, damaged};
+use super::step::{Turn, damaged};
 use crate::codec::Encode;
 use crate::key::{ShardId, partition_prefix};
 use crate::layout;

@@ -8,14 +8,14 @@ use crate::clock::Hlc;
 use crate::key::{KeyspaceId, NodeId, ShardId};
 use crate::layout;
 use crate::limits::EXCHANGE_GROUPS;
+use crate::mutants::{Mutant, Rules};
 use crate::quorum::Voters;
-use crate::rules::{Mutant, Rules};
 use crate::version::{Origin, Seq};
 
 use super::Replica;
 use super::seals::sealer;
 use super::shard::Shard;
-use super::turn::Turn;
+use super::step::Turn;
 
 /// A place in the order in which own logs are stated to peers: by the number of the newest heartbeat made before an entry was
 /// last assigned in the shard, then by shard.

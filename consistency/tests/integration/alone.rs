@@ -18,13 +18,13 @@ use hansa_consistency::limits::{
     RECOVERY_SLOTS_LOOKED, RECOVERY_SLOTS_MS, ROW_QUEUE_MAX, SCAN_VISITED_MAX, TRANSFER_ROW_BYTES,
 };
 use hansa_consistency::message::{Envelope, Message, Snapshot, Vote};
+use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Damaged, Family, Reader};
 use hansa_consistency::register::StrongValue;
 use hansa_consistency::replica::{Config, Opened, Replica, Retention};
 use hansa_consistency::request::{
     Answer, Applied, Command, Found, Level, Reason, Refusal, Reply, Request, Scan,
 };
-use hansa_consistency::rules::Rules;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Dot, Origin, ShardEpoch, Stamp, Tag};

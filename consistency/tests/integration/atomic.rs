@@ -1,7 +1,7 @@
 //! Money moves between rows of one partition key while links break, nodes crash and logs forget: nobody who reads the rows in
 //! one page ever finds another sum.
 
-use hansa_consistency::rules::Rules;
+use hansa_consistency::mutants::Rules;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
@@ -133,7 +133,7 @@ fn nobody_sees_a_part_whatever_breaks() {
 #[cfg(feature = "mutants")]
 #[test]
 fn a_part_is_seen_when_a_rule_is_broken() {
-    use hansa_consistency::rules::Mutant;
+    use hansa_consistency::mutants::Mutant;
     for mutant in [Mutant::AtomicHalved, Mutant::SnapshotCutsKeys] {
         let found = look(Rules::without(mutant), 2000);
         println!("{mutant:?}: {}", found.expect_err("nobody saw a part"));

@@ -3,7 +3,7 @@
 //!
 //! `HANSA_CANARIES=100000 cargo test -p hansa-consistency --test integration canaries` plays as many stories.
 
-use hansa_consistency::rules::Rules;
+use hansa_consistency::mutants::Rules;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
@@ -215,7 +215,7 @@ fn what_was_deleted_stays_so_and_nothing_else_is_gone() {
 #[cfg(feature = "mutants")]
 #[test]
 fn canaries_notice_that_a_rule_is_broken() {
-    use hansa_consistency::rules::Mutant;
+    use hansa_consistency::mutants::Mutant;
     use proptest::test_runner::{RngAlgorithm, TestRng};
     let unnoticed = |mutant: &Mutant| {
         let config = ProptestConfig {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use hansa_consistency::rules::Rules;
+use hansa_consistency::mutants::Rules;
 use proptest::prelude::*;
 
 use crate::support::Play;

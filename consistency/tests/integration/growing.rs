@@ -5,8 +5,8 @@ mod scaling {
     use std::time::Duration;
 
     use hansa_consistency::key::{KeyspaceId, NodeId, OpId, Row};
+    use hansa_consistency::mutants::Rules;
     use hansa_consistency::request::{Answer, Command, Level, Request};
-    use hansa_consistency::rules::Rules;
 
     use crate::support::Play;
 

@@ -3,8 +3,8 @@
 use std::ops::ControlFlow;
 
 use hansa_consistency::key::NodeId;
+use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Reader as _};
-use hansa_consistency::rules::Rules;
 
 use crate::support::Play;
 

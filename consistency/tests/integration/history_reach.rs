@@ -1,7 +1,7 @@
 //! A node's status reports how far back its change history reaches.
 
 use hansa_consistency::key::NodeId;
-use hansa_consistency::rules::Rules;
+use hansa_consistency::mutants::Rules;
 
 use crate::support::Play;
 

@@ -7,9 +7,9 @@ use hansa_consistency::changes::{self, Cursor, Filter};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, Row, ShardId};
 use hansa_consistency::limits::SIBLINGS_BYTES_MAX;
+use hansa_consistency::mutants::Rules;
 use hansa_consistency::replica::ChangeLevel;
 use hansa_consistency::request::{Answer, Command, Found, Level, Request, Scan};
-use hansa_consistency::rules::Rules;
 
 use crate::support::Play;
 

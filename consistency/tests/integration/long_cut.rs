@@ -1,6 +1,6 @@
 //! Three days without a region, in virtual time: what the others keep for it is bounded, and so is what it keeps for them.
 
-use hansa_consistency::rules::Rules;
+use hansa_consistency::mutants::Rules;
 
 use crate::support::Play;
 

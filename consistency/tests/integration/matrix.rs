@@ -4,8 +4,8 @@
 //! The table in `docs/reference/guarantees.md` names these tests. The commands stand in
 //! `support/play.rs`; region a is 45 ms from b and 75 ms from c.
 
+use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::{Level, Reason};
-use hansa_consistency::rules::Rules;
 
 use crate::support::Play;
 

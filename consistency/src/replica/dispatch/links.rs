@@ -6,10 +6,10 @@ use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::NodeId;
 use crate::message::{Envelope, Heartbeat, Message};
-use crate::rules::Mutant;
+use crate::mutants::Mutant;
 
 use crate::replica::Replica;
-use crate::replica::turn::Turn;
+use crate::replica::step::Turn;
 
 impl Replica {
     /// Whether an envelope is to be read at all: right cluster, known sender, not a fenced start.

@@ -6,9 +6,9 @@ use crate::limits::OPEN_REQUESTS_MAX;
 use crate::request::{Command, Level, Reason, Refusal, Request};
 
 use crate::replica::eventual::atomic;
-use crate::replica::jobs::{Asker, JobId};
+use crate::replica::pending::{Asker, JobId};
 use crate::replica::replies::from_the_future;
-use crate::replica::turn::Turn;
+use crate::replica::step::Turn;
 use crate::replica::{Replica, Timer, admission};
 
 impl Replica {

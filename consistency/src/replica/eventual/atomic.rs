@@ -12,15 +12,15 @@ use bytes::Bytes;
 use crate::clock::Hlc;
 use crate::key::{Row, partition_prefix};
 use crate::limits::{ATOMIC_BYTES_MAX, ATOMIC_CHANGES_MAX};
+use crate::mutants::Mutant;
 use crate::record::Change;
 use crate::request::{Answer, Command, Level, Reason, Refusal, Request};
-use crate::rules::Mutant;
 use crate::topology::Topology;
 use crate::version::Dot;
 
 use crate::replica::Replica;
 use crate::replica::admission;
-use crate::replica::turn::Turn;
+use crate::replica::step::Turn;
 
 /// Whether each change could be made by itself, and all of them together.
 pub(crate) fn check(

@@ -16,19 +16,19 @@ use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::limits::SHARES_AGAIN_MS;
 use crate::message::Message;
+use crate::mutants::Mutant;
 use crate::port::Damaged;
 use crate::record::{Change, Entry};
 use crate::request::{Command, Reason, Refusal};
-use crate::rules::Mutant;
 use crate::session::Context;
 use crate::topology::ValueType;
 use crate::value::{Overflow, Quota, State};
 use crate::version::{Ballot, Origin};
 
-use crate::replica::jobs::JobId;
-use crate::replica::news::News;
+use crate::replica::internal_events::News;
+use crate::replica::pending::JobId;
 use crate::replica::replies::overflow;
-use crate::replica::turn::Turn;
+use crate::replica::step::Turn;
 use crate::replica::{Replica, Standing};
 
 /// Writes that wait for other nodes' shares.

@@ -9,12 +9,12 @@ use crate::clock::Hlc;
 use crate::codec::Encode;
 use crate::key::{Row, ShardId};
 use crate::limits::{CLOCK_AHEAD_MAX_MS, SCAN_BYTES_MAX, SCAN_VISITED_MAX};
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::{Change, Entry, Record};
 use crate::request::{
     Answer, Command, Found, Reason, Receipt, Refusal, Reply, Request, Scan, ScannedRow,
 };
-use crate::rules::Mutant;
 use crate::session::Context;
 use crate::topology::ValueType;
 use crate::value::{Actor, Counter, Distinct, Element, Overflow, State};
@@ -22,10 +22,10 @@ use crate::version::{Ballot, Dot, Origin, Seq, Stamp, Tag};
 
 use crate::replica::Replica;
 use crate::replica::admission::ttl_of;
-use crate::replica::jobs::JobId;
+use crate::replica::pending::JobId;
 use crate::replica::replies::{answer_at, found, overflow};
 use crate::replica::shard::Waiting;
-use crate::replica::turn::{Turn, damaged};
+use crate::replica::step::{Turn, damaged};
 
 impl Replica {
     /// Serves a request whose session (if any) is covered here.

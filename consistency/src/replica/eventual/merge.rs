@@ -7,14 +7,14 @@
 use crate::clock::Hlc;
 use crate::key::{ClusterId, Row, ShardId};
 use crate::limits::VALUE_BYTES_MAX;
+use crate::mutants::Mutant;
 use crate::record::Record;
 use crate::request::{Command, Reason, Refusal};
-use crate::rules::Mutant;
 use crate::value::{Element, State};
 use crate::version::{Dot, Tag};
 
 use crate::replica::Replica;
-use crate::replica::turn::Turn;
+use crate::replica::step::Turn;
 
 /// No row comes near it, and there is room for as many again.
 const STRONG_VERSION_MAX: u32 = u32::MAX / 2;
@@ -109,7 +109,7 @@ impl Replica {
 
     /// What a row of this cluster merges in. Where deletions were forgotten since, it must not bring back what they had seen, and what
     /// they had not seen is a write of its own: its version has to be above theirs, and below all newer ones. What comes from
-    /// an outdated store (`membership/stores`) is named by the entry that merges it: nobody will ever apply the old one.
+    /// an outdated store (`membership/rejoin/stores`) is named by the entry that merges it: nobody will ever apply the old one.
     pub(crate) fn merged_at_home(
         &self,
         row: &Row,

@@ -6,17 +6,17 @@ use crate::clock::{Hlc, Now};
 use crate::effect::Note;
 use crate::key::{NodeId, RegionId, Row, ShardId};
 use crate::limits::CLOCK_AHEAD_MAX_MS;
+use crate::mutants::{Mutant, Rules};
 use crate::record::RequestId;
 use crate::request::{Answer, Level, Reason, Refusal, Reply, Request};
-use crate::rules::{Mutant, Rules};
 use crate::session::Context;
 use crate::version::Dot;
 
 use crate::replica::Replica;
-use crate::replica::jobs::JobId;
+use crate::replica::pending::JobId;
 use crate::replica::replies::{OTHER_LEVEL, unknown};
 use crate::replica::shard::Waiting;
-use crate::replica::turn::Turn;
+use crate::replica::step::Turn;
 
 /// Answers that are remembered, at most: of each (session, row) the latest.
 const ANSWERS_MAX: usize = 65_536;

@@ -6,15 +6,15 @@
 use bytes::Bytes;
 
 use crate::key::ShardId;
+use crate::mutants::Mutant;
 use crate::record::Entry;
 use crate::request::{Command, Refusal};
-use crate::rules::Mutant;
 use crate::value::{Actor, Seen, Siblings, State};
 use crate::version::Dot;
 
 use crate::replica::Replica;
 use crate::replica::replies::unwritable;
-use crate::replica::turn::Turn;
+use crate::replica::step::Turn;
 
 impl Replica {
     /// What a command merges into a row of siblings; `None` when it is no write of theirs.

@@ -22,16 +22,16 @@ use crate::key::{KeyspaceId, NodeId, RegionId, Row, ShardId};
 use crate::limits::{
     SPREAD_DELAY_MS, SPREAD_QUEUE_MAX, SPREAD_ROWS_AT_ONCE, SPREAD_SCAN_BYTES, SPREAD_SCAN_SHARDS,
 };
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::Record;
-use crate::rules::Mutant;
 use crate::topology::ValueType;
 use crate::value::{Quota, State};
 
 use crate::replica::Replica;
 use crate::replica::eventual::Eventual;
+use crate::replica::step::Turn;
 use crate::replica::stored::range_behind;
-use crate::replica::turn::Turn;
 
 /// The quota rows that this node still has to check. A restart scans all rows, so none of this is stored.
 #[derive(Debug, Default)]

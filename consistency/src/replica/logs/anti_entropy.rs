@@ -20,16 +20,16 @@ use crate::limits::{
     EXCHANGE_GROUPS, EXCHANGE_PREFIXES_MAX, EXCHANGE_SHARDS_MAX, HEARTBEAT_IDLE_MS, PULL_BYTES_MAX,
 };
 use crate::message::{Message, Prefix, Run, Statement};
+use crate::mutants::Mutant;
 use crate::port::Damaged;
-use crate::rules::Mutant;
 use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
-use crate::replica::news::News;
+use crate::replica::internal_events::News;
 use crate::replica::peer::{Behind, Purpose};
+use crate::replica::step::Turn;
 use crate::replica::stored::read_run;
 use crate::replica::tally::group_of;
-use crate::replica::turn::Turn;
 
 impl Replica {
     /// One digest of the vectors of all shards shared with a peer.

@@ -18,16 +18,16 @@ use crate::key::{NodeId, RegionId, ShardId};
 use crate::layout;
 use crate::limits::{PUSH_AGAIN_MS, PUSH_BYTES_MAX};
 use crate::message::{Append, Message, Run};
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Entry;
 use crate::request::{Level, Reason, Refusal};
-use crate::rules::Mutant;
 use crate::version::{Dot, Origin, Seq};
 
-use crate::replica::jobs::Jobs;
-use crate::replica::news::News;
+use crate::replica::internal_events::News;
+use crate::replica::pending::Jobs;
 use crate::replica::shard::{Pushed, Shard, Waiting};
-use crate::replica::turn::{Turn, damaged};
+use crate::replica::step::{Turn, damaged};
 use crate::replica::{Replica, Standing};
 
 const GIVEN_UP: &str = "this node detected that it had lost data before the write was replicated within its region; read \

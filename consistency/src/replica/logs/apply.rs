@@ -9,15 +9,15 @@ use crate::effect::Note;
 use crate::key::{RegionId, ShardId};
 use crate::layout;
 use crate::message::Run;
+use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::record::{Change, Entry, Record};
-use crate::rules::Mutant;
 use crate::version::{Ballot, Origin, Seq};
 
 use crate::replica::Replica;
 use crate::replica::logs::append::last_of;
 use crate::replica::shard::LogStates;
-use crate::replica::turn::Turn;
+use crate::replica::step::Turn;
 
 impl Replica {
     /// Applies committed entries; `false` when there is a gap before them. What is merely logged here never counts by lying before

@@ -25,14 +25,14 @@ use crate::effect::Effect;
 use crate::key::{KeyspaceId, ShardId};
 use crate::layout;
 use crate::limits::{HISTORY_ENTRY_BYTES, HISTORY_LEAST_MS, HISTORY_SEGMENTS};
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
-use crate::rules::Mutant;
 use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
 use crate::replica::shard::LogStates;
+use crate::replica::step::Turn;
 use crate::replica::stored::{read_meta, read_named};
-use crate::replica::turn::Turn;
 
 /// A place in a log, and a clock value that no entry up to there exceeds.
 pub(crate) type Place = (Seq, Hlc);

@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::effect::Note;
 use crate::layout;
+use crate::mutants::Mutant;
 use crate::port::Family;
-use crate::rules::Mutant;
 use crate::version::Origin;
 
 use crate::replica::Replica;
-use crate::replica::turn::Turn;
+use crate::replica::step::Turn;
 
 /// The origins of this node.
 #[derive(Debug, Default)]

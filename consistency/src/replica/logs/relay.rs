@@ -15,7 +15,7 @@ use crate::limits::RELAYS_SHUNNED_MS;
 use crate::message::{Append, Envelope, Message, Place, Receiver};
 
 use crate::replica::Replica;
-use crate::replica::turn::Turn;
+use crate::replica::step::Turn;
 
 impl Replica {
     /// Sends `message` to nodes of one other region, over one of them if that one answers. A push goes to each with

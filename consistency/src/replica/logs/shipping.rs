@@ -7,14 +7,14 @@ use crate::codec::Encode;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
 use crate::message::{Append, Message, Receiver, Run};
+use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::record::Entry;
-use crate::rules::Mutant;
 use crate::version::{Dot, Origin, Seq};
 
 use crate::replica::Replica;
 use crate::replica::logs::append::first_piece;
-use crate::replica::turn::Turn;
+use crate::replica::step::Turn;
 
 impl Replica {
     /// Asks other regions for an entry that somebody waits for only now: when it was shipped, they were to be silent.

@@ -7,14 +7,14 @@
 use crate::key::{NodeId, ShardId};
 use crate::layout;
 use crate::message::{Message, SealStep, Sealing, Tail};
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Committers;
 use crate::replica::seals::{Seal, Seals, term_of};
+use crate::replica::step::Turn;
 use crate::replica::stored::read_named;
-use crate::replica::turn::Turn;
 use crate::replica::{Replica, Standing};
 use crate::roster::Decree;
-use crate::rules::Mutant;
 use crate::version::{Ballot, Origin, Seq};
 
 /// Set in the number of a term that is pushed, and in none of a roster.

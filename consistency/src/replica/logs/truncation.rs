@@ -20,9 +20,9 @@ use crate::record::Entry;
 use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
-use crate::replica::news::News;
+use crate::replica::internal_events::News;
 use crate::replica::shard::{LogState, Shard};
-use crate::replica::turn::Turn;
+use crate::replica::step::Turn;
 
 /// What logs keep, beside entries that are not applied here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -29,14 +29,14 @@ use crate::limits::{
     SEAL_TURN_MS,
 };
 use crate::message::{SealStep, Sealing, Tail};
+use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::quorum::Committers;
 use crate::replica::membership::Membership;
 use crate::replica::peer::Peer;
 use crate::replica::seals::{Seal, sealer};
-use crate::replica::turn::Turn;
+use crate::replica::step::Turn;
 use crate::replica::{Replica, Standing, Timer};
-use crate::rules::Mutant;
 use crate::version::Ballot;
 
 /// What this node does about the logs of its region.

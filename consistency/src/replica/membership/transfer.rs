@@ -30,11 +30,11 @@ use crate::limits::{
     LOST_VOTES_AGAIN_MS, OWN_LOGS_AGAIN_MS, TRANSFER_AGAIN_MS, TRANSFER_SHARDS_MAX,
 };
 use crate::message::{Fetch, HISTORY_ROUND, Message, Need, Page, Statement, Transfer, Votes};
+use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::membership::Membership;
 use crate::replica::peer::Purpose;
-use crate::replica::turn::Turn;
-use crate::rules::Mutant;
+use crate::replica::step::Turn;
 use crate::version::{Origin, Seq};
 
 /// What is still to be fetched.

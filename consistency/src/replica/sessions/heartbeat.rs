@@ -17,12 +17,12 @@ use crate::limits::{
     CLOSED_TIMESTAMPS_STORE_MS, HEARTBEAT_BUSY_FOR_MS, HEARTBEAT_BUSY_MS, HEARTBEAT_IDLE_MS,
 };
 use crate::message::{Echo, Heartbeat, Message};
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
-use crate::rules::Mutant;
 
 use crate::replica::peer::{Known, Peer};
+use crate::replica::step::{Turn, damaged};
 use crate::replica::tally::{Stated, since};
-use crate::replica::turn::{Turn, damaged};
 use crate::replica::{Replica, Timer};
 
 /// Up to when the peers' writes were known here when that was written down last.

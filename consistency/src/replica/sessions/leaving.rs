@@ -16,13 +16,13 @@ use std::time::Duration;
 use crate::configuration::{Moves, Stage};
 use crate::key::NodeId;
 use crate::message::{Envelope, Message};
+use crate::mutants::Mutant;
 use crate::request::{Applied, Level, Reason, Refusal, Reply, Request};
-use crate::rules::Mutant;
 
 use crate::replica::Replica;
-use crate::replica::jobs::{Job, JobId};
 use crate::replica::peer::Peer;
-use crate::replica::turn::Turn;
+use crate::replica::pending::{Job, JobId};
+use crate::replica::step::Turn;
 
 const SHUTTING_DOWN: &str =
     "the node that holds the key is shutting down and did not apply the request; try another node";

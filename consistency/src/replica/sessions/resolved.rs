@@ -8,14 +8,14 @@ use std::time::Duration;
 use crate::clock::{Hlc, Now};
 use crate::gap::Gap;
 use crate::key::{KeyspaceId, NodeId, RegionId, ShardId};
+use crate::mutants::{Mutant, Rules};
 use crate::request::{Reason, Refusal};
-use crate::rules::{Mutant, Rules};
 use crate::session::Context;
 use crate::topology::Topology;
 
 use crate::replica::Replica;
 use crate::replica::shard::Shard;
-use crate::replica::turn::Turn;
+use crate::replica::step::Turn;
 
 /// When a change is told.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

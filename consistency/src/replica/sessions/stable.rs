@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::clock::{Hlc, Now};
 use crate::key::NodeId;
 use crate::limits::STABLE_LATE_MS;
-use crate::rules::Mutant;
+use crate::mutants::Mutant;
 
 use super::resolved::Resolved;
 use crate::replica::Replica;

@@ -25,8 +25,8 @@ use crate::limits::{
     CLOCK_AHEAD_MAX_MS, CLOCK_RESERVE_MS, CLOCK_SLOWED, CLOCK_TRUSTED_MS, CLOCK_WAITED_MS,
     CLOCKS_HEARD_MS,
 };
+use crate::mutants::{Mutant, Rules};
 use crate::quorum::majority;
-use crate::rules::{Mutant, Rules};
 use crate::topology::Topology;
 
 use crate::replica::Replica;

@@ -12,13 +12,13 @@ use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{NodeId, ShardId};
 use crate::layout;
 use crate::message::Heartbeat;
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::replica::Replica;
 use crate::replica::peer::Known;
 use crate::replica::seals::sealer;
+use crate::replica::step::Turn;
 use crate::replica::stored::read_meta;
-use crate::replica::turn::Turn;
-use crate::rules::Mutant;
 
 impl Replica {
     /// What a heartbeat states of a shard replaces what its sender has vouched for there; one that builds on none, everywhere. Who does not vote

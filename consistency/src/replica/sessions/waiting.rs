@@ -13,16 +13,16 @@ use crate::effect::Note;
 use crate::key::{NodeId, RegionId, ShardId};
 use crate::limits::{DEADLINE_MAX_MS, HEARTBEAT_BUSY_MS, OPEN_REQUESTS_MAX, SESSION_WAIT_MIN_MS};
 use crate::message::Message;
+use crate::mutants::Mutant;
 use crate::request::{Applied, Command, Level, Reason, Refusal, Reply, Request};
-use crate::rules::Mutant;
 use crate::session::Context;
 use crate::version::Origin;
 
-use crate::replica::jobs::{Asker, Job, JobId, Stage};
-use crate::replica::news::News;
+use crate::replica::internal_events::News;
 use crate::replica::peer::Purpose;
+use crate::replica::pending::{Asker, Job, JobId, Stage};
 use crate::replica::replies::{OTHER_LEVEL, unknown};
-use crate::replica::turn::Turn;
+use crate::replica::step::Turn;
 use crate::replica::{Replica, Standing, Timer};
 
 const TAKER_AWAY: &str = "the first attempt may have been applied by an unreachable node, which either accepted that \

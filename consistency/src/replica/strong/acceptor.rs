@@ -14,16 +14,16 @@ use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::layout;
 use crate::message::{Delegated, Message, Vote};
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::{Change, Entry, Record};
 use crate::register::acceptor::Accepted;
 use crate::register::proposer::Eventual;
 use crate::register::{Promise, ReadAnswer, Slot, StrongValue};
-use crate::rules::Mutant;
 use crate::version::{Ballot, ShardEpoch};
 
 use crate::replica::Replica;
-use crate::replica::turn::Turn;
+use crate::replica::step::Turn;
 
 impl Replica {
     /// A message of the strong register: a question to this acceptor, or an answer to this coordinator.

@@ -10,21 +10,21 @@ use bytes::Bytes;
 use crate::clock::Hlc;
 use crate::configuration::Stage;
 use crate::key::Row;
+use crate::mutants::Mutant;
 use crate::quorum::Tally;
 use crate::record::{Change, Entry};
 use crate::register::{Outcome, StrongValue};
 use crate::request::{Answer, Command, Level, Path, Reason, Receipt, Refusal, Reply};
-use crate::rules::Mutant;
 use crate::session::Context;
 use crate::value::{State, Unwritable};
 use crate::version::Ballot;
 
 use crate::replica::Replica;
-use crate::replica::jobs::JobId;
+use crate::replica::pending::JobId;
 use crate::replica::replies::{answer_at, bundle_full, overflow, raise, unwritable};
 use crate::replica::shard::{Shard, Waiting};
+use crate::replica::step::Turn;
 use crate::replica::strong::group::{Group, Proposal};
-use crate::replica::turn::Turn;
 
 impl Replica {
     /// What each operation of a chosen group is told.

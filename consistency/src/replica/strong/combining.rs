@@ -24,15 +24,15 @@ use crate::limits::{
     HANDED_MAX, OWNER_ASKED_MAX, OWNER_ATTEMPTS_MAX, OWNER_KEPT_MS, OWNER_RANK_MS, OWNERS_MAX,
 };
 use crate::message::{Message, Vote};
+use crate::mutants::Mutant;
 use crate::register::{Batch, Combined, Executed};
 use crate::request::Path;
-use crate::rules::Mutant;
 use crate::version::Ballot;
 
+use crate::replica::step::Turn;
 use crate::replica::strong::acceptor::unreported;
 use crate::replica::strong::delegation::bytes_of;
 use crate::replica::strong::group::{Coordinator, Group, Phase, Proposal};
-use crate::replica::turn::Turn;
 use crate::replica::{Replica, Timer};
 
 /// A group that another coordinator handed over.

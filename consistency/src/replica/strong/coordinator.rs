@@ -21,6 +21,7 @@ use crate::limits::{
     BACKOFF_MS_MAX, DEDUP_SESSIONS_MAX, GROUP_BYTES_MAX, GROUP_OPERATIONS_MAX, ROW_QUEUE_MAX,
 };
 use crate::message::{Message, Receiver, Vote};
+use crate::mutants::Mutant;
 use crate::port::Damaged;
 use crate::quorum::Tally;
 use crate::register::batch::recalls_any;
@@ -28,18 +29,17 @@ use crate::register::proposer::Eventual;
 use crate::register::strong_value::Place;
 use crate::register::{Action, Along, Attempt, Batch, Operation, Outcome, Promise, StrongValue};
 use crate::request::{Command, Level, Path, Reason, Request};
-use crate::rules::Mutant;
 use crate::session::Context;
 use crate::topology::{Topology, ValueType};
 use crate::version::Ballot;
 
 use crate::replica::admission::ttl_of;
-use crate::replica::jobs::{JobId, Stage};
+use crate::replica::pending::{JobId, Stage};
+use crate::replica::step::Turn;
 use crate::replica::strong::answer::condition_failed;
 use crate::replica::strong::group::{Coordinator, Group, Phase, Proposal};
 use crate::replica::strong::kept::Opening;
 use crate::replica::strong::reach::{REGION_GONE, UNREACHABLE};
-use crate::replica::turn::Turn;
 use crate::replica::{Replica, Timer};
 
 impl Replica {

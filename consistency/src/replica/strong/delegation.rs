@@ -19,19 +19,19 @@ use crate::key::{NodeId, RegionId, Row, ShardId};
 use crate::layout;
 use crate::limits::{DELEGATE_BYTES_MAX, DELEGATE_STEP_MS, GROUP_OPERATIONS_MAX, HANDED_MAX};
 use crate::message::{Delegate, Delegated, Message, Vote};
+use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::quorum::Voters;
 use crate::register::acceptor::Nack;
 use crate::register::delegation::{Taken, take};
 use crate::register::{Along, Batch, Promise, Promises, Slot, StrongValue};
 use crate::request::Path;
-use crate::rules::Mutant;
 use crate::version::Ballot;
 
 use crate::replica::Replica;
+use crate::replica::step::Turn;
 use crate::replica::strong::acceptor::promise_of;
 use crate::replica::strong::group::{Phase, Proposal};
-use crate::replica::turn::Turn;
 
 /// A way to a quorum of this region and another one.
 #[derive(Clone, Debug)]

@@ -12,7 +12,7 @@ use crate::register::{Along, Attempt, Operation, Outcome, StrongValue};
 use crate::request::Path;
 use crate::version::Ballot;
 
-use crate::replica::jobs::JobId;
+use crate::replica::pending::JobId;
 use crate::replica::strong::combining::Handed;
 use crate::replica::strong::delegation::Way;
 

@@ -15,14 +15,14 @@ use crate::effect::Note;
 use crate::key::{Row, ShardId};
 use crate::layout;
 use crate::limits::{CLOCKS_APART_MAX_MS, KEPT_FOR_MS, KEPT_ROWS_MAX};
+use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::register::{Action, Along, Base, Kept};
 use crate::request::Path;
-use crate::rules::Mutant;
 use crate::version::Ballot;
 
+use crate::replica::step::Turn;
 use crate::replica::strong::group::{Group, Phase};
-use crate::replica::turn::Turn;
 use crate::replica::{Replica, Timer};
 
 /// The ballots kept, by row, in two generations: when the younger one is full, the older one is forgotten.

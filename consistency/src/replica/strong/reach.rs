@@ -6,13 +6,13 @@ use std::time::Duration;
 use crate::effect::Note;
 use crate::key::{NodeId, RegionId, Row, ShardId};
 use crate::limits::{ATTEMPT_MS_MIN, ATTEMPT_ROUND_TRIPS, DELEGATE_HEDGE_MS};
+use crate::mutants::Mutant;
 use crate::port::Damaged;
 use crate::quorum::majority_time;
 use crate::request::{Applied, Reason, Refusal};
-use crate::rules::Mutant;
 
-use crate::replica::jobs::{Asker, JobId};
-use crate::replica::turn::Turn;
+use crate::replica::pending::{Asker, JobId};
+use crate::replica::step::Turn;
 use crate::replica::{Replica, Standing};
 
 /// Why a strong operation is refused whose quorum does not answer.

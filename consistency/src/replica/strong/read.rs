@@ -8,17 +8,17 @@ use crate::clock::{Hlc, Now};
 use crate::effect::Note;
 use crate::key::{NodeId, Row};
 use crate::message::{Message, Vote};
+use crate::mutants::Mutant;
 use crate::quorum::Tally;
 use crate::record::Record;
 use crate::register::{Decision, ReadAnswer, Reading, StrongValue};
 use crate::request::{Level, Path, Reason, Reply};
-use crate::rules::Mutant;
 use crate::version::Ballot;
 
-use crate::replica::jobs::JobId;
+use crate::replica::pending::JobId;
 use crate::replica::replies::answer_at;
+use crate::replica::step::Turn;
 use crate::replica::strong::reach::REGION_GONE;
-use crate::replica::turn::Turn;
 use crate::replica::{Replica, Timer};
 
 /// One strong read under way.
@@ -105,7 +105,7 @@ impl Replica {
 
     /// Mutants that show eventual state without absorbing it must be let read.
     fn reads_without_absorbing(&self) -> bool {
-        use crate::rules::Mutant::{QuorumEqualityInsteadOfAbsorption, StrongReadJoinsEventual};
+        use crate::mutants::Mutant::{QuorumEqualityInsteadOfAbsorption, StrongReadJoinsEventual};
         self.rules.broken(StrongReadJoinsEventual)
             || self.rules.broken(QuorumEqualityInsteadOfAbsorption)
     }

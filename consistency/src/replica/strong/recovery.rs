@@ -18,15 +18,15 @@ use crate::limits::{
     DEADLINE_DEFAULT_MS, RECOVERY_AFTER_MS, RECOVERY_ROWS_PER_TICK, RECOVERY_SLOTS_LOOKED,
     RECOVERY_SLOTS_MS,
 };
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::register::acceptor::Accepted;
 use crate::request::{Command, Level, Request};
-use crate::rules::Mutant;
 use crate::version::Ballot;
 
-use crate::replica::jobs::{Asker, JobId};
+use crate::replica::pending::{Asker, JobId};
 use crate::replica::shard::Shard;
-use crate::replica::turn::{Turn, damaged};
+use crate::replica::step::{Turn, damaged};
 use crate::replica::{Replica, Timer};
 
 /// Rows whose accepted value is not known chosen.

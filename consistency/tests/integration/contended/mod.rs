@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use hansa_consistency::effect::Note;
 use hansa_consistency::key::{KeyspaceId, NodeId, OpId, Row};
+use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::{Command, Level, Path, Reply, Request};
-use hansa_consistency::rules::Rules;
 
 use super::support::cluster::Cluster;
 

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
+use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::{Answer, Command, Found, Level};
-use hansa_consistency::rules::Rules;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -164,7 +164,7 @@ proptest! {
 #[cfg(feature = "mutants")]
 #[test]
 fn a_node_that_takes_what_others_hold_is_noticed() {
-    use hansa_consistency::rules::Mutant;
+    use hansa_consistency::mutants::Mutant;
     let error = super::story::first_wrong(Mutant::TakesForeignShares, &stories(), judge);
     assert!(error.contains("were taken"), "{error}");
 }

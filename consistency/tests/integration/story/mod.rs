@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hansa_consistency::key::{NodeId, OpId};
+use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::{Applied, Command, Level, Refusal, Reply, Request};
-use hansa_consistency::rules::Rules;
 use proptest::prelude::*;
 
 use super::support::cluster::Cluster;
@@ -25,7 +25,7 @@ pub(super) fn config() -> ProptestConfig {
 /// What is wrong in the first story that shows that a rule is broken.
 #[cfg(feature = "mutants")]
 pub(super) fn first_wrong(
-    mutant: hansa_consistency::rules::Mutant,
+    mutant: hansa_consistency::mutants::Mutant,
     stories: &impl Strategy<Value = (bool, Steps)>,
     judge: fn(Rules, bool, Steps) -> Result<(), TestCaseError>,
 ) -> String {

@@ -13,13 +13,13 @@ use hansa_consistency::effect::{Effect, Note};
 use hansa_consistency::event::Event;
 use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::{ClusterId, NodeId, OpId, RegionId, Row};
+use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Reader, Write};
 use hansa_consistency::record::Record;
 use hansa_consistency::replica::{
     Config, Opened, Replica, Retention, Standing, next_start, outliving,
 };
 use hansa_consistency::request::{Command, Level, Refusal, Reply, Request};
-use hansa_consistency::rules::Rules;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 use hansa_consistency::value::State;
 

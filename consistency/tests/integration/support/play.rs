@@ -70,12 +70,12 @@ use hansa_consistency::key::{
     ClusterId, KeyError, NodeId, OpId, Row, ShardId, partition_prefix, prefix_end,
 };
 use hansa_consistency::layout;
+use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Reader};
 use hansa_consistency::record::{Record, RequestId};
 use hansa_consistency::register::Alteration;
 use hansa_consistency::replica::{Obstacle, PairProgress, Retention, digest};
 use hansa_consistency::request::{Answer, Command, Level, Reply, Request, Scan};
-use hansa_consistency::rules::Rules;
 use hansa_consistency::session::Context;
 use hansa_consistency::value::{Seen, State};
 use hansa_consistency::version::{Origin, ShardEpoch};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
+use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::{Answer, Command, Found, Level};
-use hansa_consistency::rules::Rules;
 use hansa_consistency::value::Seen;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -174,7 +174,7 @@ proptest! {
 #[cfg(feature = "mutants")]
 #[test]
 fn a_put_that_replaces_what_nobody_read_is_noticed() {
-    use hansa_consistency::rules::Mutant;
+    use hansa_consistency::mutants::Mutant;
     let error = super::story::first_wrong(Mutant::PutReplacesUnread, &stories(), judge);
     assert!(error.contains("vanished"), "{error}");
 }

@@ -20,7 +20,7 @@ use crate::record::Entry;
 use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
-use crate::replica::turn::Turn;
+use crate::replica::step::Turn;
 
 /// The minimum size of a page in bytes. A history can be much larger than the shard's rows, so smaller pages would need too many round
 /// trips.

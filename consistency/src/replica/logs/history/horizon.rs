@@ -19,8 +19,8 @@ use crate::layout;
 use crate::port::{Damaged, Family, Reader};
 
 use crate::replica::Replica;
+use crate::replica::step::Turn;
 use crate::replica::stored::read_meta;
-use crate::replica::turn::Turn;
 
 /// An upper bound for the random amount that [`next_start`](crate::replica::next_start) adds to the time, in milliseconds.
 const START_NUMBER_AHEAD_MS: u64 = 20;

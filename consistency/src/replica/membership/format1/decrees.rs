@@ -11,14 +11,14 @@ use std::time::Duration;
 use crate::key::{NodeId, ShardId};
 use crate::limits::{PULL_BYTES_MAX, SEAL_ATTEMPT_MS, SEAL_TURN_MS};
 use crate::message::{Message, Run};
+use crate::mutants::Mutant;
 use crate::quorum::majority;
 use crate::roster::{Acceptor, Decree, Ends, ReplicaSet, Roster, Tail, Version, longest};
-use crate::rules::Mutant;
 use crate::version::{Ballot, Origin, Seq};
 
 use super::rosters::Neighbours;
+use crate::replica::step::Turn;
 use crate::replica::stored::read_run;
-use crate::replica::turn::Turn;
 use crate::replica::{Replica, Standing};
 
 /// What a proposer wants of the next roster.

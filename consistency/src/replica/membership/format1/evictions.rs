@@ -10,10 +10,10 @@ use crate::eviction::{Eviction, Evictions, Renewed};
 use crate::key::{NodeId, RegionId};
 use crate::layout;
 use crate::message::Heartbeat;
+use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::replica::Replica;
-use crate::replica::turn::Turn;
-use crate::rules::Mutant;
+use crate::replica::step::Turn;
 
 /// What peers have told.
 #[derive(Debug, Default)]

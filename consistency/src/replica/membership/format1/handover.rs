@@ -13,7 +13,7 @@ use crate::message::{
 };
 use crate::register::acceptor::Accepted;
 use crate::replica::Replica;
-use crate::replica::turn::Turn;
+use crate::replica::step::Turn;
 use crate::version::{Ballot, ShardEpoch};
 
 /// This node asks.

@@ -16,13 +16,13 @@ use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, RegionId, ShardId};
 use crate::layout;
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::replica::Replica;
 use crate::replica::shard::{LogState, Shard};
+use crate::replica::step::Turn;
 use crate::replica::stored::read_named;
-use crate::replica::turn::Turn;
 use crate::roster::{Acceptor, Gap, REPLICAS_MIN, ReplicaSet, Roster, Version, longest};
-use crate::rules::Mutant;
 use crate::version::{Origin, Seq};
 
 /// What is kept of the replicas that hold the same shards in one region.

@@ -11,8 +11,8 @@ use crate::limits::PULL_BYTES_MAX;
 use crate::message::{SealStep, Sealing, Tail};
 use crate::replica::Replica;
 use crate::replica::seals::{Seal, sealer};
+use crate::replica::step::Turn;
 use crate::replica::stored::read_run;
-use crate::replica::turn::Turn;
 use crate::version::Ballot;
 
 impl Replica {

@@ -10,11 +10,11 @@ use crate::effect::Note;
 use crate::key::{NodeId, ShardId};
 use crate::limits::SEAL_TURN_MS;
 use crate::message::{SealStep, Sealing, Tail};
+use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::membership::Membership;
 use crate::replica::seals::Seal;
-use crate::replica::turn::Turn;
-use crate::rules::Mutant;
+use crate::replica::step::Turn;
 use crate::version::Ballot;
 
 #[derive(Debug)]

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use crate::key::ShardId;
+use crate::mutants::Mutant;
 use crate::record::Entry;
 use crate::replica::Replica;
 use crate::replica::replies::raise;
 use crate::replica::shard::Waiting;
-use crate::replica::turn::Turn;
-use crate::rules::Mutant;
+use crate::replica::step::Turn;
 use crate::version::{Dot, Origin, Seq};
 
 /// Such an entry, its old place, and who waits for it.

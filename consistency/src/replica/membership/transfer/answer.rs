@@ -7,12 +7,12 @@ use crate::key::{NodeId, ShardId};
 use crate::layout;
 use crate::limits::TRANSFER_PAGE_BYTES;
 use crate::message::{Fetch, Need, Page, Prefix, Rejoin, Remains, Run, Votes};
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::register::acceptor::Accepted;
 use crate::replica::Replica;
+use crate::replica::step::{Turn, damaged};
 use crate::replica::stored::{read_page, read_run};
-use crate::replica::turn::{Turn, damaged};
-use crate::rules::Mutant;
 
 impl Replica {
     /// The answer to a question; `None` where there is none now, and the asker has to ask again.

@@ -14,9 +14,9 @@ use crate::configuration::{Placement, Stage};
 use crate::key::{NodeId, ShardId};
 use crate::limits::{TRANSFER_AGAIN_MS, TRANSFER_SHARDS_MAX};
 use crate::message::{Fetch, HistoryPage, HistoryRequest, HistoryRun, Page};
+use crate::mutants::Mutant;
 use crate::replica::Replica;
-use crate::replica::turn::Turn;
-use crate::rules::Mutant;
+use crate::replica::step::Turn;
 
 /// The progress of the history copies in the current rebalancing. After a restart, the node queries the old replicas again, but
 /// requests only the entries that are still missing.

@@ -27,16 +27,16 @@ use crate::key::{NodeId, Row, ShardId};
 use crate::layout;
 use crate::limits::{TRANSFER_ROW_BYTES, TRANSFER_ROWS_MS};
 use crate::message::{End, Message, Prefix, Snapshot};
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
-use crate::rules::Mutant;
 use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
 use crate::replica::peer::Purpose;
 use crate::replica::shard::{LogState, RowCopy, Shard};
+use crate::replica::step::Turn;
 use crate::replica::stored::{range_behind, read_named, read_page};
-use crate::replica::turn::Turn;
 
 impl RowCopy {
     /// Keeps of each log what this sender has applied, too.
@@ -252,7 +252,7 @@ impl Replica {
             if is_new {
                 self.join_to(turn, row, None, record, page.retired);
             } else if let Err(damage) = self.join_row(turn, row, record, page.retired) {
-                // The own row. `upkeep/repair` gets it back.
+                // The own row. `maintenance/repair` gets it back.
                 self.meet_damage(turn, damage);
             }
         }

@@ -13,11 +13,11 @@ use crate::configuration::Stage;
 use crate::key::{NodeId, Row, ShardId};
 use crate::limits::COPY_MADE_UP_MS;
 use crate::message::Statement;
+use crate::mutants::Mutant;
 use crate::quorum::Voters;
 use crate::replica::Replica;
 use crate::replica::membership::Membership;
-use crate::replica::turn::Turn;
-use crate::rules::Mutant;
+use crate::replica::step::Turn;
 use crate::version::Ballot;
 
 /// What this node still has to get in the present stage.

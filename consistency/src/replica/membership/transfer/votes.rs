@@ -14,11 +14,11 @@ use crate::codec::Encode;
 use crate::key::{Row, ShardId};
 use crate::limits::{TRANSFER_PROPOSE_AFTER_MS, TRANSFER_PROPOSED_MAX};
 use crate::message::{Voted, Votes};
+use crate::mutants::Mutant;
 use crate::port::Damaged;
 use crate::register::StrongValue;
 use crate::replica::Replica;
-use crate::replica::turn::Turn;
-use crate::rules::Mutant;
+use crate::replica::step::Turn;
 use crate::value::State;
 use crate::version::Ballot;
 

@@ -10,10 +10,10 @@ use crate::configuration::Moves;
 use crate::key::{NodeId, ShardId};
 use crate::limits::ABSENT_AFTER_MS;
 use crate::message::{Seen, Statement};
+use crate::mutants::Mutant;
 use crate::quorum::is_majority;
 use crate::replica::Replica;
-use crate::replica::turn::Turn;
-use crate::rules::Mutant;
+use crate::replica::step::Turn;
 
 /// The peers that do not answer during a move.
 #[derive(Debug, Default)]

@@ -23,8 +23,8 @@ use crate::value::State;
 use crate::version::{Stamp, Tag};
 
 use crate::replica::Replica;
-use crate::replica::turn::Turn;
-use crate::replica::upkeep::Upkeep;
+use crate::replica::maintenance::Upkeep;
+use crate::replica::step::Turn;
 
 /// Conflicts that one step examines for departed keyspaces, and about how many bytes it reads. Both keep the step short.
 const SWEPT_AT_ONCE: u64 = 1024;

@@ -6,11 +6,11 @@ use crate::configuration::Stage;
 use crate::eviction::Eviction;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
+use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
-use crate::replica::turn::Turn;
-use crate::rules::Mutant;
+use crate::replica::step::Turn;
 use crate::value::State;
 use crate::version::{Dot, Tag};
 

@@ -15,7 +15,7 @@ use crate::key::ShardId;
 use crate::port::{Damaged, Family, Reader, Write};
 use crate::version::Origin;
 
-use super::news::News;
+use super::internal_events::News;
 
 /// The working area of one step. Writes come before everything that is said.
 pub(crate) struct Turn<'a> {

@@ -1,9 +1,9 @@
-//! What a wing has to tell those above it. It can not call them, so it leaves this with the [`Turn`](super::turn::Turn), and `dispatch`
+//! What a wing has to tell those above it. It can not call them, so it leaves this with the [`Turn`](super::step::Turn), and `dispatch`
 //! does what follows from it in the same step, when the wing has finished.
 
 use crate::key::{NodeId, ShardId};
 
-use super::jobs::JobId;
+use super::pending::JobId;
 
 /// Each is taken up once, however often it was told, and in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -3,7 +3,7 @@
 use super::*;
 use crate::limits::OPEN_REQUESTS_MAX;
 use crate::record::RequestId;
-use crate::replica::jobs::Asker;
+use crate::replica::pending::Asker;
 use crate::request::{Applied, Reason};
 
 fn put_request() -> Request {

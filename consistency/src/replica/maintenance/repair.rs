@@ -23,11 +23,11 @@ use crate::limits::{
     REPAIR_TRIES_MAX, REPAIRS_ANSWERED_MAX, REPAIRS_AT_ONCE,
 };
 use crate::message::{Message, Repair, secret};
+use crate::mutants::Mutant;
 use crate::record::Record;
-use crate::replica::turn::Turn;
-use crate::replica::upkeep::Upkeep;
+use crate::replica::maintenance::Upkeep;
+use crate::replica::step::Turn;
 use crate::replica::{Replica, Timer};
-use crate::rules::Mutant;
 use crate::sketch::{Difference, Differing, Item, Symbols, Undecodable, guess};
 use crate::version::Seq;
 

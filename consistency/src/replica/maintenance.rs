@@ -20,7 +20,7 @@ use crate::key::KeyspaceId;
 use crate::limits::{UPKEEP_LOST_MS, UPKEEP_MS};
 use crate::port::Reader;
 
-use super::turn::Turn;
+use super::step::Turn;
 use super::{Replica, Standing, Timer};
 
 /// How far housekeeping has come.

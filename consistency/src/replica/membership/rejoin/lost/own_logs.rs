@@ -5,11 +5,11 @@ use crate::effect::Note;
 use crate::key::ShardId;
 use crate::layout;
 use crate::message::{Prefix, Remains};
+use crate::mutants::Mutant;
 use crate::port::Family;
-use crate::replica::membership::start::Sure;
-use crate::replica::turn::Turn;
+use crate::replica::membership::rejoin::start::Sure;
+use crate::replica::step::Turn;
 use crate::replica::{Replica, Standing};
-use crate::rules::Mutant;
 use crate::version::Origin;
 
 impl Replica {

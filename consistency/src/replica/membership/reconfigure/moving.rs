@@ -16,17 +16,17 @@ use crate::effect::Note;
 use crate::key::{NodeId, RegionId, ShardId};
 use crate::layout;
 use crate::limits::{DELETED_AT_ONCE, MOVE_STEP_MS};
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Voters;
 use crate::replica::membership::transfer::history::HistoryCopies;
 use crate::replica::membership::transfer::stage::Transfers;
 use crate::replica::peer::Peer;
 use crate::replica::shard::Shard;
+use crate::replica::step::Turn;
 use crate::replica::stored::{delete_behind, read_meta, read_named};
-use crate::replica::turn::Turn;
 use crate::replica::{Replica, Timer};
 use crate::request::{Level, Request};
-use crate::rules::Mutant;
 use crate::topology::Topology;
 
 /// The families in which a shard has records, in the order in which they are deleted.
@@ -43,7 +43,7 @@ pub(crate) struct Moving {
     due: Duration,
     /// Bytes of first copies for the move under way, since the start.
     bytes_copied: u64,
-    pub(super) history: HistoryCopies,
+    pub(in crate::replica::membership) history: HistoryCopies,
 }
 
 /// How a move is doing, as one node sees it.
@@ -87,11 +87,11 @@ impl Moving {
     }
 
     /// So many bytes more of a first copy have come.
-    pub(super) fn count_copied(&mut self, bytes: usize) {
+    pub(in crate::replica::membership) fn count_copied(&mut self, bytes: usize) {
         self.bytes_copied += bytes as u64;
     }
 
-    pub(super) fn keep_done(&mut self, turn: &mut Turn<'_>, stage: u64) {
+    pub(in crate::replica::membership) fn keep_done(&mut self, turn: &mut Turn<'_>, stage: u64) {
         if std::mem::replace(&mut self.done, stage) != stage {
             turn.store(Family::Meta, layout::STAGE.into(), &stage);
         }

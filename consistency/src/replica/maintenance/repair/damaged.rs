@@ -16,11 +16,11 @@ use crate::limits::{
     DAMAGED_ROWS_ASKED, DAMAGED_ROWS_MAX, DAMAGED_ROWS_MS, PULL_BYTES_MAX, REPAIR_LAG_MAX,
 };
 use crate::message::{End, Repair};
+use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::record::{Entry, Record};
 use crate::replica::Replica;
-use crate::replica::turn::Turn;
-use crate::rules::Mutant;
+use crate::replica::step::Turn;
 use crate::version::{Origin, Seq};
 
 /// Rows whose records are damaged here.

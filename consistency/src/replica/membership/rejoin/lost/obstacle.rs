@@ -6,11 +6,11 @@ use std::time::Duration;
 use super::Part;
 use crate::configuration::Configuration;
 use crate::key::NodeId;
+use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::quorum::Voters;
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
-use crate::rules::Mutant;
 
 /// Why a node that lost data does not vote yet.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -17,9 +17,9 @@ use crate::port::{Damaged, Family};
 use crate::record::Record;
 
 use crate::replica::Replica;
+use crate::replica::maintenance::Upkeep;
+use crate::replica::step::{Turn, damaged};
 use crate::replica::stored::range_behind;
-use crate::replica::turn::{Turn, damaged};
-use crate::replica::upkeep::Upkeep;
 
 /// Where a replica looks for deleted rows.
 #[derive(Clone, Debug, Default)]

@@ -1,6 +1,6 @@
 //! An operator gives up a region that will not be back soon.
 //!
-//! Deleted rows are forgotten when all replicas of a shard agree (`upkeep/tombstones`), so a region that is away for weeks fills
+//! Deleted rows are forgotten when all replicas of a shard agree (`maintenance/tombstones`), so a region that is away for weeks fills
 //! everybody's disk with its deletions. Once the configuration says that it is *evicted*, the others forget without it.
 
 use std::time::Duration;
@@ -11,11 +11,11 @@ use crate::effect::Note;
 use crate::eviction::{Eviction, Evictions};
 use crate::key::{NodeId, RegionId};
 use crate::layout;
+use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
-use crate::replica::turn::Turn;
-use crate::rules::Mutant;
+use crate::replica::step::Turn;
 
 impl Replica {
     /// Whether a region is silent, and leaves a quorum of every shard: its nodes begin anew only when those vote.

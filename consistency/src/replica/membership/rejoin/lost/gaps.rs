@@ -5,10 +5,10 @@ use crate::clock::Hlc;
 use crate::configuration::{Change, Configuration};
 use crate::gap::Gap;
 use crate::key::{NodeId, RegionId};
+use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::shard::Shard;
-use crate::replica::turn::Turn;
-use crate::rules::Mutant;
+use crate::replica::step::Turn;
 use crate::session::Context;
 
 /// The node that has lost data.

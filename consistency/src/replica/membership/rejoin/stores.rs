@@ -27,13 +27,13 @@ use crate::key::{NodeId, ShardId, prefix_end};
 use crate::layout;
 use crate::limits::PEER_SILENT_MS;
 use crate::message::{Heartbeat, Message};
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
-use crate::rules::Mutant;
 
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
+use crate::replica::step::Turn;
 use crate::replica::stored::{read_meta, read_named};
-use crate::replica::turn::Turn;
 
 /// What a new store says of late writes in the one before it: they are to be merged in.
 const AWAITED: u64 = 1;
@@ -55,7 +55,7 @@ enum Late {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Evicted {
     /// What the configuration says, and what is still to be proposed for it. It outlives the store.
-    pub(super) known: Evictions,
+    pub(in crate::replica::membership) known: Evictions,
     /// Whether this store began after an eviction, in the place of a whole one: it has forgotten nothing that its region counts on.
     pub(crate) remembers: bool,
     late: Late,
@@ -145,7 +145,12 @@ impl Replica {
     }
 
     /// Somebody else says that a peer's store began after an eviction.
-    pub(super) fn raise_renewed(&mut self, turn: &mut Turn<'_>, node: NodeId, at: Hlc) {
+    pub(in crate::replica::membership) fn raise_renewed(
+        &mut self,
+        turn: &mut Turn<'_>,
+        node: NodeId,
+        at: Hlc,
+    ) {
         if node != self.me.node && self.renewed(node) < at {
             self.set_renewed(turn, node, at);
         }

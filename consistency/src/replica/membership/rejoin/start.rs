@@ -36,21 +36,21 @@ use crate::key::{NodeId, ShardId};
 use crate::layout;
 use crate::limits::{REPLICA_SILENT_MS, START_ANSWERED_MS};
 use crate::message::{Message, Seen};
+use crate::mutants::{Mutant, Rules};
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Voters;
 use crate::request::{Level, Request};
-use crate::rules::{Mutant, Rules};
 use crate::topology::Topology;
 use crate::version::ShardEpoch;
 
-use crate::replica::jobs::JobId;
+use crate::replica::internal_events::News;
 use crate::replica::membership::Membership;
-use crate::replica::membership::moving::{Moving, moves_of, peers_of, placed_at};
-use crate::replica::news::News;
+use crate::replica::membership::reconfigure::moving::{Moving, moves_of, peers_of, placed_at};
 use crate::replica::peer::Peer;
+use crate::replica::pending::JobId;
 use crate::replica::shard::{LogStates, Shard};
+use crate::replica::step::Turn;
 use crate::replica::stored::{read_meta, read_named};
-use crate::replica::turn::Turn;
 use crate::replica::{Me, Opened, Replica, Timer};
 
 /// Whether this node may vote.

@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 
 use crate::key::{KeyspaceId, ShardId};
 use crate::layout;
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::replica::Replica;
 use crate::replica::shard::Shard;
+use crate::replica::step::Turn;
 use crate::replica::stored::read_named;
-use crate::replica::turn::Turn;
 use crate::request::{Level, Reason, Refusal, Request};
-use crate::rules::Mutant;
 use crate::version::Origin;
 
 /// The message of the [`Reason::Damaged`] refusal for a shard whose only voter lost its data.

@@ -11,8 +11,8 @@ use crate::key::{NodeId, Row, ShardId};
 use crate::limits::{REPAIR_STEP_BYTES, REPAIR_STEP_ROWS, REPAIR_STEP_SHARDS, REPAIR_SYMBOLS_MAX};
 use crate::port::{Damaged, Family};
 use crate::record::Record;
+use crate::replica::step::Turn;
 use crate::replica::stored::range_behind;
-use crate::replica::turn::Turn;
 use crate::sketch::{Item, Secret, Symbols};
 
 /// Which comparison.

@@ -17,16 +17,16 @@ use crate::key::{KeyspaceId, NodeId, ShardId};
 use crate::layout;
 use crate::limits::EARLY_MESSAGES_MAX;
 use crate::message::{Envelope, Message};
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
-use crate::rules::Mutant;
 use crate::topology::Topology;
 
 use crate::replica::Replica;
-use crate::replica::membership::absence::Silence;
-use crate::replica::news::News;
+use crate::replica::internal_events::News;
+use crate::replica::membership::reconfigure::absence::Silence;
 use crate::replica::seals::sealer;
+use crate::replica::step::Turn;
 use crate::replica::stored::read_meta;
-use crate::replica::turn::Turn;
 
 /// The mutants that read heartbeats of earlier stages.
 const READ_OLD_HEARTBEATS: [Mutant; 4] = [

@@ -36,18 +36,18 @@ use crate::limits::{
     PULL_BYTES_MAX,
 };
 use crate::message::Message;
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
 use crate::register::{Slot, Watermark};
-use crate::rules::Mutant;
 use crate::tombstone::{Collect, Collected, Finding, Step, Tombstone};
 use crate::value::State;
 use crate::version::{Ballot, Origin, Seq};
 
+use crate::replica::maintenance::deleted::{Rows, Search};
 use crate::replica::shard::{Shard, Watermarks};
+use crate::replica::step::Turn;
 use crate::replica::stored::read_named;
-use crate::replica::turn::Turn;
-use crate::replica::upkeep::deleted::{Rows, Search};
 use crate::replica::{Replica, Timer};
 
 /// The collection that this replica leads, and where it looks for the next one.

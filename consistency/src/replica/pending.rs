@@ -7,11 +7,11 @@ use crate::clock::Hlc;
 use crate::key::{NodeId, OpId, ShardId};
 use crate::request::{Applied, Reason, Refusal, Reply, Request};
 
-use super::turn::Turn;
+use super::step::Turn;
 use super::{Replica, Timer};
 use crate::effect::{Effect, Note};
 use crate::message::Message;
-use crate::rules::Mutant;
+use crate::mutants::Mutant;
 use crate::version::Dot;
 
 /// An open request's number at this replica.

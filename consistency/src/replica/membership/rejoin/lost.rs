@@ -1,4 +1,4 @@
-//! How a node comes back that has lost data: by two [transfers](super::transfer) of all its shards, first of rows, then of votes.
+//! How a node comes back that has lost data: by two [transfers](crate::replica::membership::transfer) of all its shards, first of rows, then of votes.
 //!
 //! It shows a shard when it has what a peer that votes holds of it, or, where nobody votes, what every other replica holds: before that,
 //! `nothing` would be said of rows that are there everywhere else.
@@ -7,7 +7,7 @@
 //! accepted it, too, still knows. So every other replica of a shard tells what it has accepted, but for those that lost data themselves;
 //! if no quorum fits among the rest, nothing that was chosen is missing. That no value is chosen with a forgotten vote *later* is due to
 //! a new epoch of the shard, which each of them adopts durably before it answers: votes of different epochs never count together. What
-//! it held of the logs of its own region it does not get back: those are [sealed](super::seal) anew before it votes.
+//! it held of the logs of its own region it does not get back: those are [sealed](crate::replica::membership::seal) anew before it votes.
 //!
 //! | file | what |
 //! | --- | --- |
@@ -32,13 +32,13 @@ use crate::gap::Gap;
 use crate::key::{NodeId, ShardId};
 use crate::limits::{CLOCK_AHEAD_MAX_MS, SLOTS_DROPPED_AT_ONCE};
 use crate::message::{Need, Page, Prefix, Rejoin};
+use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::replica::Replica;
 use crate::replica::membership::Membership;
 use crate::replica::membership::transfer::Fetches;
+use crate::replica::step::Turn;
 use crate::replica::stored::delete_behind;
-use crate::replica::turn::Turn;
-use crate::rules::Mutant;
 use crate::version::{Ballot, Origin, ShardEpoch};
 
 /// How far it has come. Nothing of it is kept over a restart.
@@ -49,7 +49,7 @@ pub(crate) struct Loss {
     /// The last heartbeat before the loss was known here. Later ones tell of it.
     last_ping_before: u64,
     part: Part,
-    pub(super) fetches: Fetches,
+    pub(in crate::replica::membership) fetches: Fetches,
 }
 
 #[derive(Debug, Default)]
@@ -105,7 +105,7 @@ impl Membership {
     }
 
     /// Replicas have other roles, or there are more shards: everybody is asked anew. What is shown stays so.
-    pub(super) fn ask_anew_after_loss(&mut self) {
+    pub(in crate::replica::membership) fn ask_anew_after_loss(&mut self) {
         if let Some(loss) = &mut self.loss {
             (loss.part, loss.fetches) = Default::default();
         }
@@ -119,7 +119,7 @@ impl Membership {
     }
 
     /// The ballot below which this node has forgotten seals, while it takes over votes.
-    pub(super) fn blank_below(&self) -> Option<Ballot> {
+    pub(in crate::replica::membership) fn blank_below(&self) -> Option<Ballot> {
         self.votes_taken().map(|it| it.blank_below)
     }
 
@@ -151,7 +151,7 @@ impl Replica {
     }
 
     /// These shards are new here. If data was lost, the lost store may have held them.
-    pub(super) fn hide_also(&mut self, added: &[ShardId]) {
+    pub(in crate::replica::membership) fn hide_also(&mut self, added: &[ShardId]) {
         let hides = !self.rules.broken(Mutant::NewShardsNotRefilled);
         if let Some(loss) = self.membership.loss.as_mut().filter(|_| !added.is_empty()) {
             loss.hidden.extend(added.iter().filter(|_| hides));
@@ -160,7 +160,7 @@ impl Replica {
     }
 
     /// Whether nothing is missing at a peer. One that did not vote yet when it answered had lost nothing if it votes now.
-    pub(super) fn has_all_rows(&self, node: NodeId) -> bool {
+    pub(in crate::replica::membership) fn has_all_rows(&self, node: NodeId) -> bool {
         let has_missed = self.moves().absences.missed.contains_key(&node);
         self.peers.get(&node).is_some_and(|it| it.votes)
             && (!has_missed || self.rules.broken(Mutant::RefilledByWhoMissed))
@@ -174,7 +174,11 @@ impl Replica {
     }
 
     /// Shows a shard if enough of its replicas were heard, or it is held no more.
-    pub(super) fn show_if_fetched(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+    pub(in crate::replica::membership) fn show_if_fetched(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+    ) {
         let Some(loss) = self
             .membership
             .loss
@@ -204,7 +208,7 @@ impl Replica {
 /// Votes.
 impl Replica {
     /// Whether this node is at the last part of coming back: its clock is past all that the lost store has seen.
-    pub(super) fn is_taking_votes(&self) -> bool {
+    pub(in crate::replica::membership) fn is_taking_votes(&self) -> bool {
         self.membership.votes_taken().is_some()
     }
 
@@ -336,7 +340,11 @@ impl Replica {
     }
 
     /// What a question about a shard is for, if data was lost.
-    pub(super) fn need_after_loss(&mut self, turn: &Turn<'_>, shard: ShardId) -> Option<Need> {
+    pub(in crate::replica::membership) fn need_after_loss(
+        &mut self,
+        turn: &Turn<'_>,
+        shard: ShardId,
+    ) -> Option<Need> {
         let Part::Votes(votes) = &self.membership.loss.as_ref()?.part else {
             return Some(Need::Rows);
         };
@@ -355,7 +363,11 @@ impl Replica {
 
     /// Whether a page is of the epoch in which this node is to vote, if it asks for one. A peer in a newer one may have got there with
     /// votes that this node forgot, or for another node that has lost data: then everybody is asked again.
-    pub(super) fn is_of_epoch_wanted(&mut self, turn: &Turn<'_>, page: &Page) -> bool {
+    pub(in crate::replica::membership) fn is_of_epoch_wanted(
+        &mut self,
+        turn: &Turn<'_>,
+        page: &Page,
+    ) -> bool {
         let Some(votes) = self.membership.taking_over() else {
             return true;
         };

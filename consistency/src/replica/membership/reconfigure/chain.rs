@@ -19,14 +19,14 @@ use crate::key::NodeId;
 use crate::layout;
 use crate::limits::{CHAIN_ATTEMPT_MS, CHAIN_REFUSED_MS, PROPOSED_FOR_MS, STAGE_TURN_MS};
 use crate::message::Message;
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Voters;
 use crate::register::acceptor::Acceptor;
-use crate::rules::Mutant;
 use crate::version::Ballot;
 
+use crate::replica::step::Turn;
 use crate::replica::stored::read_meta;
-use crate::replica::turn::Turn;
 use crate::replica::{Replica, Timer};
 
 /// This node's part in deciding the next version.
@@ -96,19 +96,19 @@ impl Deciding {
     }
 
     /// A decider has started anew, perhaps on an empty disk. It may then help to choose another version, unaware of what it had accepted.
-    pub(super) fn forget_acceptance(&mut self, of: NodeId) {
+    pub(in crate::replica::membership) fn forget_acceptance(&mut self, of: NodeId) {
         if let Some((_, accepted)) = self.attempt.as_mut().and_then(|it| it.asked.as_mut()) {
             accepted.remove(&of);
         }
     }
 
     /// Whether somebody waits for a version.
-    pub(super) fn has_proposal(&self) -> bool {
+    pub(in crate::replica::membership) fn has_proposal(&self) -> bool {
         self.proposal.is_some()
     }
 
     /// An attempt may begin at once.
-    pub(super) fn hurry(&mut self) {
+    pub(in crate::replica::membership) fn hurry(&mut self) {
         self.next_at = Duration::ZERO;
     }
 
@@ -156,7 +156,11 @@ impl Replica {
     }
 
     /// This node itself wants the next version.
-    pub(super) fn propose_change(&mut self, turn: &mut Turn<'_>, change: Change) {
+    pub(in crate::replica::membership) fn propose_change(
+        &mut self,
+        turn: &mut Turn<'_>,
+        change: Change,
+    ) {
         let proposal = Proposal {
             after: self.version(),
             change,
