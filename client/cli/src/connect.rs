@@ -1,4 +1,11 @@
-//! From the options of `kv` to a client, and to the session of a file.
+//! Connections to a cluster: options, clients, node discovery and stored sessions.
+
+pub(crate) mod context;
+pub(crate) mod described;
+pub(crate) mod health;
+pub(crate) mod nodes;
+pub(crate) mod options;
+pub(crate) mod samples;
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _};
@@ -13,8 +20,8 @@ use serde_json::{Value as Json, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::args::{KvOptions, Reach};
-use crate::exit::Failure;
+use self::options::Reach;
+use crate::terminal::exit::Failure;
 
 /// Request numbers left out in the stored session while a command runs: if it is killed, none of the
 /// numbers it used is used again. A session has 2^32 of them.
@@ -172,11 +179,6 @@ where
         }
         sleep(ASK_EVERY).await;
     }
-}
-
-/// A client as the options ask for it.
-pub(crate) async fn client(options: &KvOptions) -> Result<Client, Failure> {
-    client_in(&options.reach, options.region.as_deref(), options.stay).await
 }
 
 /// A client with a home region, in which it may have to stay.

@@ -3,63 +3,32 @@
 
 #![forbid(unsafe_code)]
 
-mod access;
-mod admin;
 mod args;
-mod audience;
-mod audit;
-mod authority;
-mod backup;
-mod certs;
-mod changes;
-mod check;
-mod config;
-mod conflicts;
+mod commands;
 mod connect;
-mod consumer;
-mod context;
-mod debug;
-mod demo;
-mod described;
-mod erase;
-mod exit;
-mod health;
-mod hint;
-mod interrupt;
-mod join;
-mod keys;
-mod keyspace;
-mod kv;
-mod latency;
-mod monitoring;
-mod node;
-mod numbers;
-mod output;
-mod progress;
-mod region;
-mod repair;
-mod residency;
-mod samples;
-mod serve;
-mod status;
-mod text;
-mod top;
-mod topology;
-mod tune;
+mod terminal;
 mod usage;
 mod version;
-mod wan;
 
 use std::path::Path;
 use std::process::ExitCode;
 
 use clap::CommandFactory as _;
 
-use crate::args::{
-    Asking, BackupCommand, ChangesArgs, Cli, Command, Following, KvOptions, ResidencyCommand,
-    WatchArgs,
-};
-use crate::exit::{Code, Failure};
+use crate::args::{Cli, Command};
+use crate::commands::cluster::{admin, keyspace, node, region, repair, topology};
+use crate::commands::data::backup::args::BackupCommand;
+use crate::commands::data::changes::{ChangesArgs, Following, WatchArgs};
+use crate::commands::data::kv::args::KvOptions;
+use crate::commands::data::{audience, backup, changes, conflicts, consumer, kv};
+use crate::commands::local::{config, demo, serve, wan};
+use crate::commands::observe::{check, debug, latency, status, top, tune};
+use crate::commands::security::residency::ResidencyCommand;
+use crate::commands::security::{access, audit, certs, erase, keys, residency};
+use crate::connect::context;
+use crate::connect::options::Asking;
+use crate::terminal::exit::{Code, Failure};
+use crate::terminal::output;
 
 /// Durable puts take up to a fifth less processor time with it than with the system's (`docs/internals/benchmarks.md`).
 #[cfg(all(feature = "jemalloc", target_arch = "x86_64"))]
@@ -195,7 +164,7 @@ async fn dispatch(command: Command) -> Result<Code, Failure> {
             printing,
             command,
         } => repair::run(&reach, printing, command).await,
-        Command::Config { printing, command } => config::run(printing, command),
+        Command::Config { printing, command } => config::run(printing, command, Cli::command),
         Command::Admin {
             printing,
             patience,

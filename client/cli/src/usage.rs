@@ -7,13 +7,12 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-
 use clap::{CommandFactory as _, ValueEnum as _};
 
-use crate::args::{CheckFormat, Cli};
-use crate::check;
-use crate::exit::Failure;
-use crate::output::{Format, Output};
+use crate::args::Cli;
+use crate::commands::observe::check::{self, CheckFormat};
+use crate::terminal::exit::Failure;
+use crate::terminal::output::{Format, Output};
 
 /// Ends with help or version and code 0, or says what is wrong with the command line and ends with 2, of `check` with 3.
 pub(crate) fn end(error: &clap::Error) -> ExitCode {

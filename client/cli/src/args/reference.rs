@@ -7,7 +7,7 @@ use clap::{Arg, Command, CommandFactory as _};
 
 use super::Cli;
 use super::groups::GROUPS;
-use crate::exit::EXIT_CODES;
+use crate::terminal::exit::EXIT_CODES;
 
 const INTRODUCTION: &str = "\
 # Command reference

@@ -3,7 +3,7 @@
 use clap::{Command, CommandFactory as _};
 
 use crate::args::Cli;
-use crate::hint::invocation;
+use crate::terminal::hint::invocation;
 
 /// What redis-cli, etcdctl, the AWS command line, cqlsh and mongosh call our commands.
 const ELSEWHERE: &[(&str, &[&str])] = &[

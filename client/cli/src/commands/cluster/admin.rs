@@ -1,0 +1,251 @@
+//! `hansa admin cut|heal`: the links of a running demo. `hansa admin evict-region`: a region is given up. `hansa admin readmit`: a
+//! node is waited for. `hansa admin recover` is with the backups.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand, ValueEnum};
+use hansa_client::Admin;
+use hansa_client::admin::{LinkDirection, LinkState, Standing, StatusReply};
+use serde_json::json;
+
+use super::recover::{self, RecoverArgs};
+use crate::connect::options::{Patience, Reach};
+use crate::connect::{ask_all, ask_statuses, ask_until, endpoint};
+use crate::terminal::exit::{Code, Failure, LINKS, told};
+use crate::terminal::output::{Output, Printing};
+use crate::terminal::parse::ttl;
+
+/// Where `demo` takes orders.
+const DEMO_ADMIN_DEFAULT: &str = "http://127.0.0.1:7100";
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum AdminCommand {
+    /// Disconnect a region of a running demo from the other regions
+    #[command(after_help = "Example:\n  hansa admin cut eu-central")]
+    Cut(LinkArgs),
+    /// Reconnect a region of a running demo
+    #[command(after_help = "Example:\n  hansa admin heal eu-central")]
+    Heal(LinkArgs),
+    /// Evict a region that will be unreachable for a long time
+    #[command(
+        name = "evict-region",
+        after_help = "\
+While a region is unreachable, the other regions keep all tombstones for it. After the eviction, they garbage-collect \
+tombstones without waiting for that region. The command is rejected if any node of the region responds.
+
+When the region returns, its nodes rebuild their data from the other regions and then merge in the writes that they \
+accepted while disconnected. They reject writes until this has finished.
+
+Example:
+  hansa admin evict-region ap-northeast --endpoint http://eu-1:7101"
+    )]
+    EvictRegion(EvictArgs),
+    /// Wait until a node that lost its data can vote again, or show what it is waiting for
+    #[command(after_help = "\
+A node whose disk was lost or reverted to an old state restores its data from its peers and resumes voting \
+automatically. You cannot force this, because a node that has lost the record of its votes could contradict them. \
+Exits with code 1 if the node is not voting when the --wait time runs out.
+
+Example:
+  hansa admin readmit eu-2 --endpoint http://eu-2:7101 --wait 10m")]
+    Readmit(ReadmitArgs),
+    /// Salvage data for a new cluster after a majority of regions is permanently lost
+    #[command(after_help = "\
+Without --unsafe, the command only reports which data may be lost. With --unsafe, it writes a backup of all reachable \
+nodes and the topology for a new cluster to a directory. The backup includes strong writes whose outcome can no \
+longer be determined. The command never modifies the existing cluster.
+
+If a lost region might still return, wait for it instead of using this command.
+
+Examples:
+  hansa admin recover --endpoint http://eu-1:7101
+  hansa admin recover --endpoint http://eu-1:7101 --unsafe rescued")]
+    Recover(RecoverArgs),
+}
+
+impl AdminCommand {
+    /// Whom it asks, if it asks nodes.
+    pub(crate) fn reach(&mut self) -> Option<&mut Reach> {
+        match self {
+            AdminCommand::EvictRegion(args) => Some(&mut args.reach),
+            AdminCommand::Readmit(args) => Some(&mut args.reach),
+            AdminCommand::Recover(args) => Some(&mut args.reach),
+            AdminCommand::Cut(_) | AdminCommand::Heal(_) => None,
+        }
+    }
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ReadmitArgs {
+    /// Name of the node; its address must be one of the endpoints
+    pub(crate) node: String,
+    /// Maximum time to wait, such as 30s, 10m or 2h
+    #[arg(long, value_name = "TIME", value_parser = ttl, default_value = "1m")]
+    pub(crate) wait: Duration,
+    #[command(flatten)]
+    pub(crate) reach: Reach,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct EvictArgs {
+    /// Name of the region
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) reach: Reach,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct LinkArgs {
+    /// Name of the region
+    pub(crate) name: String,
+    /// Direction of the traffic to affect
+    #[arg(long, value_enum, default_value_t = Direction::Both)]
+    pub(crate) direction: Direction,
+    /// Admin address of the running demo
+    #[arg(long, value_name = "URL", env = "HANSA_DEMO_ADMIN", default_value = DEMO_ADMIN_DEFAULT)]
+    pub(crate) admin: String,
+}
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Direction {
+    /// Incoming and outgoing traffic
+    Both,
+    /// Traffic that the region receives
+    In,
+    /// Traffic that the region sends
+    Out,
+}
+
+/// Runs one command.
+pub(crate) async fn run(
+    printing: Printing,
+    patience: Patience,
+    command: AdminCommand,
+) -> Result<Code, Failure> {
+    let output = Output::new(printing.format);
+    match command {
+        AdminCommand::Cut(args) => set(output, patience, (LinkState::Cut, "cut"), args).await,
+        AdminCommand::Heal(args) => {
+            set(output, patience, (LinkState::Healed, "healed"), args).await
+        }
+        AdminCommand::EvictRegion(args) => evict(output, args).await,
+        AdminCommand::Readmit(args) => readmit(output, &args).await,
+        AdminCommand::Recover(args) => recover::run(output, args).await,
+    }
+}
+
+/// Asks a node again and again until it votes.
+async fn readmit(output: Output, args: &ReadmitArgs) -> Result<Code, Failure> {
+    let ask = || async {
+        let answers = ask_statuses(&args.reach).await.into_iter();
+        let mut answers = answers.filter_map(|(_, answer)| answer.ok());
+        answers.find(|status| status.node == args.node)
+    };
+    let votes = |status: &Option<StatusReply>| {
+        let status = status.as_ref();
+        status.is_some_and(|it| it.standing() == Standing::Voting)
+    };
+    let status = ask_until(args.wait, votes, ask).await;
+    let (votes, code) = match votes(&status) {
+        true => (true, Code::Ok),
+        false => (false, Code::No),
+    };
+    let lost = status.iter().flat_map(|it| &it.lost_keyspaces);
+    let (keyspaces, messages): (Vec<String>, Vec<String>) = lost
+        .map(|it| (it.keyspace.clone(), it.message.clone()))
+        .unzip();
+    let why = match status {
+        Some(status) if !status.awaiting.is_empty() => status.awaiting,
+        Some(_) => "it has not reached a majority of regions since it started".to_owned(),
+        None => {
+            "none of the given endpoints responded as this node; pass its address with --endpoint"
+                .to_owned()
+        }
+    };
+    let node = &args.node;
+    let (mut json, state) = match votes {
+        true => (
+            json!({"node": node, "votes": true}),
+            format!("{node} is voting"),
+        ),
+        false => (
+            json!({"node": node, "votes": false, "awaiting": why}),
+            format!("{node} is not voting: {why}"),
+        ),
+    };
+    if !keyspaces.is_empty() {
+        json["lost_keyspaces"] = json!(keyspaces);
+    }
+    let lines: Vec<String> = std::iter::once(state).chain(messages).collect();
+    let printed = match output.is_json() {
+        true => output.json(&json),
+        false => output.value(format!("{}\n", lines.join("\n")).as_bytes()),
+    };
+    told(printed, code)
+}
+
+/// Asks the first endpoint that answers and is not of the region itself.
+async fn evict(output: Output, args: EvictArgs) -> Result<Code, Failure> {
+    let EvictArgs { name, reach } = args;
+    let ask = |admin: Admin| async move { admin.status().await.map(|status| (admin, status)) };
+    let answers = ask_all(&reach, ask).await;
+    let mut failed = None;
+    for (_, answer) in answers {
+        match answer {
+            Ok((admin, status)) if status.region != name => {
+                admin.evict_region(&name).await?;
+                let printed = if output.is_json() {
+                    output.json(&json!({"region": name, "evicted_by": status.node}))
+                } else {
+                    let line = format!(
+                        "{name} is evicted: tombstone garbage collection no longer waits for this \
+                         region\n"
+                    );
+                    output.value(line.as_bytes())
+                };
+                return told(printed.map_err(Failure::afterwards), Code::Ok);
+            }
+            Ok(_) => {}
+            Err(error) => failed = Some(error),
+        }
+    }
+    Err(match failed {
+        Some(error) => error.into(),
+        None => Failure::local(format!(
+            "cannot evict {name}: all given endpoints belong to that region, and they are \
+             responding. Nothing was changed. Only a region that the other regions cannot reach \
+             can be evicted; use --endpoint to name a node in another region"
+        )),
+    })
+}
+
+async fn set(
+    output: Output,
+    patience: Patience,
+    (state, done): (LinkState, &str),
+    args: LinkArgs,
+) -> Result<Code, Failure> {
+    let LinkArgs {
+        name,
+        direction,
+        admin,
+    } = args;
+    let direction = match direction {
+        Direction::Both => LinkDirection::Unspecified,
+        Direction::In => LinkDirection::Inbound,
+        Direction::Out => LinkDirection::Outbound,
+    };
+    let (_, url) = endpoint(&admin);
+    let failed = |error| Failure::Call(error, LINKS.to_owned());
+    let admin = Admin::connect(&url, patience.timeout)
+        .await
+        .map_err(failed)?;
+    let changed = admin.set_link(&name, state, direction).await;
+    let links = changed.map_err(failed)?;
+    let printed = if output.is_json() {
+        output.json(&json!({"region": name, "state": done, "links": links}))
+    } else {
+        output.value(format!("{done} {name}: {links} link directions\n").as_bytes())
+    };
+    told(printed.map_err(Failure::afterwards), Code::Ok)
+}

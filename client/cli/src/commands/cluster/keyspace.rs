@@ -1,0 +1,141 @@
+//! `hansa keyspace`: what is kept, where, and at which level it is used.
+
+use clap::Subcommand;
+use hansa_client::Admin;
+use hansa_client::admin::{HotKey, KeyspaceInfo, TopologyReply};
+use serde_json::{Map, Value as Json, json};
+
+use crate::connect::options::Reach;
+use crate::connect::{answered, ask_all};
+use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::output::{Output, Printing, put_bytes};
+use crate::terminal::text::{Encoding, span};
+
+#[derive(Subcommand, Clone, Copy, Debug)]
+pub(crate) enum KeyspaceCommand {
+    /// List keyspaces with their type, default level and placement
+    #[command(after_help = "\
+The default level applies to requests that do not specify a level. Change it with `hansa tune apply`. Change the \
+other properties with `hansa topology apply`.
+
+Example:
+  hansa keyspace list -o json")]
+    List,
+    /// List the most requested keys on each node
+    #[command(
+        name = "hot-keys",
+        after_help = "\
+Request rates are estimated from a sample of the last ten seconds. Strong writes to the same key from several regions \
+contend with each other. To reduce contention, spread the load over several keys or use a counter.
+
+Example:
+  hansa keyspace hot-keys"
+    )]
+    HotKeys,
+}
+
+/// Runs one command.
+pub(crate) async fn run(
+    reach: &Reach,
+    printing: Printing,
+    command: KeyspaceCommand,
+) -> Result<Code, Failure> {
+    let output = Output::new(printing.format);
+    if let KeyspaceCommand::HotKeys = command {
+        return hot_keys(reach, output).await;
+    }
+    let answers = ask_all(reach, |admin| async move { admin.topology().await }).await;
+    // The one that knows the newest default levels.
+    let newest = answered(answers)?;
+    let newest = newest
+        .into_iter()
+        .max_by_key(|it| it.default_levels_version);
+    let newest = newest.unwrap_or_default();
+    told(print(output, &newest), Code::Ok)
+}
+
+async fn hot_keys(reach: &Reach, output: Output) -> Result<Code, Failure> {
+    let ask =
+        |admin: Admin| async move { Ok((admin.status().await?.node, admin.hot_keys().await?)) };
+    let nodes = answered(ask_all(reach, ask).await)?;
+    let each = || {
+        nodes
+            .iter()
+            .flat_map(|(node, keys)| keys.iter().map(move |key| (node, key)))
+    };
+    if output.is_json() {
+        let one = |(node, it): (&String, &HotKey)| {
+            let mut shown = Map::from_iter([("node".to_owned(), node.as_str().into())]);
+            shown.insert("keyspace".to_owned(), it.keyspace.as_str().into());
+            put_bytes(&mut shown, "key", &it.key);
+            put_bytes(&mut shown, "sort", &it.sort);
+            shown.insert("per_second".to_owned(), it.per_second.into());
+            Json::from(shown)
+        };
+        return told(
+            output.json(&json!({"keys": each().map(one).collect::<Vec<_>>()})),
+            Code::Ok,
+        );
+    }
+    let row = |(node, it): (&String, &HotKey)| {
+        let shown = |bytes| Encoding::Raw.show(bytes);
+        let rate = format!("{:.0}", it.per_second);
+        vec![
+            node.clone(),
+            it.keyspace.clone(),
+            shown(&it.key),
+            shown(&it.sort),
+            rate,
+        ]
+    };
+    let head = ["node", "keyspace", "key", "sort", "a second"];
+    told(
+        output.rows_under_head(&head, &each().map(row).collect::<Vec<_>>()),
+        Code::Ok,
+    )
+}
+
+fn print(output: Output, topology: &TopologyReply) -> Result<(), Failure> {
+    let keyspaces = topology.keyspaces.iter();
+    if output.is_json() {
+        let one = |keyspace: &KeyspaceInfo| {
+            json!({
+                "keyspace": keyspace.name,
+                "type": keyspace.r#type,
+                "regions": keyspace.regions,
+                "read_only": keyspace.read_only,
+                "replicas": keyspace.replicas,
+                "shards": keyspace.shards,
+                "default_level": keyspace.default_level,
+                "mixing": keyspace.mixing,
+                "ttl_ms": keyspace.ttl_ms,
+                "restricted": keyspace.restricted,
+                "part_of": keyspace.part_of,
+                "prefix": keyspace.prefix,
+                "encrypted_by": keyspace.encrypted_by,
+            })
+        };
+        let all: Vec<Json> = keyspaces.map(one).collect();
+        let version = topology.default_levels_version;
+        return output.json(&json!({"keyspaces": all, "default_levels_version": version}));
+    }
+    let row = |keyspace: &KeyspaceInfo| {
+        vec![
+            keyspace.name.clone(),
+            keyspace.r#type.clone(),
+            keyspace.default_level.clone(),
+            keyspace.mixing.clone(),
+            keyspace.replicas.to_string(),
+            keyspace.shards.to_string(),
+            keyspace.regions.join(","),
+            match keyspace.ttl_ms {
+                0 => "-".to_owned(),
+                ms => span(ms),
+            },
+        ]
+    };
+    let head = [
+        "keyspace", "type", "level", "mixing", "replicas", "shards", "regions", "ttl",
+    ];
+    output.report(&head, &keyspaces.map(row).collect::<Vec<_>>())
+}

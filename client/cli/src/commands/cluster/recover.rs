@@ -1,0 +1,451 @@
+//! `hansa admin recover`: what is left of a cluster that lost a majority of its regions for good.
+//!
+//! Nobody can tell any more what the lost regions had decided among themselves. So the cluster is not mended: what the nodes
+//! hold that are left becomes a backup for a cluster of a new name. A lost region that comes back after all is refused there.
+//! Strong writes that they had accepted are in it, too: of those that were acknowledged some may be known nowhere else.
+
+use std::fs;
+use std::io::{self, IsTerminal as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use hansa_client::admin::{KeyspaceInfo, NodeInfo, RegionInfo, StatusReply};
+use hansa_node::settings::{Described, KeyspaceSettings, TopologySettings};
+use serde_json::{Value as Json, json};
+use tokio::time::sleep;
+
+use crate::commands::data::backup::args::Saving;
+use crate::commands::data::backup::create::{begin, save_all, wanted};
+use crate::commands::data::backup::files::Manifest;
+use crate::commands::data::backup::size;
+use crate::connect::described::{keyspace_settings, region_settings};
+use crate::connect::nodes::{Cluster, Nodes};
+use crate::connect::options::Reach;
+use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::output::Output;
+use crate::terminal::text::about;
+
+/// The topology of the next cluster, beside the backup.
+const TOPOLOGY: &str = "topology.toml";
+
+/// How long the nodes that are left may take to tell each other what they have.
+const EQUAL_WITHIN: Duration = Duration::from_secs(30);
+
+/// How often they are asked.
+const LOOK: Duration = Duration::from_millis(200);
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct RecoverArgs {
+    /// New or empty directory for the backup, or the directory of an interrupted recovery
+    #[arg(requires = "go")]
+    pub(crate) directory: Option<PathBuf>,
+    /// Write the backup, accepting that acknowledged writes may be lost
+    #[arg(long = "unsafe", requires = "directory")]
+    pub(crate) go: bool,
+    /// Confirm by giving the cluster's name, instead of typing it at the prompt
+    #[arg(long, value_name = "CLUSTER", requires = "go")]
+    pub(crate) confirm: Option<String>,
+    /// Name of the new cluster [default: the old name with -2 appended, or with its trailing number incremented]
+    #[arg(long = "as", value_name = "CLUSTER", requires = "go")]
+    pub(crate) next: Option<String>,
+    #[command(flatten)]
+    pub(crate) saving: Saving,
+    #[command(flatten)]
+    pub(crate) reach: Reach,
+}
+
+/// What a cluster has lost, as far as those can tell who are left.
+struct Loss {
+    cluster_id: String,
+    nodes: usize,
+    silent: Vec<Silent>,
+    /// Keyspaces that none of the others holds, or can decrypt.
+    keyspaces: Vec<String>,
+}
+
+/// A node that does not answer.
+struct Silent {
+    node: String,
+    region: String,
+    /// Whatever it had this long ago, milliseconds, somebody has who is left.
+    heard_ms: Option<u64>,
+}
+
+pub(crate) async fn run(output: Output, args: RecoverArgs) -> Result<Code, Failure> {
+    let (nodes, cluster) = Nodes::find(&args.reach).await?;
+    let loss = Loss::of(&cluster)?;
+    let Some(directory) = args.directory.filter(|_| args.go) else {
+        return told(loss.print(output), Code::Ok);
+    };
+    let next = next_topology(&cluster, args.next)?;
+    let mut keyspaces = wanted(&cluster, &[], &args.saving.without)?;
+    // A restore would ask for the keys and the regions of what is lost.
+    keyspaces.retain(|it| !(it.is_protected() && loss.keyspaces.contains(&it.name)));
+    // Who reads the output reads the result there.
+    let _ = io::stderr().write_all(loss.text().as_bytes());
+    confirm(&cluster.id, args.confirm)?;
+    wait_until_equal(&nodes).await?;
+    let begun = begin(
+        &directory,
+        &cluster,
+        keyspaces,
+        true,
+        args.saving.encrypt_with.as_ref(),
+    )?;
+    write_topology(&directory, &cluster, &next)?;
+    let (manifest, _) = save_all(nodes, &directory, begun).await?;
+    let printed = print(output, &directory, (&loss, &manifest, &next.topology));
+    told(printed.map_err(Failure::afterwards), Code::Ok)
+}
+
+impl Loss {
+    /// # Errors
+    /// When strong operations go on: nothing is lost then.
+    fn of(cluster: &Cluster) -> Result<Loss, Failure> {
+        let id = &cluster.id;
+        if cluster
+            .statuses
+            .iter()
+            .all(|status| status.strong_available)
+        {
+            return Err(Failure::local(format!(
+                "nothing to recover: every responding node of cluster `{id}` has a quorum for all \
+                 of its data. To replace a node that lost its data, start it with an empty data \
+                 directory"
+            )));
+        }
+        let mut silent = Vec::new();
+        for region in &cluster.regions {
+            let lost = region.nodes.iter().filter(|node| !answers(cluster, node));
+            silent.extend(lost.map(|node| Silent {
+                node: node.name.clone(),
+                region: region.name.clone(),
+                heard_ms: heard_ms(&cluster.statuses, &node.name),
+            }));
+        }
+        let left = left(cluster);
+        let is_lost =
+            |it: &&KeyspaceInfo| left.iter().all(|region| !it.regions.contains(&region.name));
+        let lacks_keys = |it: &KeyspaceInfo| {
+            cluster
+                .keyspace(&it.encrypted_by)
+                .is_ok_and(|keys| is_lost(&keys))
+        };
+        let keyspaces = cluster
+            .keyspaces
+            .iter()
+            .filter(|it| is_lost(it) || lacks_keys(it));
+        Ok(Loss {
+            cluster_id: id.clone(),
+            nodes: cluster.regions.iter().map(|it| it.nodes.len()).sum(),
+            silent,
+            keyspaces: keyspaces.map(|it| it.name.clone()).collect(),
+        })
+    }
+
+    fn text(&self) -> String {
+        let (id, silent, nodes) = (&self.cluster_id, self.silent.len(), self.nodes);
+        let mut text = match silent {
+            0 => format!(
+                "cluster {id}: all {nodes} nodes are responding, but strong operations do not \
+                 have a quorum\n"
+            ),
+            _ => format!(
+                "cluster {id}: {silent} of {nodes} nodes are not responding, and strong \
+                 operations do not have a quorum\n"
+            ),
+        };
+        for it in &self.silent {
+            let (node, region) = (&it.node, &it.region);
+            text += &match it.heard_ms {
+                Some(ms) => format!(
+                    "  {node} ({region}): the surviving nodes have its data as of {} ago\n",
+                    about(ms)
+                ),
+                None => format!(
+                    "  {node} ({region}): it is unknown how much of its data the surviving nodes \
+                     have\n"
+                ),
+            };
+        }
+        text += match silent {
+            0 => {
+                "`hansa status` shows what each node is waiting for. This condition usually \
+                 resolves automatically.\n\
+                 If it cannot resolve and you recover the cluster, you lose:\n\
+                 * data that was stored only on the lost disks\n"
+            }
+            _ => {
+                "If these nodes may come back, wait for them: no data is lost in that case.\n\
+                 If they are permanently gone and you recover the cluster, you lose:\n\
+                 * eventual and session writes that they acknowledged after the times above, \
+                 unless the receipt listed another region\n\
+                 * strong writes after those times that only the lost nodes had accepted\n"
+            }
+        };
+        if !self.keyspaces.is_empty() {
+            let names = self.keyspaces.join(" ");
+            text += &format!(
+                "* keyspaces whose data or encryption keys exist only on the lost nodes: {names}\n"
+            );
+        }
+        text
+    }
+
+    fn json(&self) -> Json {
+        let silent =
+            |it: &Silent| json!({"node": it.node, "region": it.region, "heard_ms": it.heard_ms});
+        json!({
+            "cluster_id": self.cluster_id,
+            "nodes": self.nodes,
+            "silent": self.silent.iter().map(silent).collect::<Vec<_>>(),
+            "lost_keyspaces": self.keyspaces,
+        })
+    }
+
+    fn print(&self, output: Output) -> Result<(), Failure> {
+        if output.is_json() {
+            return output.json(&self.json());
+        }
+        let text = self.text();
+        let next = "Nothing was changed. To save the surviving data for a new cluster, run: hansa admin \
+             recover --unsafe DIR\n";
+        output.value(format!("{text}{next}").as_bytes())
+    }
+}
+
+fn answers(cluster: &Cluster, node: &NodeInfo) -> bool {
+    cluster
+        .statuses
+        .iter()
+        .any(|status| status.node == node.name)
+}
+
+/// The regions with the nodes that answer.
+fn left(cluster: &Cluster) -> Vec<RegionInfo> {
+    let regions = cluster.regions.iter().cloned().map(|mut region| {
+        region.nodes.retain(|node| answers(cluster, node));
+        region
+    });
+    regions.filter(|region| !region.nodes.is_empty()).collect()
+}
+
+/// What the best informed one has of a node.
+fn heard_ms(statuses: &[StatusReply], node: &str) -> Option<u64> {
+    let peers = statuses.iter().flat_map(|status| &status.peers);
+    let heard = peers.filter(|peer| peer.node == node);
+    heard.filter_map(|peer| peer.staleness_ms).min()
+}
+
+/// Nobody does this by mistake, or to the wrong cluster.
+fn confirm(id: &str, given: Option<String>) -> Result<(), Failure> {
+    let given = match given {
+        Some(given) => given,
+        None if io::stdin().is_terminal() => {
+            let mut line = String::new();
+            let _ = write!(io::stderr(), "Type the name of the cluster to continue: ");
+            let read = io::stdin().read_line(&mut line);
+            read.map_err(|error| Failure::local(format!("cannot read the confirmation: {error}")))?;
+            line.trim_end_matches(['\r', '\n']).to_owned()
+        }
+        None => {
+            let message = "cannot prompt for confirmation because standard input is not a terminal; pass \
+                 the name of the cluster with --confirm";
+            return Err(Failure::local(message));
+        }
+    };
+    match given == id {
+        true => Ok(()),
+        false => Err(Failure::local(format!(
+            "the confirmation does not match: the cluster is `{id}`, not `{given}`; nothing was \
+             changed"
+        ))),
+    }
+}
+
+/// What one of them knows to be decided all have to know: else an older attempt would be saved beside it.
+async fn wait_until_equal(nodes: &Nodes) -> Result<(), Failure> {
+    let begun = Instant::now();
+    loop {
+        let mut statuses = Vec::new();
+        for node in nodes.all() {
+            statuses.push(node.status().await?);
+        }
+        let is_left = |name: &String| statuses.iter().any(|status| status.node == *name);
+        let peers = statuses.iter().flat_map(|status| &status.peers);
+        let mut behind = peers.filter(|peer| is_left(&peer.node) && peer.shards_behind > 0);
+        let Some(peer) = behind.next() else {
+            return Ok(());
+        };
+        if begun.elapsed() > EQUAL_WITHIN {
+            return Err(Failure::local(format!(
+                "the surviving nodes have not yet received all writes from {}; restore \
+                 connectivity between them or stop the clients that are writing, then run this \
+                 command again",
+                peer.node
+            )));
+        }
+        sleep(LOOK).await;
+    }
+}
+
+/// A cluster of those who are left, under the given name or the next one.
+fn next_topology(cluster: &Cluster, name: Option<String>) -> Result<Described, Failure> {
+    let name = name.unwrap_or_else(|| next_name(&cluster.id));
+    if name == cluster.id {
+        return Err(Failure::local(format!(
+            "the new cluster cannot reuse the name `{name}`, because lost nodes could then rejoin \
+             it; choose a different name"
+        )));
+    }
+    let mut left = left(cluster);
+    if left.iter().all(|it| it.witness) {
+        left.iter_mut().for_each(|it| it.witness = false);
+    }
+    let next = TopologySettings {
+        cluster_id: name,
+        epoch: 1,
+        regions: left.iter().map(region_settings).collect(),
+        keyspaces: cluster
+            .keyspaces
+            .iter()
+            .map(|it| next_keyspace(it, cluster.keyspace(&it.part_of).unwrap_or(it), &left))
+            .collect(),
+    };
+    let mut next = Described::from(next);
+    let witnesses = left.iter().filter(|it| it.witness);
+    next.witnesses = witnesses.map(|it| it.name.clone()).collect();
+    match next.problems().first() {
+        None => Ok(next),
+        Some(problem) => Err(Failure::local(format!(
+            "the topology of the new cluster is invalid: {problem}"
+        ))),
+    }
+}
+
+/// `whole` is the keyspace of which it is a part, or itself.
+fn next_keyspace(
+    keyspace: &KeyspaceInfo,
+    whole: &KeyspaceInfo,
+    left: &[RegionInfo],
+) -> KeyspaceSettings {
+    let held = |region: &&RegionInfo| keyspace.regions.contains(&region.name);
+    let mut regions: Vec<&RegionInfo> = left.iter().filter(held).collect();
+    if regions.is_empty() {
+        // Its rows are lost; it can be written again.
+        regions = left.iter().collect();
+    }
+    let smallest = regions
+        .iter()
+        .filter(|it| !it.witness)
+        .map(|region| region.nodes.len())
+        .min();
+    let replicas = (keyspace.replicas as usize).min(smallest.unwrap_or(1));
+    KeyspaceSettings {
+        regions: regions.iter().map(|region| region.name.clone()).collect(),
+        replicas: replicas as u16,
+        default_level: whole.default_level.clone(),
+        ..keyspace_settings(keyspace)
+    }
+}
+
+/// `bank` becomes `bank-2`, and that `bank-3`.
+fn next_name(id: &str) -> String {
+    let numbered = id.rsplit_once('-');
+    let numbered = numbered.and_then(|(name, number)| Some((name, number.parse::<u32>().ok()?)));
+    match numbered {
+        Some((name, number)) => format!("{name}-{}", u64::from(number) + 1),
+        None => format!("{id}-2"),
+    }
+}
+
+fn write_topology(directory: &Path, old: &Cluster, next: &Described) -> Result<(), Failure> {
+    let path = directory.join(TOPOLOGY);
+    let failed = |what: String| Failure::local(format!("{}: {what}", path.display()));
+    // What is left has to vote.
+    let (mut file, next) = (next.clone(), &next.topology);
+    file.protections.clone_from(&old.described.protections);
+    for keyspace in &next.keyspaces {
+        file.set_read_only(&keyspace.name, &[].into());
+    }
+    let mut text = file.to_text().map_err(|error| failed(error.to_string()))?;
+    for (was, is) in old.keyspaces.iter().zip(&next.keyspaces) {
+        if was.restricted && !is.regions.iter().all(|it| was.regions.contains(it)) {
+            // No comment: no node starts with this file before somebody has decided.
+            text += &format!(
+                "\n`{}` was restricted to regions that are lost: choose the regions that may \
+                 store it, then delete this line\n",
+                was.name
+            );
+        }
+    }
+    fs::write(&path, text).map_err(|error| failed(error.to_string()))
+}
+
+fn print(
+    output: Output,
+    directory: &Path,
+    (loss, manifest, next): (&Loss, &Manifest, &TopologySettings),
+) -> Result<(), Failure> {
+    let (shards, id) = (manifest.files.len(), &next.cluster_id);
+    let (rows, bytes) = (manifest.rows(), manifest.bytes());
+    let (name, topology) = (directory.display(), directory.join(TOPOLOGY));
+    let topology = topology.display();
+    if output.is_json() {
+        let mut all = loss.json();
+        all["saved"] = json!({
+            "directory": name.to_string(),
+            "next_cluster_id": id,
+            "shards": shards,
+            "rows": rows,
+            "bytes": bytes,
+        });
+        return output.json(&all);
+    }
+    let (old, size) = (&loss.cluster_id, size(bytes));
+    let stop = format!(
+        "stop the nodes of {old}, and keep their data directories until you have verified the new \
+         cluster"
+    );
+    let start =
+        format!("start cluster {id} with the topology in {topology} and empty data directories");
+    let restore = format!("hansa backup restore {name}");
+    let mut left = manifest.plan.keyspaces.iter();
+    let [first, second, third] = match left.any(|it| !it.encrypted_by.is_empty()) {
+        true => [
+            format!(
+                "{start}; use different addresses and keep {old} running, because only {old} has \
+                 the encryption keys of data subjects"
+            ),
+            format!("{restore} --keys-from URL, where URL is the address of a node of {old}"),
+            stop,
+        ],
+        false => [stop, start, restore],
+    };
+    let text = format!(
+        "saved the surviving data of {old} to {name}: {shards} shards, {rows} rows (counting each \
+         replica's copy), {size}\n\
+         next:\n\
+         1. {first}\n\
+         2. {second}\n\
+         3. {third}\n"
+    );
+    output.value(text.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_gets_the_next_name() {
+        for (old, new) in [
+            ("bank", "bank-2"),
+            ("bank-2", "bank-3"),
+            ("eu-west", "eu-west-2"),
+        ] {
+            assert_eq!(next_name(old), new);
+        }
+    }
+}

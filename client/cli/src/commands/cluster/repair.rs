@@ -1,0 +1,272 @@
+//! `hansa repair`: how the rows of all nodes compare, and making them equal.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use clap::Subcommand;
+use hansa_client::admin::{RepairPair, RepairReply, RepairRow, RepairStart};
+use hansa_client::{Admin, Error};
+use serde_json::{Value as Json, json};
+
+use crate::connect::options::Reach;
+use crate::connect::{self, ask_all};
+use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::output::{Output, Printing, Style};
+use crate::terminal::progress::Bar;
+use crate::terminal::text::{Encoding, to_base64};
+
+#[derive(Subcommand, Clone, Copy, Debug)]
+pub(crate) enum RepairCommand {
+    /// Show each node's progress in comparing its rows with its peers
+    #[command(after_help = "\
+Nodes also compare all rows automatically: one hour after startup, and one hour after each comparison.
+
+Example:
+  hansa repair status -o json
+
+Exits with code 0 if every endpoint responds, and 5 otherwise.")]
+    Status,
+    /// Compare all rows now and repair those that differ
+    #[command(after_help = "\
+Use this command after a disk has lost or damaged rows. Ordinary replication lag resolves automatically and needs no \
+repair. If the command is interrupted, the nodes continue the repair.
+
+Example:
+  hansa repair run --endpoint http://db-1:7101,http://db-2:7101
+
+Exits with code 0 if every endpoint has compared all rows with all its peers, 1 if a comparison could not be \
+completed, and 5 if an endpoint does not respond.")]
+    Run,
+    /// Compare all rows now and report those that differ, without repairing them
+    #[command(after_help = "\
+Rows that are written during the comparison can be reported as different. Run the command again to rule them out.
+
+Example:
+  hansa repair verify
+
+Exits with code 0 if no rows differ, 1 if some rows differ or could not be compared, and 5 if an endpoint does not \
+respond.")]
+    Verify,
+}
+
+type Answer = connect::Answer<RepairReply>;
+
+/// How often nodes are asked whether they are done.
+const LOOK: Duration = Duration::from_millis(200);
+
+/// Asks all endpoints at once.
+pub(crate) async fn run(
+    reach: &Reach,
+    printing: Printing,
+    command: RepairCommand,
+) -> Result<Code, Failure> {
+    let output = Output::new(printing.format);
+    let answers = match command {
+        RepairCommand::Status => {
+            let ask = |admin: Admin| async move { admin.repair(RepairStart::Unspecified).await };
+            ask_all(reach, ask).await
+        }
+        RepairCommand::Run => compare(reach, RepairStart::Mend).await,
+        RepairCommand::Verify => compare(reach, RepairStart::Compare).await,
+    };
+    let all = |holds: fn(&RepairPair) -> bool| {
+        let replies = answers
+            .iter()
+            .filter_map(|(_, answer)| answer.as_ref().ok());
+        replies.flat_map(|reply| &reply.pairs).all(holds)
+    };
+    let holds = match command {
+        RepairCommand::Status => true,
+        RepairCommand::Run => all(is_compared),
+        RepairCommand::Verify => all(|pair| is_compared(pair) && pair.rows_differing == 0),
+    };
+    let code = match answers.iter().all(|(_, answer)| answer.is_ok()) {
+        false => Code::Unreachable,
+        true if holds => Code::Ok,
+        true => Code::No,
+    };
+    told(print(output, &answers), code)
+}
+
+fn is_compared(pair: &RepairPair) -> bool {
+    pair.shards_compared == pair.shards
+}
+
+/// Begins at all nodes, and waits until they are done.
+async fn compare(reach: &Reach, start: RepairStart) -> Vec<Answer> {
+    let seen = Arc::new(Seen {
+        bar: Bar::new(),
+        nodes: Mutex::default(),
+    });
+    ask_all(reach, move |admin| {
+        to_its_end(admin, start, Arc::clone(&seen))
+    })
+    .await
+}
+
+/// How far the nodes are, for the bar of all.
+struct Seen {
+    bar: Bar,
+    /// Shards that were compared, and those that are to be, by node.
+    nodes: Mutex<BTreeMap<String, (u64, u64)>>,
+}
+
+impl Seen {
+    fn show(&self, reply: &RepairReply) {
+        let sum = |of: fn(&RepairPair) -> u64| reply.pairs.iter().map(of).sum();
+        let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
+        nodes.insert(
+            reply.node.clone(),
+            (sum(|it| it.shards_compared), sum(|it| it.shards)),
+        );
+        let (done, all) = nodes
+            .values()
+            .fold((0, 0), |(done, all), it| (done + it.0, all + it.1));
+        self.bar
+            .show(done, all, || format!("compared {done} of {all} shards"));
+    }
+}
+
+/// Begins, and waits until the node is done.
+async fn to_its_end(
+    admin: Admin,
+    start: RepairStart,
+    seen: Arc<Seen>,
+) -> Result<RepairReply, Error> {
+    let mut reply = admin.repair(start).await?;
+    while reply.running {
+        seen.show(&reply);
+        tokio::time::sleep(LOOK).await;
+        reply = admin.repair(RepairStart::Unspecified).await?;
+    }
+    Ok(reply)
+}
+
+fn print(output: Output, answers: &[Answer]) -> Result<(), Failure> {
+    match output.style {
+        Style::Json => {
+            let nodes: Vec<Json> = answers.iter().map(node_json).collect();
+            output.json(&json!({"nodes": nodes}))
+        }
+        Style::Jsonl => answers
+            .iter()
+            .try_for_each(|answer| output.json(&node_json(answer))),
+        Style::Table | Style::Plain => {
+            let head = [
+                "node",
+                "peer",
+                "state",
+                "shards compared",
+                "rows differing",
+                "rows mended",
+                "bytes",
+            ];
+            let pairs: Vec<_> = answers.iter().flat_map(pair_rows).collect();
+            output.report(&head, &pairs)?;
+            if output.style == Style::Table {
+                print_differing(output, answers)?;
+            }
+            Ok(())
+        }
+    }
+}
+
+/// Some of the rows that differ, for people.
+fn print_differing(output: Output, answers: &[Answer]) -> Result<(), Failure> {
+    for reply in answers
+        .iter()
+        .filter_map(|(_, answer)| answer.as_ref().ok())
+    {
+        for pair in reply.pairs.iter().filter(|pair| !pair.rows.is_empty()) {
+            let names: Vec<String> = pair.rows.iter().map(row_name).collect();
+            let more = pair.rows_differing.saturating_sub(names.len() as u64);
+            let more = match more {
+                0 => String::new(),
+                more => format!(" and {more} more"),
+            };
+            let (node, peer, names) = (&reply.node, &pair.peer, names.join(", "));
+            let line = format!("\nRows that differed between {node} and {peer}: {names}{more}\n");
+            output.value(line.as_bytes())?;
+        }
+    }
+    Ok(())
+}
+
+fn row_name(row: &RepairRow) -> String {
+    let mut name = row.keyspace.clone();
+    let parts = [Some(&row.key), Some(&row.sort).filter(|it| !it.is_empty())];
+    for part in parts.into_iter().chain([row.element.as_ref()]).flatten() {
+        name.push('/');
+        name.push_str(&Encoding::Raw.show(part));
+    }
+    name
+}
+
+fn state(reply: &RepairReply) -> String {
+    match (reply.running, reply.ended_ms) {
+        (true, _) => "running".to_owned(),
+        (false, Some(ago)) => format!("{} s ago", ago / 1000),
+        (false, None) => "not yet".to_owned(),
+    }
+}
+
+fn pair_rows((url, answer): &Answer) -> Vec<Vec<String>> {
+    let reply = match answer {
+        Ok(reply) => reply,
+        Err(error) => {
+            let mut row = vec![url.clone(), "-".to_owned(), error.reason().to_lowercase()];
+            row.extend(["-"; 4].map(str::to_owned));
+            return vec![row];
+        }
+    };
+    let row = |pair: &RepairPair| {
+        vec![
+            reply.node.clone(),
+            pair.peer.clone(),
+            state(reply),
+            format!("{} of {}", pair.shards_compared, pair.shards),
+            pair.rows_differing.to_string(),
+            pair.rows_mended.to_string(),
+            pair.bytes.to_string(),
+        ]
+    };
+    reply.pairs.iter().map(row).collect()
+}
+
+fn node_json((url, answer): &Answer) -> Json {
+    let reply = match answer {
+        Ok(reply) => reply,
+        Err(error) => return connect::unanswered(url, error),
+    };
+    let row = |row: &RepairRow| {
+        json!({
+            "keyspace": row.keyspace,
+            "key_base64": to_base64(&row.key),
+            "sort_base64": to_base64(&row.sort),
+            "element_base64": row.element.as_ref().map(|it| to_base64(it)),
+        })
+    };
+    let pair = |pair: &RepairPair| {
+        json!({
+            "peer": pair.peer,
+            "peer_region": pair.peer_region,
+            "shards": pair.shards,
+            "shards_compared": pair.shards_compared,
+            "rows_differing": pair.rows_differing,
+            "rows": pair.rows.iter().map(row).collect::<Vec<_>>(),
+            "rows_mended": pair.rows_mended,
+            "bytes": pair.bytes,
+            "bytes_per_mended_row": pair.bytes.checked_div(pair.rows_mended),
+        })
+    };
+    json!({
+        "endpoint": url,
+        "reachable": true,
+        "node": reply.node,
+        "running": reply.running,
+        "ended_ms": reply.ended_ms,
+        "damaged_rows": reply.damaged_rows,
+        "pairs": reply.pairs.iter().map(pair).collect::<Vec<_>>(),
+    })
+}

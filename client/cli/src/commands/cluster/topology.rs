@@ -1,0 +1,371 @@
+//! `hansa topology`: the topology that runs, how a file differs from it, and its changes.
+
+mod apply;
+pub(crate) mod args;
+mod effects;
+mod status;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{Display, Write as _};
+use std::path::Path;
+
+use hansa_client::admin::{ApplyTopologyRequest, DroppedKeyspace, TopologyMove};
+use hansa_client::{Admin, Error, ErrorKind};
+use hansa_node::settings::{Change, Described, Fleet, Procedure, SettingsError};
+use serde_json::{Value as Json, json};
+
+use self::args::{TopologyArgs, TopologyCommand, WantedTopology};
+use crate::commands::local::config::wrong;
+use crate::connect::described::{described, fleet};
+use crate::connect::nodes::Nodes;
+use crate::connect::options::Reach;
+use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::output::Output;
+
+/// What a command prints, as JSON and as text, and how it ends.
+type Shown = (Json, String, Code);
+
+/// What the nodes of a cluster run with.
+struct Running {
+    by_node: BTreeMap<String, Its>,
+    /// Nodes that did not tell, and why.
+    unchecked: BTreeMap<String, String>,
+}
+
+/// What one node runs with.
+struct Its {
+    described: Described,
+    fleet: Fleet,
+    /// Of the cluster's configuration; 0 while the node goes by a file of its own.
+    version: u64,
+    may_apply: bool,
+    moving: Option<TopologyMove>,
+    /// The nodes that moves have done without.
+    absent: Vec<String>,
+    store_bytes: u64,
+    dropped: Vec<DroppedKeyspace>,
+}
+
+/// Runs one command.
+pub(crate) async fn run(args: &TopologyArgs) -> Result<Code, Failure> {
+    let running = Running::ask(&args.reach);
+    let output = Output::new(args.printing.format);
+    let (json, text, code) = match &args.command {
+        TopologyCommand::Show => show(&running.await?)?,
+        TopologyCommand::Plan(wanted) => {
+            plan(&args.reach, &Wanted::read(wanted)?, &running.await?).await?
+        }
+        TopologyCommand::Apply(wanted) => return apply::run(&args.reach, wanted, output).await,
+        TopologyCommand::Status => status::status(&running.await?)?,
+        TopologyCommand::Back => return apply::back(&args.reach, output).await,
+        TopologyCommand::Drift { file } => {
+            let (file, running) = (File::read(file)?, running.await?);
+            match file.among(&running.newest()?.1.fleet) {
+                Err(error) if error.awaits_nodes() => {
+                    let json = json!({"differing": [], "unchecked": running.unchecked});
+                    (json, format!("differs from the file: {error}\n"), Code::No)
+                }
+                wanted => drift(&wanted.map_err(wrong)?, &running),
+            }
+        }
+    };
+    told(output.either(&json, &text), code)
+}
+
+/// A topology file. It is read once, since it may be a pipe; what its numbers of nodes mean depends on the cluster.
+struct File<'a> {
+    path: &'a Path,
+    text: String,
+}
+
+impl File<'_> {
+    /// Says what is wrong with it before any node is asked, by the lines of the user's file.
+    fn read(path: &Path) -> Result<File<'_>, Failure> {
+        let text = Described::text_of(path).map_err(wrong)?;
+        match Described::from_text(path, &text) {
+            Err(error) if !error.has_numbers() => Err(wrong(error)),
+            _ => Ok(File { path, text }),
+        }
+    }
+
+    fn among(&self, fleet: &Fleet) -> Result<Described, SettingsError> {
+        fleet.parse(self.path, &self.text)
+    }
+}
+
+/// A file, or else the topology that runs, and single values on top.
+struct Wanted<'a> {
+    file: Option<File<'a>>,
+    set: &'a [String],
+    leave: &'a [String],
+}
+
+impl Wanted<'_> {
+    fn read(asked: &WantedTopology) -> Result<Wanted<'_>, Failure> {
+        let file = asked.file.as_deref().map(File::read).transpose()?;
+        Ok(Wanted {
+            file,
+            set: &asked.set,
+            leave: &asked.leave,
+        })
+    }
+
+    /// The request for this topology. The node that receives the request puts nodes in place of numbers.
+    fn request(&self) -> ApplyTopologyRequest {
+        let file = self.file.as_ref().map(|it| it.text.clone());
+        ApplyTopologyRequest {
+            file: file.unwrap_or_default(),
+            set: self.set.to_vec(),
+            leave: self.leave.to_vec(),
+            ..ApplyTopologyRequest::default()
+        }
+    }
+
+    /// What it comes to at one node.
+    fn at(&self, its: &Its) -> Result<Described, SettingsError> {
+        let fleet = Fleet {
+            leaving: self.leave.to_vec(),
+            ..its.fleet.clone()
+        };
+        let file = self.file.as_ref().map(|it| it.among(&fleet)).transpose()?;
+        fleet.with_values(file.as_ref().unwrap_or(&its.described), self.set)
+    }
+}
+
+impl Running {
+    async fn ask(reach: &Reach) -> Result<Running, Failure> {
+        let (nodes, cluster) = Nodes::find(reach).await?;
+        let answers = nodes
+            .ask(|_| true, |node: Admin| async move { node.topology().await })
+            .await;
+        let (mut by_node, mut unchecked) = (BTreeMap::new(), cluster.missing(|_| true, &answers));
+        for (node, reply) in answers {
+            let Ok(reply) = reply else { continue };
+            let its = Its {
+                described: described(&reply),
+                fleet: fleet(&reply),
+                version: reply.configuration_version,
+                may_apply: reply.may_apply,
+                moving: reply.moving.clone(),
+                store_bytes: reply.store_bytes,
+                absent: reply.absent.clone(),
+                dropped: reply.dropped.clone(),
+            };
+            // Nodes of 0.1.0 sort the regions of a keyspace, and would refuse a file that has them so.
+            let names = its.described.names();
+            if names.is_ok_and(|it| format!("{:032x}", it.digest()) == reply.digest) {
+                by_node.insert(node, its);
+            } else {
+                unchecked.insert(
+                    node,
+                    "the node did not report its complete topology; upgrade it to the same \
+                     version as this command"
+                        .to_owned(),
+                );
+            }
+        }
+        Ok(Running { by_node, unchecked })
+    }
+
+    /// The node whose topology is the newest.
+    fn newest(&self) -> Result<(&String, &Its), Failure> {
+        let all = self.by_node.iter();
+        let newest = all.max_by_key(|(_, it)| (it.version, it.described.topology.epoch));
+        newest.ok_or_else(|| Failure::Node(self.gaps("").trim_end().to_owned()))
+    }
+
+    /// A node whose file keeps it from working with the newest one.
+    fn stranger(&self) -> Result<Option<&String>, Failure> {
+        let (_, newest) = self.newest()?;
+        for (other, theirs) in self.by_node.iter().filter(|_| newest.version == 0) {
+            if newest
+                .described
+                .procedure_to(&theirs.described)
+                .map_err(wrong)?
+                > Procedure::RollingRestart
+            {
+                return Ok(Some(other));
+            }
+        }
+        Ok(None)
+    }
+
+    /// A line for each node that did not tell.
+    fn gaps(&self, before: &str) -> String {
+        lines(
+            self.unchecked
+                .iter()
+                .map(|(node, why)| format!("{before}not checked: {node}: {why}")),
+        )
+    }
+}
+
+fn show(running: &Running) -> Result<Shown, Failure> {
+    let (one, Its { described, .. }) = running.newest()?;
+    if let Some(other) = running.stranger()? {
+        return Err(Failure::Node(format!(
+            "{other} and {one} are running with different topologies; run `hansa topology drift \
+             FILE` to see which nodes need a restart"
+        )));
+    }
+    let file = running.gaps("# ") + &described.to_text().map_err(wrong)?;
+    let json = json!({"epoch": described.topology.epoch, "file": file});
+    Ok((json, file, Code::Ok))
+}
+
+/// What would change, what that takes, and the same in words.
+type Plan = (Vec<Change>, Procedure, String);
+
+async fn plan(reach: &Reach, asked: &Wanted<'_>, running: &Running) -> Result<Shown, Failure> {
+    let (_, newest) = running.newest()?;
+    let epoch = newest.described.topology.epoch;
+    let wanted = asked.at(newest).map_err(wrong)?;
+    let may_apply = newest.may_apply && running.stranger()?.is_none();
+    let (changes, procedure, advice) = match newest.described.followed_by(&wanted) {
+        Ok((_, changes)) if may_apply && !changes.is_empty() => {
+            let rejection = apply::rejection(reach, asked).await?;
+            match verdict(epoch, rejection.as_ref()) {
+                Ok(advice) => {
+                    let effects = effects_of((&wanted, &changes), newest, running);
+                    (changes, Procedure::Apply, advice + &effects)
+                }
+                Err(advice) => (changes, Procedure::NewCluster, advice),
+            }
+        }
+        _ if newest.version == 0 => plan_restarts(&wanted, running)?,
+        Ok((_, changes)) => (changes, Procedure::Nothing, NOTHING.to_owned()),
+        Err(refused) => {
+            let changes = newest.described.drift_of(&wanted);
+            (
+                changes,
+                Procedure::NewCluster,
+                format!("This change cannot be applied: {refused}."),
+            )
+        }
+    };
+    let text = format!(
+        "epoch {epoch}\n{}{}{advice}\n",
+        lines(&changes),
+        running.gaps("")
+    );
+    let json = json!({"epoch": epoch, "changes": changes, "procedure": procedure, "unchecked": running.unchecked});
+    Ok((json, text, Code::Ok))
+}
+
+/// Turns the cluster's answer to a dry run into advice. Returns `Err` if the cluster rejects the change itself.
+fn verdict(epoch: u64, rejection: Option<&Error>) -> Result<String, String> {
+    let run = format!("run `hansa topology apply --if-epoch {epoch}` with the same arguments.");
+    let Some(error) = rejection else {
+        return Ok(format!("To do it, {run}"));
+    };
+    let why = error.message();
+    match (error.reason(), error.kind()) {
+        (_, ErrorKind::Denied) => Ok(format!(
+            "The cluster has not validated this change: {why}.\nTo try it, {run}"
+        )),
+        ("CHANGE_REFUSED" | "INVALID", _) => Err(format!("This change cannot be applied: {why}.")),
+        _ => Ok(format!(
+            "This change cannot be applied now: {why}.\nOnce that is resolved, {run}"
+        )),
+    }
+}
+
+/// Describes the consequences of a change. Each line starts with a line break.
+fn effects_of(
+    (wanted, changes): (&Described, &[Change]),
+    newest: &Its,
+    running: &Running,
+) -> String {
+    let dropped = changes.iter().filter_map(Change::dropped_keyspace);
+    let mut text = String::new();
+    // Writing to a String cannot fail.
+    for name in dropped {
+        let _ = write!(
+            text,
+            "\nRequests to keyspace `{name}` will be rejected immediately, and its data will be deleted after 24 hours."
+        );
+    }
+    let stored = |node: &str| running.by_node.get(node).map(|it| it.store_bytes);
+    let copies = effects::of_copies(&newest.described, wanted, stored);
+    let votes = effects::of_votes(&newest.described, wanted);
+    for line in copies
+        .into_iter()
+        .chain(votes)
+        .chain(effects::of_shards(wanted))
+    {
+        let _ = write!(text, "\n{line}");
+    }
+    text
+}
+
+const NOTHING: &str = "Nothing to change.";
+
+/// What is left to do at any node that goes by its file: some may have the new one already.
+fn plan_restarts(wanted: &Described, running: &Running) -> Result<Plan, Failure> {
+    let (mut changes, mut procedure) = (BTreeSet::new(), Procedure::Nothing);
+    for Its { described, .. } in running.by_node.values() {
+        changes.extend(described.changes_to(wanted));
+        procedure = procedure.max(described.procedure_to(wanted).map_err(wrong)?);
+    }
+    let advice = match procedure {
+        Procedure::Nothing | Procedure::Apply => NOTHING,
+        Procedure::RollingRestart => {
+            "To do it, copy this file to every node and restart the nodes one at a time.\n\
+             If the cluster uses TLS, a node with a new address needs a new certificate: run \
+             `hansa certs create`."
+        }
+        Procedure::Restart => {
+            "To do it, set an epoch in this file that is higher than the running epoch, copy the \
+             file to every node, run `hansa config check` on each node, and restart all nodes.\n\
+             Nodes with different files reject each other's connections, so strong requests may \
+             fail until all nodes have restarted."
+        }
+        Procedure::NewCluster => {
+            "Nodes that already have data will not start with this file.\n\
+             To do it, create a backup, start a new cluster with a different cluster_id, and \
+             restore the backup into that cluster."
+        }
+    };
+    Ok((changes.into_iter().collect(), procedure, advice.to_owned()))
+}
+
+fn drift(wanted: &Described, running: &Running) -> Shown {
+    let mut groups = BTreeMap::<Vec<Change>, Vec<&str>>::new();
+    for (node, its) in &running.by_node {
+        let changes = match its.version {
+            0 => its.described.changes_to(wanted),
+            _ => its.described.drift_of(wanted),
+        };
+        groups.entry(changes).or_default().push(node);
+    }
+    let (mut text, mut differing) = (String::new(), Vec::new());
+    // Writing to a String can not fail.
+    for (changes, nodes) in groups {
+        if changes.is_empty() {
+            let _ = writeln!(text, "matches the file: {}", nodes.join(", "));
+        } else {
+            let _ = write!(
+                text,
+                "differs from the file: {}\n{}",
+                nodes.join(", "),
+                lines(&changes)
+            );
+            differing.push(json!({"nodes": nodes, "changes": changes}));
+        }
+    }
+    text += &running.gaps("");
+    let code = match (differing.is_empty(), running.unchecked.is_empty()) {
+        (false, _) => Code::No,
+        (true, false) => Code::UNCHECKED,
+        (true, true) => Code::Ok,
+    };
+    (
+        json!({"differing": differing, "unchecked": running.unchecked}),
+        text,
+        code,
+    )
+}
+
+fn lines(each: impl IntoIterator<Item = impl Display>) -> String {
+    each.into_iter().map(|it| it.to_string() + "\n").collect()
+}

@@ -1,0 +1,240 @@
+//! `hansa topology apply` and `back`: has a node change the topology, and waits for the others.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use hansa_client::admin::{ApplyTopologyReply, ApplyTopologyRequest};
+use hansa_client::{Admin, Applied, Error, ErrorKind};
+use hansa_node::limits::{APPLY_WITHIN, JOINING_KEPT_FOR};
+use hansa_node::settings::Change;
+use serde_json::json;
+
+use super::args::ApplyTopologyArgs;
+use super::status::{self, stage};
+use super::{Its, Running, Wanted, lines};
+use crate::connect::nodes::Nodes;
+use crate::connect::options::Reach;
+use crate::terminal::exit::{Code, Failure, TOPOLOGY, told};
+use crate::terminal::output::Output;
+
+/// How often nodes are asked whether they go by the new topology.
+const ASKED_EVERY: Duration = Duration::from_millis(200);
+
+/// What the way to a node and back may take.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
+
+pub(super) async fn run(
+    reach: &Reach,
+    args: &ApplyTopologyArgs,
+    output: Output,
+) -> Result<Code, Failure> {
+    let (wanted, began) = (Wanted::read(&args.wanted)?, Instant::now());
+    if let Some(patience) = args.wait {
+        await_nodes(reach, &wanted, patience, output).await;
+    }
+    let request = ApplyTopologyRequest {
+        if_epoch: args.if_epoch.unwrap_or_default(),
+        purge: args.purge.clone(),
+        max_rate: args.max_rate.unwrap_or_default(),
+        accept_loss: args.accept_loss.clone(),
+        ..wanted.request()
+    };
+    let patience = args.wait.map(|it| it.saturating_sub(began.elapsed()));
+    change(reach, &request, patience.zip(Some(&wanted)), output).await
+}
+
+/// Returns when the nodes have heard of as many that wait to join as are wanted, or after this time.
+async fn await_nodes(reach: &Reach, wanted: &Wanted<'_>, time: Duration, output: Output) {
+    let (mut until, mut said) = (Instant::now() + time, String::new());
+    let lacking = |its: &Its| wanted.at(its).err().filter(|it| it.awaits_nodes());
+    while Instant::now() < until
+        && let Ok(running) = Running::ask(reach).await
+        && let Some(why) = running.by_node.values().find_map(lacking)
+    {
+        let why = why.to_string();
+        if why != said {
+            output.remark(&format!("waiting for nodes to join: {why}"));
+            said = why;
+        }
+        if !running.by_node.values().all(|it| lacking(it).is_some()) {
+            // Who has not heard of them by then is not reached by them.
+            until = until.min(Instant::now() + JOINING_KEPT_FOR);
+        }
+        tokio::time::sleep(ASKED_EVERY).await;
+    }
+}
+
+/// Takes back the change for which data is moving.
+pub(super) async fn back(reach: &Reach, output: Output) -> Result<Code, Failure> {
+    let request = ApplyTopologyRequest {
+        back: true,
+        ..ApplyTopologyRequest::default()
+    };
+    change(reach, &request, None, output).await
+}
+
+async fn change(
+    reach: &Reach,
+    request: &ApplyTopologyRequest,
+    waiting: Option<(Duration, &Wanted<'_>)>,
+    output: Output,
+) -> Result<Code, Failure> {
+    let (nodes, _) = Nodes::find(reach).await?;
+    let reply = match ask(&nodes.all(), request).await {
+        Err(Failure::Call(error, what)) if error.kind() == ErrorKind::Conflict => {
+            let made = made_before(&nodes.all(), request).await;
+            made.ok_or(Failure::Call(error, what))?
+        }
+        reply => reply?,
+    };
+    let Waited { behind, absent } = match waiting {
+        Some((time, wanted)) => wait(reach, (wanted, &reply), time).await,
+        None => Waited::default(),
+    };
+    let json =
+        json!({"epoch": reply.epoch, "changes": reply.changes, "behind": behind, "absent": absent});
+    let text = match reply.changes.is_empty() {
+        true => format!("epoch {}: nothing to change\n", reply.epoch),
+        false => format!("{}epoch {}\n", lines(&reply.changes), reply.epoch),
+    };
+    let waited = behind
+        .iter()
+        .map(|(node, why)| format!("not yet complete on {node}: {why}"));
+    let code = if behind.is_empty() {
+        Code::Ok
+    } else {
+        Code::Applied
+    };
+    let text = text + &status::absent(&absent) + &lines(waited);
+    told(output.either(&json, &text), code)
+}
+
+/// Asks one node after the other, as long as they surely have done nothing and reach no majority.
+async fn ask(
+    nodes: &[&Admin],
+    request: &ApplyTopologyRequest,
+) -> Result<ApplyTopologyReply, Failure> {
+    let mut first = None;
+    for node in nodes {
+        // A node tries for so long: whoever gives up before does not learn what came of it.
+        let node = node.waiting_at_least(APPLY_WITHIN + ANSWERED_WITHIN);
+        match node.apply_topology(request.clone()).await {
+            Err(error)
+                if error.kind() == ErrorKind::Unavailable && error.applied() == Applied::No =>
+            {
+                first.get_or_insert(error);
+            }
+            reply => return reply.map_err(|error| Failure::Call(error, TOPOLOGY.to_owned())),
+        }
+    }
+    let none = || Failure::Node("no node is responding".to_owned());
+    Err(first.map_or_else(none, |error| Failure::Call(error, TOPOLOGY.to_owned())))
+}
+
+/// Has the cluster validate a change exactly as `apply` would, without applying it. Returns the error if the change is rejected.
+pub(super) async fn rejection(
+    reach: &Reach,
+    wanted: &Wanted<'_>,
+) -> Result<Option<Error>, Failure> {
+    let request = ApplyTopologyRequest {
+        plan_only: true,
+        ..wanted.request()
+    };
+    let (nodes, _) = Nodes::find(reach).await?;
+    match ask(&nodes.all(), &request).await {
+        Ok(_) => Ok(None),
+        Err(Failure::Call(error, _)) => Ok(Some(error)),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// The reply to a change whose condition fails because it is repeated: the very next epoch runs, and leaves nothing to change.
+async fn made_before(
+    nodes: &[&Admin],
+    request: &ApplyTopologyRequest,
+) -> Option<ApplyTopologyReply> {
+    let plan = ApplyTopologyRequest {
+        if_epoch: request.if_epoch.checked_add(1).filter(|it| *it > 1)?,
+        plan_only: true,
+        ..request.clone()
+    };
+    let reply = ask(nodes, &plan).await.ok();
+    reply.filter(|it| it.changes.is_empty())
+}
+
+/// Who does not go by a version yet.
+#[derive(Default)]
+struct Waited {
+    /// Those that are waited for, and why.
+    behind: BTreeMap<String, String>,
+    /// Those that a move does or did without.
+    absent: Vec<String>,
+}
+
+impl Waited {
+    fn for_version(running: Running, version: u64) -> Waited {
+        let newest = running.newest().map(|(_, it)| it.absent.clone());
+        let (absent, mut behind) = (newest.unwrap_or_default(), running.unchecked);
+        for (node, its) in running.by_node {
+            let why = match its.moving {
+                _ if its.version < version => "the node has not received the change yet".to_owned(),
+                Some(moving) => stage(&moving),
+                None => continue,
+            };
+            behind.insert(node, why);
+        }
+        behind.retain(|node, _| !absent.contains(node));
+        Waited { behind, absent }
+    }
+}
+
+/// A node that goes by a later epoch in which data does not lie where it was wanted, and what that lacks. No data moves any more after a
+/// change was taken back, either; but a node that was to leave is needed then.
+fn overruled(running: &Running, wanted: &Wanted<'_>, epoch: u64) -> Option<(String, String)> {
+    let (node, its) = running.newest().ok()?;
+    let later = Some(its.described.topology.epoch).filter(|it| *it > epoch)?;
+    let lacks: Vec<String> = match wanted.at(its) {
+        Ok(wanted) => {
+            let changes = its.described.drift_of(&wanted).into_iter();
+            changes
+                .filter(Change::moves_data)
+                .map(|it| it.to_string())
+                .collect()
+        }
+        Err(error) => error.problems.into_iter().map(|it| it.what).collect(),
+    };
+    let why = format!(
+        "the change was rolled back or superseded in epoch {later}. Do not stop any node; check \
+         `hansa topology status`. These changes are not in effect: {}",
+        lacks.join("; ")
+    );
+    (!lacks.is_empty()).then(|| (node.clone(), why))
+}
+
+/// Returns when all nodes that are not absent go by a change and no data moves, or when it is overruled, or else after this time.
+async fn wait(
+    reach: &Reach,
+    (wanted, reply): (&Wanted<'_>, &ApplyTopologyReply),
+    time: Duration,
+) -> Waited {
+    let began = Instant::now();
+    loop {
+        let waited = match Running::ask(reach).await {
+            Ok(running) => match overruled(&running, wanted, reply.epoch) {
+                Some(why) => {
+                    let (behind, absent) = (BTreeMap::from([why]), Vec::new());
+                    return Waited { behind, absent };
+                }
+                None => Waited::for_version(running, reply.configuration_version),
+            },
+            Err(failure) => Waited {
+                behind: BTreeMap::from([("any node".to_owned(), failure.to_string())]),
+                absent: Vec::new(),
+            },
+        };
+        if waited.behind.is_empty() || began.elapsed() >= time {
+            return waited;
+        }
+        tokio::time::sleep(ASKED_EVERY).await;
+    }
+}

@@ -1,0 +1,115 @@
+//! `hansa topology status`: how far a change that moves data has come, and what it waits for.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use hansa_client::admin::TopologyMove;
+use serde_json::json;
+
+use super::effects::size;
+use super::{Running, Shown, lines};
+use crate::terminal::exit::{Code, Failure};
+
+pub(super) fn status(running: &Running) -> Result<Shown, Failure> {
+    let (_, newest) = running.newest()?;
+    let epoch = newest.described.topology.epoch;
+    let dropped = newest.dropped.iter().map(|it| (&it.name, it.kept_until_ms));
+    let dropped: BTreeMap<&String, u64> = dropped.collect();
+    let kept = lines(dropped.iter().map(|(name, until_ms)| {
+        let until = UNIX_EPOCH + Duration::from_millis(*until_ms);
+        let left = until.duration_since(SystemTime::now()).unwrap_or_default();
+        let minutes = left.as_secs() / 60;
+        format!(
+            "dropped: {name}, whose data will be deleted in {} h {} min",
+            minutes / 60,
+            minutes % 60
+        )
+    }));
+    let regions = newest.fleet.joining.iter();
+    let joining = regions.flat_map(|region| region.nodes.iter().map(|it| (&it.name, &region.name)));
+    let joining: BTreeMap<&String, &String> = joining.collect();
+    let waiting = joining
+        .iter()
+        .map(|(node, region)| format!("waiting to join {region}: {node}"));
+    let kept = kept + &lines(waiting) + &absent(&newest.absent);
+    let Some(moving) = &newest.moving else {
+        let json = json!({"epoch": epoch, "stage": null, "waits_for": {}, "leaving": [], "given_up": [], "dropped": dropped, "joining": joining, "absent": newest.absent});
+        return Ok((
+            json,
+            format!(
+                "epoch {epoch}: no data is moving\n{kept}{}",
+                running.gaps("")
+            ),
+            Code::Ok,
+        ));
+    };
+    let waits_for = moving
+        .awaited
+        .iter()
+        .map(|node| (node.clone(), why(running, node)));
+    let waits_for: BTreeMap<String, String> = waits_for.collect();
+    let leaving = moving
+        .leaving
+        .iter()
+        .map(|node| match moving.given_up.contains(node) {
+            true => format!("force-removed with --accept-loss: {node}"),
+            false => format!("leaving (keep it running until rebalancing has finished): {node}"),
+        });
+    let text = format!(
+        "epoch {epoch}: {}\n{}{}{kept}",
+        stage(moving),
+        lines(
+            waits_for
+                .iter()
+                .map(|(node, why)| format!("waiting for {node}: {why}"))
+        ),
+        lines(leaving)
+    );
+    let json = json!({"epoch": epoch, "stage": moving.stage, "waits_for": waits_for, "leaving": moving.leaving, "given_up": moving.given_up, "dropped": dropped, "joining": joining, "absent": newest.absent});
+    Ok((json, text, Code::Ok))
+}
+
+/// A line for each node that a move does or did without.
+pub(super) fn absent(nodes: &[String]) -> String {
+    let line = |node| format!("absent: {node}, which will catch up automatically when it returns");
+    lines(nodes.iter().map(line))
+}
+
+/// The stage of a move, and what happens in it.
+pub(super) fn stage(moving: &TopologyMove) -> String {
+    let megabytes = moving.max_rate as f64 / 1e6;
+    let copy = format!("new replicas are copying rows at up to {megabytes} MB/s per node");
+    let (number, what) = match &*moving.stage {
+        "learning" => (1, &*copy),
+        "joint" => (
+            2,
+            "new replicas are taking over voting from the old replicas",
+        ),
+        _ => (
+            3,
+            "new replicas are serving requests and fetching the last writes from the old replicas",
+        ),
+    };
+    format!("stage {number} of 3, {}: {what}", moving.stage)
+}
+
+/// Why a node has not done the stage, as far as it tells.
+fn why(running: &Running, node: &str) -> String {
+    match running.by_node.get(node).map(|its| its.moving.as_ref()) {
+        Some(Some(its)) if its.shards_left > 0 => {
+            let (shards, copied) = (its.shards_left, size(its.bytes_copied as f64));
+            format!("{shards} shards are still incomplete on this node, {copied} copied so far")
+        }
+        Some(Some(_)) => {
+            "the node is not voting yet, or the other nodes have not yet learned that it finished \
+             this stage"
+                .to_owned()
+        }
+        Some(None) => "the node has not received the change yet".to_owned(),
+        None => {
+            "the node is not responding to this command; check that it is running and can reach \
+             the other nodes"
+                .to_owned()
+        }
+    }
+}

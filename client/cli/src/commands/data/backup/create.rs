@@ -1,0 +1,405 @@
+//! `hansa backup create`: every shard into a file of its own, then the manifest.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use hansa_client::admin::ShardPage;
+use hansa_client::{Admin, Error};
+use hansa_node::provider::Provider;
+use hansa_node::settings::{KEYS_TYPE, is_name};
+use serde_json::json;
+use tokio::task::block_in_place;
+
+use super::args::CreateArgs;
+use super::encryption::{Key, wrapped};
+use super::files::{self, Keyspace, MANIFEST, Manifest, Note, PLAN, Plan, Reader, Shard, Writer};
+use super::shards::{Accepted, Progress, each};
+use super::size;
+use crate::connect::nodes::{Cluster, Nodes};
+use crate::connect::options::Reach;
+use crate::terminal::exit::{BACKUP, Code, Failure, told};
+use crate::terminal::output::Output;
+
+const BUSY: &str =
+    "another command is writing this backup; wait for it to finish, or use a different directory";
+
+/// What all shards need.
+struct Work {
+    nodes: Nodes,
+    directory: PathBuf,
+    plan: Plan,
+    key: Key,
+    progress: Arc<Progress>,
+    /// Shards that an earlier run had finished.
+    kept: AtomicU64,
+    notes: Mutex<Vec<(usize, Note)>>,
+}
+
+pub(super) async fn run(reach: &Reach, output: Output, args: &CreateArgs) -> Result<Code, Failure> {
+    let (nodes, cluster) = Nodes::find(reach).await?;
+    let wanted = wanted(&cluster, &args.keyspaces, &args.saving.without)?;
+    let begun = begin(
+        &args.directory,
+        &cluster,
+        wanted,
+        false,
+        args.saving.encrypt_with.as_ref(),
+    )?;
+    let (manifest, kept) = save_all(nodes, &args.directory, begun).await?;
+    let printed = print(output, &args.directory, &manifest, kept);
+    told(printed.map_err(Failure::afterwards), Code::Ok)
+}
+
+/// Saves all shards. Returns what the backup holds, and how many shards an earlier run had finished.
+pub(crate) async fn save_all(
+    nodes: Nodes,
+    directory: &Path,
+    (plan, key, _lock): (Plan, Key, File),
+) -> Result<(Manifest, u64), Failure> {
+    let shards = plan.shards();
+    let work = Arc::new(Work {
+        nodes,
+        directory: directory.to_owned(),
+        plan,
+        key,
+        progress: Progress::new("saved", BACKUP, shards.len()),
+        kept: AtomicU64::new(0),
+        notes: Mutex::default(),
+    });
+    let one = |at: usize| save(Arc::clone(&work), at, shards[at].clone());
+    each(&work.progress, one).await?;
+    let manifest = finish(&work)?;
+    Ok((manifest, work.kept.load(Ordering::Relaxed)))
+}
+
+/// The keyspaces that were asked for with their parts, in the cluster's order; all when none was, but never subjects' keys.
+pub(crate) fn wanted(
+    cluster: &Cluster,
+    names: &[String],
+    without: &[String],
+) -> Result<Vec<Keyspace>, Failure> {
+    for name in names.iter().chain(without) {
+        if cluster.keyspace(name)?.r#type == KEYS_TYPE && names.contains(name) {
+            return Err(Failure::local(format!(
+                "keyspace `{name}` cannot be backed up: it holds the encryption keys of data \
+                 subjects, and a backup of those keys would make later erasures reversible; leave \
+                 it out of the keyspace list"
+            )));
+        }
+    }
+    // They become names of files.
+    if let Some(odd) = cluster.keyspaces.iter().find(|it| !is_name(&it.name)) {
+        return Err(Failure::local(format!(
+            "the cluster reported {:?}, which is not a valid keyspace name; nothing was saved",
+            odd.name
+        )));
+    }
+    let all = cluster.keyspaces.iter().map(|it| Keyspace {
+        name: it.name.clone(),
+        value_type: it.r#type.clone(),
+        shards: it.shards,
+        restricted_to: if it.restricted {
+            it.regions.clone()
+        } else {
+            Vec::new()
+        },
+        part_of: it.part_of.clone(),
+        encrypted_by: it.encrypted_by.clone(),
+    });
+    let is_left_out =
+        |it: &Keyspace| it.value_type == KEYS_TYPE || (!without.is_empty() && it.is_among(without));
+    all.filter(|it| it.is_among(names) && !is_left_out(it))
+        .map(|it| at_home(cluster, it))
+        .collect()
+}
+
+/// A job abroad would find a restricted keyspace's nodes by itself, and those take a user without a region for a neighbour.
+fn at_home(cluster: &Cluster, keyspace: Keyspace) -> Result<Keyspace, Failure> {
+    let (name, homes) = (&keyspace.name, &keyspace.restricted_to);
+    let is_reached = cluster.statuses.iter().any(|it| homes.contains(&it.region));
+    if is_reached && !cluster.near.iter().any(|it| homes.contains(it)) {
+        return Err(Failure::local(format!(
+            "keyspace `{name}` is restricted to {}, and none of the given endpoints is located \
+             there; nothing was saved. Run this command in an allowed region with a local \
+             --endpoint, or exclude the keyspace with --without {name}",
+            homes.join(", ")
+        )));
+    }
+    Ok(keyspace)
+}
+
+/// Begins a backup in the directory, or takes up the one that is half written there. Locked as long as the file
+/// lives, so that two commands never write into one.
+pub(crate) fn begin(
+    directory: &Path,
+    cluster: &Cluster,
+    keyspaces: Vec<Keyspace>,
+    recovered: bool,
+    provider: Option<&Provider>,
+) -> Result<(Plan, Key, File), Failure> {
+    let refused = |why: String| Failure::local(format!("{}: {why}", directory.display()));
+    let failed = |action: &str, error: io::Error| {
+        refused(format!(
+            "cannot {action}: {error}; nothing was saved. Check the path, its permissions and the free disk \
+             space, or use a different directory"
+        ))
+    };
+    fs::create_dir_all(directory).map_err(|error| failed("create the backup directory", error))?;
+    if directory.join(MANIFEST).exists() {
+        let why = "the directory already contains a finished backup; use a different directory";
+        return Err(refused(why.to_owned()));
+    }
+    let plan = match files::read_text::<Plan>(directory, PLAN).map_err(refused)? {
+        Some(plan) => {
+            check(&plan, cluster, (&keyspaces, recovered)).map_err(refused)?;
+            plan
+        }
+        None => {
+            let entries = fs::read_dir(directory);
+            let mut entries = entries
+                .map_err(|error| failed("list the backup directory", error))?
+                .flatten();
+            // An earlier run may have ended while it wrote the plan.
+            let part = format!("{PLAN}.part");
+            if entries.any(|entry| entry.file_name() != part.as_str()) {
+                let why = "the directory is not empty and does not contain a backup; use an empty or \
+                     new directory";
+                return Err(refused(why.to_owned()));
+            }
+            let plan = Plan {
+                id: rand::random(),
+                key: provider.map(wrapped).transpose().map_err(Failure::local)?,
+                cluster_id: cluster.id.clone(),
+                nodes: cluster.incarnations(),
+                keyspaces,
+                recovered,
+            };
+            files::write_text(directory, PLAN, plan.format(), &plan)
+                .map_err(|error| failed("write the plan file", error))?;
+            plan
+        }
+    };
+    // Some file systems lock only what is open for writing.
+    let mut options = File::options();
+    let lock = options.read(true).write(true).open(directory.join(PLAN));
+    let lock = lock.map_err(|error| failed("open the plan file for locking", error))?;
+    lock.try_lock().map_err(|error| match error {
+        TryLockError::WouldBlock => refused(BUSY.to_owned()),
+        TryLockError::Error(error) => refused(format!(
+            "cannot lock the backup directory: {error}; nothing was saved. Use a directory on a \
+             file system that supports file locks"
+        )),
+    })?;
+    let key = Key::of(&plan, provider, "--encrypt-with").map_err(refused)?;
+    Ok((plan, key, lock))
+}
+
+/// Whether a half-written backup is of this cluster and these keyspaces, and made in the same way.
+fn check(
+    plan: &Plan,
+    cluster: &Cluster,
+    (keyspaces, recovered): (&[Keyspace], bool),
+) -> Result<(), String> {
+    if !cluster.is(&plan.cluster_id, &plan.nodes) {
+        let (theirs, ours) = (&plan.cluster_id, &cluster.id);
+        return Err(format!(
+            "the directory contains an unfinished backup of cluster `{theirs}`, but the endpoints \
+             lead to cluster `{ours}`, where none of the original nodes responds with its \
+             original data; start the original nodes, or use a different directory"
+        ));
+    }
+    if plan.recovered != recovered {
+        let command = match plan.recovered {
+            true => "admin recover",
+            false => "backup create",
+        };
+        return Err(format!(
+            "the directory contains an unfinished backup that was started by `hansa {command}`; \
+             run that command again to resume it, or use a different directory"
+        ));
+    }
+    if plan.keyspaces != keyspaces {
+        let names: Vec<&str> = plan.keyspaces.iter().map(|it| it.name.as_str()).collect();
+        return Err(format!(
+            "the directory contains an unfinished backup of different keyspaces; to resume it, \
+             select the same keyspaces (`{}`), or use a different directory",
+            names.join(" ")
+        ));
+    }
+    Ok(())
+}
+
+/// Saves one shard, unless an earlier run did.
+async fn save(work: Arc<Work>, at: usize, shard: Shard) -> Result<(), Failure> {
+    let file = shard.file();
+    // Reads the whole file.
+    let kept = block_in_place(|| {
+        Reader::open(&work.directory, &file, work.plan.id).and_then(Reader::note)
+    });
+    let note = match kept {
+        Ok(note) => {
+            work.kept.fetch_add(1, Ordering::Relaxed);
+            work.progress.add(note.rows, note.bytes);
+            note
+        }
+        // Missing, or damaged meanwhile.
+        Err(_) if work.plan.recovered => gather(&work, &shard).await?,
+        Err(_) => fetch(&work, &shard).await?,
+    };
+    let mut notes = work.notes.lock().unwrap_or_else(PoisonError::into_inner);
+    notes.push((at, note));
+    Ok(())
+}
+
+/// Reads a shard from whoever holds it. All of it comes from one node: another one begins anew.
+async fn fetch(work: &Work, shard: &Shard) -> Result<Note, Failure> {
+    let mut errand = work.nodes.errand(&shard.keyspace)?;
+    loop {
+        match copy(errand.node(), work, shard).await {
+            Err(Failure::Call(error, _)) => {
+                let again = errand.failed(error).await;
+                again.map_err(|error| Failure::Call(error, BACKUP.to_owned()))?;
+            }
+            done => return done,
+        }
+    }
+}
+
+async fn copy(node: &Admin, work: &Work, shard: &Shard) -> Result<Note, Failure> {
+    let mut pages = node.read_shard(&shard.keyspace, shard.index).await?;
+    let mut writer = work.write(shard)?;
+    while let Some(page) = pages.next().await? {
+        work.add(shard, &mut writer, &page)?;
+    }
+    work.finish(shard, writer)
+}
+
+/// Reads a shard from everybody who holds it. Pages merge: what several have in common does no harm.
+async fn gather(work: &Work, shard: &Shard) -> Result<Note, Failure> {
+    let mut writer = work.write(shard)?;
+    let mut add = |page: &ShardPage| work.add(shard, &mut writer, page);
+    let mut accepted = Accepted::default();
+    for node in work.nodes.within(&shard.keyspace) {
+        let reading = node.read_shard_undecided(&shard.keyspace, shard.index);
+        let mut pages = match reading.await {
+            Err(error) if error.reason() == "NOT_HERE" => continue,
+            pages => pages.map_err(again)?,
+        };
+        while let Some(page) = pages.next().await.map_err(again)? {
+            if let Some(page) = accepted.hold_back(page) {
+                add(&page)?;
+            }
+        }
+    }
+    for page in accepted.pages() {
+        add(&page)?;
+    }
+    work.finish(shard, writer)
+}
+
+fn again(error: Error) -> Failure {
+    Failure::Call(
+        error,
+        format!("{BACKUP} stopped (run the same command again to resume it)"),
+    )
+}
+
+impl Work {
+    fn write(&self, shard: &Shard) -> Result<Writer, Failure> {
+        let writer = Writer::create(&self.directory, shard.file(), self.plan.id);
+        writer.map_err(|error| self.failed(shard, &error))
+    }
+
+    fn add(&self, shard: &Shard, writer: &mut Writer, page: &ShardPage) -> Result<(), Failure> {
+        writer
+            .add(&self.key.encrypt(&shard.file(), page))
+            .map_err(|error| self.failed(shard, &error))
+    }
+
+    fn finish(&self, shard: &Shard, writer: Writer) -> Result<Note, Failure> {
+        let note = block_in_place(|| writer.finish());
+        let note = note.map_err(|error| self.failed(shard, &error))?;
+        self.progress.add(note.rows, note.bytes);
+        Ok(note)
+    }
+
+    fn failed(&self, shard: &Shard, error: &io::Error) -> Failure {
+        let path = self.directory.join(shard.file());
+        Failure::local(format!(
+            "cannot write {}: {error}. The completed shards are kept; run the same command again \
+             to resume the backup",
+            path.display()
+        ))
+    }
+}
+
+/// Marks the backup as finished.
+fn finish(work: &Work) -> Result<Manifest, Failure> {
+    let mut notes = work.notes.lock().unwrap_or_else(PoisonError::into_inner);
+    notes.sort_by_key(|(at, _)| *at);
+    let manifest = Manifest {
+        plan: work.plan.clone(),
+        files: notes.drain(..).map(|(_, note)| note).collect(),
+    };
+    let written = files::write_text(&work.directory, MANIFEST, work.plan.format(), &manifest);
+    written.map_err(|error| {
+        let name = work.directory.display();
+        Failure::local(format!(
+            "cannot write the backup manifest in {name}: {error}; run the same command again to \
+             finish the backup"
+        ))
+    })?;
+    Ok(manifest)
+}
+
+fn print(output: Output, directory: &Path, manifest: &Manifest, kept: u64) -> Result<(), Failure> {
+    let files = &manifest.files;
+    let shards = files.len();
+    let (rows, bytes) = (manifest.rows(), manifest.bytes());
+    let mut oldest = files.iter().map(|note| note.staleness_ms);
+    let staleness = oldest.try_fold(0, |a, b| Some(b?.max(a)));
+    let (id, directory) = (&manifest.plan.cluster_id, directory.display());
+    if output.is_json() {
+        let keyspaces = manifest.plan.keyspaces.iter().map(|it| &it.name);
+        return output.json(&json!({
+            "directory": directory.to_string(),
+            "cluster_id": id,
+            "keyspaces": keyspaces.collect::<Vec<_>>(),
+            "shards": shards,
+            "kept": kept,
+            "rows": rows,
+            "bytes": bytes,
+            "staleness_ms": staleness,
+        }));
+    }
+    let earlier = match kept {
+        0 => String::new(),
+        kept => format!(" ({kept} reused from an earlier run)"),
+    };
+    let holds = match staleness {
+        Some(0) => {
+            "the backup contains every write that was acknowledged before its shard was read"
+                .to_owned()
+        }
+        Some(ms) => {
+            format!(
+                "the backup contains every write that was acknowledged until about {ms} ms before \
+                 its shard was read"
+            )
+        }
+        None => "the most recent writes may be missing from the backup: a source node could not \
+             determine how far behind it was"
+            .to_owned(),
+    };
+    let size = size(bytes);
+    output.value(
+        format!(
+            "saved cluster {id} to {directory}: {shards} shards{earlier}, {rows} rows, {size}\n\
+             {holds}\n"
+        )
+        .as_bytes(),
+    )
+}

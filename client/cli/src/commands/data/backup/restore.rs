@@ -1,0 +1,207 @@
+//! `hansa backup restore`: every page merged into a running cluster.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use hansa_client::admin::KeyspaceInfo;
+use serde_json::json;
+
+use super::args::RestoreArgs;
+use super::encryption::Key;
+use super::files::{Keyspace, Manifest, Plan, Reader, Shard};
+use super::shards::{Progress, each, merge};
+use super::subjects::copy_keys;
+use super::{size, verify};
+use crate::connect::nodes::{Cluster, Nodes};
+use crate::connect::options::Reach;
+use crate::terminal::exit::{Code, Failure, RESTORE, told};
+use crate::terminal::output::Output;
+
+/// Damaged files that an error names, at most; `verify` names all.
+const NAMED_MAX: usize = 3;
+
+/// What all shards need.
+struct Work {
+    nodes: Nodes,
+    directory: PathBuf,
+    backup: u64,
+    key: Key,
+    progress: Arc<Progress>,
+}
+
+pub(super) async fn run(
+    reach: &Reach,
+    output: Output,
+    args: &RestoreArgs,
+) -> Result<Code, Failure> {
+    let directory = args.directory.clone();
+    let manifest = verify::manifest(&directory)?;
+    let mut plan = manifest.plan.clone();
+    let key = Key::of(&plan, args.decrypt_with.as_ref(), "--decrypt-with");
+    let key = key.map_err(|why| Failure::local(format!("{}: {why}", directory.display())))?;
+    plan.keyspaces.retain(|it| it.is_among(&args.keyspaces));
+    let (nodes, cluster) = Nodes::find(reach).await?;
+    check(&plan, &cluster, &args.keyspaces)?;
+    for saved in &plan.keyspaces {
+        check_protection(saved, cluster.keyspace(&saved.name)?, args.other_regions)?;
+    }
+    let shards = plan.shards();
+    check_files(&directory, &manifest, &shards)?;
+    let keys: BTreeSet<&str> = plan
+        .keyspaces
+        .iter()
+        .map(|it| it.encrypted_by.as_str())
+        .filter(|it| !it.is_empty())
+        .collect();
+    if !keys.is_empty() && plan.cluster_id != cluster.id {
+        copy_keys((reach, args), (&plan, &keys), (&nodes, &cluster)).await?;
+    }
+    let work = Arc::new(Work {
+        nodes,
+        directory,
+        key,
+        backup: plan.id,
+        progress: Progress::new("restored", RESTORE, shards.len()),
+    });
+    let one = |at: usize| restore(Arc::clone(&work), shards[at].clone());
+    let restored = each(&work.progress, one).await;
+    let rows = work.progress.rows.load(Ordering::Relaxed);
+    restored.map_err(|failure| match rows {
+        0 => failure,
+        _ => Failure::Partly(Box::new(failure)),
+    })?;
+    let printed = print(output, &work, &cluster.id, shards.len());
+    told(printed.map_err(Failure::afterwards), Code::Ok)
+}
+
+/// Whether the cluster can take these keyspaces.
+fn check(plan: &Plan, cluster: &Cluster, names: &[String]) -> Result<(), Failure> {
+    let id = &cluster.id;
+    let has = |name: &&String| plan.keyspaces.iter().any(|it| it.name == **name);
+    if let Some(unknown) = names.iter().find(|name| !has(name)) {
+        return Err(Failure::local(format!(
+            "the backup does not contain keyspace `{unknown}`; nothing was restored"
+        )));
+    }
+    if plan.cluster_id == *id && !cluster.is(id, &plan.nodes) {
+        return Err(Failure::local(format!(
+            "cluster `{id}` has the same cluster ID as the backup, but none of the original nodes \
+             responds with its original data; nothing was restored. If this is the original \
+             cluster, start those nodes. If the cluster was rebuilt, give it a new cluster_id and \
+             empty data directories: under the same ID, its strong counter updates cannot be \
+             distinguished from those in the backup"
+        )));
+    }
+    for keyspace in &plan.keyspaces {
+        let (name, theirs) = (&keyspace.name, &keyspace.value_type);
+        let there = cluster.keyspaces.iter().find(|it| it.name == *name);
+        match there.map(|it| &it.r#type) {
+            Some(ours) if ours == theirs => {}
+            Some(ours) => {
+                return Err(Failure::local(format!(
+                    "keyspace `{name}` has type {theirs} in the backup but type {ours} in cluster \
+                     `{id}`; nothing was restored. To skip this keyspace, list the other \
+                     keyspaces on the command line"
+                )));
+            }
+            None => {
+                return Err(Failure::local(format!(
+                    "cluster `{id}` has no keyspace `{name}`; nothing was restored. Add the \
+                     keyspace to the topology with type {theirs}, or skip it by listing the other \
+                     keyspaces on the command line"
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Rows are merged as they were stored: a restore neither encrypts nor decrypts, and takes none over a border unasked.
+fn check_protection(
+    saved: &Keyspace,
+    there: &KeyspaceInfo,
+    may_leave: bool,
+) -> Result<(), Failure> {
+    let (name, homes) = (&saved.name, &saved.restricted_to);
+    if saved.encrypted_by != there.encrypted_by {
+        return Err(Failure::local(format!(
+            "the `encrypted_by` setting of keyspace `{name}` differs between the backup and the \
+             cluster; nothing was restored. Restore into a keyspace with the same setting. To \
+             change the encryption afterward, copy the rows with `hansa kv export` and `hansa kv \
+             import`"
+        )));
+    }
+    let stays = there.restricted && there.regions.iter().all(|it| homes.contains(it));
+    if homes.is_empty() || stays || may_leave {
+        return Ok(());
+    }
+    Err(Failure::local(format!(
+        "keyspace `{name}` was restricted to {} when it was backed up, but this cluster does not \
+         enforce that restriction; nothing was restored. If its rows may be stored in other \
+         regions, add --other-regions",
+        homes.join(", ")
+    )))
+}
+
+/// Nothing is restored from a damaged backup: half of it would look like all.
+fn check_files(directory: &Path, manifest: &Manifest, shards: &[Shard]) -> Result<(), Failure> {
+    let names: BTreeSet<String> = shards.iter().map(Shard::file).collect();
+    let wanted = manifest
+        .files
+        .iter()
+        .filter(|note| names.contains(&note.file));
+    let damages = verify::damages(directory, manifest.plan.id, wanted);
+    if damages.is_empty() {
+        return Ok(());
+    }
+    let named = damages.iter().take(NAMED_MAX);
+    let named: Vec<String> = named
+        .map(|(file, what)| format!("{file}: {what}"))
+        .collect();
+    Err(Failure::local(format!(
+        "the backup in {} has {} damaged files ({}); nothing was restored. `hansa backup verify` \
+         lists all damaged files. You can still restore undamaged keyspaces by listing them on \
+         the command line",
+        directory.display(),
+        damages.len(),
+        named.join(", ")
+    )))
+}
+
+/// Restores one shard, page by page.
+async fn restore(work: Arc<Work>, shard: Shard) -> Result<(), Failure> {
+    let file = shard.file();
+    let damaged = |what: String| {
+        let path = work.directory.join(&file);
+        Failure::local(format!("{}: {what}", path.display()))
+    };
+    let mut pages = Reader::open(&work.directory, &file, work.backup).map_err(damaged)?;
+    let mut errand = work.nodes.errand(&shard.keyspace)?;
+    while let Some(page) = pages.next().map_err(damaged)? {
+        let (rows, bytes) = (u64::from(page.rows), page.page.len() as u64);
+        let page = work.key.decrypt(&file, page).map_err(damaged)?;
+        merge(&mut errand, &shard.keyspace, page).await?;
+        work.progress.add(rows, bytes);
+    }
+    Ok(())
+}
+
+fn print(output: Output, work: &Work, cluster: &str, shards: usize) -> Result<(), Failure> {
+    let rows = work.progress.rows.load(Ordering::Relaxed);
+    let bytes = work.progress.bytes.load(Ordering::Relaxed);
+    if output.is_json() {
+        return output.json(&json!({
+            "cluster_id": cluster,
+            "shards": shards,
+            "rows": rows,
+            "bytes": bytes,
+        }));
+    }
+    let size = size(bytes);
+    output.value(
+        format!("restored into cluster {cluster}: {shards} shards, {rows} rows, {size}\n")
+            .as_bytes(),
+    )
+}

@@ -1,0 +1,131 @@
+//! Several shards at once, and how far they are.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use hansa_client::Applied;
+use hansa_client::admin::ShardPage;
+use tokio::task::JoinSet;
+use tokio::time::interval;
+
+use super::files::Page;
+use super::size;
+use crate::connect::nodes::Errand;
+use crate::terminal::exit::{Failure, RESTORE};
+use crate::terminal::interrupt::Interrupt;
+use crate::terminal::progress::{Bar, PERIOD};
+
+/// As many as a node serves at once; each has a page or two in memory.
+const AT_ONCE: usize = 4;
+
+/// What was done so far.
+#[derive(Debug)]
+pub(super) struct Progress {
+    doing: &'static str,
+    /// The same, for what to do when it ends early.
+    what: &'static str,
+    all: usize,
+    pub(super) shards: AtomicU64,
+    pub(super) rows: AtomicU64,
+    pub(super) bytes: AtomicU64,
+}
+
+impl Progress {
+    /// `what` is one of [`BACKUP`](crate::terminal::exit::BACKUP) and [`RESTORE`].
+    pub(super) fn new(doing: &'static str, what: &'static str, all: usize) -> Arc<Progress> {
+        Arc::new(Progress {
+            doing,
+            what,
+            all,
+            shards: AtomicU64::new(0),
+            rows: AtomicU64::new(0),
+            bytes: AtomicU64::new(0),
+        })
+    }
+
+    pub(super) fn add(&self, rows: u64, bytes: u64) {
+        self.rows.fetch_add(rows, Ordering::Relaxed);
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    fn show(&self, bar: &Bar) {
+        let count = |number: &AtomicU64| number.load(Ordering::Relaxed);
+        let (shards, rows) = (count(&self.shards), count(&self.rows));
+        let (doing, all, bytes) = (self.doing, self.all, size(count(&self.bytes)));
+        bar.show(shards, all as u64, || {
+            format!("{doing} {shards} of {all} shards, {rows} rows, {bytes}")
+        });
+    }
+}
+
+/// Does the work of every shard, a few at once, and ends with the first failure or signal: what is under way then is dropped.
+pub(super) async fn each<W>(progress: &Progress, work: impl Fn(usize) -> W) -> Result<(), Failure>
+where
+    W: Future<Output = Result<(), Failure>> + Send + 'static,
+{
+    let bar = Bar::new();
+    let mut shards = 0..progress.all;
+    let mut running = JoinSet::new();
+    let mut ticks = interval(PERIOD);
+    let mut interrupt = Interrupt::new()?;
+    loop {
+        while running.len() < AT_ONCE
+            && let Some(shard) = shards.next()
+        {
+            running.spawn(work(shard));
+        }
+        tokio::select! {
+            done = running.join_next() => match done {
+                None => return Ok(()),
+                Some(Ok(Ok(()))) => {
+                    progress.shards.fetch_add(1, Ordering::Relaxed);
+                }
+                Some(Ok(Err(failure))) => return Err(failure),
+                Some(Err(error)) => return Err(Failure::local(format!("an internal task failed while processing a shard: {error}"))),
+            },
+            _ = ticks.tick() => progress.show(&bar),
+            () = interrupt.heard() => return Err(Failure::Interrupted(Applied::No, progress.what)),
+        }
+    }
+}
+
+/// Of what replicas have accepted for a row, that of the highest ballot: only that one has seen all that was decided before.
+#[derive(Default)]
+pub(super) struct Accepted(BTreeMap<Vec<u8>, (Vec<u8>, ShardPage)>);
+
+impl Accepted {
+    /// Takes a page of an undecided row, and gives any other back.
+    pub(super) fn hold_back(&mut self, page: ShardPage) -> Option<ShardPage> {
+        let Some(undecided) = page.undecided.clone() else {
+            return Some(page);
+        };
+        let known = self.0.get(&undecided.row[..]);
+        if known.is_none_or(|(ballot, _)| ballot[..] < undecided.ballot[..]) {
+            self.0
+                .insert(undecided.row.into(), (undecided.ballot.into(), page));
+        }
+        None
+    }
+
+    pub(super) fn pages(self) -> impl Iterator<Item = ShardPage> {
+        self.0.into_values().map(|(_, page)| page)
+    }
+}
+
+/// Gives a page to the first node that takes it. Any may: it hands rows on that it does not hold.
+pub(super) async fn merge(
+    errand: &mut Errand<'_>,
+    keyspace: &str,
+    page: Page,
+) -> Result<(), Failure> {
+    if page.rows == 0 {
+        return Ok(());
+    }
+    let merged = errand
+        .run(|node| node.merge_page(keyspace, page.page.clone(), page.check))
+        .await;
+    merged
+        .map(drop)
+        .map_err(|error| Failure::Call(error, RESTORE.to_owned()))
+}

@@ -1,0 +1,102 @@
+//! `hansa backup verify`: everything read once, no node asked.
+
+use std::path::Path;
+
+use serde_json::{Value as Json, json};
+
+use super::files::{self, MANIFEST, Manifest, Note, PLAN, Plan, Reader, Shard};
+use super::size;
+use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::output::Output;
+
+/// A file that is not as the manifest has it, and what is wrong.
+pub(super) type Damage = (String, String);
+
+/// The manifest of a finished backup.
+pub(super) fn manifest(directory: &Path) -> Result<Manifest, Failure> {
+    let name = directory.display();
+    let refused = |why: String| Failure::local(format!("{name}: {why}"));
+    let manifest: Option<Manifest> = files::read_text(directory, MANIFEST).map_err(refused)?;
+    if let Some(manifest) = manifest {
+        let named = manifest.files.iter().map(|note| note.file.clone());
+        return match named.eq(manifest.plan.shards().iter().map(Shard::file)) {
+            true => Ok(manifest),
+            false => Err(refused(
+                "the backup is invalid: the files listed in its manifest do not match its shards"
+                    .to_owned(),
+            )),
+        };
+    }
+    Err(refused(
+        match files::read_text::<Plan>(directory, PLAN).map_err(refused)? {
+            Some(plan) => {
+                let shards = plan.shards();
+                let there = shards
+                    .iter()
+                    .filter(|it| directory.join(it.file()).exists());
+                let (there, all) = (there.count(), shards.len());
+                format!(
+                    "the backup is not finished: only {there} of {all} shards were saved; run \
+                     `hansa backup create` again to resume it"
+                )
+            }
+            None => "the directory does not contain a backup".to_owned(),
+        },
+    ))
+}
+
+/// Reads every file of these, and names those that are damaged or missing.
+pub(super) fn damages<'a>(
+    directory: &Path,
+    backup: u64,
+    files: impl IntoIterator<Item = &'a Note>,
+) -> Vec<Damage> {
+    let damage = |note: &Note| {
+        let found = Reader::open(directory, &note.file, backup).and_then(Reader::note);
+        let what = match found {
+            Ok(found) if found == *note => return None,
+            Ok(_) => "the file does not match its entry in the manifest".to_owned(),
+            Err(what) => what,
+        };
+        Some((note.file.clone(), what))
+    };
+    files.into_iter().filter_map(damage).collect()
+}
+
+pub(super) fn run(output: Output, directory: &Path) -> Result<Code, Failure> {
+    let manifest = manifest(directory)?;
+    let damages = damages(directory, manifest.plan.id, &manifest.files);
+    let code = match damages.is_empty() {
+        true => Code::Ok,
+        false => Code::Usage,
+    };
+    told(print(output, &manifest, &damages), code)
+}
+
+fn print(output: Output, manifest: &Manifest, damages: &[Damage]) -> Result<(), Failure> {
+    let (id, shards) = (&manifest.plan.cluster_id, manifest.files.len());
+    let (rows, bytes) = (manifest.rows(), manifest.bytes());
+    if output.is_json() {
+        let damage = |(file, what): &Damage| json!({"file": file, "what": what});
+        return output.json(&json!({
+            "cluster_id": id,
+            "whole": damages.is_empty(),
+            "shards": shards,
+            "rows": rows,
+            "bytes": bytes,
+            "damaged": damages.iter().map(damage).collect::<Vec<Json>>(),
+        }));
+    }
+    let mut text: String = damages
+        .iter()
+        .map(|(file, what)| format!("{file}: {what}\n"))
+        .collect();
+    text += &match damages.len() {
+        0 => format!(
+            "intact: {shards} shards of cluster {id}, {rows} rows, {}\n",
+            size(bytes)
+        ),
+        damaged => format!("damaged: {damaged} of {shards} shards of cluster {id}\n"),
+    };
+    output.value(text.as_bytes())
+}

@@ -1,0 +1,475 @@
+//! `hansa conflicts list|show|restore`: register values that lost to writes that had not seen them.
+//!
+//! Every node keeps what met there, so all are asked, and what several tell is told once.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write as _};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use clap::Subcommand;
+use hansa_client::admin::{Conflict, ConflictSide, ConflictsReply, ConflictsRequest, Decider};
+use hansa_client::{Consistency, Error, Etag, Expect, Key, TTL_MIN, Written};
+use serde_json::{Map, Value as Json, json};
+
+use crate::connect::builder;
+use crate::connect::nodes::Nodes;
+use crate::connect::options::Reach;
+use crate::terminal::exit::{CONFLICT, Code, Failure, told};
+use crate::terminal::output::{Output, Printing, Style, put_bytes, receipt};
+use crate::terminal::parse::ttl;
+use crate::terminal::text::{Encoding, about};
+
+fn conflict(text: &str) -> Result<u64, String> {
+    let digits = text.len() == 16 && text.bytes().all(|it| it.is_ascii_hexdigit());
+    let id = u64::from_str_radix(text, 16).ok().filter(|_| digits);
+    id.ok_or_else(|| {
+        "expected a conflict ID of 16 hexadecimal digits, as shown by `hansa conflicts list`"
+            .to_owned()
+    })
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum ConflictsCommand {
+    /// List register values that were overwritten by concurrent writes
+    #[command(after_help = "\
+A conflict occurs when a write overwrites a value that it had not seen. The command queries all reachable nodes and \
+lists each conflict once, oldest first. Each node keeps losing values for one week, up to a total of about 64 MiB.
+
+Examples:
+  hansa conflicts list
+  hansa conflicts list profiles --key ada
+  hansa conflicts list profiles --since 2h -o json")]
+    List {
+        /// Name of the keyspace [default: all keyspaces]
+        keyspace: Option<String>,
+        /// List only conflicts detected within this period: a whole number followed by s, m, h or d
+        #[arg(long, value_name = "TIME", value_parser = ttl)]
+        since: Option<Duration>,
+        /// List only the conflicts of this partition key, with any sort key
+        #[arg(long)]
+        key: Option<String>,
+        /// Read --key and print keys as hexadecimal; does not affect JSON output
+        #[arg(long, conflicts_with = "base64")]
+        hex: bool,
+        /// Read --key and print keys as base64; does not affect JSON output
+        #[arg(long)]
+        base64: bool,
+    },
+    /// Show a conflict and its losing value
+    #[command(after_help = "Example:\n  hansa conflicts show 0123456789abcdef")]
+    Show {
+        /// ID of the conflict, as shown by `hansa conflicts list`
+        #[arg(value_parser = conflict)]
+        id: u64,
+    },
+    /// Restore the losing value if the key still has the winning value
+    #[command(after_help = "\
+The restore is a new write at level strong, so it replaces the winning value in every region. If the losing write was \
+a delete, the key is deleted again. A value with a time to live keeps its original expiry time. The conflict remains \
+in the list.
+
+Example:
+  hansa conflicts restore 0123456789abcdef")]
+    Restore {
+        /// ID of the conflict, as shown by `hansa conflicts list`
+        #[arg(value_parser = conflict)]
+        id: u64,
+        /// Restore the value even if the key has been written since the conflict
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+/// Runs one command.
+pub(crate) async fn run(
+    reach: &Reach,
+    printing: Printing,
+    command: ConflictsCommand,
+) -> Result<Code, Failure> {
+    let output = Output::new(printing.format);
+    match command {
+        ConflictsCommand::List {
+            keyspace,
+            since,
+            key,
+            hex,
+            base64,
+        } => {
+            let encoding = Encoding::of(hex, base64);
+            let key = key.map(|text| partition_key(encoding, &text)).transpose()?;
+            let since = since.map_or(0, |time| now_ms().saturating_sub(ms(time)));
+            let request = ConflictsRequest {
+                keyspace: keyspace.unwrap_or_default(),
+                since_ms: since,
+                ..ConflictsRequest::default()
+            };
+            let found = Found::by(reach, request, key.as_deref()).await?;
+            told(found.print(output, encoding), Code::Ok)
+        }
+        ConflictsCommand::Show { id } => match one(reach, id).await? {
+            Some(conflict) => told(show(output, &conflict), Code::Ok),
+            None => Ok(Code::No),
+        },
+        ConflictsCommand::Restore { id, force } => match one(reach, id).await? {
+            Some(conflict) => restore(reach, output, conflict, force).await,
+            None => Ok(Code::No),
+        },
+    }
+}
+
+/// Decodes the value of `--key`.
+fn partition_key(encoding: Encoding, text: &str) -> Result<Vec<u8>, Failure> {
+    if text.is_empty() {
+        return Err(Failure::local(
+            "the key is empty: omit --key to list the conflicts of all keys",
+        ));
+    }
+    encoding.decode(text)
+}
+
+/// What all nodes together know.
+struct Found {
+    /// The oldest first.
+    conflicts: Vec<Conflict>,
+    /// Nodes that were not asked or did not answer.
+    silent: Vec<String>,
+}
+
+impl Found {
+    async fn by(
+        reach: &Reach,
+        request: ConflictsRequest,
+        key: Option<&[u8]>,
+    ) -> Result<Found, Failure> {
+        let (nodes, cluster) = Nodes::find(reach).await?;
+        let mut silent = cluster.silent;
+        let mut known = BTreeMap::new();
+        let (mut answered, mut failed) = (false, None);
+        for admin in nodes.all() {
+            let fetch = |request: ConflictsRequest| admin.conflicts(request);
+            match pages(fetch, request.clone(), key, &mut known).await {
+                Ok(()) => answered = true,
+                Err(error) => {
+                    silent.push(error.endpoint().to_owned());
+                    failed = Some(error);
+                }
+            }
+        }
+        if let Some(error) = failed.filter(|_| !answered) {
+            return Err(error.into());
+        }
+        let mut conflicts: Vec<Conflict> = known.into_values().collect();
+        conflicts.sort_by_key(|conflict| (conflict.found_ms, conflict.id));
+        if !silent.is_empty() {
+            let names = silent.join(", ");
+            let _ = writeln!(
+                io::stderr(),
+                "note: no response from {names}; conflicts recorded only there are not \
+                     included"
+            );
+        }
+        Ok(Found { conflicts, silent })
+    }
+
+    fn print(&self, output: Output, encoding: Encoding) -> Result<(), Failure> {
+        match output.style {
+            Style::Json => {
+                let conflicts: Vec<Json> = self.conflicts.iter().map(object).collect();
+                output.json(&json!({"conflicts": conflicts, "silent": self.silent}))
+            }
+            Style::Jsonl => {
+                let mut each = self.conflicts.iter();
+                each.try_for_each(|conflict| output.json(&object(conflict)))
+            }
+            Style::Table | Style::Plain => {
+                let head = [
+                    "id", "found", "keyspace", "key", "sort", "lost", "to", "by", "bytes",
+                ];
+                let rows: Vec<_> = self.conflicts.iter().map(|it| row(encoding, it)).collect();
+                output.rows_under_head(&head, &rows)
+            }
+        }
+    }
+}
+
+/// Adds what one node found to what is known. With a `key`, adds only the conflicts of that partition key.
+///
+/// Nodes cannot filter by key, so every page is read, including the pages that follow a page without a match.
+async fn pages<F>(
+    fetch: impl Fn(ConflictsRequest) -> F,
+    mut request: ConflictsRequest,
+    key: Option<&[u8]>,
+    known: &mut BTreeMap<u64, Conflict>,
+) -> Result<(), Error>
+where
+    F: Future<Output = Result<ConflictsReply, Error>>,
+{
+    loop {
+        let page = fetch(request.clone()).await?;
+        for mut conflict in page.conflicts {
+            if key.is_some_and(|key| conflict.key != key) {
+                continue;
+            }
+            if let Some(before) = known.get(&conflict.id) {
+                conflict.found_ms = conflict.found_ms.min(before.found_ms);
+                // Where it met a later winner: the row is more likely to hold that one.
+                if before.winner_etag > conflict.winner_etag {
+                    continue;
+                }
+            }
+            known.insert(conflict.id, conflict);
+        }
+        if page.next == 0 {
+            return Ok(());
+        }
+        request.after = page.next;
+    }
+}
+
+/// One conflict with its value. Says so when nobody has it.
+async fn one(reach: &Reach, id: u64) -> Result<Option<Conflict>, Failure> {
+    let request = ConflictsRequest {
+        id,
+        values: true,
+        ..ConflictsRequest::default()
+    };
+    let found = Found::by(reach, request, None).await?.conflicts.pop();
+    if found.is_none() {
+        let why = "the ID is wrong, the conflict is no longer retained, or its value has expired";
+        let _ = writeln!(io::stderr(), "not found: {why}");
+    }
+    Ok(found)
+}
+
+/// Writes the loser back as a new write.
+async fn restore(
+    reach: &Reach,
+    output: Output,
+    conflict: Conflict,
+    force: bool,
+) -> Result<Code, Failure> {
+    let ends = conflict.loser.as_ref().map_or(0, |side| side.expires_at_ms);
+    let left = (ends > 0).then(|| Duration::from_millis(ends.saturating_sub(now_ms())));
+    if left.is_some_and(|left| left < TTL_MIN) {
+        return Err(Failure::local(
+            "the losing value has expired or expires within a second, so it was not restored",
+        ));
+    }
+    let client = builder(reach).build().await?;
+    let key = Key::from((&conflict.key, &conflict.sort));
+    let (keyspace, value) = (conflict.keyspace.clone(), conflict.value.clone());
+    let call = match (force, value) {
+        (false, value) => {
+            let winner = Expect::Etag(Etag(conflict.winner_etag.clone()));
+            client.cas(keyspace, key, winner, value)
+        }
+        (true, Some(value)) => client.put(keyspace, key, value),
+        (true, None) => client.delete(keyspace, key),
+    };
+    let call = match left {
+        Some(left) => call.ttl(left),
+        None => call,
+    };
+    let written = call.level(Consistency::Strong).await;
+    let written = written.map_err(|error| Failure::Call(error, CONFLICT.to_owned()))?;
+    told(
+        restored(output, &conflict, &written).map_err(Failure::afterwards),
+        Code::Ok,
+    )
+}
+
+fn restored(output: Output, conflict: &Conflict, written: &Written) -> Result<(), Failure> {
+    output.explain(true, &written.receipt);
+    if output.is_json() {
+        return output.json(&json!({
+            "restored": object(conflict),
+            "etag": written.etag.to_string(),
+            "receipt": receipt(&written.receipt),
+        }));
+    }
+    output.value(format!("ok {}\n", written.etag).as_bytes())
+}
+
+fn show(output: Output, conflict: &Conflict) -> Result<(), Failure> {
+    if output.is_json() {
+        return output.json(&object(conflict));
+    }
+    let side = |side: &Option<ConflictSide>| {
+        let side = side.clone().unwrap_or_default();
+        let what = match (side.strong, side.deleted) {
+            (true, true) => "a strong delete",
+            (true, false) => "a strong write",
+            (false, true) => "a delete",
+            (false, false) => "a write",
+        };
+        let (node, age) = (&side.node, ago(side.hlc >> 16));
+        format!("{what} in {} ({node}), {age} ago", side.region)
+    };
+    let mut lines = vec![
+        ("id", format!("{:016x}", conflict.id)),
+        ("keyspace", conflict.keyspace.clone()),
+        ("key", Encoding::Raw.show(&conflict.key)),
+    ];
+    if !conflict.sort.is_empty() {
+        lines.push(("sort", Encoding::Raw.show(&conflict.sort)));
+    }
+    lines.extend([
+        ("lost", side(&conflict.loser)),
+        ("to", side(&conflict.winner)),
+        ("by", why(conflict).to_owned()),
+        ("found", format!("{} ago", ago(conflict.found_ms))),
+    ]);
+    if let Some(value) = &conflict.value {
+        lines.push(("value", Encoding::Raw.show(value)));
+    }
+    let text = lines
+        .iter()
+        .map(|(name, what)| format!("{name:<9} {what}\n"));
+    output.value(text.collect::<String>().as_bytes())
+}
+
+fn why(conflict: &Conflict) -> &'static str {
+    match conflict.decider() {
+        Decider::StrongVersion => "strong: the losing write had not seen the strong write",
+        Decider::Clock => "clock: the losing write has the earlier timestamp",
+        Decider::Tie => "tie: both writes have the same timestamp, so node order decided",
+        Decider::Unspecified => "a rule that this version of Hansa does not recognize",
+    }
+}
+
+fn row(encoding: Encoding, conflict: &Conflict) -> Vec<String> {
+    let region = |side: &Option<ConflictSide>| side.clone().unwrap_or_default().region;
+    let deleted = conflict.loser.as_ref().is_some_and(|side| side.deleted);
+    vec![
+        format!("{:016x}", conflict.id),
+        ago(conflict.found_ms),
+        conflict.keyspace.clone(),
+        encoding.show(&conflict.key),
+        encoding.show(&conflict.sort),
+        region(&conflict.loser),
+        region(&conflict.winner),
+        decider(conflict).to_owned(),
+        match deleted {
+            true => "deleted".to_owned(),
+            false => conflict.value_bytes.to_string(),
+        },
+    ]
+}
+
+fn decider(conflict: &Conflict) -> &'static str {
+    match conflict.decider() {
+        Decider::StrongVersion => "strong",
+        Decider::Clock => "clock",
+        Decider::Tie => "tie",
+        Decider::Unspecified => "unknown",
+    }
+}
+
+fn object(conflict: &Conflict) -> Json {
+    let side = |side: &Option<ConflictSide>| {
+        let side = side.clone().unwrap_or_default();
+        let mut object = json!({
+            "region": side.region,
+            "node": side.node,
+            "hlc": side.hlc,
+            "hlc_text": side.hlc.to_string(),
+            "written_at_ms": side.hlc >> 16,
+            "strong": side.strong,
+            "deleted": side.deleted,
+        });
+        if side.expires_at_ms > 0 {
+            object["expires_at_ms"] = side.expires_at_ms.into();
+        }
+        object
+    };
+    let mut object = Map::new();
+    object.insert("id".to_owned(), format!("{:016x}", conflict.id).into());
+    object.insert("keyspace".to_owned(), conflict.keyspace.clone().into());
+    put_bytes(&mut object, "key", &conflict.key);
+    if !conflict.sort.is_empty() {
+        put_bytes(&mut object, "sort", &conflict.sort);
+    }
+    object.insert("found_at_ms".to_owned(), conflict.found_ms.into());
+    object.insert("loser".to_owned(), side(&conflict.loser));
+    object.insert("winner".to_owned(), side(&conflict.winner));
+    object.insert("decided_by".to_owned(), decider(conflict).into());
+    object.insert("value_bytes".to_owned(), conflict.value_bytes.into());
+    if let Some(value) = &conflict.value {
+        put_bytes(&mut object, "value", value);
+    }
+    let etag = Etag(conflict.winner_etag.clone()).to_string();
+    object.insert("winner_etag".to_owned(), etag.into());
+    object.into()
+}
+
+fn ms(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn now_ms() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH);
+    since.map_or(0, ms)
+}
+
+/// How long ago.
+fn ago(at_ms: u64) -> String {
+    about(now_ms().saturating_sub(at_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use super::*;
+
+    fn conflict(id: u64, key: &[u8], sort: &[u8]) -> Conflict {
+        Conflict {
+            id,
+            key: key.to_vec().into(),
+            sort: sort.to_vec().into(),
+            ..Conflict::default()
+        }
+    }
+
+    /// The IDs listed from a node that has three pages of conflicts.
+    async fn listed(key: Option<&[u8]>) -> Vec<u64> {
+        let fetch = |request: ConflictsRequest| {
+            let (conflicts, next) = match request.after {
+                0 => (vec![conflict(1, b"ada", b""), conflict(2, b"adam", b"")], 2),
+                2 => (vec![conflict(3, b"bert", b"ada")], 3),
+                _ => (
+                    vec![conflict(4, b"ada", b"town"), conflict(5, b"\xff", b"")],
+                    0,
+                ),
+            };
+            ready(Ok(ConflictsReply { conflicts, next }))
+        };
+        let mut known = BTreeMap::new();
+        let request = ConflictsRequest::default();
+        pages(fetch, request, key, &mut known).await.unwrap();
+        known.into_keys().collect()
+    }
+
+    #[tokio::test]
+    async fn conflicts_key_filter_matches_the_whole_partition_key_on_every_page() {
+        assert_eq!(listed(None).await, [1_u64, 2, 3, 4, 5]);
+        for (encoding, text, ids) in [
+            (Encoding::Raw, "ada", vec![1_u64, 4]),
+            (Encoding::Raw, "ad", vec![]),
+            (Encoding::Hex, "616461", vec![1, 4]),
+            (Encoding::Hex, "ff", vec![5]),
+            (Encoding::Base64, "/w==", vec![5]),
+        ] {
+            let key = partition_key(encoding, text).unwrap();
+            assert_eq!(listed(Some(key.as_slice())).await, ids, "{text}");
+        }
+    }
+
+    #[test]
+    fn conflicts_key_option_uses_the_chosen_encoding() {
+        assert!(partition_key(Encoding::Raw, "").is_err());
+        assert!(partition_key(Encoding::Hex, "ada").is_err());
+        let cells = row(Encoding::Hex, &conflict(1, b"\xff", b"a"));
+        assert_eq!((cells[3].as_str(), cells[4].as_str()), ("ff", "61"));
+    }
+}

@@ -1,0 +1,307 @@
+//! `hansa kv`: reads and writes of keys.
+
+pub(crate) mod args;
+mod atomic;
+mod export;
+mod import;
+mod level;
+mod line;
+mod list;
+mod read;
+mod types;
+mod write;
+
+use std::env;
+use std::io::{self, IsTerminal as _, Read as _};
+
+use hansa_client::{Bytes, Call, Client, Consistency, Field, Key, Unfinished};
+
+use self::args::{Again, AtomicArgs, FieldKind, KeyArgs, KvCommand, KvOptions, Switch, ValueArgs};
+use self::level::Wanted;
+use crate::connect::{StoredSession, client_in};
+use crate::terminal::exit::{Code, Failure};
+use crate::terminal::output::Output;
+use crate::terminal::text::Encoding;
+
+/// What every command here works with.
+pub(crate) struct Work<'a> {
+    pub(crate) options: &'a KvOptions,
+    pub(crate) output: Output,
+    pub(crate) encoding: Encoding,
+    pub(crate) client: Client,
+    pub(crate) stored: Option<StoredSession>,
+    /// The write of an earlier command that this one repeats.
+    repeats: Option<Unfinished>,
+    /// The trace that the calls belong to, as other programs of a traced script have it from their surroundings.
+    trace: Option<String>,
+}
+
+/// Makes a call on the session if there is one, else on the client.
+macro_rules! call {
+    ($work:expr, $method:ident($($argument:expr),* $(,)?)) => {{
+        let work = $work;
+        let call = match &work.stored {
+            Some(stored) => stored.session.$method($($argument),*),
+            None => work.client.$method($($argument),*),
+        };
+        work.at_level(call)
+    }};
+}
+pub(crate) use call;
+
+/// Runs one command.
+pub(crate) async fn run(options: &KvOptions, command: KvCommand) -> Result<Code, Failure> {
+    let output = Output::new(options.printing.format);
+    if let Some(hint) = session_hint(options, output)
+        && io::stderr().is_terminal()
+    {
+        eprintln!("{hint}");
+    }
+    let client = client_in(&options.reach, options.region.as_deref(), options.stay).await?;
+    let stored = match &options.session {
+        Some(path) => Some(StoredSession::open(&client, path).await?),
+        None => None,
+    };
+    let work = Work {
+        options,
+        output,
+        encoding: options.encoding(),
+        client,
+        stored,
+        repeats: command.again().and_then(|again| again.request_id.clone()),
+        trace: env::var("TRACEPARENT").ok(),
+    };
+    let writes = command.writes();
+    let keyspace = command.keyspace().map(str::to_owned);
+    let result = match (work.run(command).await, keyspace) {
+        (Err(Failure::Call(error, doing)), Some(keyspace)) if error.reason() == "WRONG_TYPE" => {
+            Err(types::with_type(error, doing, &options.reach, &keyspace).await)
+        }
+        (result, _) => result,
+    };
+    let Some(stored) = &work.stored else {
+        return result;
+    };
+    // Also after a failure: what was learned and which numbers were used must not get lost.
+    match (stored.store().await, result) {
+        (Ok(()), result) => result,
+        (Err(unstored), Ok(_) | Err(Failure::Hangup)) if writes => Err(unstored.afterwards()),
+        (Err(unstored), Ok(_) | Err(Failure::Hangup)) => Err(unstored),
+        // What became of the data comes first.
+        (Err(unstored), Err(failure)) => {
+            Err(Failure::Unstored(Box::new(failure), unstored.to_string()))
+        }
+    }
+}
+
+/// For people only: a session without a file ends with its command.
+fn session_hint(options: &KvOptions, output: Output) -> Option<&'static str> {
+    let ends =
+        options.level == Some(Wanted::One(Consistency::Session)) && options.session.is_none();
+    (ends && !output.is_json()).then_some(
+        "note: this session ends when the command exits; use --session FILE to continue it \
+             in later commands",
+    )
+}
+
+impl KvCommand {
+    /// Of a single write.
+    fn again(&self) -> Option<&Again> {
+        match self {
+            KvCommand::Put { again, .. }
+            | KvCommand::Delete { again, .. }
+            | KvCommand::Cas { again, .. }
+            | KvCommand::Incr { again, .. }
+            | KvCommand::Add { again, .. }
+            | KvCommand::Remove { again, .. }
+            | KvCommand::Turn { again, .. }
+            | KvCommand::Atomic(AtomicArgs { again, .. }) => Some(again),
+            _ => None,
+        }
+    }
+
+    /// Whether it leaves something in the cluster when it succeeds.
+    fn writes(&self) -> bool {
+        !matches!(
+            self,
+            KvCommand::Get { .. }
+                | KvCommand::Contains(_)
+                | KvCommand::Members { .. }
+                | KvCommand::Fields { .. }
+                | KvCommand::Scan { .. }
+                | KvCommand::Export { .. }
+        )
+    }
+}
+
+impl Work<'_> {
+    async fn run(&self, command: KvCommand) -> Result<Code, Failure> {
+        match command {
+            KvCommand::Get {
+                key,
+                kind,
+                sort_too,
+            } => read::get(self, key.or_sort(sort_too), kind).await,
+            KvCommand::Contains(args) => read::contains(self, args).await,
+            KvCommand::Put {
+                key,
+                value,
+                ttl,
+                context,
+                ack_regions,
+                ..
+            } => {
+                let call = write::put(self, &key, &value, context)?;
+                write::done(self, write::living(call, ttl).ack_regions(ack_regions)).await
+            }
+            KvCommand::Delete {
+                key,
+                kind,
+                sort_too,
+                context,
+                ..
+            } => write::delete(self, key.or_sort(sort_too), kind, context).await,
+            KvCommand::Cas {
+                key,
+                value,
+                delete,
+                if_absent,
+                if_etag,
+                if_value,
+                ttl,
+                ..
+            } => {
+                let expect = write::expect(self, &value, if_absent, if_etag, if_value)?;
+                write::cas(self, key, value, delete, expect, ttl).await
+            }
+            KvCommand::Incr { key, by, .. } => write::increment(self, key, by).await,
+            KvCommand::Turn { key, to, .. } => write::turn(self, key, to == Switch::On).await,
+            KvCommand::Fields {
+                key,
+                sort_too,
+                limit,
+            } => list::fields(self, key.or_sort(sort_too), limit).await,
+            KvCommand::Add { element, .. } => write::add(self, element).await,
+            KvCommand::Remove { element, .. } => write::remove(self, element).await,
+            KvCommand::Atomic(args) => atomic::run(self, args).await,
+            KvCommand::Members {
+                key,
+                sort_too,
+                limit,
+            } => list::members(self, key.or_sort(sort_too), limit).await,
+            KvCommand::Scan {
+                keyspace,
+                key,
+                prefix,
+                key_prefix,
+                conflicts,
+                limit,
+            } => list::scan(self, keyspace, [key, prefix, key_prefix], conflicts, limit).await,
+            KvCommand::Import(args) => import::run(self, &args).await,
+            KvCommand::Export { keyspaces } => export::run(self, keyspaces).await,
+        }
+    }
+
+    pub(crate) fn at_level<R>(&self, call: Call<R>) -> Call<R> {
+        let call = match &self.trace {
+            Some(context) => call.traceparent(context),
+            None => call,
+        };
+        match &self.options.level {
+            Some(wanted) => wanted.put_into(call),
+            None => call,
+        }
+    }
+
+    /// The call about the field that is named, of this type.
+    pub(crate) fn on_field<R>(
+        &self,
+        call: Call<R>,
+        args: &KeyArgs,
+        of: fn(Bytes) -> Field,
+    ) -> Result<Call<R>, Failure> {
+        Ok(match &args.field {
+            Some(name) => call.field(of(Bytes::from(self.encoding.decode(name)?))),
+            None => call,
+        })
+    }
+
+    /// The bytes of a row's name.
+    pub(crate) fn key(&self, args: &KeyArgs) -> Result<Key, Failure> {
+        let sort = args.sort.as_deref().unwrap_or_default();
+        Ok(Key::from((
+            self.encoding.decode(&args.key)?,
+            self.encoding.decode(sort)?,
+        )))
+    }
+
+    /// The bytes of a value or an element given as an argument; `-` reads standard input as it is.
+    pub(crate) fn bytes(&self, text: &str) -> Result<Bytes, Failure> {
+        if text != "-" {
+            return Ok(Bytes::from(self.encoding.decode(text)?));
+        }
+        let mut bytes = Vec::new();
+        io::stdin()
+            .lock()
+            .read_to_end(&mut bytes)
+            .map_err(|error| Failure::local(format!("cannot read standard input: {error}")))?;
+        Ok(Bytes::from(bytes))
+    }
+
+    /// The bytes of a value from wherever it comes.
+    pub(crate) fn value(&self, args: &ValueArgs) -> Result<Bytes, Failure> {
+        match (&args.value, &args.file) {
+            (Some(text), _) => self.bytes(text),
+            (None, Some(path)) => std::fs::read(path).map(Bytes::from).map_err(|error| {
+                Failure::local(format!("cannot read {}: {error}", path.display()))
+            }),
+            (None, None) => Err(Failure::local(
+                "the value is missing: pass it as an argument, use `-` to read standard \
+                     input, or use --file FILE",
+            )),
+        }
+    }
+}
+
+impl FieldKind {
+    /// How a field of this type is named.
+    pub(crate) fn of(self) -> fn(Bytes) -> Field {
+        match self {
+            FieldKind::Register => Field::Register,
+            FieldKind::Counter => Field::Counter,
+            FieldKind::Flag => Field::Flag,
+        }
+    }
+}
+
+impl KeyArgs {
+    /// With the sort key that stands behind the key.
+    fn or_sort(mut self, sort: Option<String>) -> KeyArgs {
+        self.sort = self.sort.or(sort);
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::args::{Cli, Command};
+    use crate::terminal::output::Format;
+
+    #[test]
+    fn a_session_without_a_file_is_hinted_at_but_not_in_json() {
+        let hint = |line: &str| {
+            let Command::Kv { options, .. } = Cli::parse_from(line.split(' ')).command else {
+                panic!("no kv command: {line}");
+            };
+            let output = Output::new(options.printing.format.or(Some(Format::Table)));
+            session_hint(&options, output).is_some()
+        };
+        assert!(hint("hansa kv get p k --level session"));
+        assert!(!hint("hansa kv get p k --level session --session s"));
+        assert!(!hint("hansa kv get p k --level eventual"));
+        assert!(!hint("hansa kv get p k --level session -o json"));
+    }
+}

@@ -1,0 +1,446 @@
+//! The arguments of `hansa kv`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use hansa_client::{Etag, Unfinished};
+
+use super::import::args::ImportArgs;
+use super::level::{Wanted, wanted};
+use crate::connect::options::Reach;
+use crate::terminal::output::Printing;
+use crate::terminal::parse::{ttl, word};
+use crate::terminal::text::Encoding;
+
+/// Options of every `kv` command.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct KvOptions {
+    /// Consistency level: eventual, session or strong. Reads also accept a staleness bound, such as bounded=2s, or a
+    /// list of levels in order of preference, each with an optional latency limit, such as
+    /// strong@80ms,session,bounded=2s [default: the keyspace's default level]
+    #[arg(long, global = true, value_name = "LEVEL", value_parser = wanted, env = "HANSA_LEVEL")]
+    pub(crate) level: Option<Wanted>,
+    /// Home region of the client; its endpoints are tried first
+    #[arg(long, global = true, value_parser = word, env = "HANSA_REGION")]
+    pub(crate) region: Option<String>,
+    /// Fail instead of falling back to a region other than --region
+    #[arg(long, global = true)]
+    pub(crate) stay: bool,
+    #[command(flatten)]
+    pub(crate) reach: Reach,
+    /// Resume the session stored in this file and save it afterward. A missing file is created; an empty file is
+    /// rejected
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) session: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) printing: Printing,
+    /// Read and print keys and values as hexadecimal
+    #[arg(long, global = true, conflicts_with = "base64")]
+    hex: bool,
+    /// Read and print keys and values as base64
+    #[arg(long, global = true)]
+    base64: bool,
+    /// Print the receipt to standard error: the node that answered, the level reached, the latency and any merged
+    /// writes
+    #[arg(long, global = true)]
+    pub(crate) explain: bool,
+}
+
+impl KvOptions {
+    pub(crate) fn encoding(&self) -> Encoding {
+        Encoding::of(self.hex, self.base64)
+    }
+}
+
+/// Names a row.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct KeyArgs {
+    /// Name of the keyspace
+    pub(crate) keyspace: String,
+    /// Partition key
+    pub(crate) key: String,
+    /// Sort key
+    #[arg(long)]
+    pub(crate) sort: Option<String>,
+    /// Name of the field, in a map keyspace
+    #[arg(long, value_name = "NAME")]
+    pub(crate) field: Option<String>,
+}
+
+/// What a field holds, where the command alone does not say it.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum FieldKind {
+    /// A byte string
+    #[default]
+    Register,
+    /// A 64-bit integer
+    Counter,
+    /// A boolean; read it with `get` and write it with `turn`
+    Flag,
+}
+
+/// What a flag is turned to.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Switch {
+    /// Set the flag; if it is concurrently turned off, on wins
+    On,
+    /// Clear the flag; a flag that was never written is off
+    Off,
+}
+
+/// Of every write: which earlier one it repeats.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Again {
+    /// Retry a write whose outcome was unknown, using the request ID from its error message; the write takes effect
+    /// only once
+    #[arg(long, value_name = "ID")]
+    pub(crate) request_id: Option<Unfinished>,
+}
+
+/// Where a value comes from.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ValueArgs {
+    /// Value to write; `-` reads it from standard input
+    #[arg(allow_hyphen_values = true)]
+    pub(crate) value: Option<String>,
+    /// Read the value from a file
+    #[arg(long, value_name = "FILE", conflicts_with = "value")]
+    pub(crate) file: Option<PathBuf>,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum KvCommand {
+    /// Read a register, counter, quota, distinct count or concurrent values
+    #[command(after_help = "\
+Examples:
+  hansa kv get profiles alice --level strong
+  hansa kv get counters views/DE 2026-01-01 --explain
+  hansa kv get profiles photo > photo.jpg
+  hansa kv get users alice --field visits --type counter")]
+    Get {
+        #[command(flatten)]
+        key: KeyArgs,
+        /// Type of the map field; fields with the same name but different types are separate fields
+        #[arg(long = "type", value_name = "TYPE", value_enum, requires = "field")]
+        kind: Option<FieldKind>,
+        /// Sort key; same as --sort
+        #[arg(value_name = "SORT", conflicts_with = "sort")]
+        sort_too: Option<String>,
+    },
+    /// Write a register, or add a value to a key in a multi keyspace
+    #[command(after_help = "\
+Examples:
+  hansa kv put profiles alice 'Anna of Visby' --level eventual
+  hansa kv put profiles photo --file photo.jpg
+  date | hansa kv put profiles now -
+  hansa kv put profiles draft 'temporary text' --ttl 30m
+  hansa kv put drafts letter 'merged version' --context 0123456789abcdef
+
+In a multi keyspace, the new value is stored as a sibling next to the existing values. To replace values instead, \
+pass the etag from a `get` to --context. The write then replaces the values that the `get` returned and keeps any \
+values written since.")]
+    Put {
+        #[command(flatten)]
+        key: KeyArgs,
+        #[command(flatten)]
+        value: ValueArgs,
+        /// Time to live of the value: a whole number followed by s, m, h or d
+        #[arg(long, value_name = "TIME", value_parser = ttl)]
+        ttl: Option<Duration>,
+        /// In a multi keyspace, replace the values returned by the read with this etag
+        #[arg(long, value_name = "ETAG")]
+        context: Option<Etag>,
+        /// Number of additional regions that must store the write durably before it is acknowledged
+        #[arg(long, value_name = "N", default_value_t = 0)]
+        ack_regions: u8,
+        #[command(flatten)]
+        again: Again,
+    },
+    /// Delete a register or its siblings, or reset a counter
+    #[command(after_help = "\
+Deleting a counter cancels the increments that the node has seen, so concurrent increments are kept.
+
+Example:
+  hansa kv delete profiles alice --level strong")]
+    Delete {
+        #[command(flatten)]
+        key: KeyArgs,
+        /// Type of the map field: register or counter
+        #[arg(long = "type", value_name = "TYPE", value_enum, requires = "field")]
+        kind: Option<FieldKind>,
+        /// Sort key; same as --sort
+        #[arg(value_name = "SORT", conflicts_with = "sort")]
+        sort_too: Option<String>,
+        /// In a multi keyspace, delete only the values returned by the read with this etag [default: all values that
+        /// the node sees]
+        #[arg(long, value_name = "ETAG")]
+        context: Option<Etag>,
+        #[command(flatten)]
+        again: Again,
+    },
+    /// Write or delete a register if a condition holds (compare-and-set)
+    #[command(
+        group(ArgGroup::new("expect").required(true)),
+        after_help = "\
+The operation always runs at level strong. Exits with code 1 if the condition does not hold.
+
+Examples:
+  hansa kv cas profiles alice taken --if-absent
+  hansa kv cas profiles alice Riga --if-value Visby
+  hansa kv cas profiles alice --delete --if-etag 0123456789abcdef"
+    )]
+    Cas {
+        #[command(flatten)]
+        key: KeyArgs,
+        #[command(flatten)]
+        value: ValueArgs,
+        /// Delete the register instead of writing a value
+        #[arg(long, conflicts_with_all = ["value", "file"])]
+        delete: bool,
+        /// Require that the register has no value
+        #[arg(long, group = "expect")]
+        if_absent: bool,
+        /// Require that the register has this etag (version)
+        #[arg(long, value_name = "ETAG", group = "expect")]
+        if_etag: Option<Etag>,
+        /// Require that the register has this value; `-` reads it from standard input, unless the new value is also
+        /// read from there
+        #[arg(long, value_name = "VALUE", group = "expect")]
+        if_value: Option<String>,
+        /// Time to live of the new value: a whole number followed by s, m, h or d
+        #[arg(long, value_name = "TIME", value_parser = ttl, conflicts_with = "delete")]
+        ttl: Option<Duration>,
+        #[command(flatten)]
+        again: Again,
+    },
+    /// Increment or decrement a counter or a quota
+    #[command(after_help = "\
+Examples:
+  hansa kv incr stock TEA-01/LUB 5
+  hansa kv incr stock TEA-01/LUB -1 --level strong
+  hansa kv incr tickets monday -2
+
+A quota never goes below zero: a decrement that exceeds the remaining amount is rejected.
+
+Exit code 4 means that the increment may or may not have been applied. Repeat the same command with the --request-id \
+from the error message. The retry applies the increment only if the first attempt did not. With -o json, the ID is in \
+`error.unfinished`. For example:
+  hansa kv incr stock TEA-01/LUB 5 --request-id 4711-1-116923000000000/eventual/eu-central-1")]
+    Incr {
+        #[command(flatten)]
+        key: KeyArgs,
+        /// Amount to add; may be negative
+        #[arg(default_value_t = 1, allow_negative_numbers = true)]
+        by: i64,
+        #[command(flatten)]
+        again: Again,
+    },
+    /// Add an element to a set, or an item to a distinct count
+    #[command(
+        after_help = "Examples:\n  hansa kv add carts alice 'TEA-01 x2'\n  hansa kv add visitors home alice"
+    )]
+    Add {
+        #[command(flatten)]
+        element: ElementArgs,
+        #[command(flatten)]
+        again: Again,
+    },
+    /// Remove an element from a set
+    #[command(after_help = "Example:\n  hansa kv remove carts alice 'TEA-01 x2'")]
+    Remove {
+        #[command(flatten)]
+        element: ElementArgs,
+        #[command(flatten)]
+        again: Again,
+    },
+    /// Turn a flag in a map on or off
+    #[command(after_help = "Example:\n  hansa kv turn users alice on --field newsletter")]
+    Turn {
+        #[command(flatten)]
+        key: KeyArgs,
+        /// New state of the flag
+        #[arg(value_enum)]
+        to: Switch,
+        #[command(flatten)]
+        again: Again,
+    },
+    /// List the fields of a map (levels eventual and session)
+    #[command(after_help = "Example:\n  hansa kv fields users alice")]
+    Fields {
+        #[command(flatten)]
+        key: KeyArgs,
+        /// Sort key; same as --sort
+        #[arg(value_name = "SORT", conflicts_with = "sort")]
+        sort_too: Option<String>,
+        /// Maximum number of rows to print
+        #[arg(long, value_name = "N")]
+        limit: Option<usize>,
+    },
+    /// Check whether a set contains an element; exits with code 1 if it does not
+    #[command(after_help = "Example:\n  hansa kv contains carts alice 'TEA-01 x2' --level strong")]
+    Contains(ElementArgs),
+    /// Change several rows of one partition key atomically
+    #[command(after_help = "\
+Either all changes are applied or none. Atomic writes run at level eventual or session; in a bundle keyspace they run \
+at level strong and can have conditions.
+
+Examples:
+  hansa kv atomic accounts anna --put cash 90 --put debt 10 --delete pledge
+  hansa kv atomic stock TEA-01 --incr LUB -5 --incr VIS 5 --level session
+  hansa kv atomic ledgers anna --if-value cash 100 --put cash 90 --put debt 10
+  hansa kv atomic --file changes.jsonl
+
+The file given to --file contains one change per line, in the JSON format of `hansa kv import`. All lines must name \
+the same keyspace and partition key.")]
+    Atomic(AtomicArgs),
+    /// List the elements of a set (levels eventual and session)
+    #[command(after_help = "\
+Example:
+  hansa kv members carts alice --limit 20
+
+The output escapes backslashes, control characters, format characters and invalid UTF-8, for example as `\\\\`, \
+`\\t`, `\\u{202e}` and `\\xff`. Use --hex, --base64 or -o json to get the exact bytes.")]
+    Members {
+        #[command(flatten)]
+        key: KeyArgs,
+        /// Sort key; same as --sort
+        #[arg(value_name = "SORT", conflicts_with = "sort")]
+        sort_too: Option<String>,
+        /// Maximum number of elements to print
+        #[arg(long, value_name = "N")]
+        limit: Option<usize>,
+    },
+    /// List rows of a keyspace or of one partition key (levels eventual and session)
+    #[command(after_help = "\
+Examples:
+  hansa kv scan profiles --limit 20
+  hansa kv scan counters views/DE --prefix 2026-01 -o jsonl
+  hansa kv scan drafts --conflicts
+
+The output escapes backslashes, control characters, format characters and invalid UTF-8. Use --hex, --base64 or -o \
+json to get the exact bytes.")]
+    Scan {
+        /// Name of the keyspace
+        keyspace: String,
+        /// List only the rows of this partition key, ordered by sort key
+        key: Option<String>,
+        /// List only rows whose sort key starts with this prefix
+        #[arg(long, requires = "key")]
+        prefix: Option<String>,
+        /// List only rows whose partition key starts with this prefix
+        #[arg(long, conflicts_with = "key", value_name = "PREFIX")]
+        key_prefix: Option<String>,
+        /// List only rows that have several concurrent values (siblings)
+        #[arg(long)]
+        conflicts: bool,
+        /// Maximum number of rows to print
+        #[arg(long, value_name = "N")]
+        limit: Option<usize>,
+    },
+    /// Import writes from a JSON, CSV or TSV file
+    #[command(after_help = IMPORT_HELP)]
+    Import(ImportArgs),
+    /// Export keyspaces as JSON lines that `import` can read
+    #[command(after_help = "\
+An export is not a snapshot: each row appears as it was when it was read. Keyspaces of type distinct cannot be exported; \
+use `hansa backup create` for them.
+
+Example:
+  hansa kv export profiles carts > backup.jsonl")]
+    Export {
+        /// Names of the keyspaces to export
+        #[arg(required = true)]
+        keyspaces: Vec<String>,
+    },
+}
+
+const IMPORT_HELP: &str = "\
+In JSON input, each object is one write, in the format that `hansa kv export` prints. Objects can be on one line \
+each, span several lines, or be the entries of an array. For example:
+  {\"keyspace\":\"profiles\",\"key\":\"alice\",\"op\":\"put\",\"value\":\"Anna\"}
+
+The fields are:
+  keyspace       name of the keyspace
+  key            partition key
+  sort           sort key (optional)
+  field          name of the field, in a map keyspace
+  op             put (with value), delete, incr (with amount), add or remove (with element),
+                 or turn_on (with field)
+  expires_at_ms  expiry time of a put, as Unix time in milliseconds; expired values are skipped.
+                 Without this field, the keyspace's time to live applies
+  home           ignored
+
+For binary data, use key_base64, sort_base64, field_base64, value_base64 or element_base64 instead of the string \
+field.
+
+A CSV or TSV file must start with a header row, and options such as --key select columns by name. Cells are imported \
+as strings. An ambiguous cell, such as 12,5 or 31.01.2024, is rejected unless --cells specifies how to interpret it.
+
+Writes to the same row are applied in file order. A regular file is validated completely before the first write. \
+After a failed line or Ctrl-C, the import starts no further writes. The error then lists every line that was not \
+applied or may have been applied, and gives the --lines value with which the same command resumes. Importing an \
+`incr` line twice applies the increment twice.
+
+If the import stops early, it exits with code 4 if any line has an unknown outcome, otherwise with code 6 if some \
+lines were applied, and otherwise with the code of the failure.
+
+Examples:
+  hansa kv import backup.jsonl --level eventual
+  hansa kv export carts | hansa kv import - --endpoint http://127.0.0.1:8101
+  hansa kv import customers.csv --keyspace profiles --key id
+  hansa kv import stock.tsv --keyspace stock --key article --amount pieces --cells comma";
+
+/// Changes of rows under one partition key.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct AtomicArgs {
+    /// Name of the keyspace
+    #[arg(required_unless_present = "file", requires = "key")]
+    pub(crate) keyspace: Option<String>,
+    /// Partition key
+    pub(crate) key: Option<String>,
+    /// Write a value to the register with this sort key
+    #[arg(long, num_args = 2, value_names = ["SORT", "VALUE"], allow_hyphen_values = true)]
+    pub(crate) put: Vec<String>,
+    /// Delete the register, or reset the counter, with this sort key
+    #[arg(long, value_name = "SORT", allow_hyphen_values = true)]
+    pub(crate) delete: Vec<String>,
+    /// Add an amount, which may be negative, to the counter with this sort key
+    #[arg(long, num_args = 2, value_names = ["SORT", "BY"], allow_hyphen_values = true)]
+    pub(crate) incr: Vec<String>,
+    /// Add an element to the set with this sort key
+    #[arg(long, num_args = 2, value_names = ["SORT", "ELEMENT"], allow_hyphen_values = true)]
+    pub(crate) add: Vec<String>,
+    /// Remove an element from the set with this sort key
+    #[arg(long, num_args = 2, value_names = ["SORT", "ELEMENT"], allow_hyphen_values = true)]
+    pub(crate) remove: Vec<String>,
+    /// Require that the register with this sort key has this value (bundle keyspaces only)
+    #[arg(long, num_args = 2, value_names = ["SORT", "VALUE"], allow_hyphen_values = true)]
+    pub(crate) if_value: Vec<String>,
+    /// Require that the register with this sort key has no value (bundle keyspaces only)
+    #[arg(long, value_name = "SORT", allow_hyphen_values = true)]
+    pub(crate) if_absent: Vec<String>,
+    /// Require that the bundle has this etag (bundle keyspaces only)
+    #[arg(long, value_name = "ETAG")]
+    pub(crate) if_etag: Option<Etag>,
+    /// Read the changes from a file with one JSON object per line; `-` reads standard input
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["keyspace", "put", "delete", "incr", "add", "remove"])]
+    pub(crate) file: Option<PathBuf>,
+    /// Time to live of the values written with --put: a whole number followed by s, m, h or d
+    #[arg(long, value_name = "TIME", value_parser = ttl)]
+    pub(crate) ttl: Option<Duration>,
+    /// Number of additional regions that must store the write durably before it is acknowledged
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub(crate) ack_regions: u8,
+    #[command(flatten)]
+    pub(crate) again: Again,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ElementArgs {
+    #[command(flatten)]
+    pub(crate) key: KeyArgs,
+    /// Element; `-` reads it from standard input
+    #[arg(allow_hyphen_values = true)]
+    pub(crate) element: String,
+}

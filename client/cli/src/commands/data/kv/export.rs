@@ -1,0 +1,46 @@
+//! `export`: the rows of keyspaces as writes that `import` takes.
+
+use std::io::{self, IsTerminal as _};
+
+use super::line::writes;
+use super::{Work, call, types};
+use crate::terminal::exit::{Code, Failure};
+use crate::terminal::output::bytes;
+use crate::terminal::progress::Bar;
+
+/// The largest page.
+const PAGE_SIZE: u32 = 1000;
+
+/// No snapshot: rows that change meanwhile appear as they were when their page was read.
+pub(super) async fn run(work: &Work<'_>, keyspaces: Vec<String>) -> Result<Code, Failure> {
+    let known = types::keyspaces(&work.options.reach).await;
+    let mut estimates = known.iter().filter(|it| it.r#type == "distinct");
+    if let Some(estimate) = estimates.find(|it| keyspaces.contains(&it.name)) {
+        return Err(Failure::local(format!(
+            "cannot export `{}`: a distinct keyspace stores an estimate of the number of \
+                 items, not the items themselves. Nothing was exported. Use `hansa backup \
+                 create` to save the keyspace, or `hansa kv scan` to print the counts",
+            estimate.name
+        )));
+    }
+    // On a terminal the rows themselves show how it goes.
+    let bar = (!io::stdout().is_terminal()).then(Bar::new);
+    let (mut rows, all) = (0, keyspaces.len() as u64 * 1000);
+    for (before, keyspace) in keyspaces.into_iter().enumerate() {
+        let mut pages = call!(work, scan(&keyspace)).page_size(PAGE_SIZE).pages();
+        while let Some(page) = pages.next().await {
+            let page = page.map_err(|error| Failure::Call(error, keyspace.clone()))?;
+            let writes = page.rows.iter().flat_map(|row| writes(&keyspace, row));
+            let lines = writes.map(|write| format!("{write}\n"));
+            bytes(lines.collect::<String>().as_bytes())?;
+            rows += page.rows.len();
+            if let Some(bar) = &bar {
+                let done = before as u64 * 1000 + u64::from(page.read_permille);
+                bar.show(done, all, || {
+                    format!("exported {rows} rows, reading {keyspace}")
+                });
+            }
+        }
+    }
+    Ok(Code::Ok)
+}

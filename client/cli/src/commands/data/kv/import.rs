@@ -1,0 +1,338 @@
+//! `import`: the writes of a file, many at once but for those about one row, until the first that fails or a signal.
+
+pub(super) mod args;
+mod csv;
+pub(super) mod file;
+mod json;
+mod order;
+mod text;
+
+use std::collections::{BTreeMap, HashMap};
+use std::thread;
+use std::time::{Duration, SystemTime};
+
+use hansa_client::{Applied, Call, Error, TTL_MIN, Written};
+use serde_json::json;
+use tokio::sync::mpsc::{Receiver, channel};
+use tokio::sync::oneshot;
+use tokio::task::{Id, JoinError, JoinSet};
+
+use self::args::ImportArgs;
+use self::file::{Changes, Item, Origin};
+use self::order::{Order, Row};
+use super::line::{Change, Write};
+use super::write::living;
+use super::{Work, call};
+use crate::terminal::exit::{Code, Failure, Stopped, told};
+use crate::terminal::interrupt::Interrupt;
+use crate::terminal::numbers::Numbers;
+use crate::terminal::progress::Bar;
+
+/// Changes after which a stored session moves its reserve of request numbers on; well below the
+/// reserve.
+const RESERVE_EVERY: u64 = 1 << 18;
+
+/// Changes that are read ahead.
+const AHEAD: usize = 64;
+
+/// Writes under way, and what became of those before.
+struct Import<'a> {
+    work: &'a Work<'a>,
+    origin: Origin,
+    /// Writes under way at most, and lines at most that wait for their row.
+    concurrency: usize,
+    order: Order,
+    open: JoinSet<Result<Written, Error>>,
+    /// The lines of the writes under way, and their rows.
+    lines: HashMap<Id, (u64, Row)>,
+    applied: u64,
+    /// Lines whose values have ended since they were written down.
+    expired: u64,
+    failed: Vec<u64>,
+    maybe: BTreeMap<u64, Option<String>>,
+    /// Lines looked at, and the last of them.
+    looked_at: u64,
+    last: u64,
+    /// There is no further line.
+    read: bool,
+    /// The worst failure so far; nothing is begun after one.
+    worst: Option<Failure>,
+    interrupted: bool,
+}
+
+pub(super) async fn run(work: &Work<'_>, args: &ImportArgs) -> Result<Code, Failure> {
+    let open = || Changes::open(&args.file, args.encoding, args.table().as_ref());
+    // What a pipe says can be read once only.
+    let checked = args.file.is_file().then(open).transpose()?;
+    let changes = open()?;
+    let mut interrupt = Interrupt::new()?;
+    if let Some(checked) = checked {
+        check(checked, args, &mut interrupt).await?;
+    }
+    let bar = Bar::new();
+    let mut import = Import::new(work, changes.origin.clone(), args);
+    let mut items = read_ahead(changes, args)?;
+    while !import.is_done() {
+        tokio::select! {
+            biased;
+            () = interrupt.heard() => import.interrupt(),
+            item = items.recv(), if import.takes_more() => match item {
+                Some(item) => import.take(item).await,
+                None => import.read = true,
+            },
+            Some(ended) = import.open.join_next_with_id() => import.finish(ended),
+        }
+        let origin = &import.origin;
+        bar.show(origin.taken(), origin.size, || {
+            format!("imported {}", import.applied)
+        });
+    }
+    drop(bar);
+    import.report()
+}
+
+/// The changes that are wanted of a file.
+fn wanted(changes: Changes, args: &ImportArgs) -> impl Iterator<Item = Item> + Send + use<> {
+    let lines = args.lines.clone();
+    let last = lines.as_ref().map_or(u64::MAX, Numbers::last);
+    let is_wanted =
+        move |(number, _): &Item| lines.as_ref().is_none_or(|lines| lines.contain(*number));
+    let changes = changes.take_while(move |(number, _)| *number <= last);
+    changes.filter(is_wanted)
+}
+
+/// Reads on a thread of its own that nobody waits for: standard input may be silent when a signal comes.
+fn read_aside(read: impl FnOnce() + Send + 'static) -> Result<(), Failure> {
+    let thread = thread::Builder::new().name("hansa-import".to_owned());
+    let spawned = thread.spawn(read);
+    spawned.map_err(|error| {
+        Failure::local(format!("cannot start a thread to read the file: {error}"))
+    })?;
+    Ok(())
+}
+
+/// Looks through a whole file before the first write: what is wrong in it costs nothing then.
+async fn check(
+    changes: Changes,
+    args: &ImportArgs,
+    interrupt: &mut Interrupt,
+) -> Result<(), Failure> {
+    let origin = changes.origin.clone();
+    let mut items = wanted(changes, args);
+    let (tell, told) = oneshot::channel();
+    read_aside(move || {
+        let bar = Bar::new();
+        let wrong = items.find_map(|(number, write)| {
+            bar.show(origin.taken(), origin.size, || format!("checked {number}"));
+            write.err().map(|what| origin.wrong(number, &what))
+        });
+        drop(bar);
+        // Nobody listens any more after a signal.
+        let _ = tell.send(wrong);
+    })?;
+    tokio::select! {
+        wrong = told => wrong.ok().flatten().map_or(Ok(()), Err),
+        () = interrupt.heard() => Err(Failure::Interrupted(Applied::No, "")),
+    }
+}
+
+/// Reads some changes ahead.
+fn read_ahead(changes: Changes, args: &ImportArgs) -> Result<Receiver<Item>, Failure> {
+    let (tell, told) = channel(AHEAD);
+    let items = wanted(changes, args);
+    read_aside(move || {
+        for item in items {
+            if tell.blocking_send(item).is_err() {
+                return;
+            }
+        }
+    })?;
+    Ok(told)
+}
+
+impl<'a> Import<'a> {
+    fn new(work: &'a Work<'a>, origin: Origin, args: &ImportArgs) -> Import<'a> {
+        Import {
+            work,
+            origin,
+            concurrency: match work.stored {
+                Some(_) => 1,
+                None => args.concurrency.into(),
+            },
+            order: Order::default(),
+            open: JoinSet::new(),
+            lines: HashMap::new(),
+            applied: 0,
+            expired: 0,
+            failed: Vec::new(),
+            maybe: BTreeMap::new(),
+            looked_at: 0,
+            last: 0,
+            read: false,
+            worst: None,
+            interrupted: false,
+        }
+    }
+
+    fn takes_more(&self) -> bool {
+        let has_room =
+            self.open.len() < self.concurrency && self.order.waiting() < self.concurrency;
+        has_room && !self.read && self.worst.is_none()
+    }
+
+    fn is_done(&self) -> bool {
+        self.open.is_empty() && (self.read || self.worst.is_some())
+    }
+
+    async fn take(&mut self, (number, write): Item) {
+        self.last = number;
+        self.looked_at += 1;
+        match write {
+            Ok(write) => {
+                let row = self.order.take((number, write));
+                self.begin(&row);
+            }
+            Err(what) => self.not_done(number, self.origin.wrong(number, &what)),
+        }
+        if self.looked_at.is_multiple_of(RESERVE_EVERY)
+            && let Some(stored) = &self.work.stored
+            && let Err(unstored) = stored.store_ahead().await
+        {
+            self.fail(unstored);
+        }
+    }
+
+    /// Begins the lines about a row that may begin now.
+    fn begin(&mut self, row: &Row) {
+        while self.worst.is_none()
+            && self.open.len() < self.concurrency
+            && let Some((number, write)) = self.order.next(row)
+        {
+            match left(write.expires_at) {
+                Some(left) if left < TTL_MIN => {
+                    self.expired += 1;
+                    self.order.ended(row);
+                }
+                left => {
+                    let call = call_of(self.work, write, left);
+                    let task = self.open.spawn(call.into_future());
+                    self.lines.insert(task.id(), (number, row.clone()));
+                }
+            }
+        }
+    }
+
+    /// A write has ended.
+    fn finish(&mut self, ended: Result<(Id, Result<Written, Error>), JoinError>) {
+        let (task, result) = match ended {
+            Ok((task, result)) => (task, Ok(result)),
+            Err(error) => (error.id(), Err(error)),
+        };
+        let Some((number, row)) = self.lines.remove(&task) else {
+            return;
+        };
+        self.order.ended(&row);
+        let place = format!("{} {number}", self.origin.unit);
+        match result {
+            Ok(Ok(_)) => self.applied += 1,
+            Ok(Err(error)) if error.applied() == Applied::No => {
+                self.not_done(number, Failure::Call(error, place));
+            }
+            Ok(Err(error)) => {
+                let id = error.unfinished().map(ToString::to_string);
+                self.maybe.insert(number, id);
+                self.fail(Failure::Call(error, place));
+            }
+            Err(error) => {
+                self.maybe.insert(number, None);
+                self.fail(Failure::local(format!(
+                    "the write for {place} was aborted: {error}"
+                )));
+            }
+        }
+        self.begin(&row);
+    }
+
+    /// The first signal begins nothing more and waits for what is under way, which takes no longer than one call may; the second does not
+    /// wait.
+    fn interrupt(&mut self) {
+        self.fail(Failure::Interrupted(Applied::No, ""));
+        if std::mem::replace(&mut self.interrupted, true) {
+            let open = self.lines.drain().map(|(_, (number, _))| (number, None));
+            self.maybe.extend(open);
+            self.open = JoinSet::new();
+        }
+    }
+
+    fn not_done(&mut self, number: u64, failure: Failure) {
+        self.failed.push(number);
+        self.fail(failure);
+    }
+
+    fn fail(&mut self, failure: Failure) {
+        self.worst = Some(match self.worst.take() {
+            Some(worst) => worst.or_worse(failure),
+            None => failure,
+        });
+    }
+
+    /// How many writes were applied, also when one failed.
+    fn report(mut self) -> Result<Code, Failure> {
+        if let Some(worst) = self.worst {
+            self.failed.extend(self.order.give_up());
+            self.failed.sort_unstable();
+            return Err(Failure::Import(Box::new(Stopped {
+                worst,
+                unit: self.origin.unit,
+                applied: self.applied,
+                failed: self.failed,
+                maybe: self.maybe,
+                last: self.last,
+            })));
+        }
+        let output = self.work.output;
+        let (applied, expired) = (self.applied, self.expired);
+        let printed = match (output.is_json(), expired) {
+            (true, 0) => output.json(&json!({"imported": applied})),
+            (true, _) => output.json(&json!({"imported": applied, "expired": expired})),
+            (false, 0) => output.value(format!("imported {applied}\n").as_bytes()),
+            (false, _) => {
+                let line = format!("imported {applied}, skipped {expired} that had expired\n");
+                output.value(line.as_bytes())
+            }
+        };
+        let printed = match self.applied {
+            0 => printed,
+            _ => printed.map_err(Failure::afterwards),
+        };
+        told(printed, Code::Ok)
+    }
+}
+
+/// What is left until a value ends; nothing when that is over.
+fn left(expires_at: Option<SystemTime>) -> Option<Duration> {
+    let now = SystemTime::now();
+    expires_at.map(|at| at.duration_since(now).unwrap_or_default())
+}
+
+fn call_of(work: &Work<'_>, write: Write, left: Option<Duration>) -> Call<Written> {
+    let Write {
+        keyspace,
+        key,
+        change,
+        field,
+        expires_at: _,
+    } = write;
+    let call = match change {
+        Change::Put(value) => living(call!(work, put(keyspace, key, value)), left),
+        Change::Delete => call!(work, delete(keyspace, key)),
+        Change::Add(element) => call!(work, add(keyspace, key, element)),
+        Change::Remove(element) => call!(work, remove(keyspace, key, element)),
+        Change::Increment(by) => call!(work, increment(keyspace, key, by)),
+        Change::TurnOn => call!(work, turn(keyspace, key, true)),
+    };
+    match field {
+        Some(field) => call.field(field),
+        None => call,
+    }
+}

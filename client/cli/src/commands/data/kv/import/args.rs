@@ -1,0 +1,129 @@
+//! The arguments of `hansa kv import`.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+use encoding_rs::Encoding;
+
+use crate::terminal::numbers::Numbers;
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ImportArgs {
+    /// File to import; `-` reads standard input
+    pub(crate) file: PathBuf,
+    /// Import only these lines, or these entries of a JSON array, such as 4,7-9,1301-
+    #[arg(long, value_name = "LIST")]
+    pub(crate) lines: Option<Numbers>,
+    /// Maximum number of concurrent writes; with --session, writes run one at a time
+    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    pub(crate) concurrency: u16,
+    /// Character encoding of a file that is not UTF-8 or UTF-16, such as windows-1252, shift_jis or gbk
+    #[arg(long, value_name = "NAME", value_parser = encoding)]
+    pub(crate) encoding: Option<&'static Encoding>,
+    /// CSV and TSV: keyspace to import all rows into
+    #[arg(long, requires = "key")]
+    keyspace: Option<String>,
+    /// CSV and TSV: column that contains the partition key
+    #[arg(long, value_name = "COLUMN", requires = "keyspace")]
+    key: Option<String>,
+    /// CSV and TSV: column that contains the sort key
+    #[arg(long, value_name = "COLUMN", requires = "key")]
+    sort: Option<String>,
+    /// CSV and TSV: column to store as the value [default: the whole row as a JSON object]
+    #[arg(long, value_name = "COLUMN", requires = "key", conflicts_with_all = ["amount", "element"])]
+    value: Option<String>,
+    /// CSV and TSV: column that contains the amount to add to a counter
+    #[arg(
+        long,
+        value_name = "COLUMN",
+        requires = "key",
+        conflicts_with = "element"
+    )]
+    amount: Option<String>,
+    /// CSV and TSV: column that contains the element to add to a set
+    #[arg(long, value_name = "COLUMN", requires = "key")]
+    element: Option<String>,
+    /// CSV and TSV: cell separator, as one character or `tab` [default: comma, semicolon, tab or vertical bar, detected
+    /// from the header]
+    #[arg(long, value_name = "SIGN", requires = "key", value_parser = separator)]
+    separator: Option<char>,
+    /// CSV and TSV: interpretation of ambiguous cells
+    #[arg(long, value_name = "HOW", requires = "key", value_enum)]
+    cells: Option<Cells>,
+}
+
+/// How the cells of a table are meant.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Cells {
+    /// Import every cell unchanged
+    Text,
+    /// Numbers use a decimal point; 1,234.5 is stored as 1234.5
+    Point,
+    /// Numbers use a decimal comma; 1.234,5 is stored as 1234.5
+    Comma,
+}
+
+/// Which columns of a table are wanted, and how it is written.
+#[derive(Clone, Debug)]
+pub(crate) struct TableArgs {
+    pub(crate) keyspace: String,
+    pub(crate) key: String,
+    pub(crate) sort: Option<String>,
+    pub(crate) value: Option<String>,
+    pub(crate) amount: Option<String>,
+    pub(crate) element: Option<String>,
+    pub(crate) separator: Option<char>,
+    pub(crate) cells: Option<Cells>,
+}
+
+impl ImportArgs {
+    /// If the file is a table.
+    pub(crate) fn table(&self) -> Option<TableArgs> {
+        Some(TableArgs {
+            keyspace: self.keyspace.clone()?,
+            key: self.key.clone()?,
+            sort: self.sort.clone(),
+            value: self.value.clone(),
+            amount: self.amount.clone(),
+            element: self.element.clone(),
+            separator: self.separator,
+            cells: self.cells,
+        })
+    }
+}
+
+fn encoding(name: &str) -> Result<&'static Encoding, String> {
+    let advice = "unknown encoding; use a standard web encoding name, such as windows-1252, iso-8859-2 or \
+         shift_jis";
+    Encoding::for_label(name.as_bytes()).ok_or_else(|| advice.to_owned())
+}
+
+fn separator(text: &str) -> Result<char, String> {
+    let sign = match text {
+        "tab" | "\\t" => Some('\t'),
+        _ => text
+            .chars()
+            .next()
+            .filter(|sign| text.len() == sign.len_utf8()),
+    };
+    let fits = |sign: &char| *sign == '\t' || (sign.is_ascii_punctuation() && *sign != '"');
+    sign.filter(fits).ok_or_else(|| {
+        "expected one ASCII punctuation character other than a double quote, such as `;`, or \
+             the word `tab`"
+            .to_owned()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_separator_is_one_sign() {
+        assert_eq!(separator("tab"), Ok('\t'));
+        assert_eq!(separator(";"), Ok(';'));
+        for wrong in ["", ";;", "a", "\"", "\u{a7}"] {
+            assert!(separator(wrong).is_err(), "{wrong}");
+        }
+    }
+}

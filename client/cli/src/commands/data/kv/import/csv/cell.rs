@@ -1,0 +1,278 @@
+//! What a cell of a table says. Spreadsheets write numbers, dates and truth values as the region of their user has them, so the same table
+//! is saved in several ways. What can be read in two ways is refused until `--cells` says which one holds.
+
+use std::net::Ipv4Addr;
+
+use crate::commands::data::kv::import::args::Cells;
+
+/// Between groups of three digits, besides the comma or the point: no-break spaces and apostrophes.
+const GROUP_MARKS: [char; 4] = ['\u{a0}', '\u{202f}', '\'', '\u{2019}'];
+
+/// What spreadsheets write where a formula has no result.
+const ERRORS: [&str; 8] = [
+    "#DIV/0!", "#N/A", "#NAME?", "#NULL!", "#NUM!", "#REF!", "#VALUE!", "#SPILL!",
+];
+
+/// A cell as it stands in the file.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Cell {
+    pub(super) text: String,
+    /// Between quotes blanks are meant.
+    pub(super) quoted: bool,
+}
+
+impl Cell {
+    /// Whether nothing stands in it.
+    pub(super) fn is_blank(&self) -> bool {
+        self.text.trim().is_empty()
+    }
+
+    /// What it says. `points` tells that its file surely writes decimal points: commas separate its cells.
+    ///
+    /// # Errors
+    /// Why that is not plain, and which option settles it.
+    pub(super) fn read(&self, cells: Option<Cells>, points: bool) -> Result<String, String> {
+        if cells == Some(Cells::Text) {
+            return Ok(self.text.clone());
+        }
+        let bare = self.text.trim();
+        if !self.quoted && bare != self.text && cells.is_none() {
+            return Err(format!(
+                "`{}` has leading or trailing whitespace: keep it with --cells text, or trim \
+                     it with --cells point or --cells comma",
+                self.text
+            ));
+        }
+        let text = if self.quoted { &self.text } else { bare };
+        if ERRORS.contains(&bare) {
+            return Err(format!(
+                "`{bare}` is a spreadsheet error value: correct the cell, or import it \
+                     unchanged with --cells text"
+            ));
+        }
+        if is_shortened(bare) {
+            return Err(format!(
+                "`{bare}` is in scientific notation and may have lost digits: format the \
+                     column as a number or as text in the spreadsheet and save it again, or \
+                     import the cell unchanged with --cells text"
+            ));
+        }
+        match cells {
+            None => unambiguous(bare, points).map(|()| text.to_owned()),
+            Some(cells) => Ok(tidied(bare, cells)?.unwrap_or_else(|| text.to_owned())),
+        }
+    }
+}
+
+/// The one way in which it is written everywhere; `None` if it is neither a number nor a truth value.
+fn tidied(text: &str, cells: Cells) -> Result<Option<String>, String> {
+    if matches!(text, "TRUE" | "FALSE") {
+        return Ok(Some(text.to_lowercase()));
+    }
+    let (number, other, name) = match cells {
+        Cells::Comma => (with_comma(text), with_point(text), "comma"),
+        Cells::Point | Cells::Text => (with_point(text), with_comma(text), "point"),
+    };
+    match other {
+        // 12.5 says the same to everybody.
+        Some(other) if number.is_none() && other != text => Err(format!(
+            "`{text}` is not a number with a decimal {name}: correct the cell, or import all \
+                 cells unchanged with --cells text"
+        )),
+        _ => Ok(number),
+    }
+}
+
+fn unambiguous(text: &str, points: bool) -> Result<(), String> {
+    let advice = "or import it unchanged with --cells text";
+    let (point, comma) = (with_point(text), with_comma(text));
+    let is_plain = |number: &Option<String>| number.as_deref().is_none_or(|number| number == text);
+    if !is_plain(&point) || !(points && point.is_some() || is_plain(&comma)) {
+        let ways = [(point, "point"), (comma, "comma")];
+        let ways = ways.map(|(number, name)| Some(format!("{} with --cells {name}", number?)));
+        let ways: Vec<String> = ways.into_iter().flatten().collect();
+        return Err(format!(
+            "`{text}` looks like a number in a regional format: import it as {}, {advice}",
+            ways.join(", ")
+        ));
+    }
+    if is_local_date(text) {
+        return Err(format!(
+            "`{text}` looks like a date in a regional format: rewrite it in the form \
+                 2024-01-31, {advice} (any --cells value keeps dates unchanged)"
+        ));
+    }
+    if matches!(text, "TRUE" | "FALSE") {
+        let lower = text.to_lowercase();
+        return Err(format!(
+            "`{text}` looks like a spreadsheet boolean: import it as {lower} with --cells \
+                 point or --cells comma, {advice}"
+        ));
+    }
+    Ok(())
+}
+
+/// A number with a decimal point, without what groups its digits.
+fn with_point(text: &str) -> Option<String> {
+    number(text, '.', ',')
+}
+
+/// The same of one with a decimal comma.
+fn with_comma(text: &str) -> Option<String> {
+    // Each of its parts may have three digits.
+    match text.parse::<Ipv4Addr>() {
+        Ok(_) => None,
+        Err(_) => number(text, ',', '.'),
+    }
+}
+
+fn number(text: &str, decimal: char, group: char) -> Option<String> {
+    let (sign, digits) = signed(text);
+    let (whole, fraction) = match digits.split_once(decimal) {
+        Some((whole, fraction)) => (whole, Some(fraction)),
+        None => (digits, None),
+    };
+    let all_digits = |part: &str| !part.is_empty() && part.bytes().all(|it| it.is_ascii_digit());
+    let is_mark = |letter: &char| *letter == group || GROUP_MARKS.contains(letter);
+    let whole = match whole.chars().find(is_mark) {
+        None => whole.to_owned(),
+        Some(mark) => {
+            let mut groups = whole.split(mark);
+            let first = groups
+                .next()
+                .filter(|it| it.len() <= 3 && !it.starts_with('0'))?;
+            let rest: Vec<&str> = groups.collect();
+            let threes = rest.iter().all(|it| it.len() == 3);
+            threes.then(|| first.to_owned() + &rest.concat())?
+        }
+    };
+    let good = all_digits(&whole) && fraction.is_none_or(all_digits);
+    let fraction = fraction.map(|it| format!(".{it}")).unwrap_or_default();
+    good.then(|| format!("{sign}{whole}{fraction}"))
+}
+
+/// The sign and what it stands at: `-5`, or as word processors and accountants write it.
+fn signed(text: &str) -> (&'static str, &str) {
+    let bracketed = || text.strip_prefix('(')?.strip_suffix(')');
+    let negative = text
+        .strip_prefix(['-', '\u{2212}'])
+        .or_else(|| text.strip_suffix('-'))
+        .or_else(bracketed);
+    negative.map_or(("", text), |digits| ("-", digits))
+}
+
+/// Spreadsheets show long numbers as 4.00638E+12, and save what they show.
+fn is_shortened(text: &str) -> bool {
+    let Some((number, exponent)) = text.split_once(['E', 'e']) else {
+        return false;
+    };
+    let digits = exponent.strip_prefix(['+', '-']).unwrap_or_default();
+    let is_number = with_point(number).or_else(|| with_comma(number)).is_some();
+    is_number && !digits.is_empty() && digits.bytes().all(|it| it.is_ascii_digit())
+}
+
+/// 31.01.2024, 1/31/2024, 2024/1/31 and the like, also with a time behind it.
+fn is_local_date(text: &str) -> bool {
+    let day = text.split_whitespace().next().unwrap_or_default();
+    ['/', '.', '-'].into_iter().any(|mark| {
+        let parts: Vec<&str> = day.split(mark).collect();
+        let numeric = parts
+            .iter()
+            .all(|it| !it.is_empty() && it.bytes().all(|it| it.is_ascii_digit()));
+        let lengths: Vec<usize> = parts.iter().map(|it| it.len()).collect();
+        numeric
+            && match lengths[..] {
+                [1 | 2, 1 | 2, 4] => true,
+                [1 | 2, 1 | 2, 2] | [4, 1 | 2, 1 | 2] => mark == '/',
+                _ => false,
+            }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cell(text: &str, quoted: bool) -> Cell {
+        Cell {
+            text: text.to_owned(),
+            quoted,
+        }
+    }
+
+    #[test]
+    fn what_has_one_meaning_stays_as_it_is() {
+        for text in [
+            "",
+            "Anna",
+            "12.5",
+            "0.125",
+            "-3",
+            "007",
+            "1234",
+            "2024-01-31",
+            "1.2.3",
+            "10.0.0.1",
+            "192.168.100.200",
+            "+49 151 2345678",
+            "1,2,3",
+            "12:30",
+            "true",
+            "a,b",
+            "#1",
+            "E+5",
+            "1E5",
+            "-",
+            "(a)",
+            "50 %",
+            "2024",
+        ] {
+            for points in [false, true] {
+                assert_eq!(cell(text, false).read(None, points).as_deref(), Ok(text));
+            }
+        }
+        assert_eq!(
+            cell("1.250", false).read(None, true).as_deref(),
+            Ok("1.250")
+        );
+        assert_eq!(cell(" a ", true).read(None, true).as_deref(), Ok(" a "));
+    }
+
+    #[test]
+    fn what_has_several_is_refused_until_an_option_says_which() {
+        for (text, point, comma) in [
+            ("12,5", "", "12.5"),
+            ("1,234.5", "1234.5", ""),
+            ("1.234,5", "", "1234.5"),
+            ("1.250", "1.250", "1250"),
+            ("1.234.567", "", "1234567"),
+            ("1\u{a0}234,5", "", "1234.5"),
+            ("\u{2212}5", "-5", "-5"),
+            ("(12)", "-12", "-12"),
+            ("12-", "-12", "-12"),
+            ("TRUE", "true", "true"),
+            ("31.01.2024", "31.01.2024", "31.01.2024"),
+            ("1/31/24 12:30", "1/31/24 12:30", "1/31/24 12:30"),
+            ("2024/01/31", "2024/01/31", "2024/01/31"),
+            (" Anna", "Anna", "Anna"),
+        ] {
+            let read = |cells| cell(text, false).read(cells, false);
+            let refused = read(None).unwrap_err();
+            assert!(refused.contains("--cells text"), "{refused}");
+            assert_eq!(read(Some(Cells::Text)).as_deref(), Ok(text));
+            // Nothing stands for a refusal.
+            assert_eq!(read(Some(Cells::Point)).unwrap_or_default(), point);
+            assert_eq!(read(Some(Cells::Comma)).unwrap_or_default(), comma);
+        }
+    }
+
+    #[test]
+    fn what_a_spreadsheet_has_damaged_is_only_taken_as_text() {
+        for text in ["4.00638E+12", "4,00638E+12", "1e-05", "#N/A"] {
+            for cells in [None, Some(Cells::Point), Some(Cells::Comma)] {
+                assert!(cell(text, true).read(cells, true).is_err(), "{text}");
+            }
+            assert!(cell(text, false).read(Some(Cells::Text), true).is_ok());
+        }
+    }
+}

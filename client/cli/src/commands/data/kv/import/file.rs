@@ -1,0 +1,105 @@
+//! The file that `import` and `atomic` read: a change in each JSON object, or in each row of a table.
+
+use std::fs::File;
+use std::io::{self, Read, stdin};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use encoding_rs::Encoding;
+
+use super::args::TableArgs;
+use super::csv::Table;
+use super::json::Objects;
+use super::text::text_of;
+use crate::commands::data::kv::line::Write;
+use crate::terminal::exit::Failure;
+
+/// What is said of a text that is not UTF-8.
+pub(super) const TEXT_ADVICE: &str = "the text is not valid UTF-8: save the file as UTF-8, or specify its encoding, such as \
+     --encoding windows-1252";
+
+/// What is said of an object or a cell that is too long.
+pub(super) const TOO_LONG: &str =
+    "the record is longer than 8 MiB, but a value can be at most 1 MiB";
+
+/// The number of a change, and the change or what is wrong there.
+pub(crate) type Item = (u64, Result<Write, String>);
+
+/// Where changes come from.
+#[derive(Clone, Debug)]
+pub(crate) struct Origin {
+    /// For messages.
+    pub(crate) name: String,
+    /// What the numbers count: lines, or entries of an array.
+    pub(crate) unit: &'static str,
+    /// Bytes of the whole file; 0 when that is not known.
+    pub(crate) size: u64,
+    taken: Arc<AtomicU64>,
+}
+
+impl Origin {
+    /// Bytes read so far.
+    pub(crate) fn taken(&self) -> u64 {
+        self.taken.load(Ordering::Relaxed)
+    }
+
+    /// What is wrong with the change of this number.
+    pub(crate) fn wrong(&self, number: u64, what: &str) -> Failure {
+        Failure::local(format!("{}, {} {number}: {what}", self.name, self.unit))
+    }
+}
+
+/// The changes that are left.
+pub(crate) struct Changes {
+    pub(crate) origin: Origin,
+    items: Box<dyn Iterator<Item = Item> + Send>,
+}
+
+impl Changes {
+    /// Of the file at `path`, or of standard input when that is `-`. Without a `table` it holds JSON objects.
+    pub(crate) fn open(
+        path: &Path,
+        encoding: Option<&'static Encoding>,
+        table: Option<&TableArgs>,
+    ) -> Result<Changes, Failure> {
+        let (source, name, size): (Box<dyn Read + Send>, _, _) = match path.as_os_str() == "-" {
+            true => (Box::new(stdin()), "standard input".to_owned(), 0),
+            false => {
+                let name = path.display().to_string();
+                let file = File::open(path).and_then(|file| Ok((file.metadata()?.len(), file)));
+                let (size, file) =
+                    file.map_err(|error| Failure::local(format!("cannot open {name}: {error}")))?;
+                (Box::new(file), name, size)
+            }
+        };
+        let mut origin = Origin {
+            name,
+            unit: "line",
+            size,
+            taken: Arc::default(),
+        };
+        let failed = |error: io::Error| Failure::local(format!("{}: {error}", origin.name));
+        let text = text_of(source, encoding, Arc::clone(&origin.taken)).map_err(failed)?;
+        let items: Box<dyn Iterator<Item = Item> + Send> = match table {
+            Some(table) => {
+                let table = Table::new(text, table);
+                Box::new(table.map_err(|(line, what)| origin.wrong(line, &what))?)
+            }
+            None => {
+                let objects = Objects::new(text).map_err(failed)?;
+                origin.unit = objects.unit();
+                Box::new(objects)
+            }
+        };
+        Ok(Changes { origin, items })
+    }
+}
+
+impl Iterator for Changes {
+    type Item = Item;
+
+    fn next(&mut self) -> Option<Item> {
+        self.items.next()
+    }
+}

@@ -1,0 +1,329 @@
+//! Changes as JSON objects: one per line, or over several lines as a formatter writes them, or in an array.
+
+use std::io::{self, BufRead as _, Read as _};
+
+use super::file::{Item, TEXT_ADVICE, TOO_LONG};
+use super::text::Text;
+use crate::commands::data::kv::line::read;
+
+/// Of one object: the largest value fits however it is escaped, with its key.
+pub(super) const BYTES_MAX: usize = 8 << 20;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Form {
+    Lines,
+    Array,
+    Ended,
+}
+
+/// The text of an object, and the line where it begins if its number does not say that.
+type Object = (Vec<u8>, Option<u64>);
+
+/// The objects that are left.
+pub(super) struct Objects {
+    text: Text,
+    form: Form,
+    /// The line of what is read next, from 1.
+    line: u64,
+    /// Entries of the array so far.
+    entries: u64,
+}
+
+/// How deep in an object a text is.
+#[derive(Default)]
+struct Depth {
+    open: u32,
+    in_string: bool,
+    escaped: bool,
+}
+
+impl Depth {
+    fn step(&mut self, byte: u8) {
+        match byte {
+            _ if self.escaped => self.escaped = false,
+            b'\\' if self.in_string => self.escaped = true,
+            b'"' => self.in_string = !self.in_string,
+            b'{' | b'[' if !self.in_string => self.open += 1,
+            b'}' | b']' if !self.in_string => self.open = self.open.saturating_sub(1),
+            _ => {}
+        }
+    }
+}
+
+impl Objects {
+    /// Reads as far as tells whether it is an array.
+    pub(super) fn new(text: Text) -> io::Result<Objects> {
+        let mut objects = Objects {
+            text,
+            form: Form::Lines,
+            line: 1,
+            entries: 0,
+        };
+        if objects.peek()? == Some(b'[') {
+            objects.text.consume(1);
+            objects.form = Form::Array;
+        }
+        Ok(objects)
+    }
+
+    /// What the numbers of its items count.
+    pub(super) fn unit(&self) -> &'static str {
+        match self.form {
+            Form::Array => "entry",
+            Form::Lines | Form::Ended => "line",
+        }
+    }
+
+    /// The next byte that is no blank. Byte-order marks are: a file that was put together from several has them in the middle, and no
+    /// byte of theirs begins an object.
+    fn peek(&mut self) -> io::Result<Option<u8>> {
+        loop {
+            let ready = self.text.fill_buf()?;
+            let is_blank = |byte: &u8| byte.is_ascii_whitespace() || b"\xef\xbb\xbf".contains(byte);
+            let blanks = ready.iter().take_while(|byte| is_blank(byte)).count();
+            let (found, at_end) = (ready.get(blanks).copied(), ready.is_empty());
+            self.line += newlines(&ready[..blanks]);
+            self.text.consume(blanks);
+            if found.is_some() || at_end {
+                return Ok(found);
+            }
+        }
+    }
+
+    /// The next object; `None` after the last.
+    fn object(&mut self) -> Result<Option<Object>, String> {
+        if self.form == Form::Array {
+            return self.entry();
+        }
+        match self.peek().map_err(|error| error.to_string())? {
+            Some(_) => self.lines(),
+            None => Ok(None),
+        }
+    }
+
+    /// A line, and those that belong to the same object.
+    fn lines(&mut self) -> Result<Option<Object>, String> {
+        let (mut object, mut depth) = (Vec::new(), Depth::default());
+        let mut lines = 0;
+        loop {
+            let before = object.len();
+            let mut rest = (&mut self.text).take((BYTES_MAX - before) as u64);
+            let read = rest.read_until(b'\n', &mut object);
+            read.map_err(|error| error.to_string())?;
+            object[before..].iter().for_each(|byte| depth.step(*byte));
+            lines += 1;
+            let is_whole = depth.open == 0 || depth.in_string;
+            if object.len() == BYTES_MAX && !(is_whole && object.ends_with(b"\n")) {
+                return Err(TOO_LONG.to_owned());
+            }
+            // Looks ahead only where it has to: who writes into a pipe may be silent behind a line.
+            if is_whole {
+                break;
+            }
+            let next = self.text.fill_buf().map_err(|error| error.to_string())?;
+            // An object that is not closed where the next one begins was cut off there.
+            if matches!(next, [] | [b'{', ..]) {
+                break;
+            }
+        }
+        let begins = (lines > 1).then_some(self.line);
+        Ok(Some((object, begins)))
+    }
+
+    /// The next entry of an array.
+    fn entry(&mut self) -> Result<Option<Object>, String> {
+        let failed = |error: io::Error| error.to_string();
+        let mut first = self.peek().map_err(failed)?;
+        if self.entries > 0 && first == Some(b',') {
+            self.text.consume(1);
+            first = self.peek().map_err(failed)?;
+        } else if self.entries > 0 && first == Some(b'{') {
+            return Err("a comma is missing before this entry".to_owned());
+        }
+        match first {
+            Some(b'{') => {}
+            Some(b']') => {
+                self.text.consume(1);
+                return match self.peek().map_err(failed)? {
+                    None => Ok(None),
+                    Some(_) => Err("unexpected data after the end of the array".to_owned()),
+                };
+            }
+            Some(_) => {
+                return Err(
+                    "expected a JSON object: each array entry must be a write in the format that \
+                     `kv export` prints"
+                        .to_owned(),
+                );
+            }
+            None => {
+                return Err("the array is not closed: the file appears to be truncated".to_owned());
+            }
+        }
+        let (mut object, mut depth) = (Vec::new(), Depth::default());
+        loop {
+            let ready = self.text.fill_buf().map_err(failed)?;
+            let mut taken = 0;
+            for byte in ready {
+                depth.step(*byte);
+                taken += 1;
+                if depth.open == 0 || (depth.in_string && *byte == b'\n') {
+                    break;
+                }
+            }
+            object.extend_from_slice(&ready[..taken]);
+            self.text.consume(taken);
+            if object.len() > BYTES_MAX {
+                return Err(TOO_LONG.to_owned());
+            }
+            if taken == 0 || depth.open == 0 || (depth.in_string && object.ends_with(b"\n")) {
+                return Ok(Some((object, Some(self.line))));
+            }
+        }
+    }
+}
+
+fn newlines(bytes: &[u8]) -> u64 {
+    bytes.iter().filter(|byte| **byte == b'\n').count() as u64
+}
+
+impl Iterator for Objects {
+    type Item = Item;
+
+    fn next(&mut self) -> Option<Item> {
+        if self.form == Form::Ended {
+            return None;
+        }
+        let object = self.object();
+        if self.form == Form::Array && !matches!(object, Ok(None)) {
+            self.entries += 1;
+        }
+        let number = match self.form {
+            Form::Array => self.entries,
+            _ => self.line,
+        };
+        let (object, begins) = match object {
+            Ok(Some(object)) => object,
+            Ok(None) => return None,
+            Err(what) => {
+                self.form = Form::Ended;
+                return Some((number, Err(what)));
+            }
+        };
+        self.line += newlines(&object);
+        let text = String::from_utf8(object).map_err(|_| TEXT_ADVICE.to_owned());
+        Some((number, text.and_then(|text| read(&text, begins))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Cursor;
+
+    use super::*;
+
+    const CHANGE: &str = r#"{"keyspace":"p","key":"k}\"{","op":"delete"}"#;
+
+    fn numbers_and_errors(text: impl Into<Vec<u8>>) -> Vec<(u64, Option<String>)> {
+        let objects = Objects::new(Box::new(Cursor::new(text.into()))).unwrap();
+        objects
+            .map(|(number, write)| (number, write.err()))
+            .collect()
+    }
+
+    fn pretty() -> String {
+        let change: serde_json::Value = serde_json::from_str(CHANGE).unwrap();
+        format!("{change:#}")
+    }
+
+    #[test]
+    fn files_are_read_as_windows_writes_them_and_as_they_are_put_together() {
+        let text = format!("\u{feff}{CHANGE}\r\n\r\n\u{feff}\r\n\u{feff}{CHANGE}");
+        assert_eq!(numbers_and_errors(text), [(1, None), (4, None)]);
+        assert_eq!(numbers_and_errors(""), []);
+    }
+
+    #[test]
+    fn an_object_may_take_several_lines() {
+        let text = format!("{}\n{CHANGE}\n\n{}", pretty(), pretty());
+        assert_eq!(numbers_and_errors(text), [(1, None), (6, None), (8, None)]);
+    }
+
+    #[test]
+    fn an_array_is_read_entry_by_entry_however_it_is_written() {
+        let pretty = pretty();
+        for text in [
+            format!("[{CHANGE},{CHANGE}]"),
+            format!("\u{feff}[\n{pretty},\n{pretty}\n]\n"),
+            format!("[\r\n  {CHANGE}\r\n, {CHANGE},\r\n]"),
+        ] {
+            assert_eq!(
+                numbers_and_errors(text.clone()),
+                [(1, None), (2, None)],
+                "{text}"
+            );
+        }
+        assert_eq!(numbers_and_errors(" [ ] "), []);
+    }
+
+    #[test]
+    fn what_is_wrong_is_named_where_it_stands() {
+        let many = format!("[{CHANGE},{CHANGE}");
+        let wrong = pretty().replace("\"op\"", "\"opp\"");
+        for (text, number, part) in [
+            (
+                format!("{CHANGE}\n{{\"keyspace\":\"p\"\n{CHANGE}"),
+                2,
+                "EOF while parsing",
+            ),
+            (
+                format!("{CHANGE}\n{{\"keyspace\":\"p,\n{CHANGE}"),
+                2,
+                "control character",
+            ),
+            (
+                format!("{CHANGE} {CHANGE}"),
+                1,
+                "trailing characters, column",
+            ),
+            (
+                format!("{CHANGE}\n{wrong}"),
+                2,
+                "unknown field `opp`, expected",
+            ),
+            (
+                format!("[{CHANGE},\n{wrong}]"),
+                2,
+                "unknown field `opp`, expected",
+            ),
+            (many.clone(), 3, "the file appears to be truncated"),
+            (format!("{many}] {CHANGE}"), 3, "after the end"),
+            (format!("[{CHANGE} {CHANGE}]"), 2, "a comma is missing"),
+            (format!("[{CHANGE}, 7]"), 2, "expected a JSON object"),
+            ("a;b\n1;2".to_owned(), 1, "expected a JSON object"),
+            ("x".repeat(BYTES_MAX + 1), 1, "longer than 8 MiB"),
+            (
+                format!("[{{\"a\":\"{}", "x".repeat(BYTES_MAX)),
+                1,
+                "longer than 8 MiB",
+            ),
+        ] {
+            let seen = numbers_and_errors(text);
+            let found = seen
+                .iter()
+                .find_map(|(number, error)| Some((*number, error.as_ref()?)));
+            let (at, error) = found.unwrap();
+            assert_eq!(at, number, "{error}");
+            assert!(error.contains(part), "{error}");
+        }
+        let seen = numbers_and_errors(format!("[{CHANGE},\n{wrong}]"));
+        assert!(
+            seen[1].1.as_ref().unwrap().ends_with(", line 5"),
+            "{seen:?}"
+        );
+        assert_eq!(
+            numbers_and_errors(b"{\xff}\n".to_vec())[0].1.as_deref(),
+            Some(TEXT_ADVICE)
+        );
+    }
+}

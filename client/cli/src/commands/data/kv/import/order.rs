@@ -1,0 +1,185 @@
+//! Which lines of an import may be written side by side: those about different rows. Lines about one row take effect in the order of the
+//! file, so each waits until the one before it has ended.
+
+use std::collections::{HashMap, VecDeque};
+
+use hansa_client::{Bytes, Field, Key};
+
+use crate::commands::data::kv::line::{Change, Write};
+
+/// What a write changes.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(super) struct Row {
+    keyspace: String,
+    key: Key,
+    field: Option<Field>,
+    /// In a set each element is a row of its own.
+    element: Option<Bytes>,
+}
+
+impl Row {
+    fn of(write: &Write) -> Row {
+        Row {
+            keyspace: write.keyspace.clone(),
+            key: write.key.clone(),
+            field: write.field.clone(),
+            element: match &write.change {
+                Change::Add(element) | Change::Remove(element) => Some(element.clone()),
+                _ => None,
+            },
+        }
+    }
+}
+
+/// Increments that take nothing away come to the same in every order, also in a quota: they do not wait for each other.
+fn only_adds(write: &Write) -> bool {
+    matches!(write.change, Change::Increment(by) if by >= 0)
+}
+
+/// A write and its line's number.
+pub(super) type Line = (u64, Write);
+
+/// The lines about one row, from the first that has not ended.
+#[derive(Debug, Default)]
+struct Turns {
+    under_way: usize,
+    /// Whether what is under way only adds.
+    adds: bool,
+    waiting: VecDeque<Line>,
+}
+
+impl Turns {
+    fn admits(&self, write: &Write) -> bool {
+        self.under_way == 0 || (self.adds && only_adds(write))
+    }
+}
+
+/// The rows that are written now, and the lines that wait for them.
+#[derive(Debug, Default)]
+pub(super) struct Order {
+    rows: HashMap<Row, Turns>,
+    waiting: usize,
+}
+
+impl Order {
+    /// Takes the next line of the file, behind all earlier ones about its row. Returns the row, for [`Order::next`].
+    pub(super) fn take(&mut self, line: Line) -> Row {
+        let row = Row::of(&line.1);
+        let turns = self.rows.entry(row.clone()).or_default();
+        turns.waiting.push_back(line);
+        self.waiting += 1;
+        row
+    }
+
+    /// The next line about a row, if it may begin now: it counts as under way.
+    pub(super) fn next(&mut self, row: &Row) -> Option<Line> {
+        let turns = self.rows.get_mut(row)?;
+        let (_, write) = turns.waiting.front()?;
+        if !turns.admits(write) {
+            return None;
+        }
+        turns.adds = only_adds(write);
+        turns.under_way += 1;
+        self.waiting -= 1;
+        turns.waiting.pop_front()
+    }
+
+    /// A write of this row has ended.
+    pub(super) fn ended(&mut self, row: &Row) {
+        if let Some(turns) = self.rows.get_mut(row) {
+            turns.under_way -= 1;
+            if turns.under_way == 0 && turns.waiting.is_empty() {
+                self.rows.remove(row);
+            }
+        }
+    }
+
+    /// How many lines wait for their row.
+    pub(super) fn waiting(&self) -> usize {
+        self.waiting
+    }
+
+    /// The numbers of the lines that wait; they are not written any more.
+    pub(super) fn give_up(&mut self) -> Vec<u64> {
+        self.waiting = 0;
+        let rows = self.rows.values_mut();
+        let lines = rows.flat_map(|turns| turns.waiting.drain(..));
+        lines.map(|(number, _)| number).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn write(key: &str, change: Change) -> Write {
+        Write {
+            keyspace: "ks".to_owned(),
+            key: Key::from(key),
+            change,
+            field: None,
+            expires_at: None,
+        }
+    }
+
+    /// Gives the lines in, numbered from 1. Returns the numbers of those that begin at once, and the rows.
+    fn begun(order: &mut Order, writes: Vec<Write>) -> (Vec<u64>, Vec<Row>) {
+        let lines = (1..).zip(writes);
+        let rows: Vec<Row> = lines.map(|line| order.take(line)).collect();
+        (
+            rows.iter().filter_map(|row| next(order, row)).collect(),
+            rows,
+        )
+    }
+
+    fn next(order: &mut Order, row: &Row) -> Option<u64> {
+        order.next(row).map(|(number, _)| number)
+    }
+
+    #[test]
+    fn lines_about_one_row_wait_for_each_other_and_for_nobody_else() {
+        let mut order = Order::default();
+        let put = |key| write(key, Change::Put("v".into()));
+        let all = vec![put("a"), write("a", Change::Delete), put("b"), put("a")];
+        let (first, rows) = begun(&mut order, all);
+        assert_eq!(first, [1, 3]);
+        assert_eq!(order.waiting(), 2);
+        order.ended(&rows[0]);
+        assert_eq!(next(&mut order, &rows[0]), Some(2));
+        assert_eq!(next(&mut order, &rows[0]), None);
+        assert_eq!(order.give_up(), [4]);
+        order.ended(&rows[0]);
+        order.ended(&rows[2]);
+        assert!(order.rows.is_empty());
+    }
+
+    #[test]
+    fn only_what_adds_goes_side_by_side_on_one_row() {
+        let mut order = Order::default();
+        let amounts = [1, 2, -3, 4, 5];
+        let all = amounts.map(|by| write("c", Change::Increment(by)));
+        let (first, rows) = begun(&mut order, all.to_vec());
+        assert_eq!(first, [1, 2]);
+        let row = &rows[0];
+        order.ended(row);
+        assert_eq!(next(&mut order, row), None, "one is still under way");
+        order.ended(row);
+        assert_eq!(next(&mut order, row), Some(3));
+        assert_eq!(next(&mut order, row), None);
+        order.ended(row);
+        assert_eq!(next(&mut order, row), Some(4));
+        assert_eq!(next(&mut order, row), Some(5));
+    }
+
+    #[test]
+    fn each_element_of_a_set_has_its_own_order() {
+        let mut order = Order::default();
+        let element = |name: &'static str| Bytes::from_static(name.as_bytes());
+        let all = vec![
+            write("s", Change::Add(element("tea"))),
+            write("s", Change::Add(element("ink"))),
+            write("s", Change::Remove(element("tea"))),
+        ];
+        assert_eq!(begun(&mut order, all).0, [1, 2]);
+    }
+}

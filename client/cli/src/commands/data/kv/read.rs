@@ -1,0 +1,96 @@
+//! `get` and `contains`.
+
+use std::io::{self, Write as _};
+
+use hansa_client::{Bytes, Etag, Field, Value};
+use serde_json::{Map, json};
+
+use super::args::{ElementArgs, FieldKind, KeyArgs};
+use super::{Work, call};
+use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::output::{put_bytes, put_expiry, put_value, receipt};
+
+/// The bytes of a register, a counter's total, or siblings.
+pub(super) async fn get(
+    work: &Work<'_>,
+    args: KeyArgs,
+    kind: Option<FieldKind>,
+) -> Result<Code, Failure> {
+    let key = work.key(&args)?;
+    let call = call!(work, get(&args.keyspace, key.clone()));
+    let got = work
+        .on_field(call, &args, kind.unwrap_or_default().of())?
+        .await?;
+    let explain = work.options.explain;
+    work.output.explain(explain, &got.receipt);
+    work.output.explain_expiry(explain, got.found.expires_at);
+    let found = got.found.value.is_some();
+    let printed = if work.output.is_json() {
+        let mut object = Map::new();
+        object.insert("keyspace".to_owned(), args.keyspace.into());
+        put_bytes(&mut object, "key", &key.partition);
+        if !key.sort.is_empty() {
+            put_bytes(&mut object, "sort", &key.sort);
+        }
+        if let Some(field) = &args.field {
+            put_bytes(&mut object, "field", &work.encoding.decode(field)?);
+        }
+        object.insert("found".to_owned(), found.into());
+        if let Some(value) = &got.found.value {
+            put_value(&mut object, value);
+        }
+        put_expiry(&mut object, got.found.expires_at);
+        object.insert("etag".to_owned(), got.found.etag.to_string().into());
+        object.insert("receipt".to_owned(), receipt(&got.receipt));
+        work.output.json(&object.into())
+    } else {
+        match got.found.value {
+            Some(Value::Bytes(bytes)) => work.output.value(&work.encoding.encode(&bytes)),
+            Some(Value::Total(total)) => work.output.value(format!("{total}\n").as_bytes()),
+            Some(Value::Member) => work.output.value(b"member\n"),
+            Some(Value::Siblings(values)) => siblings(work, &values, &got.found.etag),
+            None => {
+                // The exit code says it, too.
+                let _ = writeln!(io::stderr(), "not found");
+                Ok(())
+            }
+        }
+    };
+    told(printed, if found { Code::Ok } else { Code::No })
+}
+
+/// The only value as it is; several in lines, and how to make them one.
+fn siblings(work: &Work<'_>, values: &[Bytes], etag: &Etag) -> Result<(), Failure> {
+    if let [value] = values {
+        if work.options.explain {
+            let _ = writeln!(io::stderr(), "context    {etag}");
+        }
+        return work.output.value(&work.encoding.encode(value));
+    }
+    let lines = values.iter().map(|value| work.encoding.show(value) + "\n");
+    work.output.value(lines.collect::<String>().as_bytes())?;
+    let _ = writeln!(
+        io::stderr(),
+        "{} concurrent values; to replace them, put a merged value with --context {etag}",
+        values.len()
+    );
+    Ok(())
+}
+
+/// `yes` or `no`, and the exit code.
+pub(super) async fn contains(work: &Work<'_>, args: ElementArgs) -> Result<Code, Failure> {
+    let key = work.key(&args.key)?;
+    let element = work.bytes(&args.element)?;
+    let call = call!(work, contains(&args.key.keyspace, key, element));
+    let reply = work.on_field(call, &args.key, Field::Set)?.await?;
+    work.output.explain(work.options.explain, &reply.receipt);
+    let printed = if work.output.is_json() {
+        let receipt = receipt(&reply.receipt);
+        let shown = json!({"member": reply.member, "receipt": receipt});
+        work.output.json(&shown)
+    } else {
+        work.output
+            .value(if reply.member { b"yes\n" } else { b"no\n" })
+    };
+    told(printed, if reply.member { Code::Ok } else { Code::No })
+}

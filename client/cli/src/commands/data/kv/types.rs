@@ -1,0 +1,62 @@
+//! Which command fits a keyspace, for who used another.
+
+use hansa_client::Error;
+use hansa_client::admin::KeyspaceInfo;
+
+use super::args::{ElementArgs, KvCommand};
+use crate::connect::options::Reach;
+use crate::terminal::exit::{Failure, OF_TYPE};
+
+impl KvCommand {
+    /// The keyspace that it is about, if it is about one.
+    pub(super) fn keyspace(&self) -> Option<&str> {
+        match self {
+            KvCommand::Get { key, .. }
+            | KvCommand::Put { key, .. }
+            | KvCommand::Delete { key, .. }
+            | KvCommand::Cas { key, .. }
+            | KvCommand::Incr { key, .. }
+            | KvCommand::Turn { key, .. }
+            | KvCommand::Fields { key, .. }
+            | KvCommand::Members { key, .. }
+            | KvCommand::Add {
+                element: ElementArgs { key, .. },
+                ..
+            }
+            | KvCommand::Remove {
+                element: ElementArgs { key, .. },
+                ..
+            }
+            | KvCommand::Contains(ElementArgs { key, .. }) => Some(&key.keyspace),
+            KvCommand::Scan { keyspace, .. } => Some(keyspace),
+            KvCommand::Atomic(args) => args.keyspace.as_deref(),
+            KvCommand::Import(_) | KvCommand::Export { .. } => None,
+        }
+    }
+}
+
+/// All keyspaces with their types, if some node tells them.
+pub(super) async fn keyspaces(reach: &Reach) -> Vec<KeyspaceInfo> {
+    for text in &reach.endpoints {
+        let Ok(admin) = reach.admin(&reach.endpoint(text).1).await else {
+            continue;
+        };
+        if let Ok(topology) = admin.topology().await {
+            return topology.keyspaces;
+        }
+    }
+    Vec::new()
+}
+
+/// The same failure with the keyspace's type, if some node tells it.
+pub(super) async fn with_type(
+    error: Error,
+    doing: String,
+    reach: &Reach,
+    keyspace: &str,
+) -> Failure {
+    let known = keyspaces(reach).await;
+    let found = known.iter().find(|it| it.name == keyspace);
+    let found = found.map(|it| format!("`{keyspace}`{OF_TYPE}{}", it.r#type));
+    Failure::Call(error, found.unwrap_or(doing))
+}

@@ -1,0 +1,150 @@
+//! `put`, `delete`, `cas`, `incr`, `add` and `remove`.
+
+use std::time::Duration;
+
+use hansa_client::{Applied, Call, Etag, Expect, Field, Written};
+use serde_json::json;
+
+use super::args::{ElementArgs, FieldKind, KeyArgs, ValueArgs};
+use super::{Work, call};
+use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::interrupt::Interrupt;
+use crate::terminal::output::{receipt, whole};
+
+/// The write of a value in the place of what a read showed.
+pub(super) fn put(
+    work: &Work<'_>,
+    args: &KeyArgs,
+    value: &ValueArgs,
+    context: Option<Etag>,
+) -> Result<Call<Written>, Failure> {
+    let (key, value) = (work.key(args)?, work.value(value)?);
+    let call = call!(work, put(&args.keyspace, key, value));
+    work.on_field(replacing(call, context), args, Field::Register)
+}
+
+/// The write that takes the place of what a read showed.
+fn replacing(call: Call<Written>, context: Option<Etag>) -> Call<Written> {
+    match context {
+        Some(read) => call.context(read),
+        None => call,
+    }
+}
+
+/// The write of a value that ends after this time.
+pub(super) fn living(call: Call<Written>, ttl: Option<Duration>) -> Call<Written> {
+    match ttl {
+        Some(ttl) => call.ttl(ttl),
+        None => call,
+    }
+}
+
+pub(super) async fn delete(
+    work: &Work<'_>,
+    args: KeyArgs,
+    kind: Option<FieldKind>,
+    context: Option<Etag>,
+) -> Result<Code, Failure> {
+    let key = work.key(&args)?;
+    let call = replacing(call!(work, delete(&args.keyspace, key)), context);
+    let call = work.on_field(call, &args, kind.unwrap_or_default().of())?;
+    done(work, call).await
+}
+
+/// What a compare-and-set that writes `new` has to find.
+pub(super) fn expect(
+    work: &Work<'_>,
+    new: &ValueArgs,
+    absent: bool,
+    etag: Option<Etag>,
+    value: Option<String>,
+) -> Result<Expect, Failure> {
+    if new.value.as_deref() == Some("-") && value.as_deref() == Some("-") {
+        let advice = "only one value can be read from standard input: pass the other value as an \
+             argument, or use --file";
+        return Err(Failure::local(advice));
+    }
+    match (absent, etag, value) {
+        (true, None, None) => Ok(Expect::Absent),
+        (false, Some(etag), None) => Ok(Expect::Etag(etag)),
+        (false, None, Some(value)) => Ok(Expect::Value(work.bytes(&value)?)),
+        _ => Err(Failure::local(
+            "specify exactly one condition: --if-absent, --if-etag or --if-value",
+        )),
+    }
+}
+
+pub(super) async fn cas(
+    work: &Work<'_>,
+    args: KeyArgs,
+    value: ValueArgs,
+    delete: bool,
+    expect: Expect,
+    ttl: Option<Duration>,
+) -> Result<Code, Failure> {
+    let key = work.key(&args)?;
+    let value = if delete {
+        None
+    } else {
+        Some(work.value(&value)?)
+    };
+    let call = call!(work, cas(&args.keyspace, key, expect, value));
+    let call = work.on_field(living(call, ttl), &args, Field::Register)?;
+    done(work, call).await
+}
+
+pub(super) async fn increment(work: &Work<'_>, args: KeyArgs, by: i64) -> Result<Code, Failure> {
+    let key = work.key(&args)?;
+    let call = call!(work, increment(&args.keyspace, key, by));
+    done(work, work.on_field(call, &args, Field::Counter)?).await
+}
+
+pub(super) async fn add(work: &Work<'_>, args: ElementArgs) -> Result<Code, Failure> {
+    let (key, element) = (work.key(&args.key)?, work.bytes(&args.element)?);
+    let call = call!(work, add(&args.key.keyspace, key, element));
+    done(work, work.on_field(call, &args.key, Field::Set)?).await
+}
+
+pub(super) async fn remove(work: &Work<'_>, args: ElementArgs) -> Result<Code, Failure> {
+    let (key, element) = (work.key(&args.key)?, work.bytes(&args.element)?);
+    let call = call!(work, remove(&args.key.keyspace, key, element));
+    done(work, work.on_field(call, &args.key, Field::Set)?).await
+}
+
+pub(super) async fn turn(work: &Work<'_>, args: KeyArgs, on: bool) -> Result<Code, Failure> {
+    let key = work.key(&args)?;
+    let call = call!(work, turn(&args.keyspace, key, on));
+    done(work, work.on_field(call, &args, Field::Flag)?).await
+}
+
+/// Makes the write, and tells a counter's new value, else the row's new version; neither where several rows were written.
+pub(super) async fn done(work: &Work<'_>, call: Call<Written>) -> Result<Code, Failure> {
+    let call = match &work.repeats {
+        Some(before) => call.repeat(before),
+        None => call,
+    };
+    let mut interrupt = Interrupt::new()?;
+    let written = tokio::select! {
+        written = call.into_future() => written?,
+        () = interrupt.heard() => return Err(Failure::Interrupted(Applied::Maybe, "")),
+    };
+    work.output.explain(work.options.explain, &written.receipt);
+    let printed = if work.output.is_json() {
+        let mut shown = json!({"receipt": receipt(&written.receipt)});
+        if !written.etag.is_empty() {
+            shown["etag"] = written.etag.to_string().into();
+        }
+        if let Some(total) = written.total {
+            shown["total"] = whole(total);
+        }
+        work.output.json(&shown)
+    } else {
+        let line = match written.total {
+            Some(total) => format!("{total}\n"),
+            None if written.etag.is_empty() => "ok\n".to_owned(),
+            None => format!("ok {}\n", written.etag),
+        };
+        work.output.value(line.as_bytes())
+    };
+    told(printed.map_err(Failure::afterwards), Code::Ok)
+}

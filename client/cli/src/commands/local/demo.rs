@@ -1,0 +1,291 @@
+//! `hansa demo`: three regions on this machine, as processes of their own, with WAN latency between
+//! them.
+//!
+//! The demo starts one `hansa serve` per node, puts a proxied link with a delay between every two
+//! nodes of different regions, loads a data set, and then either shows a light workload live, tells
+//! the whole story by itself with checks (`--smoke`), or measures strong operations
+//! (`--bench-strong`). It ends its nodes whatever way it ends itself.
+//!
+//! | file | what |
+//! | --- | --- |
+//! | `shape`, `ports`, `schedule` | what was asked for: regions and round trips, ports, cuts |
+//! | `files`, `launcher`, `lifeline`, `ready` | the nodes: settings, processes, their end, their start |
+//! | `links`, `orders` | the WAN, and `hansa admin cut`, `heal` |
+//! | `cluster` | all of it together, from start to stop |
+//! | `dataset`, `workload`, `board`, `table`, `live` | what a spectator sees |
+//! | `smoke`, `history`, `bench`, `scrape` | what a judge sees |
+
+mod bench;
+mod board;
+mod cluster;
+mod dataset;
+mod files;
+mod history;
+mod launcher;
+mod lifeline;
+mod links;
+mod live;
+mod orders;
+mod ports;
+mod ready;
+mod schedule;
+mod scrape;
+mod secure;
+mod shape;
+mod smoke;
+mod table;
+mod workload;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::cluster::Cluster;
+use self::ports::BASE_DEFAULT;
+use self::schedule::ScheduledCut;
+use self::shape::{NODES_PER_REGION_MAX, Rtt};
+use crate::terminal::exit::{Code, Failure};
+
+pub(crate) use self::lifeline::parent_gone;
+
+/// Options of `demo`.
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  hansa demo
+  hansa demo --cut ap-northeast@20s..40s
+  hansa demo --rtt us-east:eu-central=20,us-east:ap-northeast=40 --nodes-per-region 3
+  hansa demo --smoke --history smoke.jsonl
+  hansa demo --secure
+  hansa demo --bench-strong
+
+If a node exits while the demo is running, the demo does not restart it. The demo marks the node in
+the live table and prints the command that restarts it.
+
+Ports (with the default --port-base):
+  7100         admin service for `hansa admin cut` and `hansa admin heal`
+  7101 and up  client API, one port per node
+  7201 and up  metrics and web console, one port per node
+  7301 and up  peer connections and simulated WAN links
+
+Exit codes:
+  0  the demo was stopped with Ctrl-C, or all checks passed
+  1  a check of --smoke or --bench-strong failed, or the checks were interrupted
+  2  the demo could not start
+  3  a node or an operation failed after startup")]
+pub(crate) struct DemoArgs {
+    /// Number of nodes in each region; every node stores a full copy of the data
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 1,
+        value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_PER_REGION_MAX))
+    )]
+    pub(crate) nodes_per_region: u16,
+    /// Simulated round-trip time between two regions, in milliseconds; separate several pairs with
+    /// commas [default: us-east:eu-central=90, us-east:ap-northeast=150,
+    /// eu-central:ap-northeast=220]
+    #[arg(long, value_name = "A:B=MS", value_delimiter = ',')]
+    pub(crate) rtt: Vec<Rtt>,
+    /// Store the data in this directory and reuse it on the next run [default: a temporary
+    /// directory]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: Option<PathBuf>,
+    /// Lowest port to use, at least 1024; all other ports are fixed offsets from this port
+    #[arg(long, value_name = "PORT", default_value_t = BASE_DEFAULT)]
+    pub(crate) port_base: u16,
+    /// Storage engine; `memory` loses all data on restart and cannot be used with --smoke
+    #[arg(
+        long,
+        value_name = "ENGINE",
+        default_value = "fjall",
+        value_parser = ["fjall", "sled", "memory"]
+    )]
+    pub(crate) engine: String,
+    /// Disconnect a region from the other regions between two times, measured from when the demo
+    /// is ready (for example, ap-northeast@20s..40s); may be repeated
+    #[arg(long, value_name = "REGION@FROM..UNTIL", conflicts_with_all = ["smoke", "bench_strong"])]
+    pub(crate) cut: Vec<ScheduledCut>,
+    /// Run a self-checking test of all consistency levels, network partitions and a node crash in
+    /// under 90 s, then print the results as one line of JSON
+    #[arg(long, conflicts_with = "bench_strong")]
+    pub(crate) smoke: bool,
+    /// Record every operation of --smoke and its result in this file as JSON lines (see
+    /// docs/internals/history-format.md)
+    #[arg(long, value_name = "FILE", requires = "smoke")]
+    pub(crate) history: Option<PathBuf>,
+    /// Enable TLS, access control and encryption at rest, and add a region-restricted keyspace and
+    /// a keyspace that supports erasure of data subjects
+    #[arg(long, conflicts_with = "bench_strong")]
+    pub(crate) secure: bool,
+    /// Measure the latency of 200 strong gets and 200 strong puts in each region, without any
+    /// background load
+    #[arg(long)]
+    pub(crate) bench_strong: bool,
+}
+
+/// Printed once at startup. Empty in an optimized build.
+const BUILD_NOTE: &str = if cfg!(debug_assertions) {
+    "Note: this is an unoptimized build, so latencies are higher than those of an optimized build.\n\
+     To run an optimized build, use `cargo run --release -- demo`.\n\n"
+} else {
+    ""
+};
+
+/// Runs the demo until it is done or a signal comes. When it returns no process of it is left.
+pub(crate) async fn run(args: DemoArgs) -> Result<Code, Failure> {
+    if args.smoke && args.engine == "memory" {
+        // The story kills a node and wants its data back, and a node without its data never votes
+        // again: the checks would fail for a reason that is none.
+        let advice = "--smoke kills a node and checks that its data survives, which the memory engine \
+             cannot do; use --engine fjall or --engine sled";
+        return Err(Failure::local(advice));
+    }
+    let mut signals = Signals::new()?;
+    let started = Cluster::start(&args, signals.next()).await;
+    let started = started.map_err(|error| Failure::local(format!("{error:#}")))?;
+    let Some(mut cluster) = started else {
+        return Ok(interrupted(&args));
+    };
+    eprintln!("ready after {:.1} s", cluster.ready_after.as_secs_f64());
+    let outcome = tokio::select! {
+        outcome = play(&mut cluster, &args) => outcome,
+        () = signals.next() => Ok(interrupted(&args)),
+    };
+    // Logs and data of a run that went wrong are worth more than the space they take.
+    if !matches!(outcome, Ok(Code::Ok)) {
+        cluster.files.keep();
+        eprintln!(
+            "data and logs are kept in {}",
+            cluster.files.path().display()
+        );
+    }
+    for name in cluster.stop().await {
+        eprintln!("{name} did not shut down in time and was killed");
+    }
+    outcome.map_err(|error| Failure::Node(format!("{error:#}")))
+}
+
+/// How a demo ends that was told to: a spectator has seen enough, a judge has not.
+fn interrupted(args: &DemoArgs) -> Code {
+    if args.smoke || args.bench_strong {
+        eprintln!("interrupted before all checks had finished");
+        return Code::No;
+    }
+    Code::Ok
+}
+
+async fn play(cluster: &mut Cluster, args: &DemoArgs) -> anyhow::Result<Code> {
+    let code = |good| if good { Code::Ok } else { Code::No };
+    if args.smoke || args.bench_strong {
+        // Standard output is reserved for the results. The live view prints the note itself.
+        eprint!("{BUILD_NOTE}");
+    }
+    if args.bench_strong {
+        return bench::run(cluster).await.map(code);
+    }
+    match cluster.load().await? {
+        0 => eprintln!("the sample data is already loaded"),
+        lines => eprintln!("loaded {lines} sample records"),
+    }
+    if args.smoke {
+        return Ok(code(smoke::run(cluster, args.history.as_deref()).await));
+    }
+    live::run(cluster, &args.cut).await.map(|()| Code::Ok)
+}
+
+/// The signals that end the demo.
+struct Signals([tokio::signal::unix::Signal; 3]);
+
+impl Signals {
+    fn new() -> Result<Signals, Failure> {
+        let listen = |kind| {
+            signal(kind)
+                .map_err(|error| Failure::local(format!("cannot install signal handlers: {error}")))
+        };
+        Ok(Signals([
+            listen(SignalKind::interrupt())?,
+            listen(SignalKind::terminate())?,
+            listen(SignalKind::hangup())?,
+        ]))
+    }
+
+    /// Returns at the next signal.
+    async fn next(&mut self) {
+        let [interrupt, terminate, hangup] = &mut self.0;
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+            _ = hangup.recv() => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        demo: DemoArgs,
+    }
+
+    pub(super) fn parse(arguments: &[&str]) -> Result<DemoArgs, String> {
+        let line = Line::try_parse_from(["demo"].iter().chain(arguments));
+        line.map(|line| line.demo)
+            .map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn everything_has_a_default() {
+        let args = parse(&[]).unwrap();
+        assert_eq!((args.nodes_per_region, args.port_base), (1, 7100));
+        assert_eq!(args.engine, "fjall");
+        assert!(!args.smoke && !args.bench_strong && args.cut.is_empty());
+    }
+
+    #[tokio::test]
+    async fn smoke_wants_an_engine_that_keeps_data() {
+        let args = parse(&["--smoke", "--engine", "memory"]).unwrap();
+        let failure = run(args).await.unwrap_err();
+        assert_eq!(failure.code(), Code::Usage);
+        assert!(failure.to_string().contains("--engine"), "{failure}");
+    }
+
+    #[test]
+    fn lists_are_read_and_may_be_repeated() {
+        let args = parse(&[
+            "--rtt",
+            "us-east:eu-central=20,us-east:ap-northeast=40",
+            "--cut",
+            "us-east@1s..2s",
+            "--cut",
+            "eu-central@3s..4s",
+        ]);
+        let args = args.unwrap();
+        assert_eq!((args.rtt.len(), args.cut.len()), (2, 2));
+    }
+
+    #[test]
+    fn what_does_not_fit_is_refused_with_words() {
+        for (arguments, part) in [
+            (&["--nodes-per-region", "6"][..], "1..=5"),
+            (&["--engine", "files"], "fjall, sled, memory"),
+            (&["--history", "f"], "--smoke"),
+            (&["--smoke", "--bench-strong"], "cannot be used with"),
+            (
+                &["--smoke", "--cut", "us-east@1s..2s"],
+                "cannot be used with",
+            ),
+            (&["--cut", "mars@1s..2s"], "no region `mars`"),
+            (&["--rtt", "us-east:eu-central=x"], "MILLISECONDS"),
+        ] {
+            let error = parse(arguments).unwrap_err();
+            assert!(error.contains(part), "{arguments:?}: {error}");
+        }
+    }
+}

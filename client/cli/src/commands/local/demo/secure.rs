@@ -1,0 +1,97 @@
+//! What `hansa demo --secure` has besides: certificates, users, encrypted stores, a restricted part and erasable values.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use hansa_certs::Kind;
+use hansa_client::{Admin, Certs};
+use hansa_node::access::Rules;
+use hansa_node::cipher::fresh_secret;
+
+use super::shape::REGIONS;
+use crate::commands::security::authority::{self, Authority, Names, USER_DAYS};
+
+/// The folder of certificates.
+pub(super) const CERTS: &str = "certs";
+
+/// Its further keyspaces, as the topology file has them.
+pub(super) const KEYSPACES: [&str; 3] = [
+    "name = \"profiles-de\"\ntype = \"register\"\nregions = [\"eu-central\"]\nresidency = \"restricted\"\npart_of = \"profiles\"\nprefix = \"de/\"",
+    "name = \"people\"\ntype = \"keys\"",
+    "name = \"patients\"\ntype = \"register\"\nencrypted_by = \"people\"",
+];
+
+/// Those with a certificate, beside root.
+const USERS: [&str; 2] = ["shop", "auditor"];
+
+const RULES: &str = r#"
+roles.shop = [{ may = ["read", "write"], keyspace = "carts", prefix = "eu/" }]
+roles.auditor = [{ may = ["audit", "metrics"] }]
+roles.monitoring = [{ may = ["metrics"] }]
+users.shop.roles = ["shop"]
+users.auditor.roles = ["auditor"]
+users.anonymous.roles = ["monitoring"]
+"#;
+
+/// How long the rules may take, with the longest round trips that a demo can have.
+const APPLY_WITHIN: Duration = Duration::from_secs(30);
+
+/// Makes the certificates and each region's key in a demo's directory, as far as they are missing.
+pub(super) fn prepare(dir: &Path) -> Result<Certs> {
+    let certs = dir.join(CERTS);
+    let made = authority::create(&dir.join("topology.toml"), &certs).and_then(|_| {
+        let authority = Authority::read(&certs)?;
+        let mut new = USERS.into_iter().filter(|it| !authority.has(it));
+        new.try_for_each(|name| {
+            authority.make(
+                name,
+                &Names::of(Kind::User, name, &authority.cluster()?),
+                USER_DAYS,
+            )
+        })
+    });
+    made.map_err(|error| anyhow!("cannot create the demo's certificates: {error}"))?;
+    for path in REGIONS.map(|region| dir.join(format!("{region}.key"))) {
+        if !fs::exists(&path)? {
+            let mut file = File::options()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(path)?;
+            file.write_all(&fresh_secret())?;
+            file.sync_all()?;
+        }
+    }
+    Ok(Certs::new(certs).user(authority::ROOT))
+}
+
+/// Gives the nodes at these addresses their first rules, unless a kept directory has some.
+pub(super) async fn apply_rules(urls: impl Iterator<Item = String>, root: &Certs) -> Result<()> {
+    for url in urls {
+        let node = Admin::connect_with(&url, Some(root), APPLY_WITHIN).await?;
+        if node.access(true).await?.version == 0 {
+            node.set_access(toml::from_str::<Rules>(RULES)?.to_json())
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+/// What to try.
+pub(super) fn hints(hansa: &str) -> String {
+    format!(
+        "\
+This demo has the users root, shop and auditor. Try the security features:
+  {hansa} access show
+  {hansa} kv add carts us/1 amber --user shop
+  {hansa} kv get profiles de/ada --region us-east --stay
+  {hansa} residency verify --user auditor
+  {hansa} kv put patients ada Lyon && {hansa} erase people ada
+  {hansa} audit read --user auditor
+"
+    )
+}

@@ -1,0 +1,258 @@
+//! `hansa serve --join URL`: a node without a topology file fetches one, and says that it waits until the cluster has taken it.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use hansa_client::admin::{NodeInfo, TopologyReply};
+use hansa_client::{Admin, Certs, Error, ErrorKind};
+use hansa_node::configuration::{fetched_file, is_kept, keep_fetched};
+use hansa_node::limits::JOINING_KEPT_FOR;
+use hansa_node::settings::Settings;
+use tokio::task::JoinSet;
+
+use crate::connect::described::described;
+use crate::connect::url_of;
+use crate::terminal::exit::Failure;
+
+/// The tracing target. Log filters name it, so it does not follow the module path.
+const LOG_TARGET: &str = "hansa::join";
+
+/// How often the others are told. One word may be lost before they forget this node.
+const TOLD_EVERY: Duration = JOINING_KEPT_FOR
+    .checked_div(5)
+    .expect("no division by zero");
+
+/// A node that wants to join.
+#[derive(Clone)]
+pub(crate) struct Joiner {
+    url: String,
+    region: String,
+    node: NodeInfo,
+    certs: Option<Certs>,
+    data_dir: PathBuf,
+}
+
+impl Joiner {
+    /// The one that these settings describe.
+    pub(crate) fn new(url: &str, own: &Settings) -> Result<Joiner, Failure> {
+        let address = |listen: SocketAddr| match &own.advertise {
+            _ if listen.port() == 0 => Err(Failure::local(
+                "--join URL requires fixed ports that other nodes can connect to; set --listen \
+                 and --peer-listen to ports other than 0",
+            )),
+            Some(host) => Ok(format!("{host}:{}", listen.port())),
+            None if listen.ip().is_unspecified() => Err(Failure::local(format!(
+                "other nodes cannot connect to the wildcard address {listen}; set this machine's \
+                 host name or IP address with --advertise or HANSA_ADVERTISE"
+            ))),
+            None => Ok(listen.to_string()),
+        };
+        let certs = own
+            .certs
+            .as_ref()
+            .map(|dir| Certs::new(dir).user(&own.node));
+        Ok(Joiner {
+            url: url_of(url, certs.is_some()),
+            region: own.region.clone().unwrap_or_default(),
+            node: NodeInfo {
+                name: own.node.clone(),
+                peer_address: address(own.peer_listen)?,
+                client_address: address(own.listen)?,
+            },
+            certs,
+            data_dir: own.data_dir.clone(),
+        })
+    }
+
+    /// The topology file of this node, which is fetched if it is not there. Waits while nobody answers.
+    pub(crate) async fn topology_file(&self) -> Result<PathBuf, Failure> {
+        let path = fetched_file(&self.data_dir);
+        if path.exists() {
+            return Ok(path);
+        }
+        let reply = loop {
+            match self.tell(&self.url).await {
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        ErrorKind::Unavailable | ErrorKind::Unreachable
+                    ) =>
+                {
+                    tracing::warn!(target: LOG_TARGET, %error, "cannot fetch the topology from the cluster yet; retrying");
+                    tokio::time::sleep(TOLD_EVERY).await;
+                }
+                reply => break reply.map_err(|it| Failure::local(format!("--join: {it}")))?,
+            }
+        };
+        keep_fetched(&self.data_dir, &self.file_of(&reply)?).map_err(|error| {
+            Failure::Node(format!(
+                "cannot save the fetched topology to {}: {error}",
+                path.display()
+            ))
+        })?;
+        Ok(path)
+    }
+
+    /// Refuses a topology that an earlier start has fetched from another cluster. This one would take the node and wait for it for ever.
+    pub(crate) async fn check_cluster(&self, fetched: &Settings) -> Result<(), Failure> {
+        if is_kept(&self.data_dir) {
+            return Ok(());
+        }
+        let ours = &fetched.topology.cluster_id;
+        match self.tell(&self.url).await {
+            Ok(reply) if reply.cluster_id != *ours => Err(Failure::local(format!(
+                "--join: {} belongs to cluster `{}`, but the data directory {} was initialized \
+                 for cluster `{ours}`; correct the URL, or give this node an empty data directory",
+                self.url,
+                reply.cluster_id,
+                self.data_dir.display()
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// The text of a topology that has this node.
+    fn file_of(&self, reply: &TopologyReply) -> Result<String, Failure> {
+        let NodeInfo {
+            name,
+            peer_address,
+            client_address,
+        } = &self.node;
+        let wrong = |why: String| Failure::local(format!("--join: {why}"));
+        let nodes = reply.regions.iter().flat_map(|it| &it.nodes);
+        if is_local(peer_address) && !nodes.map(|it| &it.peer_address).any(|it| is_local(it)) {
+            let why = format!(
+                "other machines cannot connect to the loopback address {peer_address}; set \
+                 --listen and --peer-listen to addresses that they can reach"
+            );
+            return Err(wrong(why));
+        }
+        let values = match (self.listed_in(reply), reply.configuration_version) {
+            (Some(_), 0) => {
+                let why = format!(
+                    "the cluster is still configured by topology files, which already list \
+                     `{name}`; start this node with that topology file instead of a join URL"
+                );
+                return Err(wrong(why));
+            }
+            (Some(it), _) if it != (&self.region, &self.node) => {
+                let (
+                    region,
+                    NodeInfo {
+                        peer_address,
+                        client_address,
+                        ..
+                    },
+                ) = it;
+                return Err(wrong(format!(
+                    "the topology already lists `{name}` in region {region} with the addresses \
+                     {peer_address} and {client_address}; use that region and those addresses, or \
+                     choose a different node name"
+                )));
+            }
+            _ => [
+                ("region", &self.region),
+                ("peer_address", peer_address),
+                ("client_address", client_address),
+            ],
+        };
+        let values = values.map(|(field, value)| format!("nodes.{name}.{field}={value}"));
+        let file = described(reply)
+            .with_values(&values)
+            .and_then(|it| it.to_text());
+        file.map_err(|error| {
+            wrong(
+                error
+                    .problems
+                    .iter()
+                    .map(|it| it.what.clone())
+                    .collect::<Vec<_>>()
+                    .join("; "),
+            )
+        })
+    }
+
+    /// The region and the addresses that a topology has for this node.
+    fn listed_in<'a>(&self, reply: &'a TopologyReply) -> Option<(&'a String, &'a NodeInfo)> {
+        let regions = reply.regions.iter();
+        let mut nodes = regions.flat_map(|region| region.nodes.iter().map(|it| (&region.name, it)));
+        nodes.find(|(_, it)| it.name == self.node.name)
+    }
+
+    /// Tells all nodes again and again, until this one has a configuration: an operator may ask any of them to add it.
+    pub(crate) async fn keep_telling(self, settings: Settings) {
+        let others = settings
+            .topology
+            .nodes()
+            .filter(|(_, it)| it.name != self.node.name);
+        let mut addresses: Vec<String> = others.map(|(_, it)| it.client_address.clone()).collect();
+        let mut said = String::new();
+        while !is_kept(&self.data_dir) {
+            let next = tokio::time::sleep(TOLD_EVERY);
+            let news = match self.tell_all(&addresses).await {
+                Ok(reply) => {
+                    let nodes = reply.regions.iter().flat_map(|it| &it.nodes);
+                    let others = nodes.filter(|it| it.name != self.node.name);
+                    addresses = others.map(|it| it.client_address.clone()).collect();
+                    self.advice(&reply)
+                }
+                Err(error) => format!(
+                    "cannot notify any cluster node that this node is waiting to join: \
+                     {error}"
+                ),
+            };
+            if news != said {
+                tracing::info!(target: LOG_TARGET, "{news}");
+                said = news;
+            }
+            next.await;
+        }
+    }
+
+    fn advice(&self, reply: &TopologyReply) -> String {
+        let (name, region) = (&self.node.name, &self.region);
+        let regions = reply.regions.iter().chain(&reply.joining);
+        let count: usize = regions
+            .filter(|it| it.name == *region)
+            .map(|it| it.nodes.len())
+            .sum();
+        match self.listed_in(reply) {
+            Some(_) => format!("{name} is in the topology and is waiting for its peers to connect"),
+            None => format!(
+                "{name} is not in the topology yet; to add it, run: hansa topology apply --set \
+                 regions.{region}.nodes={count}"
+            ),
+        }
+    }
+
+    /// The newest topology that any of them tells, or else why the node at the URL does not.
+    async fn tell_all(&self, addresses: &[String]) -> Result<TopologyReply, Error> {
+        let mut telling = JoinSet::new();
+        let urls = addresses.iter().map(|it| url_of(it, self.certs.is_some()));
+        for url in urls.filter(|it| *it != self.url) {
+            let joiner = self.clone();
+            telling.spawn(async move { joiner.tell(&url).await });
+        }
+        let (first, others) = tokio::join!(self.tell(&self.url), telling.join_all());
+        let told = others
+            .into_iter()
+            .flatten()
+            .chain(first.as_ref().ok().cloned());
+        told.max_by_key(|it| it.configuration_version)
+            .map_or(first, Ok)
+    }
+
+    async fn tell(&self, url: &str) -> Result<TopologyReply, Error> {
+        let admin = Admin::connect_with(url, self.certs.as_ref(), TOLD_EVERY).await?;
+        admin.join(&self.region, self.node.clone()).await
+    }
+}
+
+/// Whether an address is one that only this machine reaches.
+fn is_local(address: &str) -> bool {
+    address.starts_with("localhost:")
+        || address
+            .parse()
+            .is_ok_and(|it: SocketAddr| it.ip().is_loopback())
+}

@@ -1,0 +1,142 @@
+//! `hansa serve`: one node until a signal.
+
+use clap::Args;
+use hansa_node::configuration::fetched_file;
+use hansa_node::format::NEXT_VERSION;
+use hansa_node::settings::{Join, Partial, Settings};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use super::config::{check_certs, load, sources, wrong};
+use super::demo::parent_gone;
+use super::join::Joiner;
+use super::node_args::NodeArgs;
+use crate::terminal::exit::{Code, Failure};
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  hansa config init /etc/hansa && hansa serve --config /etc/hansa/node.toml
+  hansa serve --node us-east-1 --data-dir data --topology topology.toml
+  hansa serve --node us-east-2 --data-dir data --region us-east --join us-east-1:7101 --listen 10.0.0.2:7101 --peer-listen 10.0.0.2:7201
+
+Flags override environment variables, which override the settings file.
+
+Exits with code 0 after a signal, 2 if a setting is invalid, and 3 if the node cannot serve. A second signal stops \
+the node immediately; no acknowledged write is lost.")]
+pub(crate) struct ServeArgs {
+    #[command(flatten)]
+    pub(crate) node: NodeArgs,
+    /// Move a damaged or truncated store into quarantine and restore this node's data from its peers; has no effect on
+    /// a healthy store
+    #[arg(long)]
+    pub(crate) rebuild: bool,
+    /// Stop when standard input closes; `hansa demo` uses this to ensure that no node outlives it
+    #[arg(long, hide = true)]
+    pub(crate) parent_pipe: bool,
+}
+
+/// Serves until SIGTERM or SIGINT, then stops in bounded time. A second signal ends the process at
+/// once: what was acknowledged is durable already.
+pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
+    if !cfg!(debug_assertions) && std::env::var_os(NEXT_VERSION).is_some() {
+        let why = format!(
+            "{NEXT_VERSION} is set, but only a development build can simulate the next version; \
+             unset the variable"
+        );
+        return Err(Failure::local(why));
+    }
+    #[cfg(feature = "mutants")]
+    break_a_rule()?;
+    // Read once: the file may be a pipe.
+    let sources = sources(&args.node)?;
+    let mut settings = load(sources.clone())?.settings;
+    hansa_node::telemetry::init(settings.log_format, &settings.log_level)
+        .map_err(|error| Failure::local(error.to_string()))?;
+    #[cfg(feature = "mutants")]
+    hansa_node::mutant::warn();
+    let (mut terminate, mut interrupt) = signals()?;
+    let has_parent = args.parent_pipe;
+    let shutdown = async move {
+        tokio::select! {
+            () = either(&mut terminate, &mut interrupt) => {}
+            () = parent_gone(), if has_parent => {}
+        }
+        tokio::spawn(async move {
+            either(&mut terminate, &mut interrupt).await;
+            std::process::exit(i32::from(Code::Refused as u8));
+        });
+    };
+    tokio::pin!(shutdown);
+    if let Join::Url(url) = &settings.join {
+        let joiner = Joiner::new(url, &settings)?;
+        if !fetched_file(&settings.data_dir).exists() {
+            // With a certificate that the cluster rejects, the node would retry fetching the topology forever.
+            check_certs(&settings)?;
+        }
+        tokio::select! {
+            fetched = join(joiner, sources) => settings = fetched?,
+            () = &mut shutdown => return Ok(Code::Ok),
+        }
+    }
+    settings.rebuild = args.rebuild;
+    match hansa_node::server::serve(settings, shutdown).await {
+        Ok(()) => Ok(Code::Ok),
+        Err(error) => Err(Failure::Node(error.to_string())),
+    }
+}
+
+/// The settings with the topology of the node at a URL. From then on the cluster is told that this node waits, as long as it does.
+async fn join(
+    joiner: Joiner,
+    [flags, environment, file]: [Partial; 3],
+) -> Result<Settings, Failure> {
+    let path = joiner.topology_file().await?.display().to_string();
+    let flags = Partial::flags([("topology", path)])
+        .map_err(wrong)?
+        .over(flags);
+    let mut settings = Settings::load(flags, environment, file)
+        .map_err(wrong)?
+        .settings;
+    settings.is_fetched = true;
+    joiner.check_cluster(&settings).await?;
+    tokio::spawn(joiner.keep_telling(settings.clone()));
+    Ok(settings)
+}
+
+/// Breaks the rule that the variable `HANSA_MUTANT` names, if it is set.
+///
+/// # Errors
+/// When there is no such rule: names all.
+#[cfg(feature = "mutants")]
+fn break_a_rule() -> Result<(), Failure> {
+    let Some(name) = std::env::var_os("HANSA_MUTANT") else {
+        return Ok(());
+    };
+    hansa_node::mutant::choose(&name.to_string_lossy())
+        .map_err(|unknown| Failure::local(format!("HANSA_MUTANT: {unknown}")))
+}
+
+/// Waits for SIGTERM or SIGINT.
+pub(crate) async fn told_to_stop() -> Result<(), Failure> {
+    let (mut terminate, mut interrupt) = signals()?;
+    either(&mut terminate, &mut interrupt).await;
+    Ok(())
+}
+
+fn signals() -> Result<(Signal, Signal), Failure> {
+    let listen = |kind| {
+        signal(kind)
+            .map_err(|error| Failure::Node(format!("cannot install signal handlers: {error}")))
+    };
+    Ok((
+        listen(SignalKind::terminate())?,
+        listen(SignalKind::interrupt())?,
+    ))
+}
+
+async fn either(terminate: &mut Signal, interrupt: &mut Signal) {
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+    }
+}

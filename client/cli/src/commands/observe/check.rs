@@ -1,0 +1,240 @@
+//! `hansa check`: one verdict for a monitoring system.
+
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use hansa_client::Error;
+use hansa_client::admin::StatusReply;
+use serde_json::json;
+
+use crate::connect::health::{Health, Severity};
+use crate::connect::options::Reach;
+use crate::connect::{Answer, ask_statuses};
+use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::output::{self, Format, Output};
+use crate::terminal::parse::ttl;
+
+/// What a monitoring system reads.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum CheckFormat {
+    /// A status line with performance data, for Nagios, Icinga and compatible systems
+    Nagios,
+    /// Gauges for the textfile collector of the Prometheus node exporter
+    Prometheus,
+    /// One JSON object
+    Json,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Unlike other commands, this command uses the exit codes of monitoring plugins:
+  0  OK: no problems were found
+  1  warning: clients are being served, but the cluster needs attention
+  2  critical: none of the queried nodes can serve strong requests
+  3  unknown: the command line or a setting is invalid; the output has the details
+
+Examples:
+  hansa check --endpoint HOST:7101,HOST:7101,HOST:7101
+  cd /var/lib/node_exporter; hansa check --format prometheus > hansa.new; mv hansa.new hansa.prom")]
+pub(crate) struct CheckArgs {
+    /// Output format
+    #[arg(long, value_enum, default_value = "nagios")]
+    pub(crate) format: CheckFormat,
+    /// Warn if a node lags this far behind a reachable peer: a whole number followed by s, m, h or d
+    #[arg(long, value_name = "TIME", value_parser = ttl, default_value = "30s")]
+    pub(crate) stale: Duration,
+    #[command(flatten)]
+    pub(crate) reach: Reach,
+}
+
+/// Asks all endpoints at once.
+pub(crate) async fn run(args: &CheckArgs) -> Result<Code, Failure> {
+    let answers = ask_statuses(&args.reach).await;
+    let refuses = |(_, answer): &Answer<StatusReply>| match answer {
+        Err(error) if error.reason() == "UNAUTHENTICATED" => Some(error.clone()),
+        _ => None,
+    };
+    // That is no verdict on the cluster.
+    let refused: Option<Vec<Error>> = answers.iter().map(refuses).collect();
+    if let Some(error) = refused.and_then(|all| all.into_iter().next()) {
+        return Err(error.into());
+    }
+    let health = Health::of(&answers, args.stale);
+    let text = match args.format {
+        CheckFormat::Nagios => nagios(&health),
+        CheckFormat::Prometheus => prometheus(&health),
+        CheckFormat::Json => json(&health),
+    };
+    let code = match health.severity() {
+        Severity::Ok => Code::Ok,
+        Severity::Warning => Code::WARNING,
+        Severity::Critical => Code::CRITICAL,
+    };
+    told(output::bytes(text.as_bytes()), code)
+}
+
+/// Says why nothing was found out, where a monitoring system reads it: that is no verdict on the cluster.
+pub(crate) fn unchecked(format: CheckFormat, failure: &Failure) -> Code {
+    let text = match format {
+        // The whole message is one line: the first one counts.
+        CheckFormat::Nagios => {
+            let words = failure.to_string().replace('|', "/");
+            let words: Vec<&str> = words.split_whitespace().collect();
+            format!("HANSA UNKNOWN - {}\n", words.join(" "))
+        }
+        CheckFormat::Prometheus => {
+            Output::new(None).failure(failure);
+            gauge("severity", SEVERITY, 3.0)
+        }
+        CheckFormat::Json => {
+            Output::new(Some(Format::Json)).failure(failure);
+            String::new()
+        }
+    };
+    // Whoever has closed the output does not read why either.
+    let _ = output::bytes(text.as_bytes());
+    Code::UNCHECKED
+}
+
+/// One line with performance data, then what is wrong, a line each (Monitoring Plugins Development Guidelines).
+fn nagios(health: &Health) -> String {
+    let mut text = format!(
+        "HANSA {} - {} | regions={};;;0;{} nodes={};;;0;{}\n",
+        health.severity().name(),
+        health.can_lose(),
+        health.regions_up,
+        health.regions,
+        health.nodes_up,
+        health.nodes,
+    );
+    for (severity, what) in &health.findings {
+        // What stands behind a bar would be read as performance data.
+        text += &format!("{}: {}\n", severity.name(), what.replace('|', "/"));
+    }
+    text
+}
+
+/// For the textfile collector of the node exporter.
+fn prometheus(health: &Health) -> String {
+    let spare = health.spare_regions().map_or(-1.0, |spare| spare as f64);
+    let mut text = String::new();
+    for (name, help, value) in [
+        ("severity", SEVERITY, health.severity() as u8 as f64),
+        (
+            "spare_regions",
+            "Number of additional regions that can fail before strong requests are rejected; -1 \
+             if they are already rejected",
+            spare,
+        ),
+        (
+            "regions",
+            "Number of regions in the cluster",
+            health.regions as f64,
+        ),
+        (
+            "regions_up",
+            "Number of regions in which a majority of the nodes is up",
+            health.regions_up as f64,
+        ),
+        (
+            "nodes",
+            "Number of nodes in the cluster",
+            health.nodes as f64,
+        ),
+        (
+            "nodes_up",
+            "Number of nodes that are voting and can reach a majority of regions",
+            health.nodes_up as f64,
+        ),
+    ] {
+        text += &gauge(name, help, value);
+    }
+    text
+}
+
+const SEVERITY: &str = "Result of the check: 0 healthy, 1 warning, 2 critical (client requests are rejected), 3 \
+     unknown (the check could not run)";
+
+fn gauge(name: &str, help: &str, value: f64) -> String {
+    format!(
+        "# HELP hansa_check_{name} {help}\n# TYPE hansa_check_{name} gauge\nhansa_check_{name} {value}\n"
+    )
+}
+
+fn json(health: &Health) -> String {
+    let findings = health.findings.iter();
+    let findings = findings.map(
+        |(severity, what)| json!({"severity": severity.name().to_lowercase(), "message": what}),
+    );
+    let value = json!({
+        "severity": health.severity().name().to_lowercase(),
+        "can_lose": health.can_lose(),
+        "spare_regions": health.spare_regions(),
+        "regions": health.regions,
+        "regions_up": health.regions_up,
+        "nodes": health.nodes,
+        "nodes_up": health.nodes_up,
+        "findings": findings.collect::<Vec<_>>(),
+    });
+    format!("{value:#}\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn one_lost() -> Health {
+        Health {
+            findings: vec![(Severity::Warning, "a does not reach b | c".to_owned())],
+            regions: 3,
+            regions_up: 2,
+            narrowest: None,
+            nodes: 3,
+            nodes_up: 2,
+        }
+    }
+
+    #[test]
+    fn a_plugins_first_line_has_verdict_and_figures() {
+        let expected = "HANSA WARNING - 2 of 3 regions are up: strong requests will fail if one more region \
+             is lost | regions=2;;;0;3 nodes=2;;;0;3\n\
+             WARNING: a does not reach b / c\n";
+        assert_eq!(nagios(&one_lost()), expected);
+    }
+
+    #[test]
+    fn every_gauge_has_its_help_and_type() {
+        let text = prometheus(&one_lost());
+        assert!(text.contains("\nhansa_check_spare_regions 0\n"), "{text}");
+        assert!(text.contains("\nhansa_check_severity 1\n"), "{text}");
+        let starts = |with: &str| text.lines().filter(|line| line.starts_with(with)).count();
+        assert_eq!(
+            (starts("# HELP "), starts("# TYPE "), starts("hansa_")),
+            (6, 6, 6)
+        );
+        let refused = Health {
+            regions_up: 1,
+            ..one_lost()
+        };
+        assert!(prometheus(&refused).contains("spare_regions -1\n"));
+    }
+
+    #[test]
+    fn what_is_wrong_with_the_command_is_no_verdict_on_the_cluster() {
+        let failure = Failure::local("two lines\nand a | bar");
+        for format in [
+            CheckFormat::Nagios,
+            CheckFormat::Prometheus,
+            CheckFormat::Json,
+        ] {
+            assert_eq!(unchecked(format, &failure) as u8, 3);
+        }
+    }
+
+    #[test]
+    fn json_says_the_same() {
+        let value: serde_json::Value = serde_json::from_str(&json(&one_lost())).unwrap();
+        assert_eq!(value["severity"], "warning");
+        assert_eq!(value["findings"][0]["message"], "a does not reach b | c");
+    }
+}

@@ -1,0 +1,218 @@
+//! `hansa latency`: the measured round trips between regions, and what they make a strong read cost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use clap::Args;
+use hansa_client::admin::StatusReply;
+use serde_json::{Value as Json, json};
+
+use crate::connect::options::Reach;
+use crate::connect::{answered, ask_statuses};
+use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::output::{Output, Printing, Style};
+use crate::terminal::text::micros;
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+The last column is the round-trip time to the nearest majority of regions. This is the latency of most strong writes, \
+and of a strong read of a key with no write in progress. One endpoint is enough, because nodes share their \
+measurements.
+
+Examples:
+  hansa latency
+  hansa latency -o json")]
+pub(crate) struct LatencyArgs {
+    #[command(flatten)]
+    pub(crate) reach: Reach,
+    #[command(flatten)]
+    pub(crate) printing: Printing,
+}
+
+/// Round trips between regions, of the nearest two nodes; from a region to itself there is none.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Matrix {
+    pub(crate) regions: Vec<String>,
+    times: BTreeMap<(String, String), Duration>,
+    /// Regions that answer nobody; they count for majorities.
+    lost: BTreeSet<String>,
+}
+
+/// Asks all endpoints at once.
+pub(crate) async fn run(args: &LatencyArgs) -> Result<Code, Failure> {
+    let mut matrix = Matrix::default();
+    // One that answers knows the way to all others.
+    for reply in answered(ask_statuses(&args.reach).await)? {
+        matrix.add(&reply);
+    }
+    told(matrix.print(Output::new(args.printing.format)), Code::Ok)
+}
+
+impl Matrix {
+    pub(crate) fn add(&mut self, reply: &StatusReply) {
+        let others = reply.peers.iter().map(|peer| &peer.region);
+        for region in std::iter::once(&reply.region).chain(others) {
+            if !self.regions.contains(region) {
+                self.regions.push(region.clone());
+            }
+        }
+        let others = reply.peers.iter().filter(|it| it.region != reply.region);
+        // The last measurement stays, also of a way that is cut.
+        for peer in others.filter(|it| it.reachable) {
+            if let Some(time) = peer.rtt_us.map(Duration::from_micros) {
+                let way = (reply.region.clone(), peer.region.clone());
+                let known = self.times.entry(way).or_insert(time);
+                *known = (*known).min(time);
+            }
+        }
+        // As the nodes of other regions told it.
+        for trip in &reply.trips {
+            let way = (trip.from.clone(), trip.to.clone());
+            let time = Duration::from_micros(trip.rtt_us);
+            self.times.entry(way).or_insert(time);
+        }
+    }
+
+    /// As one of both ends measured it; `None` when it is not known, or one of them is lost.
+    pub(crate) fn between(&self, from: &str, to: &str) -> Option<Duration> {
+        if self.lost.contains(from) || self.lost.contains(to) {
+            return None;
+        }
+        if from == to {
+            return Some(Duration::ZERO);
+        }
+        let way = |from: &str, to: &str| self.times.get(&(from.to_owned(), to.to_owned()));
+        way(from, to).or_else(|| way(to, from)).copied()
+    }
+
+    /// As if a region answered nobody any more.
+    pub(crate) fn lose(&mut self, region: &str) {
+        self.lost.insert(region.to_owned());
+    }
+
+    /// As if there were one more region, so far away from the others, in their order.
+    pub(crate) fn found(&mut self, region: &str, times: &[Duration]) {
+        for (to, time) in self.regions.iter().zip(times) {
+            self.times.insert((region.to_owned(), to.clone()), *time);
+        }
+        self.regions.push(region.to_owned());
+    }
+
+    /// The way to the nearest of these regions.
+    pub(crate) fn nearest(&self, from: &str, of: &[String]) -> Option<(&str, Duration)> {
+        let of = self.regions.iter().filter(|it| of.contains(it));
+        let ways = of.filter_map(|to| Some((to.as_str(), self.between(from, to)?)));
+        ways.min_by_key(|(_, time)| *time)
+    }
+
+    /// The round trip to the nearest majority of these regions, which is what a settled strong read takes; from elsewhere it is asked of
+    /// the nearest of them.
+    pub(crate) fn strong_read(&self, from: &str, of: &[String]) -> Option<Duration> {
+        let (at, there) = self.nearest(from, of)?;
+        let mut times: Vec<Duration> = of.iter().filter_map(|to| self.between(at, to)).collect();
+        times.sort_unstable();
+        Some(there + *times.get(of.len() / 2)?)
+    }
+
+    fn print(&self, output: Output) -> Result<(), Failure> {
+        if output.is_json() {
+            return self.print_json(output);
+        }
+        let shown = |time: Option<Duration>| match time {
+            Some(time) => format!("{:.1}", time.as_secs_f64() * 1000.0),
+            None => "-".to_owned(),
+        };
+        if output.style == Style::Table {
+            output
+                .value(b"Round-trip times between regions in ms, as measured by the nodes\n\n")?;
+        }
+        let mut head = vec!["from"];
+        head.extend(self.regions.iter().map(String::as_str));
+        head.push("strong read");
+        let row = |from: &String| {
+            let to = self.regions.iter().map(|to| match to == from {
+                true => "0".to_owned(),
+                false => shown(self.between(from, to)),
+            });
+            let mut row = vec![from.clone()];
+            row.extend(to);
+            row.push(shown(self.strong_read(from, &self.regions)));
+            row
+        };
+        let rows: Vec<Vec<String>> = self.regions.iter().map(row).collect();
+        output.report(&head, &rows)
+    }
+
+    fn print_json(&self, output: Output) -> Result<(), Failure> {
+        let region = |from: &String| {
+            let others = self.regions.iter().filter(|to| *to != from);
+            let to = others.map(|to| (to.clone(), json!(micros(self.between(from, to)))));
+            json!({
+                "region": from,
+                "rtt_us": to.collect::<serde_json::Map<String, Json>>(),
+                "strong_read_us": micros(self.strong_read(from, &self.regions)),
+            })
+        };
+        let regions: Vec<Json> = self.regions.iter().map(region).collect();
+        output.json(&json!({"regions": regions}))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hansa_client::admin::{PeerStatus, RegionTrip};
+
+    use super::*;
+
+    fn says(region: &str, to: &[(&str, Option<u64>)]) -> StatusReply {
+        let peer = |(region, ms): &(&str, Option<u64>)| PeerStatus {
+            region: (*region).to_owned(),
+            reachable: true,
+            rtt_us: ms.map(|ms| ms * 1000),
+            ..PeerStatus::default()
+        };
+        StatusReply {
+            region: region.to_owned(),
+            peers: to.iter().map(peer).collect(),
+            ..StatusReply::default()
+        }
+    }
+
+    #[test]
+    fn one_end_is_enough_and_the_nearest_nodes_count() {
+        let mut matrix = Matrix::default();
+        matrix.add(&says(
+            "us",
+            &[
+                ("us", Some(1)),
+                ("eu", Some(95)),
+                ("eu", Some(90)),
+                ("ap", Some(150)),
+            ],
+        ));
+        matrix.add(&says("eu", &[("us", Some(91)), ("ap", None)]));
+        let ms = Duration::from_millis;
+        assert_eq!(matrix.regions, ["us", "eu", "ap"]);
+        assert_eq!(matrix.between("us", "eu"), Some(ms(90)));
+        assert_eq!(matrix.between("ap", "us"), Some(ms(150)));
+        assert_eq!(matrix.between("eu", "ap"), None);
+        let all = matrix.regions.clone();
+        assert_eq!(matrix.strong_read("us", &all), Some(ms(90)));
+        assert_eq!(matrix.strong_read("ap", &all), Some(ms(150)));
+        // Only eu holds it, which ap does not know the way to.
+        assert_eq!(matrix.strong_read("us", &all[1..2]), Some(ms(90)));
+        assert_eq!(matrix.strong_read("ap", &all[1..2]), None);
+        // Until somebody tells.
+        let trip = |from: &str, to: &str, ms: u64| RegionTrip {
+            from: from.to_owned(),
+            to: to.to_owned(),
+            rtt_us: ms * 1000,
+        };
+        matrix.add(&StatusReply {
+            trips: vec![trip("eu", "ap", 220), trip("eu", "us", 5)],
+            ..says("us", &[])
+        });
+        assert_eq!(matrix.between("eu", "ap"), Some(ms(220)));
+        assert_eq!(matrix.between("eu", "us"), Some(ms(91)), "measured");
+    }
+}

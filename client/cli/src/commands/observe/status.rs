@@ -1,0 +1,278 @@
+//! `hansa status`: every endpoint's view of itself and its peers.
+
+use std::time::Duration;
+
+use clap::Args;
+use hansa_client::admin::{PeerStatus, Standing, StatusReply};
+use serde_json::{Value as Json, json};
+
+use crate::connect::health::{Health, Membership, Role};
+use crate::connect::options::Reach;
+use crate::connect::{self, ask_statuses};
+use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::output::{Output, Printing, Style};
+use crate::terminal::text::about;
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  hansa status
+  hansa status --endpoint http://127.0.0.1:7101 -o json
+
+When the output is piped, the command prints a header and one tab-separated line per endpoint. The JSON output also \
+lists the peers of each node.
+
+Exits with code 0 if every endpoint responds, and 5 otherwise.")]
+pub(crate) struct StatusArgs {
+    #[command(flatten)]
+    pub(crate) reach: Reach,
+    #[command(flatten)]
+    pub(crate) printing: Printing,
+}
+
+type Answer = connect::Answer<StatusReply>;
+
+/// Asks all endpoints at once.
+pub(crate) async fn run(args: &StatusArgs) -> Result<Code, Failure> {
+    let output = Output::new(args.printing.format);
+    let answers = ask_statuses(&args.reach).await;
+    let code = match answers.iter().all(|(_, answer)| answer.is_ok()) {
+        true => Code::Ok,
+        false => Code::Unreachable,
+    };
+    told(print(output, &answers), code)
+}
+
+fn print(output: Output, answers: &[Answer]) -> Result<(), Failure> {
+    let membership = Membership::of(answers.iter().filter_map(|(_, it)| it.as_ref().ok()));
+    match output.style {
+        Style::Json => {
+            let nodes: Vec<Json> = answers
+                .iter()
+                .map(|it| node_json(it, &membership))
+                .collect();
+            let health = Health::of(answers, Duration::MAX);
+            output.json(&json!({
+                "nodes": nodes,
+                "can_lose": health.can_lose(),
+                "spare_regions": health.spare_regions(),
+            }))
+        }
+        Style::Jsonl => answers
+            .iter()
+            .try_for_each(|answer| output.json(&node_json(answer, &membership))),
+        Style::Table | Style::Plain => {
+            let head = [
+                "endpoint", "node", "region", "standing", "serves", "up", "open",
+            ];
+            let nodes: Vec<_> = answers.iter().map(|it| node_row(it, &membership)).collect();
+            output.report(&head, &nodes)?;
+            if output.style == Style::Table {
+                output.value(b"\n")?;
+                let head = [
+                    "from",
+                    "to",
+                    "state",
+                    "rtt ms",
+                    "staleness ms",
+                    "shards behind",
+                    "votes",
+                ];
+                let peers: Vec<_> = answers
+                    .iter()
+                    .flat_map(|it| peer_rows(it, &membership))
+                    .collect();
+                output.report(&head, &peers)?;
+                let health = Health::of(answers, Duration::MAX);
+                if health.regions > 0 {
+                    output.value(format!("\n{}\n", health.can_lose()).as_bytes())?;
+                }
+                for reply in answers
+                    .iter()
+                    .filter_map(|(_, answer)| answer.as_ref().ok())
+                {
+                    if !reply.awaiting.is_empty() {
+                        let (node, why) = (&reply.node, &reply.awaiting);
+                        output.value(format!("\n{node} is not voting: {why}\n").as_bytes())?;
+                    }
+                    for lost in &reply.lost_keyspaces {
+                        output.value(format!("\n{}\n", lost.message).as_bytes())?;
+                    }
+                }
+            }
+            Ok(())
+        }
+    }
+}
+
+/// Returns the name of a node's state. A node that trusts its store reports `Voting` even if no quorum includes it.
+fn standing(reply: &StatusReply, membership: &Membership<'_>) -> &'static str {
+    match (reply.standing(), membership.role_of(reply)) {
+        (_, Role::Removed) => "removed",
+        (Standing::Asking, _) => "asking",
+        (Standing::Lost, _) => "lost",
+        (Standing::Unspecified, _) => "unknown",
+        (Standing::Voting, Role::Voter) => "voting",
+        (Standing::Voting, Role::Joining) => "joining",
+        (Standing::Voting, Role::Leaving) => "leaving",
+        (Standing::Voting, Role::Unlisted) => "unlisted",
+    }
+}
+
+/// Returns the names of the keyspaces that a node could not recover.
+fn lost_keyspaces(reply: &StatusReply) -> Vec<&str> {
+    let lost = reply.lost_keyspaces.iter();
+    lost.map(|it| it.keyspace.as_str()).collect()
+}
+
+fn votes(peer: &PeerStatus, membership: &Membership<'_>) -> bool {
+    peer.votes && membership.role(&peer.node) == Role::Voter
+}
+
+fn node_row((url, answer): &Answer, membership: &Membership<'_>) -> Vec<String> {
+    match answer {
+        Ok(reply) => vec![
+            url.clone(),
+            reply.node.clone(),
+            reply.region.clone(),
+            standing(reply, membership).to_owned(),
+            match (reply.drained, reply.witness) {
+                (true, _) => "drained".to_owned(),
+                (_, true) => "witness".to_owned(),
+                _ => reply.levels.join(","),
+            },
+            about(reply.uptime_ms),
+            reply.open_requests.to_string(),
+        ],
+        Err(error) => {
+            let mut row = vec![url.clone(), "-".to_owned(), "-".to_owned()];
+            row.push(error.reason().to_lowercase());
+            row.extend(["-", "-", "-"].map(str::to_owned));
+            row
+        }
+    }
+}
+
+fn peer_rows((_, answer): &Answer, membership: &Membership<'_>) -> Vec<Vec<String>> {
+    let Ok(reply) = answer else {
+        return Vec::new();
+    };
+    let row = |peer: &PeerStatus| {
+        let state = match (peer.reachable, peer.lost, peer.clock_disputed) {
+            _ if peer.evicted => "evicted",
+            (false, ..) => "unreachable",
+            (_, true, _) => "refilling",
+            (.., true) => "clock differs",
+            _ => "reachable",
+        };
+        let rtt = peer.rtt_us.map(|rtt| format!("{:.1}", rtt as f64 / 1000.0));
+        let staleness = peer.staleness_ms.map(|time| time.to_string());
+        vec![
+            reply.node.clone(),
+            peer.node.clone(),
+            state.to_owned(),
+            rtt.unwrap_or_else(|| "-".to_owned()),
+            staleness.unwrap_or_else(|| "-".to_owned()),
+            peer.shards_behind.to_string(),
+            if votes(peer, membership) { "yes" } else { "no" }.to_owned(),
+        ]
+    };
+    reply.peers.iter().map(row).collect()
+}
+
+fn node_json((url, answer): &Answer, membership: &Membership<'_>) -> Json {
+    let reply = match answer {
+        Ok(reply) => reply,
+        Err(error) => return connect::unanswered(url, error),
+    };
+    let peer = |peer: &PeerStatus| {
+        json!({
+            "node": peer.node,
+            "region": peer.region,
+            "reachable": peer.reachable,
+            "lost": peer.lost,
+            "clock_disputed": peer.clock_disputed,
+            "rtt_us": peer.rtt_us,
+            "staleness_ms": peer.staleness_ms,
+            "shards_behind": peer.shards_behind,
+            "votes": votes(peer, membership),
+            "evicted": peer.evicted,
+        })
+    };
+    json!({
+        "endpoint": url,
+        "reachable": true,
+        "cluster_id": reply.cluster_id,
+        "node": reply.node,
+        "region": reply.region,
+        "epoch": reply.epoch,
+        "version": reply.version,
+        "uptime_ms": reply.uptime_ms,
+        "standing": standing(reply, membership),
+        "levels": reply.levels,
+        "open_requests": reply.open_requests,
+        "writable": reply.writable,
+        "strong_available": reply.strong_available,
+        "store_sequence": reply.store_sequence,
+        "shards": reply.shards,
+        "entries_applied": reply.entries_applied,
+        "entries_uncommitted": reply.entries_uncommitted,
+        "shards_refilling": reply.shards_refilling,
+        "sessions_waiting": reply.sessions_waiting,
+        "unsettled": reply.unsettled,
+        "awaiting": reply.awaiting,
+        "lost_keyspaces": lost_keyspaces(reply),
+        "damage": reply.damage,
+        "disk_trouble": reply.disk_trouble,
+        "clock_trouble": reply.clock_trouble,
+        "certs_trouble": reply.certs_trouble,
+        "incarnation": reply.incarnation,
+        "start": reply.start,
+        "start_text": reply.start.to_string(),
+        "drained": reply.drained,
+        "witness": reply.witness,
+        "peers": reply.peers.iter().map(peer).collect::<Vec<_>>(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_voters_are_shown_as_voting() {
+        let peer = PeerStatus {
+            node: "b".to_owned(),
+            votes: true,
+            ..PeerStatus::default()
+        };
+        let mut other = StatusReply {
+            node: "b".to_owned(),
+            standing: Standing::Voting.into(),
+            ..StatusReply::default()
+        };
+        for (stage, joins, expected) in [
+            ("learning", true, "joining"),
+            ("joint", true, "voting"),
+            ("joint", false, "voting"),
+            ("moved", false, "leaving"),
+        ] {
+            let mut member = StatusReply {
+                node: "a".to_owned(),
+                move_stage: stage.to_owned(),
+                peers: vec![peer.clone()],
+                ..other.clone()
+            };
+            match joins {
+                true => member.joining.push("b".to_owned()),
+                false => member.leaving.push("b".to_owned()),
+            }
+            let membership = Membership::of([&member, &other].into_iter());
+            assert_eq!(standing(&other, &membership), expected);
+            assert_eq!(votes(&peer, &membership), expected == "voting");
+        }
+        other.removed = true;
+        let membership = Membership::of(std::iter::once(&other));
+        assert_eq!(standing(&other, &membership), "removed");
+    }
+}

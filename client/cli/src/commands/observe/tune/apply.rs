@@ -1,0 +1,197 @@
+//! `hansa tune apply`: another default level for a keyspace, after a look at what it costs.
+
+use std::time::Duration;
+
+use hansa_client::admin::KeyspaceInfo;
+use hansa_client::{Admin, Applied};
+use serde_json::{Value as Json, json};
+
+use super::args::TuneCommand;
+use super::{Price, Seen, shown_price, unknown};
+use crate::connect::options::{ENDPOINTS_DEFAULT, Reach};
+use crate::connect::{answered, ask_all, ask_until};
+use crate::terminal::exit::{Code, Failure, LEVELS, told};
+use crate::terminal::hint::{invocation, quoted};
+use crate::terminal::output::Output;
+use crate::terminal::text::micros;
+
+/// How long nodes may take to apply it; they hear of it within about a second.
+const IN_FORCE_WITHIN: Duration = Duration::from_secs(10);
+
+/// Says what would change, and changes it with `--yes`.
+pub(super) async fn run(
+    reach: &Reach,
+    output: Output,
+    seen: &Seen,
+    command: &TuneCommand,
+) -> Result<Code, Failure> {
+    let TuneCommand::Apply {
+        keyspace,
+        level,
+        if_version,
+        yes,
+    } = command;
+    let found = seen
+        .topology
+        .keyspaces
+        .iter()
+        .find(|it| it.name == *keyspace);
+    let found = found.ok_or_else(|| unknown(&seen.topology))?;
+    let now = seen.topology.default_levels_version;
+    let version = if_version.unwrap_or(now);
+    if !yes && version != now {
+        let message = format!(
+            "the default levels are at version {now}, but --if-version is {version}; run the \
+             command without --if-version to see the current plan"
+        );
+        return Err(Failure::local(message));
+    }
+    let mut change = Change {
+        at: match reach.endpoints.join(",") {
+            all if all == ENDPOINTS_DEFAULT => String::new(),
+            all => format!(" --endpoint {}", quoted(&all)),
+        },
+        found,
+        level: match level.as_str() {
+            TOPOLOGY => &found.topology_level,
+            level => level,
+        },
+        named: level,
+        version,
+        prices: seen.prices(found),
+        in_force: None,
+    };
+    if *yes {
+        let wanted = Some(level.as_str()).filter(|it| *it != TOPOLOGY);
+        change.version = choose(reach, keyspace, wanted, version).await?;
+        change.in_force = Some(in_force(reach, change.version).await);
+    }
+    let printed = change.print(output);
+    told(
+        if *yes {
+            printed.map_err(Failure::afterwards)
+        } else {
+            printed
+        },
+        Code::Ok,
+    )
+}
+
+/// The word for the level that the topology file names.
+const TOPOLOGY: &str = "topology";
+
+/// Asks one node after the other until one reaches those that decide: they may be in another region.
+async fn choose(
+    reach: &Reach,
+    keyspace: &str,
+    level: Option<&str>,
+    version: u64,
+) -> Result<u64, Failure> {
+    let ask = |admin: Admin| async move { Ok((admin.status().await?.strong_available, admin)) };
+    let mut nodes = answered(ask_all(reach, ask).await)?;
+    nodes.sort_by_key(|(reaches, _)| !reaches);
+    let mut failed = Failure::local("no endpoint was given; specify one with --endpoint");
+    for (_, node) in nodes {
+        match node.set_default_level(keyspace, level, Some(version)).await {
+            Ok(version) => return Ok(version),
+            Err(error) => {
+                let elsewhere = error.reason() == "QUORUM_UNREACHABLE";
+                let elsewhere = elsewhere && error.applied() == Applied::No;
+                failed = Failure::Call(error, LEVELS.to_owned());
+                if !elsewhere {
+                    break;
+                }
+            }
+        }
+    }
+    Err(failed)
+}
+
+/// The nodes that apply a version, and those that do not yet or do not answer.
+type InForce = (Vec<String>, Vec<String>);
+
+/// Waits until all nodes apply this version.
+async fn in_force(reach: &Reach, version: u64) -> InForce {
+    let ask = || async {
+        let ask = |admin: Admin| async move {
+            let node = admin.status().await?.node;
+            Ok((node, admin.topology().await?.default_levels_version))
+        };
+        let said = ask_all(reach, ask).await.into_iter();
+        // Who does not answer may go on as before.
+        let said = said.map(|(url, answer)| answer.unwrap_or((url, 0)));
+        let (new, old): (Vec<_>, Vec<_>) = said.partition(|(_, it)| *it >= version);
+        let names = |nodes: Vec<(String, u64)>| nodes.into_iter().map(|(node, _)| node).collect();
+        (names(new), names(old))
+    };
+    ask_until(IN_FORCE_WITHIN, |(_, old): &InForce| old.is_empty(), ask).await
+}
+
+struct Change<'a> {
+    /// The option that names the same cluster again.
+    at: String,
+    found: &'a KeyspaceInfo,
+    /// The one that requests get then.
+    level: &'a str,
+    /// As it was named.
+    named: &'a str,
+    /// Of all default levels: now, or once it is changed.
+    version: u64,
+    prices: Vec<Price>,
+    /// `None` when nothing was changed.
+    in_force: Option<InForce>,
+}
+
+impl Change<'_> {
+    fn print(&self, output: Output) -> Result<(), Failure> {
+        let (keyspace, was) = (&self.found.name, &self.found.default_level);
+        let level = self.level;
+        if output.is_json() {
+            let price = |it: &Price| {
+                let (now, then) = (it.at(was), it.at(level));
+                json!({"region": it.region, "now_us": micros(now), "then_us": micros(then)})
+            };
+            let (new, old) = self.in_force.clone().unwrap_or_default();
+            return output.json(&json!({
+                "keyspace": keyspace, "was": was, "level": level, "applied": self.in_force.is_some(),
+                "default_levels_version": self.version,
+                "prices": self.prices.iter().map(price).collect::<Vec<Json>>(),
+                "nodes": new, "nodes_not_yet": old,
+            }));
+        }
+        let row = |it: &Price| {
+            let (now, then) = (it.at(was), it.at(level));
+            vec![it.region.clone(), shown_price(now), shown_price(then)]
+        };
+        let rows: Vec<_> = self.prices.iter().map(row).collect();
+        let (now, then) = (format!("{was} ms"), format!("{level} ms"));
+        output.report(&["region", &now, &then], &rows)?;
+        output.value(format!("\n{}\n", self.words()).as_bytes())
+    }
+
+    /// What was done, or what is to be done.
+    fn words(&self) -> String {
+        let (keyspace, was, level) = (&self.found.name, &self.found.default_level, self.level);
+        let requests = format!("The default level of keyspace {keyspace}");
+        match &self.in_force {
+            None if was == level => format!("{requests} is already {was}."),
+            None => format!(
+                "{requests} would change from {was} to {level}. Nothing was changed. To apply \
+                 this change, run:\n  \
+                 {} tune apply {keyspace} {} --if-version {} --yes{}",
+                invocation(),
+                self.named,
+                self.version,
+                self.at
+            ),
+            Some((new, old)) => {
+                let late = match old.is_empty() {
+                    true => String::new(),
+                    false => format!("; not yet in effect on {}", old.join(", ")),
+                };
+                let new = new.join(", ");
+                format!("{requests} changed from {was} to {level}: in effect on {new}{late}")
+            }
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! `hansa access`: the access rules, read, changed here, and written back if nobody else came between.
+
+pub(crate) mod args;
+mod plan;
+mod test;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use hansa_client::{Admin, Error, ErrorKind};
+use hansa_node::access::{Rules, Token};
+use hansa_node::audit::timestamp;
+use serde_json::json;
+
+use self::args::AccessCommand;
+use crate::connect::nodes::{Answers, Cluster, Nodes};
+use crate::connect::options::{Asking, Reach};
+use crate::terminal::exit::{ACCESS, Code, Failure, told};
+use crate::terminal::hint::{invocation, quoted};
+use crate::terminal::output::Output;
+
+/// How often a change of tokens is tried that others come before.
+const ROUNDS_MAX: usize = 10;
+
+const LAST_ADMINISTRATOR_REVOKED: &str = "note: no remaining token has the `access` permission, so changing the access rules \
+     now requires a certificate. If the cluster has no certificates, follow \"Regain access\" in docs/operate/security.md.";
+
+/// Runs one command.
+pub(crate) async fn run(args: &Asking<AccessCommand>) -> Result<Code, Failure> {
+    let output = Output::new(args.printing.format);
+    let mut found = Found::at(&args.reach).await?;
+    match &args.command {
+        AccessCommand::Show => told(
+            output.either(&json!(found.rules), &plan::as_file(&found.rules)?),
+            Code::Ok,
+        ),
+        AccessCommand::Plan { file } => found.apply(output, file, None).await,
+        AccessCommand::Apply {
+            file,
+            yes,
+            if_version,
+        } => {
+            found
+                .apply(
+                    output,
+                    file,
+                    yes.then(|| if_version.unwrap_or(found.rules.version)),
+                )
+                .await
+        }
+        AccessCommand::Token {
+            name,
+            days,
+            revoke: None,
+        } => found.issue(output, name, *days).await,
+        AccessCommand::Token {
+            name,
+            revoke: Some(id),
+            ..
+        } => found.revoke(output, name, id).await,
+        AccessCommand::Test(asked) => {
+            let mut rules = found.rules.clone();
+            if let Some(file) = &asked.file {
+                rules = found.replaced_by(file)?;
+                rules.version += 1;
+            }
+            test::run(output, &rules, &found.cluster, asked)
+        }
+    }
+}
+
+fn failed(error: Error) -> Failure {
+    Failure::Call(error, ACCESS.to_owned())
+}
+
+fn now() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+/// The newest rules, and the node that told them: it reaches a majority.
+async fn newest(nodes: &Nodes) -> Result<(Rules, Admin), Failure> {
+    let mut errand = nodes.errand("")?;
+    let reply = errand.run(|node| node.access(true)).await.map_err(failed)?;
+    let rules = Rules::from_json(reply.rules.as_bytes()).map_err(Failure::local)?;
+    Ok((rules, errand.node().clone()))
+}
+
+/// A cluster and its rules.
+struct Found {
+    nodes: Nodes,
+    cluster: Cluster,
+    rules: Rules,
+    teller: Admin,
+}
+
+/// The nodes of which it is not known that they apply a change, and why.
+struct Pending(BTreeMap<String, String>);
+
+impl Pending {
+    /// How a command ends that has printed what it did.
+    fn end(&self, printed: Result<(), Failure>) -> Result<Code, Failure> {
+        told(printed.map_err(Failure::afterwards), Code::Ok)?;
+        let nodes: Vec<String> = self
+            .0
+            .iter()
+            .map(|(node, why)| format!("\n  {node}: {why}"))
+            .collect();
+        match nodes.is_empty() {
+            true => Ok(Code::Ok),
+            false => Err(Failure::Afterwards(format!(
+                "the following nodes have not confirmed the current access rules, and may enforce \
+                 the old rules until they reconnect to the other nodes:{}",
+                nodes.concat()
+            ))),
+        }
+    }
+}
+
+impl Found {
+    async fn at(reach: &Reach) -> Result<Found, Failure> {
+        let (nodes, cluster) = Nodes::find(reach).await?;
+        let (rules, teller) = newest(&nodes).await?;
+        Ok(Found {
+            nodes,
+            cluster,
+            rules,
+            teller,
+        })
+    }
+
+    fn replaced_by(&self, file: &Path) -> Result<Rules, Failure> {
+        let next = self.rules.replaced_by(file, &self.cluster.names()?);
+        next.map_err(|error| Failure::local(error.to_string()))
+    }
+
+    /// Which nodes tell this user the rules before a change. Before the first ones they learn by that that there are none.
+    async fn before(&self) -> Answers<()> {
+        self.ask_all(self.rules.version == 0).await
+    }
+
+    async fn ask_all(&self, newest: bool) -> Answers<()> {
+        let ask = |node: Admin| async move { node.access(newest).await.map(drop) };
+        self.nodes.ask(|_| true, ask).await
+    }
+
+    /// Has every node take the newest rules now.
+    async fn spread(&self, before: &Answers<()>) -> Pending {
+        let mut answers = self.ask_all(true).await;
+        for (node, answer) in &mut answers {
+            // A node that refuses what it allowed before has the rules by which this user gave up the right to ask.
+            let is_denied = answer
+                .as_ref()
+                .is_err_and(|it| it.kind() == ErrorKind::Denied);
+            if is_denied && before.get(node).is_some_and(Result::is_ok) {
+                *answer = Ok(());
+            }
+        }
+        Pending(self.cluster.missing(|_| true, &answers))
+    }
+
+    /// Says what a file changes; with a version it replaces the rules of that one.
+    async fn apply(
+        &self,
+        output: Output,
+        file: &Path,
+        replaced: Option<u64>,
+    ) -> Result<Code, Failure> {
+        let (mut next, yes) = (self.replaced_by(file)?, replaced.is_some());
+        next.version = replaced.unwrap_or(next.version);
+        let (changes, mut version) = (plan::changes(&self.rules, &next), self.rules.version);
+        let applied = yes && !changes.is_empty();
+        let mut pending = Pending(BTreeMap::new());
+        if yes {
+            let before = self.before().await;
+            if applied {
+                let reply = self.teller.set_access(next.to_json()).await;
+                version = reply.map_err(failed)?.version;
+            }
+            pending = self.spread(&before).await;
+        }
+        let end = match (applied, changes.is_empty()) {
+            (true, _) => format!("Applied. The access rules are now at version {version}."),
+            (false, true) => {
+                "Nothing to change. The access rules already match the file.".to_owned()
+            }
+            (false, false) => format!(
+                "Nothing was changed. To apply these changes, run:\n  \
+                 {} access apply {} --yes --if-version {version}",
+                invocation(),
+                quoted(&file.to_string_lossy())
+            ),
+        };
+        let text: String = changes
+            .iter()
+            .chain([&end])
+            .map(|it| format!("{it}\n"))
+            .collect();
+        let json = json!({"changes": changes, "applied": applied, "version": version, "pending": pending.0});
+        pending.end(output.either(&json, &text))
+    }
+
+    /// Changes a user's tokens, and drops those that have ended.
+    async fn change_tokens(
+        &mut self,
+        name: &str,
+        change: impl Fn(&mut Vec<Token>),
+    ) -> Result<Pending, Failure> {
+        let before = self.before().await;
+        for round in 1.. {
+            let unknown = || {
+                Failure::local(format!(
+                    "user `{name}` is not defined in the access rules; add the user to \
+                     access.toml and run `hansa access apply` first"
+                ))
+            };
+            let tokens = &mut self.rules.users.get_mut(name).ok_or_else(unknown)?.tokens;
+            tokens.retain(|it| it.until > now());
+            change(tokens);
+            match self.teller.set_access(self.rules.to_json()).await {
+                Ok(_) => break,
+                Err(error) if error.kind() == ErrorKind::Conflict && round < ROUNDS_MAX => {
+                    (self.rules, self.teller) = newest(&self.nodes).await?;
+                }
+                Err(error) => return Err(failed(error)),
+            }
+        }
+        Ok(self.spread(&before).await)
+    }
+
+    async fn issue(&mut self, output: Output, name: &str, days: u32) -> Result<Code, Failure> {
+        let (token, text) = Token::fresh(name, now() + u64::from(days) * 86_400);
+        let pending = self
+            .change_tokens(name, |all| all.push(token.clone()))
+            .await?;
+        let json = json!({"id": token.id, "token": text, "until": timestamp(token.until), "pending": pending.0});
+        pending.end(output.either(&json, &format!("{text}\n")))
+    }
+
+    async fn revoke(&mut self, output: Output, name: &str, id: &str) -> Result<Code, Failure> {
+        if !self
+            .rules
+            .users
+            .get(name)
+            .is_some_and(|user| user.tokens.iter().any(|it| it.id == id))
+        {
+            return Err(Failure::local(format!(
+                "user `{name}` does not have a token with that ID; `hansa access show` lists the \
+                 token IDs"
+            )));
+        }
+        // The note is only advice, so an invalid topology must not prevent the revocation.
+        let names = self.cluster.names().ok();
+        let has_administrator = |rules: &Rules| {
+            let names = names.as_ref();
+            names.is_some_and(|it| rules.has_administrator_without_certificate(it, now()))
+        };
+        let had_administrator = has_administrator(&self.rules);
+        let pending = self
+            .change_tokens(name, |all| all.retain(|it| it.id != id))
+            .await?;
+        if had_administrator && !has_administrator(&self.rules) {
+            eprintln!("{LAST_ADMINISTRATOR_REVOKED}");
+        }
+        pending.end(output.either(
+            &json!({"id": id, "pending": pending.0}),
+            &format!("revoked {id}\n"),
+        ))
+    }
+}

@@ -1,0 +1,111 @@
+//! `hansa access test`: what a node would say, by the functions that it decides with.
+
+use hansa_node::access::{Need, ROOT, Rules, Verb};
+use hansa_node::residency::barred_by;
+use hansa_node::settings::Names;
+use serde_json::json;
+
+use super::args::TestArgs;
+use crate::connect::nodes::Cluster;
+use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::output::Output;
+
+pub(super) fn run(
+    output: Output,
+    rules: &Rules,
+    cluster: &Cluster,
+    asked: &TestArgs,
+) -> Result<Code, Failure> {
+    let names = cluster.names()?;
+    let (need, user) = (need(&names, asked)?, rules.users.get(&asked.name));
+    let configured = user.and_then(|it| it.region.as_ref());
+    check_user_region(&names, &asked.name, configured)?;
+    let region = asked
+        .from
+        .as_ref()
+        .or(configured)
+        .or(cluster.statuses.first().map(|it| &it.region));
+    let here = region.and_then(|it| names.region(it));
+    let here = here.ok_or_else(|| {
+        Failure::local(format!(
+            "--from must name one of the cluster's regions: {}",
+            names.regions().join(", ")
+        ))
+    })?;
+    let from = user.and_then(|it| it.region(&names)).unwrap_or(here);
+    let granted = match user {
+        _ if rules.version == 0 => {
+            Ok("no access rules are defined, so every user has full access".to_owned())
+        }
+        _ if asked.name == ROOT => Ok("root has every permission".to_owned()),
+        None => Err("the user is not defined in the access rules".to_owned()),
+        Some(user) => match rules.granting(user, &names, from, need) {
+            Some(role) => Ok(format!("granted by role {role}")),
+            None => Err(format!(
+                "none of the user's roles grants this operation from region {}",
+                names.region_name(from)
+            )),
+        },
+    };
+    let (allowed, why) = match (granted, barred_by(&names, need, [here, from])) {
+        (Err(why), _) => (false, why),
+        (Ok(_), _) if need.touches_keys(&names) => (
+            false,
+            "clients cannot read or write the encryption keys of data subjects".to_owned(),
+        ),
+        (Ok(_), Some(keyspace)) => (
+            false,
+            format!(
+                "data residency restricts this operation to {}",
+                names.holder_names(keyspace).join(", ")
+            ),
+        ),
+        (Ok(why), None) => (true, why),
+    };
+    let (word, code) = if allowed {
+        ("yes", Code::Ok)
+    } else {
+        ("no", Code::No)
+    };
+    told(
+        output.either(
+            &json!({"allowed": allowed, "why": why}),
+            &format!("{word}: {why}\n"),
+        ),
+        code,
+    )
+}
+
+/// Fails if the user has a region that the topology does not have. Any result for another region would be misleading.
+fn check_user_region(names: &Names, user: &str, region: Option<&String>) -> Result<(), Failure> {
+    match region.filter(|it| names.region(it).is_none()) {
+        Some(region) => Err(Failure::local(format!(
+            "cannot test user `{user}`, because the user's region `{region}` is not in the current \
+             topology; set `region` to one of {}",
+            names.regions().join(", ")
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn need<'a>(names: &Names, asked: &'a TestArgs) -> Result<Need<'a>, Failure> {
+    let need = Need {
+        level: asked.level,
+        ..Need::to(asked.verb)
+    };
+    let key = asked.key.as_deref().unwrap_or_default().as_bytes();
+    let keyspace = asked.keyspace.as_ref().and_then(|it| names.keyspace(it));
+    match (asked.verb, keyspace) {
+        (Verb::Read | Verb::Write, _) => Err(Failure::local(
+            "`read` and `write` are groups of permissions; test a single permission: get, scan, \
+             put, update or delete",
+        )),
+        (verb, _) if verb.is_global() => Ok(need),
+        (_, Some((id, ..))) if key.is_empty() => Ok(need.of(id, key)),
+        (_, Some((id, ..))) => Ok(need.of(names.part_for(id, key), key)),
+        (_, None) => Err(Failure::local(
+            "this permission applies to a keyspace, but the keyspace argument is missing or \
+             unknown; `hansa keyspace list` shows the keyspaces",
+        )),
+    }
+}

@@ -1,0 +1,55 @@
+//! Who makes the certificates of a cluster, and the folder in which they lie.
+//!
+//! | in DIR | what |
+//! | --- | --- |
+//! | `ca.crt` | the authority, for everybody |
+//! | `NAME.crt`, `NAME.key` | a node or a user |
+//!
+//! The authority's key is `DIR.ca.key`, beside the folder: who copies the folder does not copy it.
+
+mod folder;
+mod made;
+
+use std::path::Path;
+
+use hansa_certs::Kind;
+use hansa_node::settings::Described;
+
+use self::made::NODE_DAYS;
+use crate::terminal::exit::Failure;
+
+pub(crate) use self::folder::{Authority, Held, held};
+pub(crate) use self::made::{Names, USER_DAYS};
+pub(crate) use hansa_node::access::ROOT;
+
+/// Makes what is missing, and says for whom.
+pub(crate) fn create(topology: &Path, dir: &Path) -> Result<Vec<String>, Failure> {
+    let Described { topology, .. } =
+        Described::read(topology).map_err(|error| Failure::local(error.to_string()))?;
+    let cluster = &topology.cluster_id;
+    let authority = Authority::open(dir, cluster)?;
+    let (there, mut made) = (held(dir)?, Vec::new());
+    for (_, node) in topology.nodes() {
+        let addresses = [&node.peer_address, &node.client_address];
+        let names = Names::of(Kind::Node, &node.name, cluster).at(addresses);
+        match there.iter().find(|it| it.file == node.name) {
+            Some(one) if one.names == names => continue,
+            Some(one) if one.names.kind == Kind::User => {
+                return Err(Failure::local(format!(
+                    "cannot create a certificate for node {}: a user certificate with that name \
+                     already exists; rename the node in the topology file",
+                    node.name
+                )));
+            }
+            // None yet, or for other addresses.
+            _ => authority.make(&node.name, &names, NODE_DAYS)?,
+        }
+        made.push(node.name.clone());
+    }
+    if !authority.has(ROOT) {
+        let names = Names::of(Kind::User, ROOT, cluster);
+        authority.make(ROOT, &names, USER_DAYS)?;
+        made.push(ROOT.to_owned());
+    }
+    Ok(made)
+}

@@ -1,0 +1,150 @@
+//! `hansa certs`: the certificates of a cluster, made and looked at without any node.
+
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use clap::Subcommand;
+use hansa_certs::Kind;
+use hansa_certs::chain::Chain;
+use hansa_node::settings::is_name;
+use serde_json::json;
+
+use super::authority::{Authority, Held, Names, USER_DAYS, create, held};
+use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::output::{Output, Printing};
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum CertsCommand {
+    /// Create a certificate authority (CA) and certificates for all nodes and the user root
+    #[command(after_help = "\
+Example:
+  hansa certs create --topology topology.toml certs
+
+The command creates only the certificates that are missing, so you can run it again after adding nodes to the \
+topology file. Give each node ca.crt and its own certificate and key. The CA's private key is stored next to the \
+directory, in DIR.ca.key. Do not copy it to any node.")]
+    Create {
+        /// Path of the topology file that lists the nodes
+        #[arg(long, value_name = "FILE", default_value = "topology.toml")]
+        topology: PathBuf,
+        /// Certificate directory
+        #[arg(value_name = "DIR")]
+        dir: PathBuf,
+    },
+    /// Create a certificate for a user
+    #[command(after_help = "Example:\n  hansa certs user certs checkout --days 90")]
+    User {
+        /// Certificate directory created by `hansa certs create`
+        #[arg(value_name = "DIR")]
+        dir: PathBuf,
+        /// Name of the user
+        #[arg(value_parser = user_name)]
+        name: String,
+        /// Number of days for which the certificate is valid
+        #[arg(long, default_value_t = USER_DAYS, value_parser = clap::value_parser!(u32).range(1..=3650))]
+        days: u32,
+    },
+    /// Renew all certificates in a directory, including expired ones, with the same CA
+    #[command(after_help = "Example:\n  hansa certs renew certs")]
+    Renew {
+        /// Replace the certificate authority. This takes three runs; distribute the updated files after each run
+        #[arg(long)]
+        ca: bool,
+        /// Certificate directory created by `hansa certs create`
+        #[arg(value_name = "DIR")]
+        dir: PathBuf,
+    },
+    /// Show the owner, host names and expiry date of each certificate
+    #[command(after_help = "Example:\n  hansa certs show certs")]
+    Show {
+        /// Certificate directory
+        #[arg(value_name = "DIR")]
+        dir: PathBuf,
+    },
+}
+
+/// A name is the name of a file, too. As those of nodes.
+fn user_name(text: &str) -> Result<String, String> {
+    match is_name(text) {
+        true => Ok(text.to_owned()),
+        false => Err(
+            "a user name must start with a letter or digit and contain only a-z, 0-9, `-`, `_` \
+             and `.`"
+                .to_owned(),
+        ),
+    }
+}
+
+/// Runs one command.
+pub(crate) fn run(printing: Printing, command: &CertsCommand) -> Result<Code, Failure> {
+    let output = Output::new(printing.format);
+    let made = match command {
+        CertsCommand::Create { topology, dir } => create(topology, dir)?,
+        CertsCommand::User { dir, name, days } => {
+            let authority = Authority::read(dir)?;
+            if authority.has(name) {
+                let advice = "use `hansa certs renew` to reissue it";
+                return Err(Failure::local(format!(
+                    "a certificate for {name} already exists; {advice}"
+                )));
+            }
+            let names = Names::of(Kind::User, name, &authority.cluster()?);
+            authority.make(name, &names, *days)?;
+            vec![name.clone()]
+        }
+        CertsCommand::Renew { dir, ca: false } => Authority::read(dir)?.renew()?,
+        CertsCommand::Renew { dir, ca: true } => {
+            let (made, next) = Authority::read(dir)?.replace()?;
+            let printed =
+                output.either(&json!({ "made": made, "next": next }), &format!("{next}\n"));
+            return told(printed.map_err(Failure::afterwards), Code::Ok);
+        }
+        CertsCommand::Show { dir } => return told(show(output, dir), Code::Ok),
+    };
+    let printed = match output.is_json() {
+        true => output.json(&json!({ "made": made })),
+        false => {
+            let text = match made.is_empty() {
+                true => "all certificates already exist; nothing was created".to_owned(),
+                false => format!("issued certificates for {}", made.join(", ")),
+            };
+            output.value(format!("{text}\n").as_bytes())
+        }
+    };
+    told(printed.map_err(Failure::afterwards), Code::Ok)
+}
+
+fn show(output: Output, dir: &Path) -> Result<(), Failure> {
+    let mut held = held(dir)?;
+    for one in &mut held {
+        match Chain::read(dir, &one.file).and_then(|it| it.validity(SystemTime::now())) {
+            Ok(validity) => (one.ends_at, one.ends) = (validity.ends_at(), validity.ends()),
+            Err(error) => eprintln!(
+                "note: the expiry date of {} ignores its issuers: {error}",
+                one.file
+            ),
+        }
+    }
+    if output.is_json() {
+        let one = |it: &Held| {
+            json!({
+                "name": it.file,
+                "names": it.names.all,
+                "ends_at": it.ends_at,
+                "fingerprint": it.fingerprint,
+            })
+        };
+        let all: Vec<_> = held.iter().map(one).collect();
+        return output.json(&json!({ "certificates": all }));
+    }
+    let row = |it: &Held| {
+        vec![
+            it.file.clone(),
+            it.ends.clone(),
+            it.names.all.join(","),
+            it.fingerprint.clone(),
+        ]
+    };
+    let rows: Vec<_> = held.iter().map(row).collect();
+    output.rows_under_head(&["certificate", "ends", "names", "fingerprint"], &rows)
+}

@@ -1,0 +1,260 @@
+//! `hansa residency`: what all nodes say of restricted keyspaces, summed up; and the same of a report, without a cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD as BASE64;
+use clap::Subcommand;
+use hansa_certs::signed::Signature;
+use hansa_certs::{Folder, Kind, dns_name};
+use hansa_client::Admin;
+use hansa_node::audit::timestamp;
+use hansa_node::residency::Statement;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::connect::answered;
+use crate::connect::nodes::Nodes;
+use crate::connect::options::{Asking, Reach};
+use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::output::Output;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum ResidencyCommand {
+    /// Collect a signed report from every node on the restricted data that it stores and has sent
+    #[command(after_help = "\
+Exits with code 1 if restricted data is stored in, or was sent to, a region that is not allowed. Otherwise exits with \
+code 6 if a node did not respond.
+
+Example:
+  hansa residency verify --report report.json")]
+    Verify {
+        /// Save the signed statements of the nodes to this file, for example for an auditor
+        #[arg(long, value_name = "FILE")]
+        report: Option<PathBuf>,
+    },
+    /// Verify a saved report against ca.crt and show its result, without contacting the cluster
+    #[command(after_help = "\
+Exits with code 2 if the report does not match the nodes' signatures. The other exit codes are the same as for `hansa \
+residency verify`.
+
+Example:
+  hansa residency check report.json --certs certs")]
+    Check {
+        /// Report file written by `hansa residency verify` with --report
+        report: PathBuf,
+    },
+}
+
+/// What one node said. A report is a list of these, and holds nothing that no node signed.
+#[derive(Serialize, Deserialize)]
+struct Signed {
+    statement: String,
+    /// In base64, as the signature.
+    certificates: Vec<String>,
+    signature: String,
+}
+
+/// What all nodes together say of one keyspace.
+#[derive(Default, Serialize)]
+struct Sum {
+    regions: Vec<String>,
+    records_elsewhere: u64,
+    bytes_sent_elsewhere: u64,
+    messages_refused: u64,
+    /// Nodes that hold or sent any of that, or have another rule for it.
+    at_fault: BTreeSet<String>,
+}
+
+/// Runs one command.
+pub(crate) async fn run(args: &Asking<ResidencyCommand>) -> Result<Code, Failure> {
+    let certs = args
+        .reach
+        .certs
+        .as_ref()
+        .map(|dir| Folder::read(dir, None))
+        .transpose();
+    let certs = certs.map_err(|error| Failure::local(error.to_string()))?;
+    let report = match &args.command {
+        ResidencyCommand::Verify { report } => gather(&args.reach, report.as_deref()).await?,
+        ResidencyCommand::Check { .. } if certs.is_none() => {
+            return Err(Failure::local(
+                "the cluster's CA certificate is required to check a report; pass the directory \
+                 that contains ca.crt with --certs",
+            ));
+        }
+        ResidencyCommand::Check { report } => {
+            let text = fs::read_to_string(report).map_err(|it| wrong(report, it))?;
+            serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|it| {
+                wrong(
+                    report,
+                    format!("the file is not a valid residency report: {it}"),
+                )
+            })?
+        }
+    };
+    let statements: Result<Vec<_>, _> = report
+        .iter()
+        .map(|it: &Signed| it.open(certs.as_ref()))
+        .collect();
+    judge(
+        Output::new(args.printing.format),
+        &statements.map_err(Failure::local)?,
+    )
+}
+
+fn wrong(path: &Path, why: impl std::fmt::Display) -> Failure {
+    Failure::local(format!("{}: {why}", path.display()))
+}
+
+async fn gather(reach: &Reach, path: Option<&Path>) -> Result<Vec<Signed>, Failure> {
+    let ((nodes, _), challenge) = (Nodes::find(reach).await?, rand::random());
+    let answers = nodes
+        .ask(
+            |_| true,
+            |node: Admin| async move { node.residency(challenge).await },
+        )
+        .await;
+    let report = answered(answers.into_iter().collect())?
+        .into_iter()
+        .map(|it| Signed {
+            statement: it.statement,
+            certificates: it.certificates.iter().map(|it| BASE64.encode(it)).collect(),
+            signature: BASE64.encode(it.signature),
+        });
+    let report: Vec<Signed> = report.collect();
+    if let Some(path) = path {
+        fs::write(path, format!("{:#}\n", json!(report))).map_err(|it| wrong(path, it))?;
+    }
+    Ok(report)
+}
+
+impl Signed {
+    /// What it says; where there are certificates, only if its node has signed that.
+    fn open(&self, certs: Option<&Folder>) -> Result<Statement, String> {
+        let said: Statement = serde_json::from_str(&self.statement)
+            .map_err(|it| format!("the report contains a malformed statement: {it}"))?;
+        let verify = |certs| {
+            let bytes = |text| BASE64.decode(text).map_err(|it| it.to_string());
+            let signature = Signature {
+                certificates: self
+                    .certificates
+                    .iter()
+                    .map(bytes)
+                    .collect::<Result<_, _>>()?,
+                bytes: bytes(&self.signature)?,
+            };
+            let node = dns_name(Kind::Node, &said.node, &said.cluster);
+            signature.verify(&self.statement, &node, Duration::from_secs(said.at), certs)
+        };
+        certs.map_or(Ok(()), verify).map_err(|why| {
+            format!(
+                "cannot verify the signed statement of node {:?}: {why}",
+                said.node
+            )
+        })?;
+        Ok(said)
+    }
+}
+
+fn sums(statements: &[Statement]) -> BTreeMap<&String, Sum> {
+    let mut sums = BTreeMap::new();
+    for (name, it) in statements.iter().flat_map(|it| &it.keyspaces) {
+        sums.entry(name).or_insert_with(|| Sum {
+            regions: it.regions.clone(),
+            ..Sum::default()
+        });
+    }
+    for (name, sum) in &mut sums {
+        for said in statements {
+            let Some(it) = said
+                .keyspaces
+                .get(*name)
+                .filter(|it| it.regions == sum.regions)
+            else {
+                sum.at_fault.insert(said.node.clone());
+                continue;
+            };
+            let abroad = it
+                .sent_bytes
+                .iter()
+                .filter(|(to, _)| !sum.regions.contains(to));
+            let sent: u64 = abroad.map(|(_, bytes)| bytes).sum();
+            sum.records_elsewhere += it.foreign_records;
+            sum.bytes_sent_elsewhere += sent;
+            sum.messages_refused += it.refused;
+            sum.at_fault
+                .extend((sent > 0 || it.foreign_records > 0).then(|| said.node.clone()));
+        }
+    }
+    sums
+}
+
+fn judge(output: Output, statements: &[Statement]) -> Result<Code, Failure> {
+    let is_of = |first: &&Statement| {
+        statements
+            .iter()
+            .all(|it| it.cluster == first.cluster && it.challenge == first.challenge)
+    };
+    let first = statements.first().filter(is_of);
+    let first = first.ok_or_else(|| {
+        Failure::local(
+            "invalid report: it must contain statements that all come from the same cluster and \
+             the same run of `hansa residency verify`",
+        )
+    })?;
+    let all: BTreeSet<&str> = statements
+        .iter()
+        .flat_map(|it| &it.nodes)
+        .map(String::as_str)
+        .collect();
+    let missing: Vec<&str> = all
+        .iter()
+        .copied()
+        .filter(|node| statements.iter().all(|it| it.node != *node))
+        .collect();
+    let (sums, at, mut text) = (sums(statements), timestamp(first.at), String::new());
+    for (name, sum) in &sums {
+        let (regions, records, bytes) = (
+            sum.regions.join(", "),
+            sum.records_elsewhere,
+            sum.bytes_sent_elsewhere,
+        );
+        text += &format!(
+            "{name}  restricted to {regions}  outside the allowed regions: {records} records, \
+             {bytes} bytes sent\n"
+        );
+        text.extend(sum.at_fault.iter().map(|node| {
+            format!(
+                "  {node} stores or has sent data outside the allowed regions, or has a different \
+                 residency rule\n"
+            )
+        }));
+    }
+    text.extend(sums.is_empty().then_some("no keyspace is restricted\n"));
+    text += &format!(
+        "{} of {} nodes of cluster {} responded at {at}\n",
+        all.len() - missing.len(),
+        all.len(),
+        first.cluster
+    );
+    text.extend(
+        missing
+            .iter()
+            .map(|node| format!("  {node} did not respond\n")),
+    );
+    let code = match (
+        sums.values().all(|it| it.at_fault.is_empty()),
+        missing.is_empty(),
+    ) {
+        (false, _) => Code::No,
+        (true, false) => Code::Applied,
+        (true, true) => Code::Ok,
+    };
+    let json =
+        json!({"cluster_id": first.cluster, "at": at, "keyspaces": sums, "missing": missing});
+    told(output.either(&json, &text), code)
+}

@@ -1,0 +1,72 @@
+//! A topology as a node tells it, in the words of its file.
+
+use hansa_client::admin::{KeyspaceInfo, RegionInfo, TopologyReply};
+use hansa_node::settings::{
+    Described, Fleet, KEYS_TYPE, KeyspaceSettings, NodeSettings, Protection, RegionSettings,
+    TopologySettings,
+};
+
+use crate::terminal::text::span;
+
+/// The file with which a node runs, by what it tells.
+pub(crate) fn described(reply: &TopologyReply) -> Described {
+    let named = |name: &String| Some(name.clone()).filter(|it| !it.is_empty());
+    let protection = |it: &KeyspaceInfo| Protection {
+        restricted: it.restricted && it.r#type != KEYS_TYPE,
+        part_of: named(&it.part_of),
+        prefix: it.prefix.clone(),
+        encrypted_by: named(&it.encrypted_by),
+        read_only: it.read_only.iter().cloned().collect(),
+    };
+    let protections = reply
+        .keyspaces
+        .iter()
+        .map(|it| (it.name.clone(), protection(it)));
+    let witnesses = reply.regions.iter().filter(|it| it.witness);
+    Described {
+        witnesses: witnesses.map(|it| it.name.clone()).collect(),
+        topology: TopologySettings {
+            cluster_id: reply.cluster_id.clone(),
+            epoch: reply.epoch,
+            regions: reply.regions.iter().map(region_settings).collect(),
+            keyspaces: reply.keyspaces.iter().map(keyspace_settings).collect(),
+        },
+        protections: protections
+            .filter(|(_, it)| *it != Protection::default())
+            .collect(),
+    }
+}
+
+/// The nodes that it has, and those that wait to join.
+pub(crate) fn fleet(reply: &TopologyReply) -> Fleet {
+    Fleet {
+        running: reply.regions.iter().map(region_settings).collect(),
+        joining: reply.joining.iter().map(region_settings).collect(),
+        leaving: Vec::new(),
+    }
+}
+
+pub(crate) fn region_settings(region: &RegionInfo) -> RegionSettings {
+    let nodes = region.nodes.iter().map(|node| NodeSettings {
+        name: node.name.clone(),
+        peer_address: node.peer_address.clone(),
+        client_address: node.client_address.clone(),
+    });
+    RegionSettings {
+        name: region.name.clone(),
+        nodes: nodes.collect(),
+    }
+}
+
+pub(crate) fn keyspace_settings(keyspace: &KeyspaceInfo) -> KeyspaceSettings {
+    KeyspaceSettings {
+        name: keyspace.name.clone(),
+        value_type: keyspace.r#type.clone(),
+        regions: keyspace.regions.clone(),
+        replicas: keyspace.replicas as u16,
+        shards: keyspace.shards as u16,
+        default_level: keyspace.topology_level.clone(),
+        mixing: keyspace.mixing.clone(),
+        ttl: (keyspace.ttl_ms > 0).then(|| span(keyspace.ttl_ms)),
+    }
+}

@@ -1,0 +1,440 @@
+//! What the answers of a cluster's nodes mean: whether something is wrong, and what may be lost before something stops.
+
+mod membership;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use hansa_client::admin::{Standing, StatusReply};
+
+use self::membership::Nodes;
+use super::Answer;
+
+pub(crate) use self::membership::{Membership, Role};
+
+/// How bad it is, by the numbers that monitoring plugins end with.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Severity {
+    /// Nothing is wrong.
+    Ok = 0,
+    /// Somebody should look, and clients are served.
+    Warning = 1,
+    /// Clients are refused.
+    Critical = 2,
+}
+
+impl Severity {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Severity::Ok => "OK",
+            Severity::Warning => "WARNING",
+            Severity::Critical => "CRITICAL",
+        }
+    }
+}
+
+/// How a cluster is doing, as far as the nodes that were asked know.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Health {
+    /// What is wrong, the worst first.
+    pub(crate) findings: Vec<(Severity, String)>,
+    /// The regions that have voters, and those in which a majority of the voters votes and reaches a majority of regions.
+    pub(crate) regions: usize,
+    pub(crate) regions_up: usize,
+    /// The keyspace that can do without the fewest regions since some are read-only for it: its name, its voting regions, and
+    /// those of them that are up.
+    pub(crate) narrowest: Option<(String, usize, usize)>,
+    pub(crate) nodes: usize,
+    pub(crate) nodes_up: usize,
+}
+
+impl Health {
+    /// What these say. Data that is older than `stale` where it could be newer is worth a warning.
+    pub(crate) fn of(answers: &[Answer<StatusReply>], stale: Duration) -> Health {
+        let replies = || {
+            answers
+                .iter()
+                .filter_map(|(_, answer)| answer.as_ref().ok())
+        };
+        let membership = Membership::of(replies());
+        let mut findings: Vec<(Severity, String)> = Vec::new();
+        for (url, answer) in answers {
+            match answer {
+                Ok(reply) => findings.extend(of_node(reply, membership.role_of(reply), stale)),
+                Err(error) => {
+                    let what = format!("{url} is not responding: {}", error.reason());
+                    findings.push((Severity::Warning, what));
+                }
+            }
+        }
+        findings.extend(membership.newest.and_then(number_shortage));
+        let is_closed = |reply: &StatusReply| reply.drained || reply.witness;
+        if !replies().any(|reply| reply.strong_available && !is_closed(reply)) {
+            let what = match (replies().next(), replies().all(is_closed)) {
+                (None, _) => "no node is responding",
+                (_, true) if replies().any(|it| it.witness) => {
+                    "every responding node is drained or is a witness"
+                }
+                (_, true) => "every responding node is drained",
+                _ => "no responding node that serves clients can reach a majority of regions",
+            };
+            findings.push((Severity::Critical, what.to_owned()));
+        }
+        findings.sort_by_key(|(severity, _)| std::cmp::Reverse(*severity));
+        findings.dedup();
+        let (current, next) = membership.voters();
+        let regions = regions_up(&current);
+        let keyspaces = membership.newest.into_iter().flat_map(|it| &it.keyspaces);
+        let counted = keyspaces
+            .filter(|it| !it.voting_regions.is_empty())
+            .map(|it| {
+                let is_up = |region: &&String| regions.get(region.as_str()) == Some(&true);
+                let up = it.voting_regions.iter().filter(is_up).count();
+                (it.keyspace.clone(), it.voting_regions.len(), up)
+            });
+        // Of two sets of voters, report the one that can lose fewer regions.
+        let voters = next
+            .as_ref()
+            .filter(|it| spare_of(it) < spare_of(&current))
+            .unwrap_or(&current);
+        let (all, up) = count_regions(voters);
+        Health {
+            narrowest: counted.min_by_key(|(_, all, up)| spare(*all, *up)),
+            findings,
+            regions: all,
+            regions_up: up,
+            nodes: voters.len(),
+            nodes_up: voters.values().filter(|(_, is_up)| *is_up).count(),
+        }
+    }
+
+    /// The worst that was found.
+    pub(crate) fn severity(&self) -> Severity {
+        let worst = self.findings.first();
+        worst.map_or(Severity::Ok, |(severity, _)| *severity)
+    }
+
+    /// How many regions may be lost before strong requests are refused; `None` when they are.
+    pub(crate) fn spare_regions(&self) -> Option<usize> {
+        let of_all = spare(self.regions, self.regions_up);
+        let narrowest = self.narrowest.iter().map(|(_, all, up)| spare(*all, *up));
+        narrowest.fold(of_all, Ord::min)
+    }
+
+    /// The same in words.
+    pub(crate) fn can_lose(&self) -> String {
+        let (up, all) = (self.regions_up, self.regions);
+        let mut there = format!("{up} of {all} regions are up");
+        if let Some((keyspace, all_voting, up_voting)) = &self.narrowest
+            && self.spare_regions() < spare(all, up)
+        {
+            there += &format!(
+                ", including {up_voting} of the {all_voting} voting regions of keyspace {keyspace}"
+            );
+        }
+        match self.spare_regions() {
+            None => format!("{there}: strong requests are refused"),
+            Some(0) => format!("{there}: strong requests will fail if one more region is lost"),
+            Some(1) => format!("{there}: strong requests can tolerate the loss of one more region"),
+            Some(spare) => {
+                format!("{there}: strong requests can tolerate the loss of {spare} more regions")
+            }
+        }
+    }
+}
+
+/// How many of the regions that are up a majority of all can do without; `None` where they are none.
+fn spare(all: usize, up: usize) -> Option<usize> {
+    up.checked_sub(all / 2 + 1)
+}
+
+/// Returns the regions of these nodes, each with whether a majority of its nodes is up.
+fn regions_up<'a>(nodes: &Nodes<'a>) -> BTreeMap<&'a str, bool> {
+    let mut counts: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
+    for &(region, is_up) in nodes.values() {
+        let (all, up) = counts.entry(region).or_default();
+        (*all, *up) = (*all + 1, *up + usize::from(is_up));
+    }
+    let counts = counts.into_iter();
+    counts
+        .map(|(region, (all, up))| (region, up * 2 > all))
+        .collect()
+}
+
+/// Returns the number of regions of these nodes, and the number of regions that are up.
+fn count_regions(nodes: &Nodes<'_>) -> (usize, usize) {
+    let regions = regions_up(nodes);
+    (regions.len(), regions.values().filter(|it| **it).count())
+}
+
+/// Returns the number of regions that these voters can lose, or `None` if they have no quorum.
+fn spare_of(voters: &Nodes<'_>) -> Option<usize> {
+    let (all, up) = count_regions(voters);
+    spare(all, up)
+}
+
+/// Returns the warning that node numbers are running out. It concerns the whole cluster, so one reply is enough.
+fn number_shortage(reply: &StatusReply) -> Option<(Severity, String)> {
+    let trouble = &reply.node_numbers_trouble;
+    (!trouble.is_empty()).then(|| (Severity::Warning, trouble.clone()))
+}
+
+/// What a node has to say of itself and its peers.
+fn of_node(reply: &StatusReply, role: Role, stale: Duration) -> Vec<(Severity, String)> {
+    let node = &reply.node;
+    let mut wrong = Vec::new();
+    if role == Role::Removed {
+        let what = format!("{node} was removed from the cluster: stop it and remove its endpoint");
+        return vec![(Severity::Warning, what)];
+    }
+    if role == Role::Unlisted {
+        wrong.push(format!(
+            "{node} is not in the cluster's topology: add it, or stop it and remove its endpoint"
+        ));
+    }
+    if !reply.strong_available {
+        wrong.push(format!("{node} cannot reach a majority of regions"));
+    }
+    if reply.standing() != Standing::Voting {
+        let why = match reply.awaiting.as_str() {
+            "" => "it has just started",
+            why => why,
+        };
+        wrong.push(format!("{node} is not voting: {why}"));
+    }
+    if reply.drained {
+        wrong.push(format!("{node} is drained"));
+    }
+    if !reply.disk_trouble.is_empty() {
+        wrong.push(format!(
+            "{node} is not accepting writes: {}",
+            reply.disk_trouble
+        ));
+    }
+    if !reply.clock_trouble.is_empty() {
+        wrong.push(format!("{node}: {}", reply.clock_trouble));
+    }
+    if !reply.certs_trouble.is_empty() {
+        wrong.push(format!("{node}: {}", reply.certs_trouble));
+    }
+    if !reply.damage.is_empty() {
+        wrong.push(format!("{node} found damaged data: {}", reply.damage));
+    }
+    for peer in &reply.peers {
+        let other = &peer.node;
+        let late = peer.staleness_ms.map(Duration::from_millis);
+        if peer.evicted {
+            wrong.push(format!("{other} is evicted"));
+        } else if !peer.reachable {
+            wrong.push(format!("{node} cannot reach {other}"));
+        } else if peer.clock_disputed {
+            wrong.push(format!(
+                "the clock skew between {node} and {other} is too large"
+            ));
+        } else if let Some(late) = late.filter(|late| *late > stale) {
+            let late = late.as_secs();
+            wrong.push(format!("{node} is {late} s behind {other}"));
+        }
+    }
+    let warning = |what| (Severity::Warning, what);
+    let lost = reply.lost_keyspaces.iter();
+    let lost = lost.map(|it| (Severity::Critical, it.message.clone()));
+    lost.chain(wrong.into_iter().map(warning)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use hansa_client::admin::PeerStatus;
+
+    use super::*;
+
+    const STALE: Duration = Duration::from_secs(30);
+
+    /// What node `own` of three says, each in a region of its own, that reaches these.
+    fn says(own: usize, reached: &[usize]) -> Answer<StatusReply> {
+        let name = |node: usize| (format!("node-{node}"), format!("region-{node}"));
+        let peer = |other: usize| {
+            let (node, region) = name(other);
+            let there = reached.contains(&other);
+            PeerStatus {
+                node,
+                region,
+                reachable: there,
+                votes: there,
+                staleness_ms: Some(if there { 400 } else { 90_000 }),
+                ..PeerStatus::default()
+            }
+        };
+        let (node, region) = name(own);
+        let reply = StatusReply {
+            node,
+            region,
+            standing: Standing::Voting.into(),
+            strong_available: !reached.is_empty(),
+            peers: (0..3).filter(|other| *other != own).map(peer).collect(),
+            ..StatusReply::default()
+        };
+        (format!("http://{own}"), Ok(reply))
+    }
+
+    fn health(answers: &[Answer<StatusReply>]) -> (Severity, Option<usize>, usize) {
+        let health = Health::of(answers, STALE);
+        (health.severity(), health.spare_regions(), health.nodes_up)
+    }
+
+    #[test]
+    fn a_whole_cluster_can_lose_a_region() {
+        let all = [says(0, &[1, 2]), says(1, &[0, 2]), says(2, &[0, 1])];
+        assert_eq!(health(&all), (Severity::Ok, Some(1), 3));
+        assert_eq!(health(&all[..1]), (Severity::Ok, Some(1), 3));
+        let words = Health::of(&all, STALE).can_lose();
+        assert_eq!(
+            words,
+            "3 of 3 regions are up: strong requests can tolerate the loss of one more region"
+        );
+    }
+
+    #[test]
+    fn a_wrong_clock_is_named_and_the_disk_is_not() {
+        let (url, reply) = says(0, &[1, 2]);
+        let reply = reply.map(|it| StatusReply {
+            clock_trouble: "its clock is ahead".to_owned(),
+            writable: false,
+            ..it
+        });
+        let expected = (Severity::Warning, "node-0: its clock is ahead".to_owned());
+        assert_eq!(Health::of(&[(url, reply)], STALE).findings, [expected]);
+    }
+
+    #[test]
+    fn a_region_that_is_cut_off_does_not_count_though_its_node_answers() {
+        let cut = [says(0, &[1]), says(1, &[0]), says(2, &[])];
+        assert_eq!(health(&cut), (Severity::Warning, Some(0), 2));
+        let found = Health::of(&cut, STALE).findings;
+        let expected = "node-2 cannot reach a majority of regions".to_owned();
+        assert!(found.contains(&(Severity::Warning, expected)), "{found:?}");
+    }
+
+    #[test]
+    fn a_lost_keyspace_is_critical_although_its_node_votes() {
+        let (url, reply) = says(0, &[1, 2]);
+        let mut reply = reply.unwrap();
+        let message = "keyspace drafts is lost".to_owned();
+        reply.lost_keyspaces.push(Default::default());
+        reply.lost_keyspaces[0].message.clone_from(&message);
+        let health = Health::of(&[(url, Ok(reply))], STALE);
+        assert_eq!(health.findings, [(Severity::Critical, message)]);
+        assert_eq!(health.nodes_up, 3);
+    }
+
+    #[test]
+    fn a_shortage_of_node_numbers_is_reported_once() {
+        let message = "only 9 more nodes can join the cluster".to_owned();
+        let mut answers = [says(0, &[1, 2]), says(1, &[0, 2])];
+        for (_, reply) in &mut answers {
+            let reply = reply.as_mut().unwrap();
+            reply.node_numbers_trouble.clone_from(&message);
+        }
+        let findings = Health::of(&answers, STALE).findings;
+        assert_eq!(findings, [(Severity::Warning, message)]);
+    }
+
+    #[test]
+    fn without_a_majority_it_is_critical() {
+        let alone = [says(0, &[])];
+        assert_eq!(health(&alone), (Severity::Critical, None, 0));
+        assert_eq!(health(&[]), (Severity::Critical, None, 0));
+    }
+
+    #[test]
+    fn drained_nodes_serve_nobody() {
+        let drained = |own: usize, reached: &[usize]| {
+            let (url, reply) = says(own, reached);
+            let reply = reply.map(|it| StatusReply {
+                drained: true,
+                ..it
+            });
+            (url, reply)
+        };
+        let one = [drained(0, &[1, 2]), says(1, &[0, 2])];
+        assert_eq!(health(&one), (Severity::Warning, Some(1), 3));
+        let all = [drained(0, &[1, 2]), drained(1, &[0, 2])];
+        assert_eq!(health(&all), (Severity::Critical, Some(1), 3));
+    }
+
+    /// The reply of `node-0` while rebalancing adds the unreachable `node-3`. `node-2` is down.
+    fn adding(stage: &str, region: &str) -> Answer<StatusReply> {
+        let (url, reply) = says(0, &[1]);
+        let mut reply = reply.unwrap();
+        reply.peers.push(PeerStatus {
+            node: "node-3".to_owned(),
+            region: region.to_owned(),
+            ..PeerStatus::default()
+        });
+        (reply.move_stage, reply.joining) = (stage.to_owned(), vec!["node-3".to_owned()]);
+        (url, Ok(reply))
+    }
+
+    #[test]
+    fn a_joining_node_counts_from_the_joint_stage_on() {
+        for region in ["region-0", "region-3"] {
+            let learning = Health::of(&[adding("learning", region)], STALE);
+            assert_eq!((learning.regions, learning.regions_up), (3, 2));
+            assert_eq!((learning.nodes, learning.spare_regions()), (3, Some(0)));
+            for stage in ["joint", "moved"] {
+                let later = Health::of(&[adding(stage, region)], STALE);
+                assert_eq!((later.nodes, later.spare_regions()), (4, None), "{stage}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_leaving_node_counts_until_the_joint_stage_ends() {
+        for (stage, regions) in [("learning", 3), ("joint", 3), ("moved", 2)] {
+            let (url, reply) = says(0, &[1]);
+            let mut reply = reply.unwrap();
+            (reply.move_stage, reply.leaving) = (stage.to_owned(), vec!["node-2".to_owned()]);
+            let health = Health::of(&[(url, Ok(reply))], STALE);
+            assert_eq!((health.regions, health.regions_up), (regions, 2), "{stage}");
+        }
+    }
+
+    #[test]
+    fn a_removed_node_does_not_count_even_if_it_missed_its_removal() {
+        let mut member = says(0, &[1]).1.unwrap();
+        member.peers.truncate(1);
+        member.epoch = 2;
+        let unaware = says(2, &[]).1.unwrap();
+        let released = StatusReply {
+            epoch: 2,
+            peers: Vec::new(),
+            ..unaware.clone()
+        };
+        let aware = StatusReply {
+            removed: true,
+            ..released.clone()
+        };
+        for (reply, role) in [
+            (aware, Role::Removed),
+            (released, Role::Unlisted),
+            (unaware, Role::Unlisted),
+        ] {
+            let membership = Membership::of([&member, &reply].into_iter());
+            assert_eq!(membership.role_of(&reply), role);
+            let answers = [member.clone(), reply].map(|it| (it.node.clone(), Ok(it)));
+            let health = Health::of(&answers, STALE);
+            assert_eq!((health.regions, health.regions_up, health.nodes), (2, 2, 2));
+            assert_eq!(health.severity(), Severity::Warning);
+        }
+    }
+
+    #[test]
+    fn who_is_far_behind_is_named() {
+        let (url, reply) = says(0, &[1, 2]);
+        let mut reply = reply.unwrap();
+        reply.peers[1].staleness_ms = Some(31_000);
+        let health = Health::of(&[(url, Ok(reply))], STALE);
+        let expected = (Severity::Warning, "node-0 is 31 s behind node-2".to_owned());
+        assert_eq!(health.findings, [expected]);
+    }
+}

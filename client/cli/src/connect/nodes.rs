@@ -1,0 +1,310 @@
+//! All nodes of a cluster, found from some: who is asked, and who next when that one can not.
+//!
+//! Nodes hold different shards where a keyspace lives in some regions only, and where a region has several nodes. A node
+//! that does not hold a shard says so at once: asking around costs a round trip and needs no map.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use hansa_client::admin::{KeyspaceInfo, RegionInfo, Standing, StatusReply, TopologyReply};
+use hansa_client::{Admin, Error, ErrorKind};
+use hansa_node::settings::{Described, Names};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::described::described;
+use super::options::Reach;
+use crate::terminal::exit::Failure;
+
+/// How often all nodes are asked for the same thing before it is given up.
+const ROUNDS_MAX: usize = 4;
+
+/// Pause between two rounds, where nobody says how long it should be.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// The nodes that answered, those of the command line first.
+pub(crate) struct Nodes {
+    found: Vec<Found>,
+    /// The regions of the restricted keyspaces.
+    homes: BTreeMap<String, Vec<String>>,
+}
+
+/// What each node answered, by name.
+pub(crate) type Answers<T> = BTreeMap<String, Result<T, Error>>;
+
+/// What they said of their cluster.
+pub(crate) struct Cluster {
+    pub(crate) id: String,
+    /// What each node said that answered.
+    pub(crate) statuses: Vec<StatusReply>,
+    pub(crate) regions: Vec<RegionInfo>,
+    pub(crate) keyspaces: Vec<KeyspaceInfo>,
+    /// The same as a file says it.
+    pub(crate) described: Described,
+    /// The nodes of the topology that did not answer, by name.
+    pub(crate) silent: Vec<String>,
+    /// The regions of the endpoints that were named: all that is known of where the command runs.
+    pub(crate) near: Vec<String>,
+}
+
+/// A node that answered.
+type Found = (Admin, StatusReply);
+
+impl Nodes {
+    /// Asks the endpoints, and then the nodes that their topology names besides.
+    pub(crate) async fn find(reach: &Reach) -> Result<(Nodes, Cluster), Failure> {
+        let urls = reach
+            .endpoints
+            .iter()
+            .map(|text| reach.endpoint(text).1)
+            .collect();
+        let (mut found, failed) = greet(reach, urls).await;
+        let Some((first, status)) = found.first() else {
+            return Err(failed.map_or_else(
+                || Failure::local("no endpoint was given; specify one with --endpoint"),
+                Into::into,
+            ));
+        };
+        let id = status.cluster_id.clone();
+        let topology = first.topology().await?;
+        if let Some((_, other)) = found.iter().find(|(_, status)| status.cluster_id != id) {
+            return Err(Failure::local(format!(
+                "the endpoints belong to different clusters, `{id}` and `{}`; specify the \
+                 endpoints of one cluster only",
+                other.cluster_id
+            )));
+        }
+        let near = found.iter().map(|(_, it)| it.region.clone()).collect();
+        let others = others(reach, &topology, &found);
+        // Seen from here, an address of the topology may be somebody else's.
+        let ours = |(_, status): &Found| status.cluster_id == id;
+        found.extend(greet(reach, others).await.0.into_iter().filter(ours));
+        let nodes = topology.regions.iter().flat_map(|region| &region.nodes);
+        let silent = nodes.filter(|node| found.iter().all(|(_, it)| it.node != node.name));
+        let cluster = Cluster {
+            id,
+            near,
+            statuses: found.iter().map(|(_, status)| status.clone()).collect(),
+            silent: silent.map(|node| node.name.clone()).collect(),
+            described: described(&topology),
+            regions: topology.regions,
+            keyspaces: topology.keyspaces,
+        };
+        // Those that lack something that others have come last.
+        let lacks = |status: &StatusReply| {
+            let behind = status.peers.iter().any(|peer| peer.shards_behind > 0);
+            behind || status.standing() != Standing::Voting
+        };
+        found.sort_by_key(|(_, status)| lacks(status));
+        let restricted = cluster.keyspaces.iter().filter(|it| it.restricted);
+        let homes = restricted
+            .map(|it| (it.name.clone(), it.regions.clone()))
+            .collect();
+        Ok((Nodes { found, homes }, cluster))
+    }
+
+    /// All of them.
+    pub(crate) fn all(&self) -> Vec<&Admin> {
+        self.found.iter().map(|(admin, _)| admin).collect()
+    }
+
+    /// Those that may hear of a keyspace's rows.
+    pub(crate) fn within(&self, keyspace: &str) -> Vec<&Admin> {
+        let may = |(_, status): &&Found| {
+            self.homes
+                .get(keyspace)
+                .is_none_or(|it| it.contains(&status.region))
+        };
+        self.found
+            .iter()
+            .filter(may)
+            .map(|(admin, _)| admin)
+            .collect()
+    }
+
+    /// Something that one of those is to do.
+    pub(crate) fn errand(&self, keyspace: &str) -> Result<Errand<'_>, Failure> {
+        let nodes = self.within(keyspace);
+        match self.homes.get(keyspace).filter(|_| nodes.is_empty()) {
+            Some(homes) => Err(Failure::Node(format!(
+                "keyspace `{keyspace}` is restricted to {}, and no node there is responding; \
+                 check that those nodes are running and reachable",
+                homes.join(", ")
+            ))),
+            None => Ok(Errand {
+                nodes,
+                asked: 0,
+                last: None,
+            }),
+        }
+    }
+
+    /// Asks all nodes of some regions at once.
+    pub(crate) async fn ask<T, F>(
+        &self,
+        is_meant: impl Fn(&String) -> bool,
+        ask: impl Fn(Admin) -> F,
+    ) -> Answers<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        let mut asking = JoinSet::new();
+        for (admin, status) in self.found.iter().filter(|(_, it)| is_meant(&it.region)) {
+            let (node, answer) = (status.node.clone(), ask(admin.clone()));
+            asking.spawn(async { (node, answer.await) });
+        }
+        asking.join_all().await.into_iter().collect()
+    }
+}
+
+impl Cluster {
+    /// Its topology as nodes work with it.
+    pub(crate) fn names(&self) -> Result<Names, Failure> {
+        self.described.names().map_err(|it| {
+            Failure::local(format!(
+                "the topology reported by the cluster is invalid: {it}"
+            ))
+        })
+    }
+
+    /// One of its keyspaces.
+    pub(crate) fn keyspace(&self, name: &str) -> Result<&KeyspaceInfo, Failure> {
+        let unknown = || {
+            Failure::local(format!(
+                "cluster `{}` has no keyspace `{name}`; `hansa keyspace list` shows the keyspaces",
+                self.id
+            ))
+        };
+        self.keyspaces
+            .iter()
+            .find(|it| it.name == name)
+            .ok_or_else(unknown)
+    }
+
+    /// The nodes of some regions that did not do what they were asked for, and why.
+    pub(crate) fn missing<T>(
+        &self,
+        is_meant: impl Fn(&String) -> bool,
+        answers: &Answers<T>,
+    ) -> BTreeMap<String, String> {
+        let nodes = self
+            .regions
+            .iter()
+            .filter(|it| is_meant(&it.name))
+            .flat_map(|it| &it.nodes);
+        let why = |node: &String| match answers.get(node) {
+            Some(Ok(_)) => None,
+            Some(Err(error)) => Some(format!("{}: {}", error.reason(), error.message())),
+            None => Some("the node is not responding".to_owned()),
+        };
+        nodes
+            .filter_map(|it| Some((it.name.clone(), why(&it.name)?)))
+            .collect()
+    }
+
+    /// Whether this is the cluster that had this id and these nodes: some node was there before. One that was built anew
+    /// under an old id has none, since a node without its data takes a new incarnation.
+    pub(crate) fn is(&self, id: &str, nodes: &BTreeMap<String, u32>) -> bool {
+        let known = |status: &StatusReply| nodes.get(&status.node) == Some(&status.incarnation);
+        self.id == id && self.statuses.iter().any(known)
+    }
+
+    /// The incarnation of each node that answered, by name.
+    pub(crate) fn incarnations(&self) -> BTreeMap<String, u32> {
+        let statuses = self.statuses.iter();
+        let incarnation = |status: &StatusReply| (status.node.clone(), status.incarnation);
+        statuses.map(incarnation).collect()
+    }
+}
+
+/// Connects to all of them at once. Those that answer, in order, and the first error.
+async fn greet(reach: &Reach, urls: Vec<String>) -> (Vec<Found>, Option<Error>) {
+    let mut asking = JoinSet::new();
+    for (at, url) in urls.into_iter().enumerate() {
+        let reach = reach.clone();
+        asking.spawn(async move {
+            let greeted = match reach.admin(&url).await {
+                Ok(admin) => admin.status().await.map(|status| (admin, status)),
+                Err(error) => Err(error),
+            };
+            (at, greeted)
+        });
+    }
+    let mut answers = asking.join_all().await;
+    answers.sort_by_key(|(at, _)| *at);
+    let (mut found, mut failed) = (Vec::new(), None);
+    for (_, answer) in answers {
+        match answer {
+            Ok(node) => found.push(node),
+            Err(error) => failed = failed.or(Some(error)),
+        }
+    }
+    (found, failed)
+}
+
+/// The addresses of the topology's nodes that did not answer yet.
+fn others(reach: &Reach, topology: &TopologyReply, found: &[Found]) -> Vec<String> {
+    let nodes = topology.regions.iter().flat_map(|region| &region.nodes);
+    let new = nodes.filter(|node| found.iter().all(|(_, status)| status.node != node.name));
+    new.map(|node| reach.endpoint(&node.client_address).1)
+        .collect()
+}
+
+/// Something on its way from node to node until one has done it.
+pub(crate) struct Errand<'a> {
+    nodes: Vec<&'a Admin>,
+    asked: usize,
+    /// The last error that says more than that a node does not hold the data.
+    last: Option<Error>,
+}
+
+impl<'a> Errand<'a> {
+    /// Who is to do it now.
+    pub(crate) fn node(&self) -> &'a Admin {
+        self.nodes[self.asked % self.nodes.len()]
+    }
+
+    /// Asks one node after the other until one has done it. That one is the first to be asked for the next thing.
+    pub(crate) async fn run<T, F>(&mut self, ask: impl Fn(&'a Admin) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        loop {
+            match ask(self.node()).await {
+                Ok(answer) => {
+                    self.asked %= self.nodes.len();
+                    self.last = None;
+                    return Ok(answer);
+                }
+                Err(error) => self.failed(error).await?,
+            }
+        }
+    }
+
+    /// That one could not. Returns when the next one may be asked; gives the error back when that is of no use.
+    pub(crate) async fn failed(&mut self, error: Error) -> Result<(), Error> {
+        let passes = matches!(
+            error.kind(),
+            ErrorKind::Unavailable
+                | ErrorKind::Unreachable
+                | ErrorKind::Overloaded
+                | ErrorKind::Indeterminate
+                | ErrorKind::Corrupt
+        );
+        self.asked += 1;
+        let pause = error.retry_after().unwrap_or(PAUSE);
+        let last = match self.last.take() {
+            Some(last) if error.reason() == "NOT_HERE" => last,
+            _ => error,
+        };
+        if !passes || self.asked >= ROUNDS_MAX * self.nodes.len() {
+            return Err(last);
+        }
+        self.last = Some(last);
+        if self.asked.is_multiple_of(self.nodes.len()) {
+            sleep(pause).await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,394 @@
+//! What to do next, as commands that work as printed.
+
+use std::env;
+use std::path::{Path, PathBuf};
+
+use hansa_client::{Applied, Error, ErrorKind};
+
+use super::exit::{ACCESS, BACKUP, CONFLICT, ERASURE, LEVELS, LINKS, OF_TYPE, RESTORE, TOPOLOGY};
+
+/// How this program is called here: `hansa` when that is what a shell finds, the form with cargo in
+/// the repository it was built in, else the path it was called by.
+pub(crate) fn invocation() -> String {
+    let found = env::var_os("PATH").and_then(|path| {
+        let mut folders = env::split_paths(&path);
+        folders.find_map(|folder| folder.join("hansa").canonicalize().ok())
+    });
+    let ours = env::current_exe().and_then(|exe| exe.canonicalize());
+    let here = env::current_dir().and_then(|folder| folder.canonicalize());
+    let (ours, here) = (ours.unwrap_or_default(), here.unwrap_or_default());
+    if found.is_some_and(|found| found == ours) {
+        return "hansa".to_owned();
+    }
+    if repository(&ours).is_some_and(|repository| here.starts_with(repository)) {
+        return match cfg!(debug_assertions) {
+            true => "cargo run --".to_owned(),
+            false => "cargo run --release --".to_owned(),
+        };
+    }
+    // A name without a folder was found by other means than our PATH.
+    let called = env::args_os().next().map(PathBuf::from);
+    let called = called.filter(|path| path.components().nth(1).is_some());
+    quoted(&called.unwrap_or(ours).to_string_lossy())
+}
+
+/// The repository in whose `target/` the program is. Outside of it cargo can not run it.
+fn repository(program: &Path) -> Option<&Path> {
+    let mut targets = program.ancestors().filter(|path| path.ends_with("target"));
+    targets.find_map(|target| {
+        let folder = target.parent()?;
+        folder
+            .join("client/cli/Cargo.toml")
+            .is_file()
+            .then_some(folder)
+    })
+}
+
+/// As a shell takes it for one word.
+pub(crate) fn quoted(word: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+".contains(c);
+    if !word.is_empty() && word.chars().all(plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', "'\\''"))
+}
+
+/// What it means to delete a session's file. The data is not the file's.
+const ANEW: &str = "to start a new session; no data is lost, but the new session is not guaranteed to see what \
+     the old session read and wrote";
+
+/// What to do where another level would have been served.
+fn of_level(reason: &str, hansa: &str) -> Option<String> {
+    Some(match reason {
+        "STRONG_ONLY" => {
+            "this keyspace accepts only strong writes: repeat the write with --level strong"
+                .to_owned()
+        }
+        "LEVEL_NOT_SUPPORTED" => {
+            "repeat the command with a --level that this operation supports".to_owned()
+        }
+        "TOO_STALE" | "TOO_FAR" => format!(
+            "allow more staleness or latency in --level, or read with --level eventual; \
+                 `{hansa} status` shows the round-trip times"
+        ),
+        _ => return None,
+    })
+}
+
+/// What to do where a key can not take what was written.
+fn of_value(reason: &str, hansa: &str) -> Option<String> {
+    Some(match reason {
+        "OVERFLOW" => {
+            "use a smaller amount (BY): this amount would overflow the 64-bit counter".to_owned()
+        }
+        "BELOW_ZERO" => "subtract a smaller amount, or add to the quota first".to_owned(),
+        "BUNDLE_FULL" => {
+            "delete registers that the bundle no longer needs, or use another partition key"
+                .to_owned()
+        }
+        "TOO_MANY_SIBLINGS" => format!(
+            "read the key (`{hansa} kv get ...`), merge its values, and write the result \
+                 with --context"
+        ),
+        _ => return None,
+    })
+}
+
+/// The next step when a certificate, rather than the network or the node, prevented a connection.
+fn of_certificate(error: &Error, hansa: &str) -> Option<String> {
+    // The SDK combines the failures of all endpoints into one message, so the causes are available only as text.
+    let mentions =
+        |text: &str| error.kind() == ErrorKind::Unreachable && error.message().contains(text);
+    if mentions(" expired on ") {
+        return Some(format!(
+            "renew this client's certificate with `{hansa} certs renew`"
+        ));
+    }
+    mentions("invalid peer certificate").then(|| {
+        format!(
+            "the node's certificate was rejected: check that --certs has the cluster's current \
+             ca.crt, and run `{hansa} config check` on the node"
+        )
+    })
+}
+
+/// What to do about rights, borders and erasures.
+fn of_security(error: &Error, doing: &str, hansa: &str) -> Option<String> {
+    let is_passing = error.applied() == Applied::Maybe
+        || matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Conflict);
+    Some(match (error.reason(), doing) {
+        ("UNAUTHENTICATED", _) => {
+            "provide credentials: set HANSA_CERTS, and either HANSA_USER or HANSA_TOKEN".to_owned()
+        }
+        ("ACCESS_DENIED", _) => {
+            format!(
+                "ask an administrator for a grant; users with the `access` permission can list \
+                 grants with `{hansa} access show`"
+            )
+        }
+        ("RESIDENCY", BACKUP) => {
+            "run the backup in a region that the keyspace allows, or start a new backup that \
+                 excludes the keyspace with --without"
+                .to_owned()
+        }
+        ("RESIDENCY", _) => format!(
+            "use an --endpoint in {}, and omit --stay",
+            error.regions().join(" or ")
+        ),
+        (_, ACCESS) if is_passing => format!(
+            "check the current rules with `{hansa} access show`, then run the command again"
+        ),
+        ("CONDITION_FAILED", TOPOLOGY) => {
+            format!(
+                "the topology was changed concurrently: review your change again with `{hansa} \
+                 topology plan`"
+            )
+        }
+        (_, TOPOLOGY) if is_passing => {
+            format!(
+                "check the current topology with `{hansa} topology show`, then run the command \
+                 again"
+            )
+        }
+        (_, ERASURE) if is_passing => {
+            "run the command again when a majority of the home regions is reachable".to_owned()
+        }
+        _ => return None,
+    })
+}
+
+/// What writes and reads values of the type that `doing` names.
+fn fitting(doing: &str) -> Option<&'static str> {
+    let (_, value_type) = doing.rsplit_once(OF_TYPE)?;
+    Some(match value_type {
+        "register" => "`kv put`, `get`, `cas` and `delete`",
+        "counter" | "quota" => "`kv incr` and `get`",
+        "set" => "`kv add`, `remove`, `contains` and `members`",
+        "distinct" => "`kv add`, and `get` for the estimated count",
+        "multi" => "`kv put --context` and `get`",
+        "map" => "a `--field` option, or `kv fields` to list all fields",
+        "bundle" => "`kv put`, `get` and `atomic`",
+        _ => return None,
+    })
+}
+
+/// What to do about a write of which nobody told the outcome.
+fn after_unknown(error: &Error, doing: &str) -> String {
+    match error.unfinished() {
+        // An import's lines are no commands.
+        Some(before) if doing.is_empty() => format!(
+            "repeat the command with --request-id {} so that the write takes effect only \
+                 once; or {}",
+            quoted(&before.to_string()),
+            read_first()
+        ),
+        _ => read_first(),
+    }
+}
+
+/// What to do after an error, in one line.
+/// `doing` is what was being done, as in [`Failure::Call`](crate::terminal::exit::Failure::Call).
+pub(crate) fn next_step(error: &Error, doing: &str) -> String {
+    let hansa = invocation();
+    if error.applied() == Applied::Maybe && doing == LINKS {
+        return "repeat the command with the admin address that the demo printed; cutting or healing \
+             twice is harmless"
+            .to_owned();
+    }
+    if doing == LEVELS && error.kind() != ErrorKind::Unreachable {
+        return format!(
+            "check the current levels with `{hansa} keyspace list`, then run `{hansa} tune \
+                 apply` again, first without --yes"
+        );
+    }
+    if let Some(next) = of_certificate(error, &hansa) {
+        return next;
+    }
+    if let Some(again) = of_security(error, doing, &hansa).or_else(|| again(error, doing)) {
+        return again;
+    }
+    if error.applied() == Applied::Maybe {
+        return after_unknown(error, doing);
+    }
+    let after = error
+        .retry_after()
+        .map(|time| format!(" in {} ms", time.as_millis()));
+    let after = after.unwrap_or_default();
+    let reason = error.reason();
+    let next = of_session(reason, &after).or_else(|| of_level(reason, &hansa));
+    if let Some(next) = next.or_else(|| of_value(reason, &hansa)) {
+        return next;
+    }
+    of_other(error, doing, &hansa, &after)
+}
+
+/// The next step for an error that was not applied and has no more specific hint.
+fn of_other(error: &Error, doing: &str, hansa: &str, after: &str) -> String {
+    match (error.reason(), error.kind()) {
+        ("UNKNOWN_KEYSPACE", _) => {
+            format!("list the existing keyspaces with `{hansa} keyspace list`")
+        }
+        ("WRONG_TYPE", _) => match fitting(doing) {
+            Some(commands) => format!("for this keyspace type, use {commands}"),
+            None => format!("check the keyspace's type with `{hansa} keyspace list`"),
+        },
+        ("QUORUM_UNREACHABLE", _) => {
+            format!(
+                "retry{after}, use --level eventual, or use --region to choose a region that \
+                     can reach a majority"
+            )
+        }
+        ("SHUTTING_DOWN", _) => {
+            "try another node: give several addresses with --endpoint, and omit --stay".to_owned()
+        }
+        ("NOT_SERVED", _) => {
+            "check the address: use --endpoint for a node, and --admin for the links of a \
+                 demo"
+                .to_owned()
+        }
+        (_, ErrorKind::Unreachable) if doing == LINKS => {
+            format!(
+                "start a demo (`{hansa} demo`), or give its admin address with --admin or \
+                 HANSA_DEMO_ADMIN"
+            )
+        }
+        (_, ErrorKind::Unreachable) => format!(
+            "start a cluster (`{hansa} demo`), or give the addresses of a running cluster \
+                 with --endpoint, HANSA_ENDPOINTS or `{hansa} context`"
+        ),
+        (_, ErrorKind::Conflict) if doing == CONFLICT => {
+            format!(
+                "the key was written after the conflict: check its value (`{hansa} kv get \
+                     ...`), and use --force to overwrite it"
+            )
+        }
+        (_, ErrorKind::Conflict) => {
+            "read the row again, then repeat the command with its current etag".to_owned()
+        }
+        (_, ErrorKind::Invalid) => match option_of(error.field(), doing) {
+            Some(option) => format!("correct {option}"),
+            None => "correct the problem that the error describes".to_owned(),
+        },
+        (_, ErrorKind::Denied) => "ask an administrator for permission to do this".to_owned(),
+        (_, ErrorKind::Overloaded | ErrorKind::Unavailable) => format!("retry{after}"),
+        (_, ErrorKind::Corrupt) => {
+            format!(
+                "stop the node and check its disk, then see --rebuild in `{hansa} serve --help`"
+            )
+        }
+        _ => "report this error as a bug".to_owned(),
+    }
+}
+
+/// What to do after an error that is about a session.
+fn of_session(reason: &str, after: &str) -> Option<String> {
+    Some(match reason {
+        "SESSION_UNAVAILABLE" => {
+            format!("retry{after}, or continue in the region that the session used before")
+        }
+        "SESSION_LOST" => {
+            "reread the data that you depend on, then repeat the command; the session remains \
+             usable"
+                .to_owned()
+        }
+        "SESSION_TOKEN_OTHER_CLUSTER" => {
+            "the session belongs to another cluster: use a different --session file, or \
+                 delete this file"
+                .to_owned()
+        }
+        "SESSION_TOKEN_MALFORMED" => format!("delete the --session file {ANEW}"),
+        "SESSION_TOKEN_NEWER" => {
+            format!(
+                "use the newer Hansa version that wrote the session, or delete the --session \
+                 file {ANEW}"
+            )
+        }
+        _ => return None,
+    })
+}
+
+/// What to do after a signal ended a command.
+pub(crate) fn after_signal(applied: Applied, doing: &str) -> Option<String> {
+    match applied {
+        Applied::Maybe => Some(read_first()),
+        Applied::No => Some(format!("run the same command again: {}", goes_on(doing)?)),
+    }
+}
+
+fn read_first() -> String {
+    let hansa = invocation();
+    format!("read the key (`{hansa} kv get ...`) to decide whether to repeat the write")
+}
+
+/// Why a backup or a restore may simply be run again: both go on where they were.
+fn goes_on(doing: &str) -> Option<&'static str> {
+    match doing {
+        BACKUP => Some("the backup continues with the missing shards"),
+        RESTORE => Some("rows that were already restored are not changed"),
+        _ => None,
+    }
+}
+
+/// What to do after an error of a backup or a restore.
+fn again(error: &Error, doing: &str) -> Option<String> {
+    let first = match error.reason() {
+        "CLOCK_OUT_OF_BOUNDS" => "correct the system clock, then ",
+        "NOT_HERE" => "start the unreachable nodes that store the remaining shards, then ",
+        _ => "",
+    };
+    let what = goes_on(doing)?;
+    Some(format!("{first}run the same command again: {what}"))
+}
+
+/// What sets a field of a request or a setting of the client on the command line.
+fn option_of(field: &str, doing: &str) -> Option<&'static str> {
+    Some(match field {
+        "keyspace" => "the KEYSPACE argument",
+        "key" | "sort" => "the KEY argument or --sort",
+        "value" => "the VALUE argument or --file",
+        "element" => "the ELEMENT argument",
+        "field" => "--field",
+        "context" => "--context, which must be the etag returned by a `get`",
+        "change" => "the BY argument",
+        "sort_prefix" => "--prefix",
+        "page_size" => "--limit",
+        "expect" | "expect_etag" => "the condition (--if-etag, --if-value or --if-absent)",
+        "options.level"
+        | "options.max_staleness_ms"
+        | "options.wishes"
+        | "options.wishes.level"
+        | "options.wishes.max_staleness_ms" => "--level or HANSA_LEVEL",
+        "options.ack_regions" => "--ack-regions",
+        "options.deadline_ms" => "--timeout or HANSA_TIMEOUT",
+        "options.session_token" => "--session",
+        "endpoint" if doing == LINKS => "--admin or HANSA_DEMO_ADMIN",
+        "endpoint" => "--endpoint or HANSA_ENDPOINTS",
+        "certs" => "--certs and --user, or HANSA_CERTS and HANSA_USER",
+        "region" if doing == LINKS => "the NAME argument, which must be a region",
+        "region" => "--region or HANSA_REGION",
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_repository_of_its_target_folder_runs_a_program_by_cargo() {
+        let folder = tempfile::tempdir().unwrap();
+        let manifest = folder.path().join("client/cli/Cargo.toml");
+        let program = folder.path().join("target/release/hansa");
+        assert_eq!(repository(&program), None);
+        std::fs::create_dir_all(manifest.parent().unwrap()).unwrap();
+        std::fs::write(manifest, "").unwrap();
+        assert_eq!(repository(&program), Some(folder.path()));
+        assert_eq!(repository(&folder.path().join("bin/hansa")), None);
+    }
+
+    #[test]
+    fn a_printed_path_is_one_word_of_a_shell() {
+        assert_eq!(quoted("./bin/hansa-0.1"), "./bin/hansa-0.1");
+        assert_eq!(quoted("/my $a's/hansa"), "'/my $a'\\''s/hansa'");
+    }
+}

@@ -1,0 +1,59 @@
+//! Ctrl-C and SIGTERM, for commands that write: they say what became of it before they end.
+
+use std::fs;
+
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use super::exit::Failure;
+
+/// The signals that end a command. While this exists they do not end the process by themselves.
+pub(crate) struct Interrupt {
+    /// Each is `None` when whoever started the command has it ignored, as a shell does for its background jobs.
+    signals: [Option<Signal>; 2],
+}
+
+impl Interrupt {
+    pub(crate) fn new() -> Result<Interrupt, Failure> {
+        let ignored = ignored();
+        let listen = |kind: SignalKind| match ignored & (1 << (kind.as_raw_value() - 1)) {
+            0 => signal(kind).map(Some),
+            _ => Ok(None),
+        };
+        let signals = || {
+            Ok([
+                listen(SignalKind::interrupt())?,
+                listen(SignalKind::terminate())?,
+            ])
+        };
+        let signals = signals().map_err(|error: std::io::Error| {
+            Failure::local(format!("cannot install signal handlers: {error}"))
+        })?;
+        Ok(Interrupt { signals })
+    }
+
+    /// Waits for one of them.
+    pub(crate) async fn heard(&mut self) {
+        let [interrupt, terminate] = &mut self.signals;
+        tokio::select! {
+            () = next(interrupt) => {}
+            () = next(terminate) => {}
+        }
+    }
+}
+
+async fn next(signal: &mut Option<Signal>) {
+    match signal {
+        Some(signal) => {
+            signal.recv().await;
+        }
+        None => std::future::pending().await,
+    }
+}
+
+/// The signals that this process ignores since its start, one bit each; see proc(5).
+fn ignored() -> u64 {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+        .unwrap_or_default()
+}
