@@ -124,10 +124,8 @@ pub(crate) async fn run(
 ) -> Result<Code, Failure> {
     let output = Output::new(printing.format);
     match command {
-        AdminCommand::Cut(args) => set(output, patience, (LinkState::Cut, "cut"), args).await,
-        AdminCommand::Heal(args) => {
-            set(output, patience, (LinkState::Healed, "healed"), args).await
-        }
+        AdminCommand::Cut(args) => set(output, patience, LinkState::Cut, "cut", args).await,
+        AdminCommand::Heal(args) => set(output, patience, LinkState::Healed, "healed", args).await,
         AdminCommand::EvictRegion(args) => evict(output, args).await,
         AdminCommand::Readmit(args) => readmit(output, &args).await,
         AdminCommand::Recover(args) => recover::run(output, args).await,
@@ -222,7 +220,8 @@ async fn evict(output: Output, args: EvictArgs) -> Result<Code, Failure> {
 async fn set(
     output: Output,
     patience: Patience,
-    (state, done): (LinkState, &str),
+    state: LinkState,
+    done: &str,
     args: LinkArgs,
 ) -> Result<Code, Failure> {
     let LinkArgs {

@@ -95,7 +95,7 @@ pub(crate) async fn run(output: Output, args: RecoverArgs) -> Result<Code, Failu
     )?;
     write_topology(&directory, &cluster, &next)?;
     let (manifest, _) = save_all(nodes, &directory, begun).await?;
-    let printed = print(output, &directory, (&loss, &manifest, &next.topology));
+    let printed = print(output, &directory, &loss, &manifest, &next.topology);
     told(printed.map_err(Failure::afterwards), Code::Ok)
 }
 
@@ -386,7 +386,9 @@ fn write_topology(directory: &Path, old: &Cluster, next: &Described) -> Result<(
 fn print(
     output: Output,
     directory: &Path,
-    (loss, manifest, next): (&Loss, &Manifest, &TopologySettings),
+    loss: &Loss,
+    manifest: &Manifest,
+    next: &TopologySettings,
 ) -> Result<(), Failure> {
     let (shards, id) = (manifest.files.len(), &next.cluster_id);
     let (rows, bytes) = (manifest.rows(), manifest.bytes());

@@ -226,7 +226,7 @@ async fn plan(reach: &Reach, asked: &Wanted<'_>, running: &Running) -> Result<Sh
             let rejection = apply::rejection(reach, asked).await?;
             match verdict(epoch, rejection.as_ref()) {
                 Ok(advice) => {
-                    let effects = effects_of((&wanted, &changes), newest, running);
+                    let effects = effects_of(&wanted, &changes, newest, running);
                     (changes, Procedure::Apply, advice + &effects)
                 }
                 Err(advice) => (changes, Procedure::NewCluster, advice),
@@ -271,11 +271,7 @@ fn verdict(epoch: u64, rejection: Option<&Error>) -> Result<String, String> {
 }
 
 /// Describes the consequences of a change. Each line starts with a line break.
-fn effects_of(
-    (wanted, changes): (&Described, &[Change]),
-    newest: &Its,
-    running: &Running,
-) -> String {
+fn effects_of(wanted: &Described, changes: &[Change], newest: &Its, running: &Running) -> String {
     let dropped = changes.iter().filter_map(Change::dropped_keyspace);
     let mut text = String::new();
     // Writing to a String cannot fail.

@@ -196,7 +196,7 @@ impl Work<'_> {
                 key_prefix,
                 conflicts,
                 limit,
-            } => list::scan(self, keyspace, [key, prefix, key_prefix], conflicts, limit).await,
+            } => list::scan(self, keyspace, key, prefix, key_prefix, conflicts, limit).await,
             KvCommand::Import(args) => import::run(self, &args).await,
             KvCommand::Export { keyspaces } => export::run(self, keyspaces).await,
         }

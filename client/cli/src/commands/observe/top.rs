@@ -194,7 +194,7 @@ fn print(output: Output, lines: &[Line], nodes: &BTreeMap<String, Seen>) -> Resu
 mod tests {
     use super::*;
 
-    fn seen((start, at): (u64, Instant), done: u32, refused: u32) -> BTreeMap<String, Seen> {
+    fn seen(start: u64, at: Instant, done: u32, refused: u32) -> BTreeMap<String, Seen> {
         let text = format!(
             "hansa_operations_total{{level=\"strong\",outcome=\"ok\"}} {done}\n\
              hansa_operations_total{{level=\"strong\",outcome=\"INVALID\"}} {refused}\n\
@@ -212,13 +212,13 @@ mod tests {
     fn a_line_shows_what_happened_between_two_looks() {
         let begun = Instant::now();
         let later = begun + Duration::from_secs(2);
-        let found = &lines(&seen((1, begun), 10, 0), &seen((1, later), 30, 2))[..];
+        let found = &lines(&seen(1, begun, 10, 0), &seen(1, later, 30, 2))[..];
         let [line] = found else { panic!("{found:?}") };
         assert_eq!((line.per_second, line.refused_per_second), (11.0, 1.0));
         assert_eq!(line.p50, Some(Duration::from_millis(50)));
-        let same = seen((1, begun), 30, 2);
-        assert!(lines(&same, &seen((1, later), 30, 2)).is_empty());
-        assert_eq!(lines(&same, &seen((2, later), 4, 0))[0].per_second, 2.0);
+        let same = seen(1, begun, 30, 2);
+        assert!(lines(&same, &seen(1, later, 30, 2)).is_empty());
+        assert_eq!(lines(&same, &seen(2, later, 4, 0))[0].per_second, 2.0);
         assert!(lines(&BTreeMap::new(), &same).is_empty());
     }
 }

@@ -6,7 +6,7 @@ use serde_json::{Value as Json, json};
 
 use super::bank::{Bank, DE, FR, US, wait_until};
 
-fn call(bank: &Bank, (node, token): (usize, Option<&str>), name: &str, request: &Json) -> Json {
+fn call(bank: &Bank, node: usize, token: Option<&str>, name: &str, request: &Json) -> Json {
     let asked = format!("POST /v1/kv/{name}");
     let reply = bank.http(node, &asked, token, &request.to_string());
     serde_json::from_str(reply.split_once("\r\n\r\n").unwrap().1).unwrap()
@@ -17,7 +17,7 @@ fn pull(bank: &Bank, node: usize, keyspace: &str) -> Json {
     let request = json!({"keyspace": keyspace, "consumer": "mails", "wait_ms": 1000});
     let begun = Instant::now();
     loop {
-        let mut reply = call(bank, (node, None), "pull", &request);
+        let mut reply = call(bank, node, None, "pull", &request);
         if reply["deliveries"][0].is_object() {
             return reply["deliveries"][0].take();
         }
@@ -62,7 +62,7 @@ fn a_consumer_keeps_rows_at_home_and_its_dead_letters_under_their_subjects_keys(
     }
     let abroad = json!({"keyspace": "profiles-de", "consumer": "home"});
     assert_eq!(
-        call(&bank, (US, None), "pull", &abroad)["reason"],
+        call(&bank, US, None, "pull", &abroad)["reason"],
         "RESIDENCY"
     );
 
@@ -71,7 +71,7 @@ fn a_consumer_keeps_rows_at_home_and_its_dead_letters_under_their_subjects_keys(
     let first = pull(&bank, DE, "patients");
     assert_eq!(first["change"]["value"], "Lyon");
     let failed = json!({"keyspace": "patients", "consumer": "mails", "failed": [{"handle": first["handle"], "why": "no ink"}]});
-    assert_eq!(call(&bank, (DE, None), "ack", &failed)["lost"], json!([]));
+    assert_eq!(call(&bank, DE, None, "ack", &failed)["lost"], json!([]));
     bank.until("kv scan letters mails @de", 0, "no ink");
     assert!(!bank.ok("kv scan letters mails @de").contains("Lyon"));
     wait_until(|| {
@@ -139,7 +139,7 @@ fn a_partner_learns_large_overlaps_and_a_worker_changes_no_consumer() {
     let token = bank.token("shop");
     let pull = |keyspace, consumer| {
         let request = json!({"keyspace": keyspace, "consumer": consumer});
-        call(&bank, (DE, Some(&token)), "pull", &request)["reason"].take()
+        call(&bank, DE, Some(&token), "pull", &request)["reason"].take()
     };
     assert_eq!(pull("letters", "mails"), Json::Null);
     assert_eq!(pull("stock", "stock"), "ACCESS_DENIED");

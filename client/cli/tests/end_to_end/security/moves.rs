@@ -10,7 +10,7 @@ use hansa_client::{Admin, Certs, Client, Consistency};
 use super::bank::{Bank, DE, FR, US, wait_until};
 
 /// Writes `next.toml`: a topology with one more node, which has the ports of this number.
-fn with_node(bank: &Bank, file: &str, (region, name): (&str, &str), number: usize) {
+fn with_node(bank: &Bank, file: &str, region: &str, name: &str, number: usize) {
     let client = bank.endpoint(number);
     let peer = client.replace(":1710", ":1720");
     let node = format!(
@@ -50,7 +50,7 @@ fn a_node_takes_the_place_of_another_under_load() {
     bank.ok("kv put patients ada/1 sealed --level strong @fr");
     bank.until("topology apply topology.toml", 0, "nothing to change");
     let first = bank.read("topology.toml");
-    with_node(&bank, &first, ("fr", "fr-2"), 5);
+    with_node(&bank, &first, "fr", "fr-2", 5);
     bank.ok("certs create certs --topology next.toml");
     bank.join("fr-2", 5);
     let at_new = format!("HANSA_ENDPOINTS={}", bank.endpoint(5));
@@ -99,7 +99,7 @@ fn a_node_takes_the_place_of_another_under_load() {
 fn user_region_is_enforced_after_a_node_starts_without_its_configuration_file() {
     let mut bank = Bank::secured();
     bank.ok("kv put profiles de/ada home --level strong @de");
-    with_node(&bank, &bank.read("topology.toml"), ("ap", "ap"), 5);
+    with_node(&bank, &bank.read("topology.toml"), "ap", "ap", 5);
     bank.ok("certs create certs --topology next.toml");
     bank.join("ap", 5);
     bank.until("topology apply next.toml --wait 1m", 0, "");
@@ -128,7 +128,7 @@ fn user_region_is_enforced_after_a_node_starts_without_its_configuration_file() 
 fn a_removed_node_whose_name_is_added_again_is_not_dialled_without_end() {
     let mut bank = Bank::plain("again");
     bank.until("topology apply topology.toml", 0, "nothing to change");
-    with_node(&bank, &bank.read("topology.toml"), ("fr", "fr-2"), 5);
+    with_node(&bank, &bank.read("topology.toml"), "fr", "fr-2", 5);
     bank.join("fr-2", 5);
     bank.ok("topology apply next.toml --wait 1m");
     bank.ok("topology apply topology.toml --wait 1m");
@@ -153,7 +153,7 @@ fn a_removed_node_whose_name_is_added_again_is_not_dialled_without_end() {
 fn a_region_is_added_taken_back_and_added_and_a_dead_one_given_up() {
     let mut bank = Bank::plain("regions");
     bank.ok("kv put profiles ada before --level strong");
-    with_node(&bank, &bank.read("topology.toml"), ("ap", "ap"), 5);
+    with_node(&bank, &bank.read("topology.toml"), "ap", "ap", 5);
     bank.until("topology apply next.toml", 0, "+ regions.ap");
     bank.until("topology status", 0, "waiting for ap");
     assert_eq!(
@@ -217,7 +217,7 @@ fn who_waits_for_a_change_that_another_takes_back_is_told_so() {
     let bank = Bank::plain("operators");
     bank.until("topology apply topology.toml", 0, "nothing to change");
     // After exit code 0 the old node would be stopped for good. The new one is not started, so that the move waits.
-    with_node(&bank, &bank.read("topology.toml"), ("us", "us-2"), 5);
+    with_node(&bank, &bank.read("topology.toml"), "us", "us-2", 5);
     thread::scope(|scope| {
         let replace = "topology apply next.toml --set nodes.us=none --wait 1m";
         let waiting = scope.spawn(|| bank.run(replace));
@@ -264,7 +264,7 @@ fn a_node_that_has_fetched_the_topology_of_another_cluster_does_not_join() {
 #[test]
 fn check_does_not_count_a_node_that_has_not_joined_yet() {
     let bank = Bank::plain("voters");
-    with_node(&bank, &bank.read("topology.toml"), ("de", "de-2"), 5);
+    with_node(&bank, &bank.read("topology.toml"), "de", "de-2", 5);
     bank.until("topology apply next.toml", 0, "");
     bank.until("check @de", 1, "de cannot reach de-2");
     bank.until("check @de", 1, "3 of 3 regions are up");
@@ -273,7 +273,7 @@ fn check_does_not_count_a_node_that_has_not_joined_yet() {
 #[test]
 fn a_node_whose_copy_of_the_configuration_is_damaged_is_told_a_way_out_that_works() {
     let mut bank = Bank::plain("copy");
-    with_node(&bank, &bank.read("topology.toml"), ("us", "us-2"), 5);
+    with_node(&bank, &bank.read("topology.toml"), "us", "us-2", 5);
     bank.join("us-2", 5);
     bank.until("topology apply next.toml --wait 1m", 0, "");
     bank.kill_joined("us-2");
@@ -304,7 +304,7 @@ fn readers_advance_in_a_region_that_has_gained_a_node() {
     );
     bank.write("topology.toml", &topology);
     bank.start_all();
-    with_node(&bank, &topology, ("us", "us-2"), 5);
+    with_node(&bank, &topology, "us", "us-2", 5);
     bank.join("us-2", 5);
     bank.until("topology apply next.toml --wait 1m", 0, "");
     bank.ok("kv put letters marker v @de");
@@ -355,7 +355,7 @@ fn a_region_grows_while_another_is_away_which_then_catches_up() {
     bank.kill(US);
     bank.ok("kv put profiles bob last --level session --session t @fr");
 
-    with_node(&bank, &bank.read("topology.toml"), ("fr", "fr-2"), 5);
+    with_node(&bank, &bank.read("topology.toml"), "fr", "fr-2", 5);
     bank.join("fr-2", 5);
     let replace = "topology apply next.toml --set nodes.fr=none --wait 1m @de";
     let count = under_load(&bank, "@de stock apples", replace);
@@ -400,15 +400,16 @@ fn one_replica_becomes_three_and_one_of_those_another_under_load() {
     with_node(
         &bank,
         &file.replace("replicas = 1", "replicas = 3"),
-        ("de", "de-2"),
+        "de",
+        "de-2",
         5,
     );
-    with_node(&bank, &bank.read("next.toml"), ("de", "de-3"), 6);
+    with_node(&bank, &bank.read("next.toml"), "de", "de-3", 6);
     bank.join("de-2", 5);
     bank.join("de-3", 6);
     let mut count = under_load(&bank, SOLD, "topology apply next.toml --wait 1m");
 
-    with_node(&bank, &bank.read("next.toml"), ("de", "de-4"), 7);
+    with_node(&bank, &bank.read("next.toml"), "de", "de-4", 7);
     bank.join("de-4", 7);
     count += under_load(
         &bank,
@@ -448,8 +449,8 @@ fn a_client_that_discovers_goes_on_when_the_only_node_that_it_was_told_has_left(
         });
     };
 
-    with_node(&bank, &bank.read("topology.toml"), ("fr", "fr-2"), 5);
-    with_node(&bank, &bank.read("next.toml"), ("fr", "fr-3"), 6);
+    with_node(&bank, &bank.read("topology.toml"), "fr", "fr-2", 5);
+    with_node(&bank, &bank.read("next.toml"), "fr", "fr-3", 6);
     bank.join("fr-2", 5);
     bank.join("fr-3", 6);
     bank.until("topology apply next.toml --wait 1m", 0, "");
@@ -470,7 +471,7 @@ fn a_node_joins_by_an_address_and_a_number_takes_it_and_lets_it_go() {
     let mut bank = Bank::secured();
     let session = "--level session --session s";
     bank.ok(&format!("kv put profiles ada first {session}"));
-    with_node(&bank, &bank.read("topology.toml"), ("us", "us-2"), 5);
+    with_node(&bank, &bank.read("topology.toml"), "us", "us-2", 5);
     bank.ok("certs create certs --topology next.toml");
     std::fs::remove_file(bank.path("next.toml")).unwrap();
     let (url, at_new) = (

@@ -88,7 +88,7 @@ async fn change(
         reply => reply?,
     };
     let Waited { behind, absent } = match waiting {
-        Some((time, wanted)) => wait(reach, (wanted, &reply), time).await,
+        Some((time, wanted)) => wait(reach, wanted, &reply, time).await,
         None => Waited::default(),
     };
     let json =
@@ -214,7 +214,8 @@ fn overruled(running: &Running, wanted: &Wanted<'_>, epoch: u64) -> Option<(Stri
 /// Returns when all nodes that are not absent go by a change and no data moves, or when it is overruled, or else after this time.
 async fn wait(
     reach: &Reach,
-    (wanted, reply): (&Wanted<'_>, &ApplyTopologyReply),
+    wanted: &Wanted<'_>,
+    reply: &ApplyTopologyReply,
     time: Duration,
 ) -> Waited {
     let began = Instant::now();

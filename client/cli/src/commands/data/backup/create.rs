@@ -53,12 +53,24 @@ pub(super) async fn run(reach: &Reach, output: Output, args: &CreateArgs) -> Res
     told(printed.map_err(Failure::afterwards), Code::Ok)
 }
 
+/// An unfinished backup whose directory this process has locked.
+pub(crate) struct OpenBackup {
+    plan: Plan,
+    key: Key,
+    lock: File,
+}
+
 /// Saves all shards. Returns what the backup holds, and how many shards an earlier run had finished.
 pub(crate) async fn save_all(
     nodes: Nodes,
     directory: &Path,
-    (plan, key, _lock): (Plan, Key, File),
+    backup: OpenBackup,
 ) -> Result<(Manifest, u64), Failure> {
+    let OpenBackup {
+        plan,
+        key,
+        lock: _lock,
+    } = backup;
     let shards = plan.shards();
     let work = Arc::new(Work {
         nodes,
@@ -139,7 +151,7 @@ pub(crate) fn begin(
     keyspaces: Vec<Keyspace>,
     recovered: bool,
     provider: Option<&Provider>,
-) -> Result<(Plan, Key, File), Failure> {
+) -> Result<OpenBackup, Failure> {
     let refused = |why: String| Failure::local(format!("{}: {why}", directory.display()));
     let failed = |action: &str, error: io::Error| {
         refused(format!(
@@ -154,7 +166,7 @@ pub(crate) fn begin(
     }
     let plan = match files::read_text::<Plan>(directory, PLAN).map_err(refused)? {
         Some(plan) => {
-            check(&plan, cluster, (&keyspaces, recovered)).map_err(refused)?;
+            check(&plan, cluster, &keyspaces, recovered).map_err(refused)?;
             plan
         }
         None => {
@@ -194,14 +206,15 @@ pub(crate) fn begin(
         )),
     })?;
     let key = Key::of(&plan, provider, "--encrypt-with").map_err(refused)?;
-    Ok((plan, key, lock))
+    Ok(OpenBackup { plan, key, lock })
 }
 
 /// Whether a half-written backup is of this cluster and these keyspaces, and made in the same way.
 fn check(
     plan: &Plan,
     cluster: &Cluster,
-    (keyspaces, recovered): (&[Keyspace], bool),
+    keyspaces: &[Keyspace],
+    recovered: bool,
 ) -> Result<(), String> {
     if !cluster.is(&plan.cluster_id, &plan.nodes) {
         let (theirs, ours) = (&plan.cluster_id, &cluster.id);

@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::files::{Page, Plan};
 
 /// The key of a backup's pages, if they have one.
-pub(crate) struct Key(Option<Cipher>);
+pub(super) struct Key(Option<Cipher>);
 
 /// A new key, for a plan.
 pub(super) fn wrapped(provider: &Provider) -> Result<String, String> {

@@ -56,7 +56,7 @@ pub(super) async fn run(
         .filter(|it| !it.is_empty())
         .collect();
     if !keys.is_empty() && plan.cluster_id != cluster.id {
-        copy_keys((reach, args), (&plan, &keys), (&nodes, &cluster)).await?;
+        copy_keys(reach, args, &plan, &keys, &nodes, &cluster).await?;
     }
     let work = Arc::new(Work {
         nodes,

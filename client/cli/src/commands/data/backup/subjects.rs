@@ -17,9 +17,12 @@ use crate::terminal::exit::{Failure, RESTORE};
 
 /// Copies these keyspaces of type `keys`, unless the cluster that has them is this one.
 pub(super) async fn copy_keys(
-    (reach, args): (&Reach, &RestoreArgs),
-    (plan, keyspaces): (&Plan, &BTreeSet<&str>),
-    (to, here): (&Nodes, &Cluster),
+    reach: &Reach,
+    args: &RestoreArgs,
+    plan: &Plan,
+    keyspaces: &BTreeSet<&str>,
+    to: &Nodes,
+    here: &Cluster,
 ) -> Result<(), Failure> {
     let Some(url) = &args.keys_from else {
         return Err(Failure::local(

@@ -53,7 +53,9 @@ pub(super) async fn members(
 pub(super) async fn scan(
     work: &Work<'_>,
     keyspace: String,
-    [key, prefix, key_prefix]: [Option<String>; 3],
+    key: Option<String>,
+    prefix: Option<String>,
+    key_prefix: Option<String>,
     conflicts: bool,
     limit: Option<usize>,
 ) -> Result<Code, Failure> {

@@ -163,7 +163,7 @@ fn unit(metric: &Described) -> &'static str {
     }
 }
 
-fn panel(metric: &Described, (id, x, y): (usize, usize, usize)) -> Json {
+fn panel(metric: &Described, id: usize, x: usize, y: usize) -> Json {
     let source = json!({"type": "prometheus", "uid": "${source}"});
     let letters = ["A", "B"].into_iter();
     let targets = queries(metric).into_iter().zip(letters);
@@ -197,7 +197,7 @@ fn panels() -> Vec<Json> {
             last = at / per_line + 1;
             let x = at % per_line * PANEL_WIDTH;
             let id = all.len() + 1;
-            all.push(panel(metric, (id, x, y + at / per_line * PANEL_HEIGHT)));
+            all.push(panel(metric, id, x, y + at / per_line * PANEL_HEIGHT));
         }
         y += last * PANEL_HEIGHT;
     }

@@ -212,7 +212,7 @@ impl Actor {
         let call = call!(self, level, put(REGISTERS, key, value.clone()));
         let argument = Some(value.clone().into());
         let outcome = self
-            .act(Op::Put, (REGISTERS, key), level, argument, call, written)
+            .act(Op::Put, REGISTERS, key, level, argument, call, written)
             .await;
         self.wrote(level, key, &outcome);
         Ok((value, outcome?.receipt))
@@ -222,7 +222,7 @@ impl Actor {
     pub(crate) async fn delete(&mut self, level: Consistency, key: &str) -> Result<Receipt, Error> {
         let call = call!(self, level, delete(REGISTERS, key));
         let outcome = self
-            .act(Op::Delete, (REGISTERS, key), level, None, call, written)
+            .act(Op::Delete, REGISTERS, key, level, None, call, written)
             .await;
         self.wrote(level, key, &outcome);
         Ok(outcome?.receipt)
@@ -243,7 +243,7 @@ impl Actor {
             .cas(REGISTERS, key, expect, Some(Bytes::from(value.clone())));
         let argument = Some(json!({"expect": words, "new": value}));
         let outcome = self
-            .act(Op::Cas, (REGISTERS, key), level, argument, call, written)
+            .act(Op::Cas, REGISTERS, key, level, argument, call, written)
             .await;
         self.wrote(level, key, &outcome);
         outcome.map(|_| value)
@@ -268,7 +268,7 @@ impl Actor {
     pub(crate) async fn get(&mut self, level: Consistency, key: &str) -> Result<Got, Error> {
         let call = call!(self, level, get(REGISTERS, key));
         let got = self
-            .act(Op::Get, (REGISTERS, key), level, None, call, got)
+            .act(Op::Get, REGISTERS, key, level, None, call, got)
             .await?;
         if level != Consistency::Eventual {
             let etag = got.found.etag.to_string();
@@ -289,9 +289,16 @@ impl Actor {
         };
         let call = call!(self, level, increment(COUNTERS, key.as_str(), by));
         let argument = Some(by.into());
-        let address = (COUNTERS, key.as_str());
         let outcome = self
-            .act(Op::Incr, address, level, argument, call, counted)
+            .act(
+                Op::Incr,
+                COUNTERS,
+                key.as_str(),
+                level,
+                argument,
+                call,
+                counted,
+            )
             .await;
         match &outcome {
             Ok(_) => {
@@ -312,7 +319,7 @@ impl Actor {
     pub(crate) async fn read(&mut self, level: Consistency, key: &str) -> Result<i64, Error> {
         let call = call!(self, level, get(COUNTERS, key));
         let outcome = self
-            .act(Op::Read, (COUNTERS, key), level, None, call, total)
+            .act(Op::Read, COUNTERS, key, level, None, call, total)
             .await?;
         let total = outcome.total().unwrap_or(0);
         if level != Consistency::Eventual {
@@ -327,7 +334,7 @@ impl Actor {
         let call = call!(self, level, add(SETS, key, element.clone()));
         let argument = Some(element.clone().into());
         let outcome = self
-            .act(Op::Add, (SETS, key), level, argument, call, counted)
+            .act(Op::Add, SETS, key, level, argument, call, counted)
             .await;
         match &outcome {
             Ok(_) => self.desk.ledger.added(key, &element, Fate::Acked),
@@ -350,7 +357,7 @@ impl Actor {
         let call = call!(self, level, remove(SETS, key, element.to_owned()));
         let argument = Some(element.into());
         let outcome = self
-            .act(Op::Remove, (SETS, key), level, argument, call, counted)
+            .act(Op::Remove, SETS, key, level, argument, call, counted)
             .await;
         outcome.map(drop)
     }
@@ -371,7 +378,7 @@ impl Actor {
         };
         let argument = Some(json!({"element": element}));
         let outcome = self
-            .act(Op::Contains, (SETS, key), level, argument, call, answer)
+            .act(Op::Contains, SETS, key, level, argument, call, answer)
             .await;
         Ok(outcome?.member)
     }
@@ -389,7 +396,8 @@ impl Actor {
     async fn act<R: 'static>(
         &mut self,
         op: Op,
-        (keyspace, key): (&str, &str),
+        keyspace: &str,
+        key: &str,
         level: Consistency,
         argument: Option<Json>,
         call: Call<R>,

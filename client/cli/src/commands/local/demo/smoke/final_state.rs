@@ -133,7 +133,7 @@ impl Reader<'_> {
             .bytes()
             .map(|bytes| String::from_utf8_lossy(bytes).into());
         let version = (!etag.is_empty()).then(|| etag.clone());
-        self.record((REGISTERS, key), value, version, &got.receipt);
+        self.record(REGISTERS, key, value, version, &got.receipt);
         self.judge(self.desk.ledger.register_fault(key, &etag));
         Ok(())
     }
@@ -141,7 +141,7 @@ impl Reader<'_> {
     async fn counter(&self, key: &str) -> Result<()> {
         let got = self.client().get(COUNTERS, key).level(Eventual).await?;
         let total = got.total().unwrap_or(0);
-        self.record((COUNTERS, key), Some(total.into()), None, &got.receipt);
+        self.record(COUNTERS, key, Some(total.into()), None, &got.receipt);
         self.judge(self.desk.ledger.counter_fault(key, total));
         Ok(())
     }
@@ -149,7 +149,7 @@ impl Reader<'_> {
     async fn set(&self, key: &str) -> Result<()> {
         let (elements, receipt) = self.elements(key).await?;
         let value = elements.iter().cloned().map(Json::from).collect::<Vec<_>>();
-        self.record((SETS, key), Some(value.into()), None, &receipt);
+        self.record(SETS, key, Some(value.into()), None, &receipt);
         self.judge(self.desk.ledger.set_fault(key, &elements));
         Ok(())
     }
@@ -173,7 +173,8 @@ impl Reader<'_> {
 
     fn record(
         &self,
-        (keyspace, key): (&str, &str),
+        keyspace: &str,
+        key: &str,
         value: Option<Json>,
         etag: Option<String>,
         receipt: &Receipt,
