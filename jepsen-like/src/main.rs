@@ -1,19 +1,14 @@
 //! `hansa-jepsen`: the command line of the test harness.
 
-use std::fs::File;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
-use anyhow::Context;
 use clap::{Parser, Subcommand};
-use hansa_jepsen::commands::matrix::MatrixOptions;
-use hansa_jepsen::commands::planned::PlannedRuns;
-use hansa_jepsen::commands::{self, Seeds};
-use hansa_jepsen::nemesis::Nemesis;
-use hansa_jepsen::sim::profile::Shape;
-use hansa_jepsen::sim::scenario::Choice;
-use hansa_jepsen::workload::{Levels, Workload};
+use hansa_jepsen::commands;
+use hansa_jepsen_check::commands::exit_code;
+#[cfg(feature = "mutants")]
+use hansa_jepsen_sim::args::MutantsArgs;
+use hansa_jepsen_sim::args::{MatrixArgs, ModelArgs, SimArgs};
 
 #[derive(Parser)]
 #[command(version, about = ABOUT, after_help = EXAMPLES)]
@@ -47,102 +42,14 @@ Exit codes:
   1  A property was violated or undecided, or a mutant was not detected
   2  The command line was invalid, or no history could be recorded or read";
 
-/// Options that select a workload, levels and faults, instead of a fully random simulation.
-#[derive(clap::Args)]
-struct PlannedArgs {
-    /// Workload that the clients run.
-    #[arg(long)]
-    workload: Option<Workload>,
-    /// Consistency levels that the clients use.
-    #[arg(long)]
-    levels: Option<Levels>,
-    /// Faults to inject together, separated by commas.
-    #[arg(long, value_delimiter = ',')]
-    nemesis: Vec<Nemesis>,
-    /// Duration of the load in virtual seconds (default: 10).
-    #[arg(long)]
-    load_seconds: Option<u64>,
-    /// Replay a plan file that --shrunk wrote.
-    #[arg(long, conflicts_with_all = ["workload", "levels", "nemesis", "seeds"])]
-    plan: Option<PathBuf>,
-    /// Write the smallest plan that still fails to this file.
-    #[arg(long)]
-    shrunk: Option<PathBuf>,
-}
-
-impl PlannedArgs {
-    /// The runs asked for, if any of it was said.
-    fn runs(self, seeds: &Seeds) -> Option<PlannedRuns> {
-        let drawn = self.workload.is_some() || self.levels.is_some() || !self.nemesis.is_empty();
-        if !drawn && self.plan.is_none() {
-            return None;
-        }
-        let choice = Choice {
-            workload: self.workload.unwrap_or(Workload::All),
-            levels: self.levels.unwrap_or(Levels::Mixed),
-            nemeses: self.nemesis,
-            load_ms: self.load_seconds.unwrap_or(10) * 1000,
-        };
-        Some(PlannedRuns {
-            choice,
-            plan: self.plan,
-            first: seeds.first,
-            count: seeds.count,
-            shrunk: self.shrunk,
-            #[cfg(feature = "mutants")]
-            mutant: seeds.mutant.clone(),
-            #[cfg(not(feature = "mutants"))]
-            mutant: None,
-        })
-    }
-}
-
 #[derive(Subcommand)]
 enum Command {
     /// Run the core in the deterministic simulator and check the histories.
-    Sim {
-        /// Number of seeds to run (default: 100, or 1 with --seed).
-        #[arg(long)]
-        seeds: Option<u64>,
-        /// First seed to run.
-        #[arg(long, alias = "from")]
-        seed: Option<u64>,
-        /// Use this simulation profile for every run, instead of the profile that each seed selects.
-        #[arg(long)]
-        shape: Option<Shape>,
-        /// Add change stream readers that follow every keyspace and switch between nodes.
-        #[arg(long)]
-        readers: bool,
-        /// Write the history of the first failing run, or of the last run if none fails, to this file as JSON lines.
-        #[arg(long)]
-        history: Option<PathBuf>,
-        /// Enable this mutant, with the simulation profile that exposes it.
-        #[cfg(feature = "mutants")]
-        #[arg(long)]
-        mutant: Option<String>,
-        #[command(flatten)]
-        planned: PlannedArgs,
-    },
+    Sim(SimArgs),
     /// Simulate every combination of workload, consistency level and fault.
     ///
     /// Exits with code 1 if a run fails, or if a rare code path in the core was never reached.
-    Matrix {
-        /// Stop starting new combinations after this many seconds, and report the rest as not run.
-        #[arg(long)]
-        budget_seconds: Option<u64>,
-        /// Seed for all combinations.
-        #[arg(long, default_value_t = 1)]
-        seed: u64,
-        /// Duration of the load for each combination, in virtual seconds.
-        #[arg(long, default_value_t = 10)]
-        load_seconds: u64,
-        /// Run only the combinations whose name, `WORKLOAD LEVELS NEMESIS`, contains this text.
-        #[arg(long)]
-        only: Option<String>,
-        /// Write all results and the code path coverage to this file as JSON.
-        #[arg(long)]
-        json: Option<PathBuf>,
-    },
+    Matrix(MatrixArgs),
     /// Run real processes under load and faults, and check the histories.
     Run(commands::run::RunArgs),
     /// Run real processes under load and faults for hours; continue an interrupted run with --resume.
@@ -181,26 +88,12 @@ enum Command {
         key: Option<String>,
     },
     /// Test the models of the strong register and of log sealing under random schedules.
-    Model {
-        /// Number of schedules to run.
-        #[arg(long, default_value_t = 100_000)]
-        schedules: u64,
-        /// Seed of the first schedule.
-        #[arg(long, default_value_t = 1)]
-        seed: u64,
-    },
+    Model(ModelArgs),
     /// Break one protocol rule at a time and report which checker detects it.
     #[cfg(feature = "mutants")]
     Mutants {
-        /// Maximum number of simulated runs per mutant; models run 20 times as many schedules.
-        #[arg(long, default_value_t = 3000)]
-        budget: u64,
-        /// Run only the mutants whose name contains this text.
-        #[arg(long)]
-        only: Option<String>,
-        /// Write the results to this file as JSON: each mutant, the checker that detected it, and the number of runs.
-        #[arg(long)]
-        json: Option<PathBuf>,
+        #[command(flatten)]
+        args: MutantsArgs,
         #[command(flatten)]
         processes: commands::mutants::ProcessArgs,
     },
@@ -244,18 +137,7 @@ enum Part {
 }
 
 fn main() -> ExitCode {
-    match run(Args::parse()) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::from(1),
-        Err(error) => {
-            eprintln!("hansa-jepsen: {error:#}");
-            ExitCode::from(2)
-        }
-    }
-}
-
-fn create(path: PathBuf) -> anyhow::Result<File> {
-    File::create(&path).with_context(|| format!("cannot write {}", path.display()))
+    exit_code("hansa-jepsen", run(Args::parse()))
 }
 
 fn bench(part: Option<Part>, args: &commands::bench::BenchArgs) -> anyhow::Result<bool> {
@@ -274,43 +156,8 @@ fn bench(part: Option<Part>, args: &commands::bench::BenchArgs) -> anyhow::Resul
 
 fn run(args: Args) -> anyhow::Result<bool> {
     match args.command {
-        Command::Sim {
-            seeds,
-            seed,
-            shape,
-            readers,
-            history,
-            #[cfg(feature = "mutants")]
-            mutant,
-            planned,
-        } => {
-            let file = history.map(create).transpose()?;
-            let seeds = Seeds {
-                first: seed.unwrap_or(1),
-                count: seeds.unwrap_or(if seed.is_some() { 1 } else { 100 }),
-                shape,
-                readers,
-                #[cfg(feature = "mutants")]
-                mutant,
-            };
-            match planned.runs(&seeds) {
-                Some(runs) => commands::planned::planned(&runs, file),
-                None => commands::sim(&seeds, file),
-            }
-        }
-        Command::Matrix {
-            budget_seconds,
-            seed,
-            load_seconds,
-            only,
-            json,
-        } => commands::matrix::matrix(&MatrixOptions {
-            budget: budget_seconds.map(Duration::from_secs),
-            seed,
-            load_ms: load_seconds * 1000,
-            only,
-            json,
-        }),
+        Command::Sim(args) => args.run(),
+        Command::Matrix(args) => args.run(),
         Command::Run(args) => commands::run::run(args),
         Command::Soak(args) => commands::run::soak(args),
         Command::Features(args) => commands::features::features(args),
@@ -318,19 +165,15 @@ fn run(args: Args) -> anyhow::Result<bool> {
         Command::Bench { part, args } => bench(part, &args),
         Command::Check { files } => commands::check(&files),
         Command::Export { file, edn, key } => commands::export(&file, &edn, key.as_deref()),
-        Command::Model { schedules, seed } => Ok(commands::model(schedules, seed)),
+        Command::Model(args) => Ok(args.run()),
         #[cfg(feature = "mutants")]
-        Command::Mutants {
-            budget,
-            only,
-            json,
-            processes,
-        } => {
-            let json = json.map(create).transpose()?;
-            match processes.asked() {
-                true => commands::mutants::on_processes(&processes, only.as_deref(), json),
-                false => commands::mutants::mutants(budget, only.as_deref(), json),
-            }
-        }
+        Command::Mutants { args, processes } => match processes.asked() {
+            true => commands::mutants::on_processes(
+                &processes,
+                args.only.as_deref(),
+                args.create_json()?,
+            ),
+            false => args.run(),
+        },
     }
 }

@@ -1,0 +1,207 @@
+//! What it costs that a cluster changes its shape, on real processes.
+//!
+//! | file | what |
+//! | --- | --- |
+//! | `steady` | strong writes while every region grows and shrinks again, beside the same before |
+//! | `copy` | how fast a new replica gets the rows, beside a backup of them |
+
+mod copy;
+mod steady;
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use hansa_client::Admin;
+use hansa_client::admin::{ApplyTopologyRequest, TopologyReply};
+use serde::Serialize;
+use tokio::time::sleep;
+
+pub use self::copy::Copied;
+pub use self::steady::{Steady, Writes};
+use hansa_jepsen_check::nemesis::{Action, NodeIndex};
+use hansa_jepsen_check::workload::keyspaces;
+use hansa_jepsen_cluster::cluster::Spec;
+use hansa_jepsen_cluster::target::Target as _;
+use hansa_jepsen_cluster::target::hansa::HansaTarget;
+
+use super::bars::Bar;
+use super::document::{Facts, VERSION};
+use super::figures::median;
+use super::peer::Setup;
+
+/// A move has to end this soon, and a node to answer.
+const PATIENCE: Duration = Duration::from_secs(600);
+/// A node is asked this often how far a move is.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// What is measured.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Grow {
+    /// Nodes of each region before and afterwards, and in between.
+    pub nodes: [usize; 2],
+    /// Clients of each region.
+    pub clients: usize,
+    /// Seconds of writes before the first move.
+    pub seconds: u64,
+    /// Rows that are copied.
+    pub keys: u64,
+    /// The length of their values.
+    pub value_bytes: usize,
+    /// How often they are copied.
+    pub rounds: u64,
+}
+
+/// What `--json` prints.
+#[derive(Clone, Debug, Serialize)]
+pub struct Document {
+    /// Of this format.
+    pub version: u32,
+    /// The machine and the program.
+    pub facts: Facts,
+    /// What was measured.
+    pub grow: Grow,
+    /// The strong writes.
+    pub steady: Steady,
+    /// Each round of copying.
+    pub copies: Vec<Copied>,
+    /// What was to come of it.
+    pub bars: Vec<Bar>,
+}
+
+impl Document {
+    /// A few lines.
+    #[must_use]
+    pub fn text(&self) -> String {
+        let [few, many] = self.grow.nodes;
+        let of = |figure: fn(&Copied) -> f64| median(self.copies.iter().map(figure));
+        format!(
+            "strong writes with {few} nodes per region: {}\nwhile scaling to {many} and back to {few}: {}\na new \
+             replica copies {:.0} MB in {:.2} s; a backup takes {:.2} s\n",
+            self.steady.before.text(),
+            self.steady.during.text(),
+            of(|it| it.bytes as f64 / 1e6),
+            of(|it| it.copy_seconds),
+            of(|it| it.backup_seconds),
+        )
+    }
+}
+
+/// Measures both, each on a cluster of its own.
+///
+/// # Errors
+/// When a cluster does not start, refuses a change, or a move does not end.
+pub async fn grow(setup: &Setup, facts: Facts, grow: Grow) -> Result<Document> {
+    let steady = steady::measure(setup, grow).await?;
+    let copies = copy::measure(setup, grow).await?;
+    let (before, during) = (steady.before, steady.during);
+    let bar = |name: &str, bound, measured| Bar::new(name.to_owned(), bound, Some(measured), None);
+    let times = |of: fn(&Writes) -> f64| of(&during) / of(&before);
+    let (at_most, at_least) = (|it| (true, it, "times"), |it| (false, it, "times"));
+    let speeds = copies.iter().map(|it| it.backup_seconds / it.copy_seconds);
+    let bars = vec![
+        bar("p99 in moves", at_most(3.0), times(|it| it.p99_ms)),
+        bar("p50 in moves", at_most(1.2), times(|it| it.p50_ms)),
+        bar("rate in moves", at_least(0.9), times(|it| it.per_second)),
+        bar(
+            "failed in moves",
+            (true, 0.0, "writes"),
+            during.failed as f64,
+        ),
+        bar(
+            "speed of a copy to a backup's",
+            at_least(0.7),
+            median(speeds),
+        ),
+    ];
+    Ok(Document {
+        version: VERSION,
+        facts,
+        grow,
+        steady,
+        copies,
+        bars,
+    })
+}
+
+/// A cluster of which some nodes can be left out. Changes are asked of the first node, which always stays.
+struct Elastic {
+    target: HansaTarget,
+    admin: Admin,
+}
+
+impl Elastic {
+    async fn start(spec: Spec) -> Result<Elastic> {
+        let target = HansaTarget::start(spec).await?;
+        let admin = Admin::connect_with(&target.cluster().url(0), None, PATIENCE).await?;
+        Ok(Elastic { target, admin })
+    }
+
+    /// The nodes that a cluster with so many in each region does without.
+    fn beyond(&self, nodes: usize) -> Vec<NodeIndex> {
+        let layout = self.target.layout();
+        let of_region = |region| layout.nodes_of(region).skip(nodes);
+        (0..layout.regions).flat_map(of_region).collect()
+    }
+
+    /// Begins the move to so many nodes and replicas in each region, at no bounded rate; the version that begins it.
+    async fn begin(&self, nodes: usize, replicas: usize) -> Result<u64> {
+        let leaves = |node| format!("nodes.{}=none", self.target.node_name(node));
+        let copies =
+            keyspaces::ALL.map(|(name, ..)| format!("keyspaces.{name}.replicas={replicas}"));
+        let request = ApplyTopologyRequest {
+            file: self.target.cluster().topology_file()?,
+            set: copies
+                .into_iter()
+                .chain(self.beyond(nodes).into_iter().map(leaves))
+                .collect(),
+            max_rate: u64::MAX,
+            ..ApplyTopologyRequest::default()
+        };
+        let reply = self.admin.apply_topology(request).await;
+        Ok(reply
+            .context("a topology change was rejected")?
+            .configuration_version)
+    }
+
+    /// Returns when the move that this version began has ended.
+    async fn finish(&self, version: u64) -> Result<()> {
+        let began = Instant::now();
+        let has_ended =
+            |it: TopologyReply| it.configuration_version >= version && it.moving.is_none();
+        while !has_ended(self.admin.topology().await?) {
+            wait(began, "timed out waiting for rebalancing to finish").await?;
+        }
+        Ok(())
+    }
+
+    /// Leaves so many nodes in each region, with one replica. The others wait on empty disks to be added again.
+    async fn shrink(&mut self, nodes: usize) -> Result<()> {
+        self.finish(self.begin(nodes, 1).await?).await?;
+        self.target.cluster_mut().join_from_now_on();
+        let (left, cluster) = (self.beyond(nodes), self.target.cluster_mut());
+        // All end before one starts: it would take the topology of another that has not heard of the move's end.
+        for node in &left {
+            cluster.act(Action::Kill(*node)).await?;
+        }
+        for node in left {
+            cluster.begin_anew(node).await?;
+            cluster.act(Action::Start(node)).await?;
+        }
+        Ok(())
+    }
+
+    /// Ends the cluster, and hands on what was measured on it.
+    async fn stop<T>(self, measured: Result<T>) -> Result<T> {
+        drop(self.admin);
+        let wrong = self.target.stop().await;
+        ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+        measured
+    }
+}
+
+/// Waits until it is time to look again, unless something has been missing for too long.
+async fn wait(since: Instant, missing: &str) -> Result<()> {
+    ensure!(since.elapsed() < PATIENCE, "{missing}");
+    sleep(LOOK_EVERY).await;
+    Ok(())
+}

@@ -1,0 +1,124 @@
+//! How fast a new replica gets the rows of its neighbour, beside `hansa backup create` from that one.
+
+use std::process::Stdio;
+use std::time::Instant;
+
+use anyhow::{Context as _, Result, ensure};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use hansa_client::admin::TopologyMove;
+use hansa_client::{Admin, Consistency};
+use hansa_jepsen_check::nemesis::Layout;
+use hansa_jepsen_check::workload::REGISTERS;
+use serde::Serialize;
+use tokio::process::Command;
+
+use super::{Elastic, Grow, PATIENCE, wait};
+use crate::bench::keys;
+use crate::bench::peer::Setup;
+
+/// Puts that are under way at once while the rows are written.
+const AT_ONCE: usize = 256;
+
+/// One round.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Copied {
+    /// What the new replica was last heard to have got.
+    pub bytes: u64,
+    /// From when it knew of the move until it had all shards.
+    pub copy_seconds: f64,
+    /// How long the command took.
+    pub backup_seconds: f64,
+}
+
+pub(super) async fn measure(setup: &Setup, grow: Grow) -> Result<Vec<Copied>> {
+    let mut spec = setup.spec();
+    spec.layout = Layout {
+        regions: 1,
+        nodes_per_region: 2,
+    };
+    let mut cluster = Elastic::start(spec).await?;
+    let measured = rounds(&mut cluster, grow).await;
+    cluster.stop(measured).await
+}
+
+async fn rounds(cluster: &mut Elastic, grow: Grow) -> Result<Vec<Copied>> {
+    let mut rounds = Vec::new();
+    for round in 0..grow.rounds {
+        cluster.shrink(1).await?;
+        if round == 0 {
+            fill(cluster, grow).await?;
+        }
+        let backup_seconds = back_up(cluster).await?;
+        let version = cluster.begin(2, 2).await?;
+        let (bytes, copy_seconds) = watch_copy(&cluster.target.cluster().url(1)).await?;
+        cluster.finish(version).await?;
+        rounds.push(Copied {
+            bytes,
+            copy_seconds,
+            backup_seconds,
+        });
+    }
+    Ok(rounds)
+}
+
+async fn fill(cluster: &Elastic, grow: Grow) -> Result<()> {
+    let client = cluster
+        .target
+        .clients()
+        .next()
+        .context("there is no node")?;
+    let put = |key| {
+        let put = client.put(
+            REGISTERS,
+            format!("copy/{key}"),
+            keys::value(key, grow.value_bytes),
+        );
+        put.level(Consistency::Eventual).into_future()
+    };
+    let puts = stream::iter(0..grow.keys)
+        .map(put)
+        .buffer_unordered(AT_ONCE);
+    Ok(puts.try_for_each(async |_| Ok(())).await?)
+}
+
+/// Seconds of a backup from the first node.
+async fn back_up(cluster: &Elastic) -> Result<f64> {
+    let (folder, cluster) = (tempfile::tempdir()?, cluster.target.cluster());
+    let mut command = Command::new(cluster.spec().binary()?);
+    command.env_clear().stdin(Stdio::null()).kill_on_drop(true);
+    command.args(["backup", "create", "--endpoint", &cluster.url(0)]);
+    let began = Instant::now();
+    let output = command.arg(folder.path().join("backup")).output().await?;
+    let told = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "no backup: {told}");
+    Ok(began.elapsed().as_secs_f64())
+}
+
+/// The bytes that the node at this address copies for a move, and in how many seconds.
+async fn watch_copy(url: &str) -> Result<(u64, f64)> {
+    let since = Instant::now();
+    // It answers once it has been told a topology that names it.
+    let admin = loop {
+        if let Ok(admin) = Admin::connect_with(url, None, PATIENCE).await
+            && admin.topology().await.is_ok_and(|it| it.moving.is_some())
+        {
+            break admin;
+        }
+        wait(
+            since,
+            "the new node did not learn of the shard migration in time",
+        )
+        .await?;
+    };
+    let (began, mut bytes) = (Instant::now(), 0);
+    let is_copying =
+        |it: &TopologyMove| it.stage == "learning" && (it.shards_left > 0 || it.bytes_copied == 0);
+    while let Some(moving) = admin.topology().await?.moving {
+        bytes = moving.bytes_copied;
+        if !is_copying(&moving) {
+            break;
+        }
+        wait(began, "timed out waiting for the shard transfer to finish").await?;
+    }
+    Ok((bytes, began.elapsed().as_secs_f64()))
+}

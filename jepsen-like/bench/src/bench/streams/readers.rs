@@ -1,0 +1,197 @@
+//! Putting and following in each database: Hansa's changes, etcd's watch, a stream of Redis.
+
+use std::net::SocketAddr;
+
+use anyhow::{Context as _, Result, bail};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use hansa_client::{Changes, Client, Consistency, Cursor};
+use hansa_jepsen_check::workload::REGISTERS;
+use hansa_jepsen_cluster::target::etcd::api as pb;
+use hansa_jepsen_cluster::target::etcd::api::kv_client::KvClient;
+use hansa_jepsen_cluster::target::etcd::api::watch_client::WatchClient;
+use tonic::Streaming;
+use tonic::transport::{Channel, Endpoint};
+
+use crate::bench::peer::Peer;
+use crate::bench::redis::Followed;
+
+const VALUE: Bytes = Bytes::from_static(&[b'v'; 100]);
+
+/// Readers that share a connection. Each of Redis needs its own.
+const SHARING: usize = 250;
+
+/// A connection that puts, and where readers connect.
+pub(super) enum Writer {
+    Hansa(Client, SocketAddr),
+    Etcd(Channel, SocketAddr),
+    Redis(Followed, SocketAddr),
+}
+
+/// A place in a database's history.
+pub(super) enum Mark {
+    Cursor(Cursor),
+    Revision(i64),
+}
+
+pub(super) enum Reader {
+    Hansa(Changes),
+    Etcd(Streaming<pb::WatchResponse>),
+    Redis(Followed),
+}
+
+async fn hansa(address: SocketAddr) -> Result<Client> {
+    let builder = Client::builder().endpoint_anywhere(format!("http://{address}"));
+    Ok(builder.build().await?)
+}
+
+async fn etcd(address: SocketAddr) -> Result<Channel> {
+    Ok(Endpoint::new(format!("http://{address}"))?
+        .connect()
+        .await?)
+}
+
+/// All keys of etcd from a revision on; 0 is now.
+async fn watch(channel: Channel, start_revision: i64) -> Result<Reader> {
+    let create = pb::WatchCreateRequest {
+        key: Bytes::from_static(&[0]),
+        range_end: Bytes::from_static(&[0]),
+        start_revision,
+    };
+    let request = pb::WatchRequest {
+        create_request: Some(create),
+    };
+    let requests = stream::iter([request]).chain(stream::pending());
+    let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
+    let mut replies = client.watch(requests).await?.into_inner();
+    replies
+        .message()
+        .await?
+        .filter(|it| it.created)
+        .context("no watch")?;
+    Ok(Reader::Etcd(replies))
+}
+
+/// A stream of Hansa that has its first cursor.
+async fn begun(client: &Client) -> Result<(Changes, Cursor)> {
+    let mut changes = client.changes(REGISTERS);
+    let first = changes.next().await.context("no stream")??;
+    Ok((changes, first.cursor))
+}
+
+impl Writer {
+    pub(super) async fn connect(peer: &Peer) -> Result<Writer> {
+        Ok(match peer {
+            Peer::Hansa(target) => {
+                let address = target.cluster().addresses(0).client;
+                Writer::Hansa(hansa(address).await?, address)
+            }
+            Peer::Etcd(target) => Writer::Etcd(etcd(target.address(0)).await?, target.address(0)),
+            Peer::Redis(servers) => {
+                let address = servers.addresses(0).0;
+                Writer::Redis(Followed::open(address).await?, address)
+            }
+        })
+    }
+
+    /// A durable put.
+    pub(super) async fn put(&self, key: String) -> Result<()> {
+        match self {
+            Writer::Hansa(client, _) => drop(
+                client
+                    .put(REGISTERS, key, VALUE)
+                    .level(Consistency::Eventual)
+                    .await?,
+            ),
+            Writer::Etcd(channel, _) => {
+                let (key, value) = (key.into(), VALUE);
+                KvClient::new(channel.clone())
+                    .put(pb::PutRequest { key, value })
+                    .await?;
+            }
+            Writer::Redis(stream, _) => stream.add(key.as_bytes(), &VALUE).await?,
+        }
+        Ok(())
+    }
+
+    /// So many readers of all that is put from now on, on other connections than this one.
+    pub(super) async fn readers(&self, count: usize) -> Result<Vec<Reader>> {
+        let mut readers = Vec::new();
+        while readers.len() < count {
+            let sharing = 0..SHARING.min(count - readers.len());
+            match self {
+                Writer::Hansa(_, address) => {
+                    let client = hansa(*address).await?;
+                    for _ in sharing {
+                        readers.push(Reader::Hansa(begun(&client).await?.0));
+                    }
+                }
+                Writer::Etcd(_, address) => {
+                    let channel = etcd(*address).await?;
+                    for _ in sharing {
+                        readers.push(watch(channel.clone(), 0).await?);
+                    }
+                }
+                Writer::Redis(_, address) => {
+                    readers.push(Reader::Redis(Followed::open(*address).await?))
+                }
+            }
+        }
+        Ok(readers)
+    }
+
+    /// Where history is now; `None` where it is not replayed.
+    pub(super) async fn mark(&self) -> Result<Option<Mark>> {
+        Ok(match self {
+            Writer::Hansa(client, _) => Some(Mark::Cursor(begun(client).await?.1)),
+            Writer::Etcd(channel, _) => {
+                let (key, value) = ("mark".into(), VALUE);
+                let put = KvClient::new(channel.clone())
+                    .put(pb::PutRequest { key, value })
+                    .await?;
+                put.into_inner()
+                    .header
+                    .map(|it| Mark::Revision(it.revision + 1))
+            }
+            Writer::Redis(..) => None,
+        })
+    }
+
+    pub(super) async fn reader_from(&self, mark: &Mark) -> Result<Reader> {
+        match (self, mark) {
+            (Writer::Hansa(client, _), Mark::Cursor(cursor)) => Ok(Reader::Hansa(
+                client.changes(REGISTERS).from(cursor.clone()),
+            )),
+            (Writer::Etcd(channel, _), Mark::Revision(revision)) => {
+                watch(channel.clone(), *revision).await
+            }
+            _ => bail!("the stream position belongs to a different database"),
+        }
+    }
+}
+
+impl Reader {
+    /// Waits for changes; how many came.
+    pub(super) async fn next(&mut self) -> Result<usize> {
+        loop {
+            let count = match self {
+                Reader::Hansa(changes) => changes
+                    .next()
+                    .await
+                    .context("the stream ended")??
+                    .changes
+                    .len(),
+                Reader::Etcd(replies) => replies
+                    .message()
+                    .await?
+                    .context("the watch ended")?
+                    .events
+                    .len(),
+                Reader::Redis(stream) => stream.next().await.map(|()| 1)?,
+            };
+            if count > 0 {
+                return Ok(count);
+            }
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! The table of results that the `mutants` command prints, for the models, the simulator and real processes.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+/// Who looked for a broken rule, and what came of it.
+#[derive(Clone, Debug, Serialize)]
+pub struct MutantVerdict {
+    /// Whether it was noticed.
+    pub caught: bool,
+    /// Runs or schedules until then; all that were allowed when it was not noticed.
+    pub runs: u64,
+    /// The checker that noticed; of a model what went wrong.
+    pub checker: Option<String>,
+    /// What else the same run violated.
+    pub also: Vec<String>,
+    /// The seed of that run.
+    pub seed: Option<u64>,
+    /// How long it took, seconds.
+    pub seconds: f64,
+    /// What this machine lacks to look for it.
+    pub not_here: Option<String>,
+    /// Where it is proved that no run can tell.
+    pub equivalent: Option<String>,
+    /// What was wrong although all rules were in force.
+    pub control: Vec<String>,
+}
+
+impl MutantVerdict {
+    /// Whether it was looked for in vain, and should have been found.
+    fn escaped(&self) -> bool {
+        !self.caught && self.not_here.is_none() && self.equivalent.is_none()
+    }
+
+    /// In one line; a `piece` is what was tried again and again.
+    #[must_use]
+    pub fn describe(&self, piece: &str) -> String {
+        let (runs, seconds) = (self.runs, self.seconds);
+        let checker = self.checker.as_deref().unwrap_or_default();
+        let mut text = match (&self.not_here, self.caught) {
+            (Some(why), _) => format!("not possible here: {why}"),
+            (None, true) => format!("{piece} {runs}, {seconds:.1} s: {checker}"),
+            (None, false) => format!("NOT in {runs} {piece}s, {seconds:.1} s"),
+        };
+        if let Some(proof) = &self.equivalent {
+            text += &format!(" (equivalent mutant: docs/internals/mutants.md, {proof})");
+        }
+        for wrong in &self.control {
+            text += &format!("\n    with no mutant enabled: {wrong}");
+        }
+        text
+    }
+}
+
+/// A row of the table: a broken rule and who noticed.
+#[derive(Clone, Debug, Serialize)]
+pub struct MutantRow {
+    /// The rule.
+    pub rule: String,
+    /// The model of the register or that of seals; `None` where neither knows the rule.
+    pub model: Option<MutantVerdict>,
+    /// The simulator; `None` where it was not asked.
+    pub simulator: Option<MutantVerdict>,
+    /// Real processes; `None` where they were not asked.
+    pub processes: Option<MutantVerdict>,
+}
+
+impl MutantRow {
+    /// Who was asked.
+    fn asked(&self) -> impl Iterator<Item = &MutantVerdict> {
+        let all = [&self.model, &self.simulator, &self.processes];
+        all.into_iter().flatten()
+    }
+
+    /// Whether nobody is asked here: scripts of the core show that the rule is broken.
+    fn is_left_to_scripts(&self) -> bool {
+        self.asked().next().is_none()
+    }
+
+    fn escaped(&self) -> bool {
+        !self.is_left_to_scripts() && self.asked().all(MutantVerdict::escaped)
+    }
+
+    fn model_alone(&self) -> bool {
+        let caught = |it: &Option<MutantVerdict>| it.as_ref().is_some_and(|it| it.caught);
+        caught(&self.model) && !caught(&self.simulator) && !caught(&self.processes)
+    }
+
+    /// Prints the row with the verdicts of the model and the simulator.
+    pub fn print(&self) {
+        let model = match &self.model {
+            None => "-".to_owned(),
+            Some(it) if it.caught => {
+                let what = it.checker.as_deref().unwrap_or_default();
+                let what: String = what.chars().take(24).collect();
+                format!("schedule {}: {what}", it.runs)
+            }
+            Some(it) => format!("NOT in {} schedules", it.runs),
+        };
+        let simulator = self.simulator.as_ref().map(|it| it.describe("run"));
+        let simulator = match self.is_left_to_scripts() {
+            true => "left to a script of the core".to_owned(),
+            false => simulator.unwrap_or_else(|| "-".to_owned()),
+        };
+        println!("{:<34} {model:<44} {simulator}", self.rule);
+    }
+}
+
+/// Prints what the rows come to; `true` when no rule escaped.
+#[must_use]
+pub fn print_summary(rows: &[MutantRow]) -> bool {
+    print_checkers(rows);
+    let named = |which: fn(&MutantRow) -> bool| {
+        let names = rows.iter().filter(|row| which(row));
+        names.map(|row| row.rule.as_str()).collect::<Vec<_>>()
+    };
+    let escaped = named(MutantRow::escaped);
+    for (what, names) in [
+        ("escaped", &escaped),
+        ("noticed by the model only", &named(MutantRow::model_alone)),
+    ] {
+        if !names.is_empty() {
+            println!("{what}: {}", names.join(", "));
+        }
+    }
+    let caught = rows.iter().filter(|row| row.asked().any(|it| it.caught));
+    let asked = rows.iter().filter(|row| !row.is_left_to_scripts());
+    println!("caught {} of {}", caught.count(), asked.count());
+    escaped.is_empty()
+}
+
+/// Prints how many broken rules each checker noticed first, in the simulator or on real processes, and how many runs
+/// that took at most.
+fn print_checkers(rows: &[MutantRow]) {
+    let mut by_checker: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
+    for row in rows {
+        for verdict in [&row.simulator, &row.processes].into_iter().flatten() {
+            if let Some(checker) = &verdict.checker {
+                let (rules, most) = by_checker.entry(checker).or_default();
+                *rules += 1;
+                *most = (*most).max(verdict.runs);
+            }
+        }
+    }
+    println!("{:<24} rules  runs at most", "noticed first by");
+    for (checker, (rules, most)) in by_checker {
+        println!("{checker:<24} {rules:>5}  {most:>5}");
+    }
+}

@@ -1,0 +1,462 @@
+//! `hansa-jepsen run`: real processes, real faults, a verdict.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use clap::{Args, ValueEnum};
+use hansa_jepsen_check::commands::invocation;
+use hansa_jepsen_check::history::Level;
+use hansa_jepsen_check::nemesis::{Layout, Nemesis, Refused};
+use hansa_jepsen_check::workload::name_of;
+
+use crate::cluster::{Spec, Wires};
+use crate::disk;
+use crate::network::hosts;
+use crate::report;
+use crate::run::{self, Options, Outcome, Round, progress};
+use crate::target::etcd::{self, EtcdOptions, Reads};
+use crate::target::hansa::{HansaTarget, RemoteTarget, leave_out};
+
+/// Longest run that can be asked for: a month.
+const HOURS_MAX: u64 = 720;
+/// The load of a round where nothing else is said, seconds.
+const ROUND: u64 = 8;
+/// Where nothing is said of rounds, so many seconds of a run have one: five minutes have thirty.
+const ROUND_EACH: u64 = 10;
+/// An operation is given up after this.
+const DEADLINE: Duration = Duration::from_millis(2_500);
+/// How long after healing everything must be quiet and equal.
+const SETTLE_WITHIN: Duration = Duration::from_secs(60);
+
+/// Options of `run` and `soak`.
+#[derive(Args, Debug)]
+pub struct RunArgs {
+    /// Database to test.
+    #[arg(long, value_enum, default_value = "hansa")]
+    target: Kind,
+    /// With `--target remote`, the URL of any node's client port.
+    #[arg(long)]
+    endpoint: Option<String>,
+    /// Workloads to run, separated by commas (default: `all`, or `register` for etcd).
+    #[arg(long, value_delimiter = ',')]
+    workload: Vec<String>,
+    /// Consistency levels to use: eventual, session, strong, mixed or all (default: `all`, or `strong` for etcd).
+    #[arg(long, value_delimiter = ',')]
+    levels: Vec<String>,
+    /// Faults to inject, separated by commas, or `all`; use `calm` for no faults. See --without for the names.
+    #[arg(long, value_delimiter = ',', default_value = "all")]
+    nemesis: Vec<String>,
+    /// Faults to exclude from --nemesis.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    without: Vec<Nemesis>,
+    /// Total duration in seconds; a round in progress always finishes.
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=HOURS_MAX * 3600))]
+    time: u64,
+    /// Maximum duration of the load in one round, in seconds (default: 8).
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    round: Option<u64>,
+    /// Number of rounds to fit into --time; loads are shortened to as little as a quarter to fit (default: one round
+    /// per 10 seconds, unless --round is given).
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    rounds: Option<u32>,
+    /// Seed for the workloads and faults (default: a new seed for each run).
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Number of regions (default: 3, or 5 in rounds whose faults need five regions).
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=7))]
+    regions: Option<u16>,
+    /// Number of nodes per region.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=5))]
+    nodes_per_region: u16,
+    /// Number of clients that start at each node.
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=256))]
+    clients: u16,
+    /// Maximum pause between two operations of a client, in milliseconds.
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=60_000))]
+    think: u64,
+    /// Storage engine of the nodes: fjall or sled.
+    #[arg(long, default_value = "fjall")]
+    engine: String,
+    /// Path of the `hansa` binary (default: the binary in the same directory as this program).
+    #[arg(long)]
+    bin: Option<PathBuf>,
+    /// Output directory for the histories, the verdict and the report.
+    #[arg(long, default_value = "jepsen-run")]
+    out: PathBuf,
+    /// Continue the interrupted run in the output directory.
+    #[arg(long, conflicts_with = "replace")]
+    resume: bool,
+    /// Delete the previous run in the output directory first.
+    #[arg(long)]
+    replace: bool,
+    /// Number of histories of passing rounds to keep; older histories are deleted.
+    #[arg(long, default_value_t = 1000)]
+    keep: usize,
+    /// Network emulation between the nodes; `hosts` requires root.
+    #[arg(long, value_enum, default_value = "proxies")]
+    wires: Wires,
+    /// Enable TLS for nodes and clients, as the `certificates` fault does, and encrypt the stores.
+    #[arg(long)]
+    secure: bool,
+    /// Run nodes without clock and disk emulation; this is faster, but skips the faults that need the emulation.
+    #[arg(long)]
+    plain: bool,
+}
+
+/// Options of `soak`.
+#[derive(Args, Debug)]
+pub struct SoakArgs {
+    /// Total duration in hours.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=HOURS_MAX))]
+    hours: u64,
+    #[command(flatten)]
+    run: RunArgs,
+}
+
+/// Runs for hours; bounded in what it keeps, and taken up again with `--resume`.
+///
+/// # Errors
+/// As [`run()`].
+pub fn soak(args: SoakArgs) -> anyhow::Result<bool> {
+    run(RunArgs {
+        time: args.hours * 3600,
+        keep: args.run.keep.min(50),
+        ..args.run
+    })
+}
+
+/// Runs, tells about every round on standard output, and says whether all was clean.
+///
+/// # Errors
+/// When an option is wrong, no cluster can be started, or a file not be written.
+pub fn run(args: RunArgs) -> anyhow::Result<bool> {
+    let args = args.completed();
+    let options = args.options()?;
+    println!(
+        "seed {}; histories in {}",
+        options.seed,
+        options.folder.display()
+    );
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .context("no runtime")?;
+    let told = |round: &Round| println!("{}", progress::line(round));
+    let work = async {
+        match args.target {
+            Kind::Hansa => {
+                let start = async |kinds: &[Nemesis]| hansa(args.spec(&options, kinds)).await;
+                run::run(&options, start, told).await
+            }
+            Kind::Remote => {
+                let url = args.endpoint.as_deref();
+                let url = url.context(
+                    "--target remote needs --endpoint URL: pass the client address of any node",
+                )?;
+                let mut options = options.clone();
+                leave_out(url, &mut options.workloads).await?;
+                let start = async |_: &[Nemesis]| RemoteTarget::connect(url).await;
+                run::run(&options, start, told).await
+            }
+            Kind::Etcd => args.on_etcd(&options, Reads::Linearizable, told).await,
+            Kind::EtcdSerializable => args.on_etcd(&options, Reads::Serializable, told).await,
+        }
+    };
+    let outcome = runtime.block_on(async {
+        tokio::select! {
+            outcome = work => outcome,
+            // What is dropped here ends its processes and mounts.
+            _ = tokio::signal::ctrl_c() => bail!("interrupted; use --resume to continue the run"),
+        }
+    })?;
+    println!("{}", progress::closing(&outcome));
+    let page = options.folder.join(report::FILE);
+    let histories = report::in_folder(&options.folder);
+    report::write(
+        &outcome,
+        &args.replay(&options),
+        &gaps(&outcome),
+        &histories,
+        &page,
+    )?;
+    println!("report: {}", page.display());
+    Ok(outcome.is_clean())
+}
+
+/// Starts a cluster; without what this machine does not permit, each of which is told.
+async fn hansa(mut spec: Spec) -> anyhow::Result<HansaTarget> {
+    loop {
+        let error = match HansaTarget::start(spec.clone()).await {
+            Ok(target) => return Ok(target),
+            Err(error) => error,
+        };
+        let Some(Refused::NotHere(why)) = error.downcast_ref::<Refused>() else {
+            return Err(error);
+        };
+        println!("not possible here: {why}");
+        if spec.disks && disk::possible().is_err() {
+            spec.disks = false;
+        } else if spec.wires == Wires::Hosts && hosts::possible().is_err() {
+            spec.wires = Wires::Proxies;
+        } else if spec.clocks {
+            spec.clocks = false;
+        } else {
+            return Err(error);
+        }
+    }
+}
+
+/// Database to test.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Kind {
+    /// Start a local Hansa cluster.
+    Hansa,
+    /// Use a running Hansa cluster, and inject no faults.
+    Remote,
+    /// Start a local etcd cluster and use linearizable reads.
+    Etcd,
+    /// Start a local etcd cluster and check its serializable reads as linearizable; the run is expected to fail.
+    EtcdSerializable,
+}
+
+/// The gaps of a run, as the report shows them.
+fn gaps(outcome: &Outcome) -> Vec<report::Gap> {
+    let rounds = outcome.rounds.iter();
+    let gaps = rounds.flat_map(|round| round.gaps.iter().map(|gap| (round.number, gap)));
+    let shown = gaps.map(|(round, gap)| report::Gap {
+        round,
+        level: gap.level,
+        region: gap
+            .region
+            .clone()
+            .unwrap_or_else(|| "the majority".to_owned()),
+        begin_ns: gap.from_ns,
+        end_ns: gap.until_ns,
+        during: match gap.level {
+            Level::Strong => "a majority was connected".to_owned(),
+            Level::Eventual | Level::Session => "the region was isolated".to_owned(),
+        },
+    });
+    shown.collect()
+}
+
+impl RunArgs {
+    /// The same with what is not given and depends on the database.
+    fn completed(mut self) -> RunArgs {
+        let (workload, levels) = match self.target {
+            Kind::Hansa | Kind::Remote => ("all", "all"),
+            Kind::Etcd | Kind::EtcdSerializable => ("register", "strong"),
+        };
+        for (given, otherwise) in [(&mut self.workload, workload), (&mut self.levels, levels)] {
+            if given.is_empty() {
+                given.push(otherwise.to_owned());
+            }
+        }
+        self
+    }
+
+    fn layout(&self, kinds: &[Nemesis]) -> Layout {
+        let needed = kinds.iter().map(|kind| kind.regions_min()).max();
+        Layout {
+            regions: self.regions.map_or(needed.unwrap_or(3).max(3), usize::from),
+            nodes_per_region: self.nodes_per_region.into(),
+        }
+    }
+
+    fn options(&self) -> anyhow::Result<Options> {
+        if self.replace {
+            run::remove(&self.out)?;
+        }
+        let before = Outcome::read(&self.out)?;
+        let done = match (self.resume, before) {
+            (true, None) => bail!("--resume: there is no verdict in {}", self.out.display()),
+            (false, Some(_)) => bail!(
+                "--out {}: the directory already contains a verdict; continue that run with --resume, overwrite \
+                 it with --replace, or choose another directory",
+                self.out.display()
+            ),
+            (_, before) => before,
+        };
+        let drawn = || self.seed.unwrap_or_else(rand::random);
+        if let (Some(done), Some(seed)) = (&done, self.seed) {
+            let before = done.seed;
+            ensure!(
+                seed == before,
+                "--resume: the run started with --seed {before}, not {seed}; omit --seed"
+            );
+        }
+        Ok(Options {
+            seed: done.as_ref().map_or_else(drawn, |done| done.seed),
+            workloads: chosen("workload", &self.workload)?,
+            levels: chosen("levels", &self.levels)?,
+            nemeses: {
+                let mut nemeses = chosen("nemesis", &self.nemesis)?;
+                nemeses.retain(|kind| !self.without.contains(kind));
+                // It ends every promise of availability, and with fewer replicas some other faults are more than a cluster survives.
+                let is_named = |it: &String| Nemesis::from_str(it, false) == Ok(Nemesis::Topology);
+                nemeses
+                    .retain(|kind| *kind != Nemesis::Topology || self.nemesis.iter().any(is_named));
+                nemeses
+            },
+            time: Duration::from_secs(self.time),
+            round: Duration::from_secs(self.round.unwrap_or(ROUND)),
+            rounds: match (self.rounds, self.round) {
+                (Some(rounds), _) => rounds,
+                // Their length was asked for: there are as many as fit.
+                (None, Some(_)) => 0,
+                (None, None) => u32::try_from(self.time / ROUND_EACH).unwrap_or(u32::MAX),
+            },
+            clients_per_node: self.clients.into(),
+            think: Duration::from_millis(self.think),
+            deadline: DEADLINE,
+            settle_within: SETTLE_WITHIN,
+            folder: self.out.clone(),
+            prefix: match self.target {
+                Kind::Remote => format!("{:08x}-", rand::random::<u32>()),
+                _ => String::new(),
+            },
+            keep: self.keep,
+            asked: self.asked(),
+            done,
+        })
+    }
+
+    async fn on_etcd(
+        &self,
+        options: &Options,
+        reads: Reads,
+        told: impl FnMut(&Round),
+    ) -> anyhow::Result<Outcome> {
+        for workload in &options.workloads {
+            for levels in &options.levels {
+                etcd::supports(*workload, *levels).map_err(anyhow::Error::msg)?;
+            }
+        }
+        let mut options = options.clone();
+        options.nemeses.retain(|kind| match etcd::suffers(*kind) {
+            Ok(()) => true,
+            Err(why) => {
+                println!("skipped on etcd: {}: {why}", kind.name());
+                false
+            }
+        });
+        let start = async |kinds: &[Nemesis]| {
+            let etcd = EtcdOptions {
+                members: self.layout(kinds).regions,
+                reads,
+                ..EtcdOptions::default()
+            };
+            etcd::start(etcd).await
+        };
+        run::run(&options, start, told).await
+    }
+
+    /// The command that repeats the run.
+    fn replay(&self, options: &Options) -> String {
+        let mut words = vec![format!("{} run --time {}", invocation(), self.time)];
+        words.extend(
+            options
+                .asked
+                .iter()
+                .map(|(name, value)| match value.as_str() {
+                    "" => format!("--{name}"),
+                    value => format!("--{name} {value}"),
+                }),
+        );
+        words.push(format!("--seed {}", options.seed));
+        words.join(" ")
+    }
+
+    /// What decides what a round is, by option; empty for one that has no value. Not how long to go on, nor what to keep
+    /// of it and where.
+    fn asked(&self) -> BTreeMap<String, String> {
+        let list = |names: Vec<String>| (!names.is_empty()).then(|| names.join(","));
+        let without = self.without.iter().map(|it| it.name()).collect();
+        let all = [
+            ("target", Some(name_of(&self.target))),
+            ("endpoint", self.endpoint.clone()),
+            ("workload", list(self.workload.clone())),
+            ("levels", list(self.levels.clone())),
+            ("nemesis", list(self.nemesis.clone())),
+            ("without", list(without)),
+            ("round", self.round.map(|it| it.to_string())),
+            ("rounds", self.rounds.map(|it| it.to_string())),
+            ("regions", self.regions.map(|it| it.to_string())),
+            ("nodes-per-region", Some(self.nodes_per_region.to_string())),
+            ("clients", Some(self.clients.to_string())),
+            ("think", Some(self.think.to_string())),
+            ("engine", Some(self.engine.clone())),
+            ("bin", self.bin.as_ref().map(|it| it.display().to_string())),
+            ("wires", Some(name_of(&self.wires))),
+            ("secure", self.secure.then(String::new)),
+            ("plain", self.plain.then(String::new)),
+        ];
+        let given = all
+            .into_iter()
+            .filter_map(|(name, value)| Some((name.to_owned(), value?)));
+        given.collect()
+    }
+
+    /// A cluster that can do what these kinds of fault need.
+    fn spec(&self, options: &Options, kinds: &[Nemesis]) -> Spec {
+        Spec {
+            engine: self.engine.clone(),
+            wires: self.wires,
+            program: self.bin.clone(),
+            clocks: !self.plain && kinds.iter().any(|kind| kind.needs_clocks()),
+            disks: !self.plain && kinds.iter().any(|kind| kind.needs_disks()),
+            encrypted: self.secure,
+            secure: self.secure || kinds.iter().any(|kind| kind.needs_certs()),
+            seed: options.seed,
+            ..Spec::new(self.layout(kinds))
+        }
+    }
+}
+
+/// The choices that these names stand for.
+fn chosen<T: ValueEnum + Clone>(option: &str, names: &[String]) -> anyhow::Result<Vec<T>> {
+    if names.iter().any(|name| name == "all") {
+        return Ok(T::value_variants().to_vec());
+    }
+    let choose = |name: &String| {
+        T::from_str(name, false).or_else(|_| {
+            let known: Vec<String> = T::value_variants().iter().map(name_of).collect();
+            bail!(
+                "--{option}: unknown value {name:?}; valid values: all, {}",
+                known.join(", ")
+            )
+        })
+    };
+    names.iter().map(choose).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        run: RunArgs,
+    }
+
+    fn asked(words: &str) -> [String; 2] {
+        let line = format!("run {words}");
+        let run = Line::try_parse_from(line.split_whitespace()).unwrap().run;
+        let asked = run.completed().asked();
+        ["workload", "levels"].map(|name| asked[name].clone())
+    }
+
+    #[test]
+    fn a_database_is_asked_what_it_has_unless_something_else_is_named() {
+        assert_eq!(asked(""), ["all", "all"]);
+        assert_eq!(asked("--target etcd"), ["register", "strong"]);
+        let both = asked("--target etcd-serializable --workload contended");
+        assert_eq!(both, ["contended", "strong"]);
+        assert_eq!(asked("--levels session"), ["all", "session"]);
+    }
+}

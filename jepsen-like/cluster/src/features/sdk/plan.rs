@@ -1,0 +1,218 @@
+//! The steps and the requests of an SDK run. Both depend only on the seed.
+
+use std::time::Duration;
+
+use hansa_jepsen_check::random::Random;
+
+use crate::features::plan::LAYOUT;
+
+/// The keyspace of the puts, streams and pulls.
+pub(super) const ORDERS: &str = "orders";
+
+/// The keyspace of the increments.
+pub(super) const TOTALS: &str = "totals";
+
+/// The keyspaces of the topology file. They have few shards, which keeps a move short.
+pub(super) const KEYSPACES: &str = r#"
+[[keyspaces]]
+name = "orders"
+type = "register"
+shards = 4
+replicas = 1
+
+[[keyspaces]]
+name = "totals"
+type = "counter"
+shards = 4
+replicas = 1
+"#;
+
+/// The deadlines of [`Mix::Everything`].
+const DEADLINES_MS: [u64; 8] = [50, 100, 200, 500, 1000, 2000, 3000, 5000];
+
+/// The deadlines of [`Mix::ShortPuts`]. All of them end before the SDK can detect a hung node.
+const SHORT_DEADLINES_MS: [u64; 5] = [50, 200, 500, 750, 1000];
+
+/// The share of calls that are dropped unless they finish first.
+const DROPPED_PERMILLE: u64 = 250;
+
+/// An operation on the cluster. After [`Step::ScaleIn`], each region has one node, so a region identifies a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Removes the second node of every region. The removed nodes become the spares for replacements.
+    ScaleIn,
+    /// Pauses a region's node with SIGSTOP, and later resumes it.
+    Pause(usize),
+    /// Kills a region's node, and later restarts it.
+    Kill(usize),
+    /// Stops a region's node with SIGTERM, and restarts it.
+    Restart(usize),
+    /// Replaces a region's node.
+    Replace(usize),
+    /// Replaces all nodes of the cluster in one change.
+    ReplaceAll,
+    /// Stops the load, and checks the stored writes and the idle clients.
+    Finish,
+}
+
+/// Returns the fixed steps, then `random_steps` random steps, and finally [`Step::Finish`].
+pub(super) fn steps(seed: u64, random_steps: usize) -> Vec<Step> {
+    // Most clients are in region 0. The kill hits the home node of the client that started during the move.
+    let mut steps = vec![
+        Step::ScaleIn,
+        Step::Pause(0),
+        Step::Restart(0),
+        Step::ReplaceAll,
+        Step::Kill(0),
+        Step::Replace(0),
+    ];
+    let random = &mut Random::new(seed);
+    for _ in 0..random_steps {
+        let region = random.below(LAYOUT.regions as u64) as usize;
+        let choices = [
+            Step::Pause(region),
+            Step::Kill(region),
+            Step::Restart(region),
+            Step::Replace(region),
+            Step::ReplaceAll,
+        ];
+        steps.push(pick(random, &choices));
+    }
+    steps.push(Step::Finish);
+    steps
+}
+
+fn pick<T: Copy>(random: &mut Random, items: &[T]) -> T {
+    items[random.below(items.len() as u64) as usize]
+}
+
+/// Returns a topology file of the harness without the nodes that are not in `members`.
+pub(super) fn topology(file: &str, members: &[String]) -> String {
+    let is_kept = |table: &&str| {
+        let is_named = |name: &String| table.contains(&format!("name = \"{name}\""));
+        !table.starts_with("[[regions.nodes]]") || members.iter().any(is_named)
+    };
+    file.split_inclusive("\n\n").filter(is_kept).collect()
+}
+
+/// The operation of a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Get,
+    Put,
+    StrongIncrement,
+    SessionPut,
+    SessionStrongPut,
+    SessionGet,
+    /// Opens a change stream, reads its first page, and drops the stream while it waits for the next page.
+    Stream,
+    /// Pulls changes from a consumer and acknowledges them.
+    Pull,
+}
+
+impl Kind {
+    /// Returns the keyspace that the call writes to, or `None` for a read.
+    pub(super) fn writes_to(self) -> Option<&'static str> {
+        match self {
+            Kind::Put | Kind::SessionPut | Kind::SessionStrongPut => Some(ORDERS),
+            Kind::StrongIncrement => Some(TOTALS),
+            Kind::Get | Kind::SessionGet | Kind::Stream | Kind::Pull => None,
+        }
+    }
+}
+
+/// The groups of calls that a client starts together. The calls of one group share a new session, in which they queue.
+pub(super) const BURSTS: [&[Kind]; 6] = [
+    &[Kind::Get],
+    &[Kind::Put],
+    &[Kind::StrongIncrement],
+    &[Kind::SessionPut, Kind::SessionStrongPut, Kind::SessionGet],
+    &[Kind::Stream],
+    &[Kind::Pull],
+];
+
+/// The parameters of a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Request {
+    pub(super) kind: Kind,
+    pub(super) deadline: Duration,
+    /// The time after which the caller drops the future.
+    pub(super) drop_after: Option<Duration>,
+}
+
+/// The requests that a client sends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mix {
+    Everything,
+    /// Only puts with short deadlines, so that no read or patient call can reveal a hung node to the client.
+    ShortPuts,
+}
+
+impl Mix {
+    /// Returns the next requests, which start together.
+    pub(super) fn draw(self, random: &mut Random) -> Vec<Request> {
+        let (kinds, deadlines) = match self {
+            Mix::Everything => (pick(random, &BURSTS), &DEADLINES_MS[..]),
+            Mix::ShortPuts => (&[Kind::Put][..], &SHORT_DEADLINES_MS[..]),
+        };
+        let request = |kind: &Kind| {
+            let deadline_ms = pick(random, deadlines);
+            // Most calls take a few milliseconds, so a uniform time would rarely interrupt one.
+            let scale_ms = pick(random, &[2, 10, 50, deadline_ms]);
+            let drop_after = Duration::from_millis(random.below(scale_ms));
+            Request {
+                kind: *kind,
+                deadline: Duration::from_millis(deadline_ms),
+                drop_after: random.chance(DROPPED_PERMILLE).then_some(drop_after),
+            }
+        };
+        kinds.iter().map(request).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn requests(mix: Mix, seed: u64) -> Vec<Request> {
+        let random = &mut Random::new(seed);
+        (0..1000).flat_map(|_| mix.draw(random)).collect()
+    }
+
+    #[test]
+    fn sdk_plan_adds_random_steps_before_the_last_step() {
+        let (short, long) = (steps(1, 0), steps(1, 40));
+        assert_eq!(short, steps(2, 0));
+        assert_eq!(long, steps(1, 40));
+        assert_ne!(long, steps(2, 40));
+        assert!(long.starts_with(&short[..short.len() - 1]));
+        assert_eq!(long.last(), Some(&Step::Finish));
+    }
+
+    #[test]
+    fn sdk_plan_drops_every_kind_and_uses_the_shortest_and_longest_deadline() {
+        let all = requests(Mix::Everything, 1);
+        assert_eq!(all, requests(Mix::Everything, 1));
+        assert_ne!(all, requests(Mix::Everything, 2));
+        for kind in BURSTS.concat() {
+            let own = || all.iter().filter(|it| it.kind == kind);
+            assert!(own().any(|it| it.drop_after.is_some()));
+            for ms in [50, 5000] {
+                assert!(own().any(|it| it.deadline.as_millis() == ms && it.drop_after.is_none()));
+            }
+        }
+        let is_short_put = |it: &Request| it.kind == Kind::Put && it.deadline.as_millis() <= 1000;
+        assert!(requests(Mix::ShortPuts, 1).iter().all(is_short_put));
+    }
+
+    #[test]
+    fn sdk_plan_keeps_only_members_in_the_topology() {
+        let region = "epoch = 1\n\n[[regions]]\nname = \"a\"\n";
+        let node = |name: &str| format!("\n[[regions.nodes]]\nname = \"{name}\"\n");
+        let file = format!("{region}{}{}{KEYSPACES}", node("a-1"), node("a-2"));
+        for name in ["a-1", "a-2"] {
+            let expected = format!("{region}{}{KEYSPACES}", node(name));
+            assert_eq!(topology(&file, &[name.to_owned()]), expected);
+        }
+    }
+}

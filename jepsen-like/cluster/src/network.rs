@@ -1,0 +1,170 @@
+//! The emulated network between the processes of every target: Hansa, etcd and Redis.
+//!
+//! A plan gives each direction between two nodes a [`Wire`]. [`state_for`] says what that wire does to the direction, to the
+//! simulator too. A [`Network`] keeps the wires and hands each state to its carrier: link proxies, which carry streams and need no
+//! root, or [`hosts`], which carry packets.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use hansa_jepsen_check::nemesis::{Effect, Layout, NodeIndex, Refused, Wire, Wiring};
+use tokio::process::Command;
+use tokio::task::block_in_place;
+
+pub mod hosts;
+pub(crate) mod ports;
+mod proxies;
+
+pub use hansa_jepsen_check::network::{WireState, round_trip, state_for};
+pub use proxies::settings_for;
+
+use hosts::Wan;
+use ports::Ports;
+use proxies::Proxies;
+
+/// The delay without faults from each node to each other one.
+type Delays = BTreeMap<(NodeIndex, NodeIndex), Duration>;
+
+/// A running network. Dropping it ends it.
+pub struct Network {
+    delays: Delays,
+    wires: Wiring,
+    carrier: Carrier,
+}
+
+enum Carrier {
+    Proxies(Proxies),
+    Hosts(Box<Wan>),
+}
+
+impl Network {
+    /// Starts link proxies between nodes that listen at these addresses. The nodes need not be up.
+    ///
+    /// # Errors
+    /// When the system has no port left.
+    pub async fn proxies(
+        listen: &[SocketAddr],
+        round_trip: impl Fn(NodeIndex, NodeIndex) -> Duration,
+    ) -> Result<Network> {
+        let delays = delays(listen.len(), round_trip);
+        let proxies = Proxies::start(listen, &delays).await?;
+        Ok(Network::new(delays, Carrier::Proxies(proxies)))
+    }
+
+    /// Starts a host for every node, and says where the nodes have to listen. Blocks some ten milliseconds a node.
+    ///
+    /// # Errors
+    /// [`Refused::NotHere`] when this machine does not permit it.
+    pub fn hosts(
+        layout: Layout,
+        round_trip: impl Fn(NodeIndex, NodeIndex) -> Duration,
+        seed: u64,
+    ) -> Result<(Network, Ports)> {
+        block_in_place(hosts::possible).map_err(Refused::NotHere)?;
+        let delays = delays(layout.nodes(), round_trip);
+        let one_way = |from, to| delays.get(&(from, to)).copied().unwrap_or_default();
+        let wan = block_in_place(|| Wan::start(layout, one_way, seed))?;
+        let ports = Ports::on((0..layout.nodes()).map(|node| wan.host(node).address));
+        Ok((Network::new(delays, Carrier::Hosts(Box::new(wan))), ports))
+    }
+
+    fn new(delays: Delays, carrier: Carrier) -> Network {
+        Network {
+            delays,
+            wires: Wiring::default(),
+            carrier,
+        }
+    }
+
+    /// Where a node dials another one; `None` for the address at which that one listens.
+    #[must_use]
+    pub fn dial(&self, from: NodeIndex, to: NodeIndex) -> Option<SocketAddr> {
+        match &self.carrier {
+            Carrier::Proxies(proxies) => proxies.dial(from, to),
+            Carrier::Hosts(_) => None,
+        }
+    }
+
+    /// Where a second process of a node may listen.
+    ///
+    /// # Errors
+    /// When the system has no port left.
+    pub fn ports_of_copy(&self, node: NodeIndex) -> Result<Ports> {
+        match &self.carrier {
+            Carrier::Proxies(_) => Ports::take(1),
+            Carrier::Hosts(wan) => Ok(Ports::beside(wan.host(node).address)),
+        }
+    }
+
+    /// A command that runs a program where a node lives.
+    #[must_use]
+    pub fn command(&self, node: NodeIndex, program: &Path) -> Command {
+        match &self.carrier {
+            Carrier::Proxies(_) => Command::new(program),
+            Carrier::Hosts(wan) => wan.host(node).command(program).into(),
+        }
+    }
+
+    /// Changes what becomes of what one node sends another one. From a node to itself there is no wire: nothing happens then.
+    ///
+    /// # Errors
+    /// [`Refused::NotHere`] for what the carrier can not do; [`Refused::Failed`] when there is no such node, or the carrier has ended.
+    pub fn set(&mut self, from: NodeIndex, to: NodeIndex, wire: Wire) -> Result<Effect, Refused> {
+        if from == to {
+            return Ok(Effect::Nothing);
+        }
+        let missing = || Refused::Failed(format!("no link from node {from} to node {to}"));
+        let delay = self.delays.get(&(from, to)).ok_or_else(missing)?;
+        self.carry(from, to, state_for(wire, *delay))?;
+        Ok(Effect::if_changed(self.wires.set(from, to, wire) != wire))
+    }
+
+    /// Opens every direction.
+    ///
+    /// # Errors
+    /// [`Refused::Failed`] when the carrier has ended, also where all were open.
+    pub fn heal(&mut self) -> Result<Effect, Refused> {
+        for (&(from, to), &delay) in &self.delays {
+            self.carry(from, to, WireState::delayed(delay))?;
+        }
+        let effect = Effect::if_changed(self.is_faulty());
+        self.wires = Wiring::default();
+        Ok(effect)
+    }
+
+    /// Whether any direction is not open.
+    #[must_use]
+    pub fn is_faulty(&self) -> bool {
+        self.wires.faulty().next().is_some()
+    }
+
+    fn carry(&self, from: NodeIndex, to: NodeIndex, state: WireState) -> Result<(), Refused> {
+        match &self.carrier {
+            Carrier::Proxies(proxies) => proxies.set(from, to, state),
+            Carrier::Hosts(wan) => wan.set(from, to, state),
+        }
+    }
+
+    /// Ends the network, after the processes. Says what could not be removed; nothing when all is well.
+    pub async fn stop(self) -> Option<String> {
+        let stopped = match self.carrier {
+            Carrier::Proxies(proxies) => {
+                proxies.stop().await;
+                return None;
+            }
+            Carrier::Hosts(wan) => block_in_place(|| wan.stop()),
+        };
+        let error = stopped.context("the hosts could not be removed").err()?;
+        Some(format!("{error:#}"))
+    }
+}
+
+/// Each direction takes half the round trip.
+fn delays(nodes: usize, round_trip: impl Fn(NodeIndex, NodeIndex) -> Duration) -> Delays {
+    let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
+    let pairs = pairs.filter(|(from, to)| from != to);
+    pairs.map(|(a, b)| ((a, b), round_trip(a, b) / 2)).collect()
+}

@@ -1,0 +1,184 @@
+//! How the members of an etcd cluster get into the network between them.
+//!
+//! A member of etcd advertises one address, and everybody dials that. To tell apart who dials, every member is given an
+//! HTTP proxy of its own, its *door*: it asks the door for a tunnel to the advertised address (`CONNECT`), and the door
+//! leads it into the link of just this pair. The advertised addresses are of a network that exists nowhere (RFC 5737),
+//! so what does not go through the door goes nowhere. Go asks a proxy for a tunnel only where the other end speaks TLS;
+//! that is why peers do.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hansa_jepsen_check::nemesis::NodeIndex;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::timeout;
+
+use crate::network::Network;
+
+/// Longest request for a tunnel that a door reads, bytes. Go's has about 100.
+const REQUEST_MAX: usize = 4096;
+/// How long a door waits for such a request.
+const REQUEST_WITHIN: Duration = Duration::from_secs(10);
+/// The port of every advertised address.
+const ADVERTISED_PORT: u16 = 2380;
+/// What a door says when the tunnel is there.
+const TUNNEL: &[u8] = b"HTTP/1.1 200 Connection established\r\n\r\n";
+/// What it says when there is none.
+const NO_TUNNEL: &[u8] = b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n";
+
+/// The address that a member advertises to its peers, `HOST:PORT`.
+pub(super) fn advertised(member: NodeIndex) -> String {
+    format!("192.0.2.{}:{ADVERTISED_PORT}", member + 1)
+}
+
+/// Where one member asks for tunnels to the others. Dropping it ends it and its tunnels.
+pub(super) struct Door {
+    pub(super) address: SocketAddr,
+    keeper: JoinHandle<()>,
+}
+
+impl Door {
+    /// The door of one of so many members.
+    ///
+    /// # Errors
+    /// When the system has no port left.
+    pub(super) async fn open(network: &Network, of: NodeIndex, members: usize) -> io::Result<Door> {
+        let lead = |to| Some((advertised(to), network.dial(of, to)?));
+        let leads = (0..members).filter_map(lead).collect();
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        let address = listener.local_addr()?;
+        let keeper = tokio::spawn(keep(listener, Arc::new(leads)));
+        Ok(Door { address, keeper })
+    }
+
+    /// Ends it; returns when its port is free.
+    pub(super) async fn close(mut self) {
+        self.keeper.abort();
+        // It was cancelled, or had ended: either way it is gone, and its tunnels with it.
+        let _ = (&mut self.keeper).await;
+    }
+}
+
+impl Drop for Door {
+    fn drop(&mut self) {
+        self.keeper.abort();
+    }
+}
+
+async fn keep(listener: TcpListener, leads: Arc<BTreeMap<String, SocketAddr>>) {
+    let mut tunnels = JoinSet::new();
+    loop {
+        tokio::select! {
+            Some(_) = tunnels.join_next() => {}
+            accepted = listener.accept() => match accepted {
+                Ok((member, _)) => {
+                    tunnels.spawn(lead(member, leads.clone()));
+                }
+                // Mostly a lack of file descriptors, which passes.
+                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+            },
+        }
+    }
+}
+
+/// Serves one connection of a member until either end is gone. Nothing is told of its errors: to the member they are
+/// what a broken connection is.
+async fn lead(mut member: TcpStream, leads: Arc<BTreeMap<String, SocketAddr>>) {
+    let Ok(Ok(request)) = timeout(REQUEST_WITHIN, read_request(&mut member)).await else {
+        return;
+    };
+    let link = match asked_for(&request).and_then(|host| leads.get(host)) {
+        Some(link) => TcpStream::connect(link).await,
+        None => Err(io::ErrorKind::NotFound.into()),
+    };
+    let Ok(mut link) = link else {
+        let _ = member.write_all(NO_TUNNEL).await;
+        return;
+    };
+    let undelayed = member.set_nodelay(true).and(link.set_nodelay(true));
+    if undelayed.is_ok() && member.write_all(TUNNEL).await.is_ok() {
+        let _ = copy_bidirectional(&mut member, &mut link).await;
+    }
+}
+
+/// Reads up to the empty line. The member says nothing more before it is answered.
+async fn read_request(member: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let mut request = Vec::new();
+    while !request.ends_with(b"\r\n\r\n") {
+        if request.len() >= REQUEST_MAX || member.read_buf(&mut request).await? == 0 {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+    }
+    Ok(request)
+}
+
+/// The `HOST:PORT` that a request wants a tunnel to.
+fn asked_for(request: &[u8]) -> Option<&str> {
+    let line = std::str::from_utf8(request).ok()?.lines().next()?;
+    let mut words = line.split(' ');
+    (words.next() == Some("CONNECT")).then(|| words.next())?
+}
+
+#[cfg(test)]
+mod tests {
+    use hansa_jepsen_check::nemesis::Wire;
+
+    use super::*;
+
+    #[test]
+    fn a_request_for_a_tunnel_names_its_end() {
+        let request = b"CONNECT 192.0.2.2:2380 HTTP/1.1\r\nHost: 192.0.2.2:2380\r\n\r\n";
+        assert_eq!(asked_for(request), Some(advertised(1).as_str()));
+        assert_eq!(
+            asked_for(b"GET http://192.0.2.2:2380/ HTTP/1.1\r\n\r\n"),
+            None
+        );
+        assert_eq!(asked_for(b"\xff\r\n\r\n"), None);
+    }
+
+    /// A member that greets whoever comes.
+    async fn greeter(name: &'static [u8]) -> SocketAddr {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                stream.write_all(name).await.unwrap();
+            }
+        });
+        address
+    }
+
+    async fn through(door: SocketAddr, to: NodeIndex) -> Vec<u8> {
+        let mut stream = TcpStream::connect(door).await.unwrap();
+        let request = format!("CONNECT {} HTTP/1.1\r\n\r\n", advertised(to));
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut all = Vec::new();
+        let patience = Duration::from_secs(30);
+        // A reset ends it like an end of file.
+        let _ = timeout(patience, stream.read_to_end(&mut all))
+            .await
+            .unwrap();
+        all
+    }
+
+    #[tokio::test]
+    async fn a_door_leads_into_the_link_of_its_pair_only() {
+        let listen = [greeter(b"zero").await, greeter(b"one").await];
+        let network = Network::proxies(&listen, |_, _| Duration::ZERO).await;
+        let mut network = network.unwrap();
+        let zero = Door::open(&network, 0, 2).await.unwrap();
+        let one = Door::open(&network, 1, 2).await.unwrap();
+        assert!(through(zero.address, 1).await.ends_with(b"\r\n\r\none"));
+        assert!(through(one.address, 0).await.ends_with(b"\r\n\r\nzero"));
+        assert_eq!(through(zero.address, 0).await, NO_TUNNEL);
+        network.set(0, 1, Wire::Reset).unwrap();
+        assert!(!through(zero.address, 1).await.ends_with(b"one"));
+        network.heal().unwrap();
+        assert!(through(zero.address, 1).await.ends_with(b"one"));
+    }
+}

@@ -1,0 +1,334 @@
+//! Hansa as a target: real processes, asked through the SDK.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use futures_util::future::join_all;
+use hansa_client::{Certs, Client};
+use hansa_jepsen_check::history::Record;
+use hansa_jepsen_check::nemesis::{Action, Effect, Layout, NodeIndex, Refused};
+
+use super::{RunClock, Target, Usage};
+use crate::cluster::{Cluster, Spec, process};
+
+mod ask;
+mod client;
+mod finals;
+mod operator;
+mod probes;
+mod remote;
+mod state;
+
+pub use client::HansaClient;
+pub use remote::{RemoteTarget, leave_out};
+
+use operator::Operator;
+use probes::Probes;
+use state::{Admins, Expected};
+
+/// How long a cluster may take from its start until all its nodes are ready. It takes some seconds; a loaded machine
+/// takes longer.
+const READY_WITHIN: Duration = Duration::from_secs(60);
+
+/// How long connecting to a node may take.
+const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+
+/// Between two looks whether the cluster has settled. The nodes tell nobody: they have to be asked.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// A node as clients know it.
+#[derive(Debug)]
+struct Seat {
+    region: String,
+    name: String,
+    client: Client,
+}
+
+/// A Hansa cluster on this machine.
+pub struct HansaTarget {
+    cluster: Cluster,
+    seats: Arc<Vec<Seat>>,
+    admins: Admins,
+    probes: Probes,
+    operator: Operator,
+}
+
+impl HansaTarget {
+    /// Starts a cluster and waits until every node votes and reaches every other one. After an error no process is
+    /// left.
+    ///
+    /// # Errors
+    /// As [`Cluster::start`]; when a node ends at its start, or not all are ready within 60 s.
+    pub async fn start(spec: Spec) -> Result<HansaTarget> {
+        HansaTarget::attach(Cluster::start(spec).await?).await
+    }
+
+    /// Like [`HansaTarget::start`], for a cluster whose processes have just been started.
+    pub(crate) async fn attach(cluster: Cluster) -> Result<HansaTarget> {
+        let layout = cluster.layout();
+        let seats = match seats(&cluster).await {
+            Ok(seats) => seats,
+            Err(error) => {
+                cluster.stop().await;
+                return Err(error);
+            }
+        };
+        let mut target = HansaTarget {
+            admins: Admins::new(layout.nodes(), cluster.certs()),
+            probes: Probes::new(layout.nodes()),
+            operator: Operator::default(),
+            seats: Arc::new(seats),
+            cluster,
+        };
+        match target.begin().await {
+            Ok(()) => Ok(target),
+            Err(error) => {
+                target.stop().await;
+                Err(error)
+            }
+        }
+    }
+
+    /// The processes.
+    #[must_use]
+    pub fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// The same, to be changed.
+    pub fn cluster_mut(&mut self) -> &mut Cluster {
+        &mut self.cluster
+    }
+
+    /// A client for each node, that asks nobody else.
+    pub fn clients(&self) -> impl Iterator<Item = &Client> {
+        self.seats.iter().map(|seat| &seat.client)
+    }
+
+    async fn begin(&mut self) -> Result<()> {
+        let ready = self.settle(READY_WITHIN).await;
+        let deaths = self.deaths().join("\n");
+        ensure!(deaths.is_empty(), "{deaths}");
+        ready
+            .map(drop)
+            .map_err(anyhow::Error::msg)
+            .context("the cluster did not get ready")
+    }
+
+    /// Waits until every node serves and lacks nothing that another one told of. What they hold is not read: there may be
+    /// millions of keys.
+    ///
+    /// # Errors
+    /// What was still missing after `within`.
+    pub async fn catch_up(&mut self, within: Duration) -> Result<Duration, String> {
+        let patience = Patience::new(within);
+        while let Some(missing) = self.unsettled(false).await {
+            patience.wait(&missing).await?;
+        }
+        Ok(patience.began.elapsed())
+    }
+
+    async fn await_vote(&mut self, node: NodeIndex) -> Result<Effect, String> {
+        let (patience, urls) = (Patience::new(READY_WITHIN), urls(&self.cluster));
+        let name = &self.seats[node].name;
+        while !self.admins.all_hear_vote(&urls, name).await {
+            patience.wait(&format!("not all hear {name} vote")).await?;
+        }
+        Ok(Effect::Nothing)
+    }
+
+    /// What keeps the cluster from having settled, in words; `None` when nothing does. Whether the nodes hold the same is
+    /// looked at when that is asked for.
+    async fn unsettled(&mut self, in_all: bool) -> Option<String> {
+        if let Err(refused) = self.cluster.look() {
+            return Some(refused.to_string());
+        }
+        let expected = Expected {
+            names: self.seats.iter().map(|seat| seat.name.as_str()).collect(),
+            harmed: self.cluster.harmed(),
+            layout: self.cluster.layout(),
+        };
+        let urls = urls(&self.cluster);
+        match in_all {
+            true => self.admins.unsettled(&urls, &expected).await,
+            false => self.admins.behind(&urls, &expected).await,
+        }
+    }
+
+    /// The sum of a node's metrics of this name that carry all these labels, each as `direction="sent"`; `None` when it does
+    /// not answer.
+    pub async fn metric(&self, node: NodeIndex, name: &str, labels: &[&str]) -> Option<f64> {
+        probes::sum(self.cluster.addresses(node).metrics, name, labels).await
+    }
+
+    /// Notes what a node has counted, before it ends.
+    async fn note(&mut self, node: NodeIndex) {
+        let process = self.cluster.process_id(node);
+        if let Some(process) = process.filter(|_| self.cluster.is_running(node)) {
+            let page = self.cluster.addresses(node).metrics;
+            self.probes.look(node, process, page).await;
+        }
+    }
+}
+
+/// A client for each node, that asks nobody else.
+async fn seats(cluster: &Cluster) -> Result<Vec<Seat>> {
+    let spec = cluster.spec();
+    let seat = |node| async move {
+        let region = spec.region_name(spec.layout.region_of(node));
+        let certs = cluster.certs();
+        seat(&region, &spec.node_name(node), &cluster.url(node), certs).await
+    };
+    join_all((0..spec.layout.nodes()).map(seat))
+        .await
+        .into_iter()
+        .collect()
+}
+
+/// A client that asks this node only. Nobody needs to listen yet: the connection is made when a call needs it.
+async fn seat(region: &str, name: &str, url: &str, certs: Option<Certs>) -> Result<Seat> {
+    let builder = match certs {
+        Some(certs) => Client::builder().certs(certs),
+        None => Client::builder(),
+    };
+    let built = builder
+        .region(region)
+        .stay_in_region()
+        .endpoint(region, url)
+        .connect_timeout(CONNECT_WITHIN)
+        .build();
+    Ok(Seat {
+        client: built.await?,
+        name: name.to_owned(),
+        region: region.to_owned(),
+    })
+}
+
+/// Where each node listens for clients; `None` where it does not run.
+fn urls(cluster: &Cluster) -> Vec<Option<String>> {
+    let url = |node| {
+        cluster.process_id(node)?;
+        Some(cluster.url(node))
+    };
+    (0..cluster.layout().nodes()).map(url).collect()
+}
+
+/// How long to ask again and again until nothing is missing.
+struct Patience {
+    began: Instant,
+    within: Duration,
+}
+
+impl Patience {
+    fn new(within: Duration) -> Patience {
+        Patience {
+            began: Instant::now(),
+            within,
+        }
+    }
+
+    /// Waits until it is time to ask again.
+    ///
+    /// # Errors
+    /// What is missing, when it is for too long.
+    async fn wait(&self, missing: &str) -> Result<(), String> {
+        if self.began.elapsed() >= self.within {
+            let within = self.within.as_secs();
+            return Err(format!("not settled within {within} s: {missing}"));
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+        Ok(())
+    }
+}
+
+impl Target for HansaTarget {
+    type Client = HansaClient;
+
+    fn layout(&self) -> Layout {
+        self.cluster.layout()
+    }
+
+    fn region_name(&self, region: usize) -> String {
+        self.cluster.spec().region_name(region)
+    }
+
+    fn node_name(&self, node: NodeIndex) -> String {
+        self.cluster.spec().node_name(node)
+    }
+
+    fn client(&self, process: u64, node: NodeIndex) -> Result<HansaClient> {
+        ensure!(node < self.seats.len(), "there is no node {node}");
+        Ok(HansaClient::new(process, self.seats.clone(), node))
+    }
+
+    async fn act(&mut self, action: Action) -> Result<Effect, Refused> {
+        if let Action::Kill(node) | Action::Stop(node) = action {
+            self.note(node).await;
+        }
+        match action {
+            Action::Topology(node, choice) => {
+                self.operator.step(&mut self.cluster, node, choice).await
+            }
+            Action::AwaitVote(node) => self.await_vote(node).await.map_err(Refused::Failed),
+            _ => self.cluster.act(action).await,
+        }
+    }
+
+    async fn heal(&mut self) -> Result<()> {
+        self.cluster.heal().await?;
+        Ok(self.operator.restore(&mut self.cluster).await?)
+    }
+
+    async fn settle(&mut self, within: Duration) -> Result<Duration, String> {
+        let patience = Patience::new(within);
+        while let Some(missing) = self.unsettled(true).await {
+            patience.wait(&missing).await?;
+        }
+        let took = patience.began.elapsed();
+        for node in 0..self.seats.len() {
+            self.note(node).await;
+        }
+        Ok(took)
+    }
+
+    async fn finals(&mut self, keys: &[String], clock: RunClock) -> Vec<Record> {
+        let nodes = (&self.seats[..], self.cluster.layout());
+        let admins = (&mut self.admins, &urls(&self.cluster)[..]);
+        finals::all(nodes, admins, keys, clock).await
+    }
+
+    async fn probes(&mut self) -> BTreeMap<String, u64> {
+        for node in 0..self.seats.len() {
+            self.note(node).await;
+        }
+        self.probes.totals()
+    }
+
+    async fn usage(&mut self) -> Vec<Usage> {
+        let nodes = 0..self.seats.len();
+        let running = nodes.filter_map(|node| {
+            let id = self.cluster.process_id(node)?;
+            let (memory, files) = process::used(id)?;
+            let disk = self.cluster.data_bytes(node);
+            Some(Usage {
+                node,
+                memory,
+                disk,
+                files,
+            })
+        });
+        running.collect()
+    }
+
+    fn deaths(&mut self) -> Vec<String> {
+        self.cluster.deaths()
+    }
+
+    async fn stop(self) -> Vec<String> {
+        // First the clients: nodes wait for open streams when they stop. Those that the run still holds are its own.
+        drop((self.seats, self.admins));
+        self.cluster.stop().await
+    }
+}

@@ -1,0 +1,208 @@
+//! The command-line options that `hansa-sim` and `hansa-jepsen` share.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::Args;
+use hansa_jepsen_check::nemesis::Nemesis;
+use hansa_jepsen_check::workload::{Levels, Workload};
+
+use crate::commands::matrix::MatrixOptions;
+use crate::commands::planned::PlannedRuns;
+use crate::commands::{self, Seeds};
+use crate::sim::profile::Shape;
+use crate::sim::scenario::Choice;
+
+/// Options of the `sim` command.
+#[derive(Args, Debug)]
+pub struct SimArgs {
+    /// Number of seeds to run (default: 100, or 1 with --seed).
+    #[arg(long)]
+    seeds: Option<u64>,
+    /// First seed to run.
+    #[arg(long, alias = "from")]
+    seed: Option<u64>,
+    /// Use this simulation profile for every run, instead of the profile that each seed selects.
+    #[arg(long)]
+    shape: Option<Shape>,
+    /// Add change stream readers that follow every keyspace and switch between nodes.
+    #[arg(long)]
+    readers: bool,
+    /// Write the history of the first failing run, or of the last run if none fails, to this file as JSON lines.
+    #[arg(long)]
+    history: Option<PathBuf>,
+    /// Enable this mutant, with the simulation profile that exposes it.
+    #[cfg(feature = "mutants")]
+    #[arg(long)]
+    mutant: Option<String>,
+    #[command(flatten)]
+    planned: PlannedArgs,
+}
+
+impl SimArgs {
+    /// Runs the simulations and returns whether all checks passed.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read or written, or the mutant does not exist.
+    pub fn run(self) -> anyhow::Result<bool> {
+        let file = self.history.as_deref().map(create).transpose()?;
+        let default_count = if self.seed.is_some() { 1 } else { 100 };
+        let seeds = Seeds {
+            first: self.seed.unwrap_or(1),
+            count: self.seeds.unwrap_or(default_count),
+            shape: self.shape,
+            readers: self.readers,
+            #[cfg(feature = "mutants")]
+            mutant: self.mutant,
+        };
+        match self.planned.runs(&seeds) {
+            Some(runs) => commands::planned::planned(&runs, file),
+            None => commands::sim(&seeds, file),
+        }
+    }
+}
+
+/// Options that select a workload, levels and faults, instead of a fully random simulation.
+#[derive(Args, Debug)]
+struct PlannedArgs {
+    /// Workload that the clients run.
+    #[arg(long)]
+    workload: Option<Workload>,
+    /// Consistency levels that the clients use.
+    #[arg(long)]
+    levels: Option<Levels>,
+    /// Faults to inject together, separated by commas.
+    #[arg(long, value_delimiter = ',')]
+    nemesis: Vec<Nemesis>,
+    /// Duration of the load in virtual seconds (default: 10).
+    #[arg(long)]
+    load_seconds: Option<u64>,
+    /// Replay a plan file that --shrunk wrote.
+    #[arg(long, conflicts_with_all = ["workload", "levels", "nemesis", "seeds"])]
+    plan: Option<PathBuf>,
+    /// Write the smallest plan that still fails to this file.
+    #[arg(long)]
+    shrunk: Option<PathBuf>,
+}
+
+impl PlannedArgs {
+    /// The runs asked for, if any of it was said.
+    fn runs(self, seeds: &Seeds) -> Option<PlannedRuns> {
+        let drawn = self.workload.is_some() || self.levels.is_some() || !self.nemesis.is_empty();
+        if !drawn && self.plan.is_none() {
+            return None;
+        }
+        let choice = Choice {
+            workload: self.workload.unwrap_or(Workload::All),
+            levels: self.levels.unwrap_or(Levels::Mixed),
+            nemeses: self.nemesis,
+            load_ms: self.load_seconds.unwrap_or(10) * 1000,
+        };
+        Some(PlannedRuns {
+            choice,
+            plan: self.plan,
+            first: seeds.first,
+            count: seeds.count,
+            shrunk: self.shrunk,
+            #[cfg(feature = "mutants")]
+            mutant: seeds.mutant.clone(),
+            #[cfg(not(feature = "mutants"))]
+            mutant: None,
+        })
+    }
+}
+
+/// Options of the `matrix` command.
+#[derive(Args, Debug)]
+pub struct MatrixArgs {
+    /// Stop starting new combinations after this many seconds, and report the rest as not run.
+    #[arg(long)]
+    budget_seconds: Option<u64>,
+    /// Seed for all combinations.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Duration of the load for each combination, in virtual seconds.
+    #[arg(long, default_value_t = 10)]
+    load_seconds: u64,
+    /// Run only the combinations whose name, `WORKLOAD LEVELS NEMESIS`, contains this text.
+    #[arg(long)]
+    only: Option<String>,
+    /// Write all results and the code path coverage to this file as JSON.
+    #[arg(long)]
+    json: Option<PathBuf>,
+}
+
+impl MatrixArgs {
+    /// Runs the matrix and returns whether all checks passed.
+    ///
+    /// # Errors
+    /// Fails if no combination matches `--only`, or a file cannot be written.
+    pub fn run(self) -> anyhow::Result<bool> {
+        commands::matrix::matrix(&MatrixOptions {
+            budget: self.budget_seconds.map(Duration::from_secs),
+            seed: self.seed,
+            load_ms: self.load_seconds * 1000,
+            only: self.only,
+            json: self.json,
+        })
+    }
+}
+
+/// Options of the `model` command.
+#[derive(Args, Debug)]
+pub struct ModelArgs {
+    /// Number of schedules to run.
+    #[arg(long, default_value_t = 100_000)]
+    schedules: u64,
+    /// Seed of the first schedule.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+}
+
+impl ModelArgs {
+    /// Runs the models and returns whether all checks passed.
+    #[must_use]
+    pub fn run(self) -> bool {
+        commands::model(self.schedules, self.seed)
+    }
+}
+
+/// Options of the `mutants` command.
+#[cfg(feature = "mutants")]
+#[derive(Args, Debug)]
+pub struct MutantsArgs {
+    /// Maximum number of simulated runs per mutant; models run 20 times as many schedules.
+    #[arg(long, default_value_t = 3000)]
+    budget: u64,
+    /// Run only the mutants whose name contains this text.
+    #[arg(long)]
+    pub only: Option<String>,
+    /// Write the results to this file as JSON: each mutant, the checker that detected it, and the number of runs.
+    #[arg(long)]
+    json: Option<PathBuf>,
+}
+
+#[cfg(feature = "mutants")]
+impl MutantsArgs {
+    /// Searches for the mutants with the models and the simulator, and returns whether all were detected.
+    ///
+    /// # Errors
+    /// Fails if no mutant matches `--only`, or the results cannot be written.
+    pub fn run(self) -> anyhow::Result<bool> {
+        commands::mutants::mutants(self.budget, self.only.as_deref(), self.create_json()?)
+    }
+
+    /// Creates the file that `--json` names, if any.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be created.
+    pub fn create_json(&self) -> anyhow::Result<Option<File>> {
+        self.json.as_deref().map(create).transpose()
+    }
+}
+
+fn create(path: &Path) -> anyhow::Result<File> {
+    File::create(path).with_context(|| format!("cannot write {}", path.display()))
+}

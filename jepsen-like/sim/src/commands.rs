@@ -1,0 +1,282 @@
+//! What the simulator's commands do and print.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::iter;
+use std::time::Instant;
+
+use clap::ValueEnum;
+use hansa_consistency::effect::Note;
+use hansa_consistency::mutants::Rules;
+use hansa_jepsen_check::commands::invocation;
+use hansa_jepsen_check::history::{Level, Status};
+use hansa_jepsen_check::parallel;
+
+use crate::matrix::is_led_to;
+use crate::model::{self, ModelOptions};
+use crate::sim::profile::Shape;
+use crate::sim::{self, Run};
+
+pub mod matrix;
+#[cfg(feature = "mutants")]
+pub mod mutants;
+pub mod planned;
+
+/// Which runs of the simulator to do.
+#[derive(Clone, Debug)]
+pub struct Seeds {
+    /// The first seed.
+    pub first: u64,
+    /// How many from there on.
+    pub count: u64,
+    /// Bends every run, instead of the shape that its seed stands for.
+    pub shape: Option<Shape>,
+    /// Whether readers follow changes.
+    pub readers: bool,
+    /// The broken rule to run with.
+    #[cfg(feature = "mutants")]
+    pub mutant: Option<String>,
+}
+
+/// Shapes that are only asked for: one of how many seeds is run once more in each.
+const AGAIN: [(Shape, u64); 11] = [
+    (Shape::Types, 3),
+    (Shape::Configured, 10),
+    (Shape::Homes, 10),
+    (Shape::Moving, 15),
+    (Shape::Sealing, 15),
+    (Shape::Astray, 15),
+    (Shape::ReadOnly, 30),
+    (Shape::Five, 30),
+    (Shape::Old, 30),
+    (Shape::Evicting, 60),
+    (Shape::OldNeighbours, 100),
+];
+
+/// One of so many seeds of each shape is run once more with readers of changes.
+const WITH_READERS: u64 = 5;
+
+/// Runs seeds of the simulator on all cores and reports; `true` when nothing was violated.
+///
+/// Where no shape is asked for, some of several seeds are run once more in those that no seed stands for.
+///
+/// The history written is that of the first run that violated something, else of the last.
+///
+/// # Errors
+/// When the history cannot be written, or the broken rule asked for does not exist.
+pub fn sim(seeds: &Seeds, history: Option<File>) -> anyhow::Result<bool> {
+    let begun = Instant::now();
+    sim::quiet_panics();
+    let mut totals = Totals::default();
+    let mut kept: Option<Run> = None;
+    let again = AGAIN.iter().filter(|_| seeds.shape.is_none());
+    let again = again.map(|(shape, of)| Seeds {
+        shape: Some(*shape),
+        count: seeds.count / of,
+        ..seeds.clone()
+    });
+    let all: Vec<Seeds> = iter::once(seeds.clone()).chain(again).collect();
+    let with_readers = all.iter().filter(|it| !it.readers).map(|it| Seeds {
+        readers: true,
+        count: it.count / WITH_READERS,
+        ..it.clone()
+    });
+    for seeds in all.iter().cloned().chain(with_readers) {
+        for run in parallel::in_parallel(seeds.first, seeds.count, runner(&seeds)?) {
+            totals.add(&run);
+            if !run.violations.is_empty() {
+                print_violations(&run, &seeds);
+            }
+            if seeds.count == 1 {
+                println!("seed {} trace {:016x}", run.seed, run.trace);
+            }
+            if kept.as_ref().is_none_or(|kept| kept.violations.is_empty()) {
+                kept = Some(run);
+            }
+        }
+    }
+    if let (Some(run), Some(file)) = (kept, history) {
+        run.history.write(file)?;
+    }
+    totals.print(begun.elapsed().as_secs_f64());
+    let idle = totals.idle();
+    for complaint in &idle {
+        println!("VIOLATED floor: {complaint}");
+    }
+    Ok(totals.violated == 0 && idle.is_empty())
+}
+
+/// What runs one seed.
+#[cfg(not(feature = "mutants"))]
+fn runner(seeds: &Seeds) -> anyhow::Result<impl Fn(u64) -> Run + Clone + Send + 'static> {
+    let (shape, readers) = (seeds.shape, seeds.readers);
+    Ok(move |seed| run_whole(seed, shape, readers))
+}
+
+/// What runs one seed.
+#[cfg(feature = "mutants")]
+fn runner(seeds: &Seeds) -> anyhow::Result<impl Fn(u64) -> Run + Clone + Send + 'static> {
+    let (shape, readers) = (seeds.shape, seeds.readers);
+    let candidate = match &seeds.mutant {
+        Some(name) => Some(mutants::named(name)?),
+        None => None,
+    };
+    Ok(move |seed| match &candidate {
+        Some(candidate) => candidate.run(seed, shape),
+        None => run_whole(seed, shape, readers),
+    })
+}
+
+/// One seed with all rules in force.
+fn run_whole(seed: u64, shape: Option<Shape>, readers: bool) -> Run {
+    sim::run_shaped(seed, Rules::default(), shape, |profile| {
+        if readers {
+            profile.add_readers();
+        }
+    })
+}
+
+fn print_violations(run: &Run, seeds: &Seeds) {
+    println!("seed {}:", run.seed);
+    for (property, explanation) in &run.violations {
+        println!(
+            "  VIOLATED {property}: {}",
+            explanation.replace('\n', "\n    ")
+        );
+    }
+    let mut replay = format!("{} sim --seed {}", invocation(), run.seed);
+    if let Some(value) = seeds.shape.and_then(|shape| shape.to_possible_value()) {
+        replay += &format!(" --shape {}", value.get_name());
+    }
+    if seeds.readers {
+        replay += " --readers";
+    }
+    #[cfg(feature = "mutants")]
+    if let Some(mutant) = &seeds.mutant {
+        replay += &format!(" --mutant {mutant}");
+    }
+    println!("  replay: {replay} --history history.jsonl");
+}
+
+/// Of each kind of operation at least so many must be done, percent. Under the worst shape it is about a third.
+const FLOOR_PERCENT: u64 = 10;
+/// Fewer operations of a kind than this, or fewer runs, tell nothing: one run may be all faults.
+const FLOOR_JUDGED_FROM: u64 = 100;
+/// See [`FLOOR_JUDGED_FROM`].
+const FLOOR_RUNS: u64 = 20;
+
+/// With so many runs a rare path that none of them took deserves a line of its own.
+const PROBES_JUDGED_FROM: u64 = 500;
+
+/// Prints how often each rare path of the core was taken, and which never.
+fn print_probes(count: impl Fn(&str) -> u64) {
+    println!("was this path hit:");
+    for note in Note::ALL {
+        let count = count(note.name());
+        println!("  {:<20} {count}", note.name());
+    }
+    let missed = Note::ALL.iter().map(|note| note.name());
+    let missed = missed.filter(|name| count(name) == 0 && is_led_to(name));
+    let missed: Vec<&str> = missed.collect();
+    if !missed.is_empty() {
+        println!("NEVER HIT: {}", missed.join(", "));
+    }
+}
+
+/// Sums over runs.
+#[derive(Default)]
+struct Totals {
+    runs: u64,
+    violated: u64,
+    operations: BTreeMap<&'static str, u64>,
+    /// Operations done and asked for, by level and by whether they write.
+    done: BTreeMap<(Level, bool), (u64, u64)>,
+    notes: BTreeMap<Note, u64>,
+    virtual_us: u64,
+    steps: u64,
+}
+
+impl Totals {
+    fn add(&mut self, run: &Run) {
+        self.runs += 1;
+        self.violated += u64::from(!run.violations.is_empty());
+        self.virtual_us += run.virtual_us;
+        self.steps += run.steps;
+        for record in run.history.records.iter().filter(|r| r.op.is_client()) {
+            let status = match record.status {
+                Status::Ok => "ok",
+                Status::Fail => "failed",
+                Status::Info => "unknown",
+            };
+            *self.operations.entry(status).or_default() += 1;
+            if let Some(level) = record.level.filter(|_| !record.is_refused()) {
+                let kind = (level, record.op.is_write());
+                let (done, asked) = self.done.entry(kind).or_default();
+                *done += u64::from(record.status == Status::Ok);
+                *asked += 1;
+            }
+        }
+        for (note, count) in &run.notes {
+            *self.notes.entry(*note).or_default() += count;
+        }
+    }
+
+    /// Kinds of operations of which nearly none was done: a core that refuses everything is not safe but useless.
+    fn idle(&self) -> Vec<String> {
+        let kinds = self.done.iter().filter(|_| self.runs >= FLOOR_RUNS);
+        let idle = kinds.filter(|(_, (done, asked))| {
+            *asked >= FLOOR_JUDGED_FROM && *done * 100 < *asked * FLOOR_PERCENT
+        });
+        let named = idle.map(|((level, writes), (done, asked))| {
+            let kind = if *writes { "writes" } else { "reads" };
+            format!("only {done} of {asked} {kind} at level {level:?} succeeded")
+        });
+        named.collect()
+    }
+
+    fn print(&self, seconds: f64) {
+        let virtual_s = self.virtual_us as f64 / 1e6;
+        println!(
+            "{} seeds, {:.0} virtual seconds in {seconds:.1} s ({:.0} times real time), {} steps",
+            self.runs,
+            virtual_s,
+            virtual_s / seconds.max(1e-9),
+            self.steps
+        );
+        println!("operations: {:?}", self.operations);
+        let count = |note: &Note| self.notes.get(note).copied().unwrap_or(0);
+        if self.runs >= PROBES_JUDGED_FROM {
+            let by_name: BTreeMap<&str, u64> =
+                Note::ALL.iter().map(|n| (n.name(), count(n))).collect();
+            print_probes(|name| by_name.get(name).copied().unwrap_or(0));
+        } else {
+            let named = Note::ALL
+                .iter()
+                .map(|n| format!("{} {}", n.name(), count(n)));
+            println!("paths: {}", named.collect::<Vec<_>>().join(", "));
+        }
+        println!(
+            "{} of {} seeds violated a property",
+            self.violated, self.runs
+        );
+    }
+}
+
+/// Runs the strong register alone, then a region's logs and their seals alone, each under so many random schedules;
+/// `true` when nothing was violated.
+#[must_use]
+pub fn model(schedules: u64, seed: u64) -> bool {
+    let begun = Instant::now();
+    let report = model::run(ModelOptions {
+        schedules,
+        seed,
+        ..ModelOptions::default()
+    });
+    println!("{report}");
+    println!("{:.1} s", begun.elapsed().as_secs_f64());
+    let begun = Instant::now();
+    let seals = model::seal::run(schedules, seed, None);
+    println!("{seals}");
+    println!("{:.1} s", begun.elapsed().as_secs_f64());
+    report.violations.is_empty() && seals.violation.is_none()
+}

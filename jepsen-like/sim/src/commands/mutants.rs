@@ -1,0 +1,146 @@
+//! `hansa-jepsen mutants`: breaks one rule after the other, and reports who noticed.
+
+use std::fs::File;
+use std::time::Instant;
+
+use anyhow::bail;
+use hansa_consistency::mutants::Mutant;
+use hansa_jepsen_check::commands::invocation;
+use hansa_jepsen_check::mutant_table::{MutantRow, MutantVerdict, print_summary};
+
+use crate::model;
+use crate::sim::mutants::Candidate;
+use crate::sim::quiet_panics;
+
+/// Schedules of a model that one run of the simulator is worth.
+const SCHEDULES_PER_RUN: u64 = 20;
+
+/// The broken rule of this name.
+///
+/// # Errors
+/// When there is none: names them all.
+pub fn named(name: &str) -> anyhow::Result<Candidate> {
+    let mut all = Candidate::all();
+    let Some(at) = all.iter().position(|candidate| candidate.name == name) else {
+        bail!("unknown mutant {name}; available mutants: {}", names(&all));
+    };
+    Ok(all.swap_remove(at))
+}
+
+fn names(candidates: &[Candidate]) -> String {
+    let names: Vec<&str> = candidates.iter().map(|c| c.name.as_str()).collect();
+    names.join(", ")
+}
+
+/// Breaks one rule after the other and asks the model that knows the rule, if one does, and the simulator;
+/// `true` when each was noticed by at least one of them. The table is printed, and written to `json`.
+///
+/// # Errors
+/// When no rule's name contains `only`, or the table cannot be written.
+pub fn mutants(budget: u64, only: Option<&str>, json: Option<File>) -> anyhow::Result<bool> {
+    quiet_panics();
+    let mut candidates = Candidate::all();
+    let all = names(&candidates);
+    candidates.retain(|c| only.is_none_or(|part| c.name.contains(part)));
+    if candidates.is_empty() {
+        bail!(
+            "no mutant name contains {}; available mutants: {all}",
+            only.unwrap_or_default()
+        );
+    }
+    println!("{:<34} {:<44} simulator", "broken rule", "model");
+    let mut rows = Vec::new();
+    for candidate in &candidates {
+        let row = search(candidate, budget);
+        row.print();
+        rows.push(row);
+    }
+    if let Some(file) = json {
+        serde_json::to_writer_pretty(file, &rows)?;
+    }
+    let caught = print_summary(&rows);
+    println!("replay: {} sim --mutant RULE --seed RUN", invocation());
+    Ok(caught)
+}
+
+/// Searches for one mutant with the model that knows it, if any, and with the simulator.
+fn search(candidate: &Candidate, budget: u64) -> MutantRow {
+    let rule = candidate.name.clone();
+    let known = model::mutants();
+    let is_named = |it: &Mutant| format!("{it:?}") == rule;
+    let of_register = known.iter().map(|it| it.0).find(is_named);
+    let of_seals = model::seal::MUTANTS.iter().copied().find(is_named);
+    let model = of_register.map(|it| ask_model(it, budget));
+    let model = model.or_else(|| of_seals.map(|it| ask_seal_model(it, budget)));
+    MutantRow {
+        model,
+        simulator: (!candidate.is_scripted()).then(|| ask_simulator(candidate, budget)),
+        processes: None,
+        rule,
+    }
+}
+
+fn ask_simulator(candidate: &Candidate, budget: u64) -> MutantVerdict {
+    let begun = Instant::now();
+    let found = candidate.catch(budget);
+    let seconds = begun.elapsed().as_secs_f64();
+    match found {
+        Some(found) => MutantVerdict {
+            caught: true,
+            runs: found.after,
+            checker: Some(found.by),
+            also: found.also,
+            seed: Some(found.seed),
+            seconds,
+            not_here: None,
+            equivalent: None,
+            control: Vec::new(),
+        },
+        None => MutantVerdict {
+            caught: false,
+            runs: budget,
+            checker: None,
+            also: Vec::new(),
+            seed: None,
+            seconds,
+            not_here: None,
+            equivalent: None,
+            control: Vec::new(),
+        },
+    }
+}
+
+fn ask_model(mutant: Mutant, budget: u64) -> MutantVerdict {
+    let begun = Instant::now();
+    let found = model::catch(mutant, budget * SCHEDULES_PER_RUN);
+    of_model(
+        begun,
+        budget,
+        found.map(|found| (found.schedules, found.what)),
+    )
+}
+
+/// Asks the model of a region's logs.
+fn ask_seal_model(mutant: Mutant, budget: u64) -> MutantVerdict {
+    let begun = Instant::now();
+    let report = model::seal::run(budget * SCHEDULES_PER_RUN, 1, Some(mutant));
+    let found = report.violation.map(|it| (report.schedules, it.what));
+    of_model(begun, budget, found)
+}
+
+/// What a model found, after how many schedules.
+fn of_model(begun: Instant, budget: u64, found: Option<(u64, String)>) -> MutantVerdict {
+    let what = |what: &str| what.lines().next().unwrap_or_default().to_owned();
+    let schedules = found.as_ref().map(|(schedules, _)| *schedules);
+    MutantVerdict {
+        caught: found.is_some(),
+        runs: schedules.unwrap_or(budget * SCHEDULES_PER_RUN),
+        checker: found.map(|(_, found)| what(&found)),
+        also: Vec::new(),
+        seed: None,
+        seconds: begun.elapsed().as_secs_f64(),
+        not_here: None,
+        equivalent: None,
+        control: Vec::new(),
+    }
+}

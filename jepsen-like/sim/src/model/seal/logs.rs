@@ -1,0 +1,181 @@
+//! How entries are appended in a term, committed and applied: `replica/logs/append.rs` and `term.rs` of the core.
+
+use hansa_consistency::mutants::Mutant;
+
+use super::ballots::Ballot;
+use super::world::{At, Body, Stage, World, place};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Entry {
+    /// Which write of the schedule it is, wherever it stands.
+    pub(super) write: usize,
+    pub(super) clock: u64,
+}
+
+/// A writer's log as one replica holds it.
+#[derive(Default)]
+pub(super) struct Log {
+    pub(super) entries: Vec<Entry>,
+    /// So many are known to be committed, and are shown.
+    pub(super) applied: usize,
+}
+
+impl Log {
+    /// Takes out what lies behind `end` and is not applied.
+    pub(super) fn cut(&mut self, end: usize) -> Vec<Entry> {
+        let end = end.clamp(self.applied, self.entries.len());
+        self.entries.split_off(end)
+    }
+}
+
+impl World {
+    /// A client writes at a node, if that serves the shard.
+    pub(super) fn write(&mut self, me: usize) {
+        let serving = &self.sets[usize::from(self.nodes[me].stage == Stage::Moved)];
+        if self.votes(me) && serving.iter().any(|it| place(*it) == me) {
+            let (write, clock) = (self.now as usize, self.tick(me));
+            self.nodes[me].logs[me].entries.push(Entry { write, clock });
+            self.nodes[me].waiting.push(write);
+            self.push(me);
+        }
+    }
+
+    fn may_commit(&self, me: usize) -> bool {
+        self.nodes[me].seals[me].is_open() || self.breaks(Mutant::CommitsBetweenTerms)
+    }
+
+    /// A writer sends its region what is not committed, unless it is between two terms.
+    pub(super) fn push(&mut self, me: usize) {
+        self.commit_held(me);
+        let (log, term) = (&self.nodes[me].logs[me], self.nodes[me].seals[me].term);
+        if self.may_commit(me) && log.applied < log.entries.len() {
+            let append = Body::Append(term, log.applied, log.entries[log.applied..].to_vec());
+            self.send_to_region((me, me), &append);
+        }
+    }
+
+    pub(super) fn on_append(&mut self, at: At, term: Ballot, first: usize, entries: &[Entry]) {
+        let (me, writer) = at;
+        if !self.commits(me, me) {
+            return;
+        }
+        if self.promise(at, term) {
+            self.know_chosen(at, term);
+        } else {
+            self.refuse(at, writer, term);
+            if !self.breaks(Mutant::OldSeals) {
+                return;
+            }
+        }
+        match first <= self.nodes[me].logs[writer].entries.len() {
+            true => self.take_run(at, first, entries, first),
+            false => self.send(at, writer, Body::Pull),
+        }
+        self.acknowledge(at);
+    }
+
+    /// Logs entries that follow the `first` ones without a gap, over whatever is not applied there, and applies up to `committed`.
+    pub(super) fn take_run(&mut self, at: At, first: usize, entries: &[Entry], committed: usize) {
+        let log = &mut self.nodes[at.0].logs[at.1];
+        for (seq, entry) in (first..).zip(entries) {
+            match log.entries.get_mut(seq) {
+                Some(held) if seq >= log.applied => *held = *entry,
+                Some(_) => {}
+                None => log.entries.push(*entry),
+            }
+        }
+        self.apply(at, committed);
+    }
+
+    /// Shows what is held of a log up to `end`. The writer answers its clients.
+    pub(super) fn apply(&mut self, at @ (me, writer): At, end: usize) {
+        self.judge_holders(at, end);
+        let node = &mut self.nodes[me];
+        let log = &mut node.logs[writer];
+        for entry in log.entries.iter().take(end).skip(log.applied) {
+            self.ledger.shown(at, log.applied, *entry);
+            log.applied += 1;
+            node.clock = node.clock.max(entry.clock);
+            if let Some(waits) = node.waiting.iter().position(|it| *it == entry.write) {
+                node.waiting.remove(waits);
+                self.ledger.answered(writer, log.applied, *entry);
+            }
+        }
+    }
+
+    fn acknowledge(&mut self, at @ (me, writer): At) {
+        let (log, seal) = (&self.nodes[me].logs[writer], self.nodes[me].seals[writer]);
+        let takes = (seal.is_open() || self.breaks(Mutant::OldSeals)) && self.votes(me);
+        if writer != me && (takes || !self.commits(me, me)) {
+            self.send(at, writer, Body::Acknowledge(seal.term, log.entries.len()));
+        }
+    }
+
+    pub(super) fn on_acknowledge(&mut self, me: usize, from: usize, term: Ballot, end: usize) {
+        if term == self.nodes[me].seals[me].term || self.breaks(Mutant::VoidAcknowledged) {
+            let node = &mut self.nodes[me];
+            let held = end.min(node.logs[me].entries.len());
+            node.acknowledged[from] = node.acknowledged[from].max(held);
+            self.commit_held(me);
+        }
+    }
+
+    /// A writer commits its log as far as a majority holds it.
+    fn commit_held(&mut self, me: usize) {
+        let node = &self.nodes[me];
+        let (log, term) = (&node.logs[me], node.seals[me].term);
+        if log.applied == log.entries.len() || !self.may_commit(me) {
+            return;
+        }
+        let holds = |it| match it == me || self.breaks(Mutant::CommittedAlone) {
+            true => Some(log.entries.len()),
+            false => Some(node.acknowledged[it]),
+        };
+        let end = self.committers(me).reached_value(|it| holds(place(it)));
+        if let Some(end) = end.filter(|it| *it > log.applied) {
+            self.apply((me, me), end);
+            self.send_to_region((me, me), &Body::Committed(term, end));
+            self.ship((me, me), self.nodes.len() - 1);
+        }
+    }
+
+    pub(super) fn on_committed(&mut self, at: At, term: Ballot, end: usize) {
+        if term == self.nodes[at.0].seals[at.1].term || self.breaks(Mutant::VoidApplied) {
+            self.apply(at, end);
+        }
+    }
+
+    /// Sends what is applied of a log, and up to when that is all.
+    pub(super) fn ship(&mut self, at @ (me, writer): At, to: usize) {
+        let closed = self.closed_timestamp(at);
+        let log = &self.nodes[me].logs[writer];
+        let entries = log.entries[..log.applied].to_vec();
+        self.send(at, to, Body::Entries(entries, closed));
+    }
+
+    pub(super) fn on_entries(&mut self, at @ (me, writer): At, entries: &[Entry], closed: u64) {
+        if entries.len() > self.nodes[me].logs[writer].applied {
+            self.take_run(at, 0, entries, entries.len());
+            self.acknowledge(at);
+        }
+        self.nodes[me].relayed[writer] = self.nodes[me].relayed[writer].max(closed);
+    }
+
+    /// A writer begins a term behind `end`: what lay behind that it writes again, with new clock values.
+    pub(super) fn write_rest_again(&mut self, me: usize, end: usize) {
+        self.apply((me, me), end);
+        self.nodes[me].acknowledged.fill(0);
+        let rest = self.nodes[me].logs[me].cut(end);
+        if !self.votes(me) || self.breaks(Mutant::RestDropped) {
+            return;
+        }
+        for mut entry in rest {
+            if !self.breaks(Mutant::KeepsClocks) {
+                entry.clock = self.tick(me);
+            }
+            self.nodes[me].logs[me].entries.push(entry);
+            self.ledger.count("entries written again");
+        }
+        self.push(me);
+    }
+}

@@ -1,0 +1,29 @@
+//! The rules of the core that the model of seals has, too.
+
+use hansa_consistency::mutants::Mutant;
+
+/// The model can leave out each of them, in every build, and has to notice.
+pub const MUTANTS: &[Mutant] = &[
+    Mutant::CommittedAlone,
+    Mutant::OldSeals,
+    Mutant::SealNotDurable,
+    Mutant::SealsAlone,
+    Mutant::Longest,
+    Mutant::SaysEarly,
+    Mutant::VouchedWithoutEnds,
+    Mutant::VouchesAfterPromise,
+    Mutant::VouchedByOne,
+    Mutant::CommitsBetweenTerms,
+    Mutant::KeepsClocks,
+    Mutant::RestDropped,
+    Mutant::VoidKept,
+    Mutant::VoidAcknowledged,
+    Mutant::VoidApplied,
+    Mutant::BlankCounts,
+    Mutant::ForgetsPromises,
+    Mutant::TrustsWhoeverStarts,
+    Mutant::HeartbeatOverGap,
+    Mutant::OvertakenBelieved,
+    Mutant::CommittedByNew,
+    Mutant::MoveEndsUnsealed,
+];

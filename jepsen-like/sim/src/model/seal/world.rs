@@ -1,0 +1,238 @@
+//! The replicas of one shard and the messages between them: the state of a schedule.
+
+use hansa_consistency::key::NodeId;
+use hansa_consistency::mutants::Mutant;
+use hansa_consistency::quorum::Committers;
+
+use super::ballots::{Attempt, Ballot, Seal, Step};
+use super::ledger::Ledger;
+use super::logs::{Entry, Log};
+use super::vouching::{Heartbeat, Peer};
+use crate::model::trace::Trace;
+
+/// The most nodes of a schedule. The last one of each is of another region, and only reads.
+pub(super) const NODES: usize = 7;
+
+/// Something for each node.
+pub(super) type Each<T> = [T; NODES];
+
+/// How far the shard has moved. One that does not move stays in the first stage.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(super) enum Stage {
+    #[default]
+    Learning,
+    Joint,
+    Moved,
+}
+
+/// Whether a replica remembers what it has promised.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum Standing {
+    #[default]
+    Voting,
+    /// It has lost its disk, and takes no part in seals.
+    Lost,
+    /// It takes part again, and is blank of each log until it has accepted this ballot or a later one.
+    Blank(Ballot),
+}
+
+/// One node. Its logs, seals and attempts are by writer.
+#[derive(Default)]
+pub(super) struct Replica {
+    pub(super) logs: Each<Log>,
+    pub(super) seals: Each<Seal>,
+    pub(super) attempts: Each<Option<Attempt>>,
+    /// The closed timestamp of each writer that came with pulled entries.
+    pub(super) relayed: Each<u64>,
+    pub(super) peers: Each<Peer>,
+    /// How far each peer has said that it holds this node's log.
+    pub(super) acknowledged: Each<usize>,
+    /// The writes whose clients wait here.
+    pub(super) waiting: Vec<usize>,
+    pub(super) clock: u64,
+    pub(super) stage: Stage,
+    pub(super) standing: Standing,
+}
+
+/// What is said about a writer's log.
+#[derive(Clone, Debug)]
+pub(super) enum Body {
+    /// Entries of this term, behind so many that are committed.
+    Append(Ballot, usize, Vec<Entry>),
+    /// So many entries of this term are held.
+    Acknowledge(Ballot, usize),
+    /// So many entries of this term are committed.
+    Committed(Ballot, usize),
+    Pull,
+    /// All that the sender has applied, and its closed timestamp.
+    Entries(Vec<Entry>, u64),
+    Heartbeat(Heartbeat),
+    Seal(Ballot, Step),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Message {
+    pub(super) from: usize,
+    pub(super) to: usize,
+    writer: usize,
+    clock: u64,
+    stage: Stage,
+    pub(super) body: Body,
+}
+
+/// A node, and the writer whose log it is concerned with.
+pub(super) type At = (usize, usize);
+
+pub(super) struct World {
+    pub(super) nodes: Vec<Replica>,
+    /// The replicas of the region before a move and after it.
+    pub(super) sets: [Vec<NodeId>; 2],
+    /// By stage.
+    committers: [Committers; 3],
+    /// What was sent, and is not in the network yet.
+    pub(super) sent: Vec<Message>,
+    /// The step of the schedule, and by how much each wall clock is ahead of it.
+    pub(super) now: u64,
+    pub(super) skews: Each<u64>,
+    /// How long each writer's log was when the writer had done stage joint.
+    pub(super) joint_ends: Each<Option<usize>>,
+    broken: Option<Mutant>,
+    pub(super) ledger: Ledger,
+    pub(super) trace: Trace,
+}
+
+/// The place of a node in [`Each`].
+pub(super) fn place(node: NodeId) -> usize {
+    usize::from(node.0)
+}
+
+impl World {
+    pub(super) fn new(sets: [Vec<NodeId>; 2], broken: Option<Mutant>, trace: Trace) -> World {
+        let of = |sets: &[Vec<NodeId>]| Committers::new(sets.to_vec());
+        let joint = usize::from(broken == Some(Mutant::CommittedByNew));
+        let count = of(&sets).nodes().count() + 1;
+        World {
+            nodes: (0..count).map(|_| Replica::default()).collect(),
+            committers: [of(&sets[..1]), of(&sets[joint..]), of(&sets[1..])],
+            sets,
+            sent: Vec::new(),
+            now: 0,
+            skews: Each::default(),
+            joint_ends: Each::default(),
+            broken,
+            ledger: Ledger::default(),
+            trace,
+        }
+    }
+
+    pub(super) fn breaks(&self, rule: Mutant) -> bool {
+        self.broken == Some(rule)
+    }
+
+    /// Who commits entries, as far as a node knows.
+    pub(super) fn committers(&self, me: usize) -> &Committers {
+        &self.committers[self.nodes[me].stage as usize]
+    }
+
+    /// Whether `node` is one of them.
+    pub(super) fn commits(&self, me: usize, node: usize) -> bool {
+        self.committers(me).has(NodeId(node as u16))
+    }
+
+    /// How many nodes may have written, as far as one knows: they are the first ones.
+    pub(super) fn writers(&self, me: usize) -> usize {
+        match self.nodes[me].stage {
+            Stage::Learning => self.sets[0].len(),
+            Stage::Joint | Stage::Moved => self.nodes.len() - 1,
+        }
+    }
+
+    pub(super) fn votes(&self, me: usize) -> bool {
+        self.nodes[me].standing == Standing::Voting
+    }
+
+    /// A new value of a node's hybrid clock.
+    pub(super) fn tick(&mut self, me: usize) -> u64 {
+        let clock = &mut self.nodes[me].clock;
+        *clock = (*clock + 1).max(self.now + self.skews[me]);
+        *clock
+    }
+
+    pub(super) fn latest_clock(&self) -> u64 {
+        self.nodes.iter().fold(0, |most, it| most.max(it.clock))
+    }
+
+    pub(super) fn send(&mut self, (from, writer): At, to: usize, body: Body) {
+        let Replica { clock, stage, .. } = self.nodes[from];
+        self.sent.push(Message {
+            from,
+            to,
+            writer,
+            clock,
+            stage,
+            body,
+        });
+    }
+
+    /// Sends to all that commit, but for the writer.
+    pub(super) fn send_to_region(&mut self, at @ (me, writer): At, body: &Body) {
+        for to in 0..self.nodes.len() {
+            if to != writer && self.commits(me, to) {
+                self.send(at, to, body.clone());
+            }
+        }
+    }
+
+    pub(super) fn deliver(&mut self, message: Message) {
+        let (from, me, clock) = (message.from, message.to, message.clock);
+        let describe = || format!("{message:?}");
+        self.trace.note(self.now, (from, me, clock), describe);
+        self.learn_stage(me, message.stage);
+        self.nodes[me].clock = self.nodes[me].clock.max(clock);
+        let at = (me, message.writer);
+        match message.body {
+            Body::Append(term, first, entries) => self.on_append(at, term, first, &entries),
+            Body::Acknowledge(term, end) => self.on_acknowledge(me, from, term, end),
+            Body::Committed(term, end) => self.on_committed(at, term, end),
+            Body::Pull => self.ship(at, from),
+            Body::Entries(entries, closed) => self.on_entries(at, &entries, closed),
+            Body::Heartbeat(heartbeat) => self.on_heartbeat(me, from, clock, &heartbeat),
+            Body::Seal(..) if message.stage < self.nodes[me].stage => {}
+            Body::Seal(ballot, step) => self.on_seal(at, from, ballot, step),
+        }
+    }
+
+    /// A node hears of a stage. By the end of stage joint it has fetched what each writer had logged when that had done the stage.
+    pub(super) fn learn_stage(&mut self, me: usize, stage: Stage) {
+        let node = &mut self.nodes[me];
+        if stage <= node.stage {
+            return;
+        }
+        (node.stage, node.attempts) = (stage, Each::default());
+        if node.standing != Standing::Voting {
+            node.standing = Standing::Lost;
+        }
+        for (writer, end) in self.joint_ends.into_iter().enumerate() {
+            if let Some(end) = end.filter(|_| stage == Stage::Moved) {
+                let entries = self.ledger.committed[writer][..end].to_vec();
+                self.take_run((me, writer), 0, &entries, end);
+            }
+        }
+    }
+
+    /// A node forgets what is not on its disk.
+    pub(super) fn crash(&mut self, me: usize) {
+        let (forgets_seals, votes) = (self.breaks(Mutant::SealNotDurable), self.votes(me));
+        let node = &mut self.nodes[me];
+        (node.attempts, node.acknowledged, node.waiting) = Default::default();
+        for peer in &mut node.peers {
+            *peer = peer.stored(&node.logs);
+        }
+        if forgets_seals {
+            node.seals = Each::default();
+        }
+        if !votes {
+            node.standing = Standing::Lost;
+        }
+    }
+}

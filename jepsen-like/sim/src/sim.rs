@@ -1,0 +1,224 @@
+//! The deterministic simulator: the real core between simulated disks, clocks and a simulated network,
+//! in virtual time.
+//!
+//! A run has two phases. First clients act while faults strike: safety must hold. Then everything
+//! heals, and within a bound every replica must show the same: liveness. The history is judged by the
+//! same checkers as one of real processes, and invariants no client can see are watched on the way.
+
+pub mod client;
+pub mod disk;
+pub mod faults;
+pub mod forgotten;
+pub mod invariants;
+pub mod late_writes;
+pub mod liveness;
+pub mod loss;
+#[cfg(feature = "mutants")]
+pub mod mutants;
+pub mod network;
+pub mod node;
+pub mod profile;
+pub mod random_faults;
+pub mod readers;
+pub mod repair;
+pub mod scenario;
+pub mod several;
+mod shares;
+mod unrecoverable;
+pub mod world;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use hansa_consistency::effect::Note;
+use hansa_consistency::mutants::Rules;
+use hansa_jepsen_check::checker::{self, Verdict};
+use hansa_jepsen_check::history::History;
+use hansa_jepsen_check::nemesis::{Nemesis, Planned};
+
+use profile::{Profile, Shape};
+use scenario::Scenario;
+use world::World;
+
+/// How long after healing all replicas must be equal, virtual microseconds.
+const CONVERGED_WITHIN_US: u64 = 60_000_000;
+
+/// The outcome of one seed.
+#[derive(Debug)]
+pub struct Run {
+    /// The seed.
+    pub seed: u64,
+    /// What was recorded.
+    pub history: History,
+    /// A fingerprint of the whole run: equal for equal seeds and code.
+    pub trace: u64,
+    /// Virtual time that passed, microseconds.
+    pub virtual_us: u64,
+    /// Steps taken by all replicas.
+    pub steps: u64,
+    /// Rare paths that were taken, with their counts.
+    pub notes: BTreeMap<Note, u64>,
+    /// Kinds of planned faults that could not be carried out, and why.
+    pub refused: BTreeMap<Nemesis, String>,
+    /// What was violated: property and explanation.
+    pub violations: Vec<(String, String)>,
+}
+
+thread_local! {
+    /// Where and why this thread panicked last.
+    static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
+}
+
+/// Keeps panics off the screen: one in a run is reported as a violation of its seed, with its place.
+pub fn quiet_panics() {
+    std::panic::set_hook(Box::new(|panic| {
+        PANIC.set(Some(panic.to_string()));
+    }));
+}
+
+/// Runs one seed under the given rules, with the shape the seed stands for.
+#[must_use]
+pub fn run(seed: u64, rules: Rules) -> Run {
+    run_shaped(seed, rules, None, |_| {})
+}
+
+/// Runs one seed, bent by `shape` instead of the one it stands for, and then by `disk`.
+#[must_use]
+pub fn run_shaped(
+    seed: u64,
+    rules: Rules,
+    shape: Option<Shape>,
+    disk: impl Fn(&mut Profile),
+) -> Run {
+    let mut profile = Profile::of(seed, shape);
+    disk(&mut profile);
+    guarded(seed, || simulate(seed, profile, rules, &[]))
+}
+
+/// Runs a scenario, bent by `disk`.
+#[must_use]
+pub fn run_scenario(scenario: &Scenario, rules: Rules, disk: impl Fn(&mut Profile)) -> Run {
+    let mut profile = scenario.profile();
+    disk(&mut profile);
+    let seed = scenario.seed;
+    guarded(seed, || simulate(seed, profile, rules, &scenario.planned))
+}
+
+/// A panic in a run is a violation.
+fn guarded(seed: u64, run: impl FnOnce() -> Run) -> Run {
+    let outcome = catch_unwind(AssertUnwindSafe(run));
+    outcome.unwrap_or_else(|panic| {
+        let text = panic.downcast_ref::<String>().cloned();
+        let text = text.or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned()));
+        let text = PANIC.take().or(text);
+        Run {
+            seed,
+            history: History::default(),
+            trace: 0,
+            virtual_us: 0,
+            steps: 0,
+            notes: BTreeMap::new(),
+            refused: BTreeMap::new(),
+            violations: vec![("assertion".into(), text.unwrap_or_default())],
+        }
+    })
+}
+
+fn simulate(seed: u64, profile: Profile, rules: Rules, planned: &[Planned]) -> Run {
+    let load_us = profile.load_us;
+    let mut world = World::new(seed, profile, rules);
+    world.follow(planned);
+    // With planned faults, the checkers judge availability, and would count a cancelled operation as an outage.
+    if planned.is_empty() {
+        world.allow_cancellations(seed);
+    }
+    world.run_until(load_us + 4_000_000);
+    world.heal();
+    let deadline = world.now_us + CONVERGED_WITHIN_US;
+    while world.now_us < deadline {
+        world.run_until(world.now_us + 1_000_000);
+        if world.converged() {
+            break;
+        }
+    }
+    let converged = world.converged();
+    let untold = match converged {
+        true => world.finish_readers(),
+        false => Vec::new(),
+    };
+    // It damages rows at any node, and where shards move not all hold them.
+    let unrepaired = match converged && world.profile.move_us == 0 {
+        true => repair::demand(&mut world, seed),
+        false => Vec::new(),
+    };
+    world.record_finals();
+    let unanswered = match converged {
+        true => liveness::demand(&mut world),
+        false => Vec::new(),
+    };
+    finish_history(&mut world, seed);
+    let mut violations: Vec<(String, String)> = Vec::new();
+    let named = |name: &str, text: &String| (name.to_owned(), text.clone());
+    violations.extend(world.failures.iter().map(|f| named("opens", f)));
+    violations.extend(
+        world
+            .invariants
+            .violations()
+            .iter()
+            .map(|v| named("invariant", v)),
+    );
+    if !converged {
+        let mut text = "replicas were not equal a minute after everything had healed".to_owned();
+        for status in world.statuses() {
+            text += &format!("\n{status:?}");
+        }
+        text += &repair::differences(&world);
+        violations.push(("converges".into(), text));
+    }
+    violations.extend(untold.iter().take(3).map(|u| named("changes", u)));
+    violations.extend(unrepaired.iter().map(|u| named("repair", u)));
+    violations.extend(unanswered.iter().take(3).map(|u| named("liveness", u)));
+    // That checker takes all regions of a history for the voters of every key. Where shards move, Q1 is watched instead.
+    let fits = |(name, _): &(String, String)| world.profile.move_us == 0 || name != "receipts";
+    violations.extend(judge(&world.history).into_iter().filter(fits));
+    Run {
+        seed,
+        trace: world.trace(),
+        virtual_us: world.now_us,
+        steps: world.steps(),
+        notes: world.notes,
+        refused: world.faults.refused,
+        history: world.history,
+        violations,
+    }
+}
+
+/// Makes the history of a run ready for the checkers: what was lost with a right to be is taken out.
+fn finish_history(world: &mut World, seed: u64) {
+    // With more replicas nothing is acknowledged that one disk alone holds.
+    if world.profile.replicas == 1 {
+        world.losses.forgive(&world.nodes, &mut world.history);
+    }
+    world
+        .late
+        .excuse(&world.losses, &world.forgotten, &mut world.history);
+    world.forgotten.renumber(&mut world.history);
+    for record in &mut world.history.records {
+        record.run = "sim".into();
+        record.seed = seed;
+    }
+}
+
+/// What every checker has to say against a history; an undecided one counts.
+#[must_use]
+pub fn judge(history: &History) -> Vec<(String, String)> {
+    checker::check_all(history)
+        .into_iter()
+        .filter_map(|(name, verdict)| match verdict {
+            Verdict::Ok => None,
+            Verdict::Violation(violation) => Some((name.to_owned(), violation.render(history))),
+            Verdict::Unknown { why } => Some((name.to_owned(), format!("undecided: {why}"))),
+        })
+        .collect()
+}

@@ -1,0 +1,124 @@
+//! The checkers take a register's versions for rising. They do until a deletion is forgotten: the next write below level strong finds no
+//! row, and begins at strong version 0 again. Such a write is given the strong version of the deletion in the history, as it would
+//! have had a moment earlier. One that was asked before any replica had forgotten the row is left as it is.
+
+use std::collections::BTreeMap;
+
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::effect::{Effect, Note};
+use hansa_consistency::key::Row;
+use hansa_consistency::port::{Family, Reader, Write};
+use hansa_consistency::record::Record as Stored;
+use hansa_consistency::value::State;
+use hansa_jepsen_check::history::{History, Record, Status};
+
+use super::client::rows_of;
+
+/// The hexadecimal digits with which a register's version begins: its strong version.
+const STRONG_DIGITS: usize = 8;
+
+/// The registers that a step forgets, with their strong versions. `disk` has not seen the step's writes yet.
+pub fn forgotten_by(effects: &[Effect], disk: &dyn Reader) -> Vec<(Row, u32)> {
+    if !effects
+        .iter()
+        .any(|it| matches!(it, Effect::Note(Note::DeletionForgotten)))
+    {
+        return Vec::new();
+    }
+    let writes = effects.iter().flat_map(|it| match it {
+        Effect::Persist(writes) => &writes[..],
+        _ => &[],
+    });
+    let register = |write: &Write| {
+        let stored = Stored::from_record(&disk.get(Family::Data, &write.key).ok()??).ok()?;
+        let row = Row::from_bytes(write.key.clone())?;
+        matches!(stored.state, State::Register(_)).then(|| (row, stored.state.strong_version()))
+    };
+    let deletions = writes.filter(|it| it.family == Family::Data && it.value.is_none());
+    deletions.filter_map(register).collect()
+}
+
+/// Gives a version another name, wherever a history shows it.
+pub fn replace_version(history: &mut History, was: &str, is: &str) {
+    for record in &mut history.records {
+        let text = serde_json::to_string(record).unwrap_or_default();
+        if text.contains(was)
+            && let Ok(changed) = serde_json::from_str(&text.replace(was, is))
+        {
+            *record = changed;
+        }
+    }
+}
+
+/// The version of a write. Where its outcome is unknown, later reads may show it: with its value, under a version that no answered write has.
+fn versions_of<'a>(write: &'a Record, history: &'a History) -> impl Iterator<Item = &'a String> {
+    let is_unknown = write.status == Status::Info && write.etag.is_none();
+    let records = if is_unknown {
+        &history.records[..]
+    } else {
+        &[]
+    };
+    let of_key = move || records.iter().filter(move |it| it.key == write.key);
+    let shows_it = move |it: &&Record| {
+        !it.op.is_write() && it.value == write.value && it.complete_ns >= Some(write.invoke_ns)
+    };
+    let is_answered = move |etag: &String| {
+        of_key()
+            .any(|it| it.op.is_write() && it.status == Status::Ok && it.etag.as_ref() == Some(etag))
+    };
+    let shown = of_key().filter(shows_it).filter_map(|it| it.etag.as_ref());
+    write
+        .etag
+        .iter()
+        .chain(shown.filter(move |it| !is_answered(it)))
+}
+
+/// When each row was forgotten by some replica, nanoseconds of the run, and with which strong version.
+#[derive(Debug, Default)]
+pub struct Forgotten(BTreeMap<Row, Vec<(u64, u32)>>);
+
+impl Forgotten {
+    /// A replica has forgotten these.
+    pub fn note(&mut self, at_ns: u64, rows: Vec<(Row, u32)>) {
+        for (row, version) in rows.into_iter().filter(|(_, version)| *version > 0) {
+            self.0.entry(row).or_default().push((at_ns, version));
+        }
+    }
+
+    /// Renumbers the writes that began anew, wherever the history shows their versions.
+    pub fn renumber(&self, history: &mut History) {
+        let writes = history.records.iter();
+        let writes = writes.filter(|it| it.op.is_write() && !self.0.is_empty());
+        let versions = writes.flat_map(|it| versions_of(it, history).map(move |etag| (it, etag)));
+        let renumbered: Vec<_> = versions.filter_map(|it| self.renumbered(it)).collect();
+        for (was, is) in renumbered {
+            replace_version(history, &was, &is);
+        }
+    }
+
+    /// The highest strong version with which a row was forgotten by then; 0 for none.
+    #[must_use]
+    pub fn version(&self, row: &Row, by_ns: u64) -> u32 {
+        let before = self
+            .0
+            .get(row)
+            .into_iter()
+            .flatten()
+            .filter(|it| it.0 <= by_ns);
+        before.map(|(_, version)| *version).max().unwrap_or(0)
+    }
+
+    /// The version of such a write, and the one that it is given.
+    fn renumbered(&self, (write, etag): (&Record, &String)) -> Option<(String, String)> {
+        let rows = rows_of(write);
+        let version = rows
+            .iter()
+            .map(|it| self.version(it, write.invoke_ns))
+            .max()?;
+        let (own, rest) = etag.split_at_checked(STRONG_DIGITS)?;
+        // Behind the clock value stands 1 for a write below level strong.
+        let is_eventual = rest.get(16..18) == Some("01");
+        (is_eventual && u32::from_str_radix(own, 16).ok()? < version)
+            .then(|| (etag.clone(), format!("{version:08x}{rest}")))
+    }
+}

@@ -1,0 +1,128 @@
+//! What an eviction gives up. *Late* writes are those that only the evicted region had when a node of it put its store aside. They stay
+//! acknowledged, so they have to be there in the end. Excused is only this:
+//!
+//! * They are away until they are merged in, and come back without what their writers had seen. So they, and the reads that may have
+//!   shown them before, belong to no session, and no receipt's staleness covers them meanwhile.
+//! * They come back row by row, as from a backup: a page may show a part of an atomic write meanwhile.
+//! * A register's write comes back under another version, and is given a single one in the whole history. Only a late write may rise
+//!   by that, above a deletion that was forgotten: any other one would be a deleted row that returns.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::key::{NodeId, Row};
+use hansa_consistency::port::Write;
+use hansa_consistency::record::{Change, Entry};
+use hansa_consistency::value::State;
+use hansa_consistency::version::{Ballot, Stamp, Tag};
+use hansa_jepsen_check::history::History;
+
+use super::forgotten::{Forgotten, replace_version};
+use super::loss::Losses;
+
+/// One write of a register that was handed in.
+#[derive(Debug)]
+struct Named {
+    /// `None` for a deletion.
+    value: Option<Bytes>,
+    /// Its version then.
+    first: Stamp,
+    /// Those that it got since, each with when, nanoseconds of the run.
+    later: Vec<(Stamp, u64)>,
+}
+
+/// The watcher of late writes.
+#[derive(Debug, Default)]
+pub struct Late {
+    /// The entries that were put aside, and that no other region had.
+    pub entries: Losses,
+    /// When each node had merged in all that it had, nanoseconds of the run.
+    merged: Vec<(NodeId, u64)>,
+    registers: BTreeMap<Row, Vec<Named>>,
+}
+
+impl Late {
+    /// A row of an outdated store is handed in.
+    pub fn handed_in(&mut self, row: &Row, state: &State) {
+        let Some(stamp) = state.stamp() else { return };
+        let writes = self.registers.entry(row.clone()).or_default();
+        let is_same = |it: &Named| {
+            it.value.as_ref() == state.bytes() && (it.value.is_some() || it.first.hlc == stamp.hlc)
+        };
+        if !writes.iter().any(is_same) {
+            writes.push(Named {
+                value: state.bytes().cloned(),
+                first: *stamp,
+                later: Vec::new(),
+            });
+        }
+    }
+
+    /// A node has nothing left to merge in.
+    pub fn merged(&mut self, node: NodeId, at_ns: u64) {
+        self.merged.push((node, at_ns));
+    }
+
+    /// A node has logged these entries: some may give a write another version.
+    pub fn logged(&mut self, at_ns: u64, writes: &[Write]) {
+        let writes = writes.iter().filter(|_| !self.registers.is_empty());
+        let entries = writes.filter_map(|it| Entry::from_record(it.value.as_ref()?).ok());
+        for entry in entries.collect::<Vec<_>>() {
+            // A client's write has the clock value of its entry.
+            let is_merged = |it: &&Change| {
+                it.chosen == Ballot::ZERO && it.state.stamp().is_some_and(|it| it.hlc != entry.hlc)
+            };
+            for change in entry.changes.iter().filter(is_merged) {
+                // No value is put twice. Of deletions it is the last one that is not above.
+                let hlc = change.state.stamp().map(|it| it.hlc);
+                let named = self.registers.get_mut(&change.row).into_iter().flatten();
+                let named = named.filter(|it| {
+                    it.value.as_ref() == change.state.bytes() && Some(it.first.hlc) <= hlc
+                });
+                if let Some(named) = named.max_by_key(|it| it.first.hlc)
+                    && let Some(stamp) = change.state.stamp()
+                    && *stamp != named.first
+                    && named.later.iter().all(|it| it.0 != *stamp)
+                {
+                    named.later.push((*stamp, at_ns));
+                }
+            }
+        }
+    }
+
+    /// Takes out of a history what is not promised. `losses` knows what replies said.
+    pub fn excuse(&self, losses: &Losses, forgotten: &Forgotten, history: &mut History) {
+        self.entries.excuse_absence(losses, &self.merged, history);
+        // By the first version, which the rows of an atomic write share: the one that all are given, and the others.
+        let mut versions: BTreeMap<Stamp, (Stamp, Vec<Stamp>)> = BTreeMap::new();
+        for (row, writes) in &self.registers {
+            for Named { first, later, .. } in writes {
+                let is_late =
+                    matches!(first.tag, Tag::Entry(dot) if self.entries.has(row.shard(), dot));
+                let (given, all) = versions.entry(*first).or_insert((*first, vec![*first]));
+                for (stamp, at_ns) in later.iter().filter(|it| is_late || it.0.hlc == first.hlc) {
+                    all.push(*stamp);
+                    if (stamp.strong_version, stamp.hlc) != (first.strong_version, first.hlc) {
+                        let strong_version =
+                            stamp.strong_version.max(forgotten.version(row, *at_ns));
+                        *given = Stamp {
+                            strong_version,
+                            ..*stamp
+                        }
+                        .max(*given);
+                    }
+                }
+            }
+        }
+        for (given, all) in versions.values() {
+            for stamp in all.iter().filter(|it| *it != given) {
+                replace_version(history, &text(stamp), &text(given));
+            }
+        }
+    }
+}
+
+fn text(stamp: &Stamp) -> String {
+    super::client::etag(&State::etag_of(stamp, false)).unwrap_or_default()
+}

@@ -1,0 +1,177 @@
+//! What a disk may take with it: at one replica per region, the acknowledged eventual and session writes that
+//! were durable nowhere else, as their receipts said. Exactly those become writes of unknown outcome.
+//!
+//! A write is known by the log entry that carries it: at the crash those entries are noted that no other replica
+//! held durably, and at the end those of them count as lost that nobody holds even then (one may have been under
+//! way). The acknowledged write is the one whose reply named the entry's clock, or whose request id the entry
+//! carries; a receipt that names another region that has it is held to its word. Of sessions only those reads are no
+//! longer judged that may have shown a lost entry: reads of its key, before the crash, by a session whose token covers
+//! it. Strong writes are never forgiven: a quorum has them.
+
+use std::collections::BTreeMap;
+
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::codec::Encode;
+use hansa_consistency::key::{NodeId, RegionId, Row, ShardId};
+use hansa_consistency::layout;
+use hansa_consistency::record::{Entry, RequestId};
+use hansa_consistency::session::Context;
+use hansa_consistency::version::{Ballot, Dot};
+use hansa_jepsen_check::history::{DISK_LOST, History, Level, Op, Record, Status};
+
+use super::client;
+use super::disk::LostEntry;
+use super::node::Node;
+use super::several::key_of;
+
+/// An entry that was durable on one disk only, until that disk lost it.
+#[derive(Debug)]
+struct Lost {
+    stored: LostEntry,
+    node: NodeId,
+    region: RegionId,
+    hlc: Hlc,
+    request: Option<RequestId>,
+    rows: Vec<Row>,
+    /// When it was lost, nanoseconds of the run.
+    at_ns: u64,
+}
+
+/// The watcher of losses.
+#[derive(Debug, Default)]
+pub struct Losses {
+    lost: Vec<Lost>,
+    /// What the reply to each line of the history said that its session has seen.
+    told: BTreeMap<usize, Context>,
+}
+
+impl Losses {
+    /// Notes what the reply to a line of the history said.
+    pub fn told(&mut self, line: usize, context: Context) {
+        self.told.insert(line, context);
+    }
+
+    /// A node lost entries of a disk, at a moment in nanoseconds. Only the copy of a node that `keeps` the shard counts.
+    pub fn struck(
+        &mut self,
+        (nodes, keeps): (&BTreeMap<NodeId, Node>, impl Fn(NodeId, ShardId) -> bool),
+        id: NodeId,
+        entries: Vec<LostEntry>,
+        at_ns: u64,
+    ) {
+        let Some(node) = nodes.get(&id) else { return };
+        for stored in entries {
+            let Some((shard, origin, _)) = layout::entry_of(&stored.key) else {
+                continue;
+            };
+            let mut others = nodes
+                .values()
+                .filter(|it| it.id != id && keeps(it.id, shard));
+            if origin.node != id || others.any(|other| other.disk.holds(&stored, true)) {
+                continue;
+            }
+            let Ok(entry) = Entry::from_record(&stored.record) else {
+                continue;
+            };
+            let eventual = entry.changes.into_iter();
+            let eventual = eventual.filter(|change| change.chosen == Ballot::ZERO);
+            self.lost.push(Lost {
+                stored,
+                node: id,
+                region: node.region,
+                hlc: entry.hlc,
+                request: entry.request,
+                rows: eventual.map(|change| change.row).collect(),
+                at_ns,
+            });
+        }
+    }
+
+    /// Takes back the acknowledgement of what was lost.
+    pub fn forgive(&self, nodes: &BTreeMap<NodeId, Node>, history: &mut History) {
+        let held = |lost: &&Lost| nodes.values().any(|n| n.disk.holds(&lost.stored, false));
+        for lost in self.lost.iter().filter(|lost| !held(lost)) {
+            for (line, record) in history.records.iter_mut().enumerate() {
+                let judged = record.op.is_client() && record.status == Status::Ok;
+                if !judged || record.level == Some(Level::Strong) {
+                    continue;
+                }
+                let seen = self.told.get(&line).map(|context| context.get(lost.region));
+                if record.op.is_write() && record.held_alone() && lost.made_by(record, seen) {
+                    record.status = Status::Info;
+                    record.error = Some(DISK_LOST.into());
+                } else if !record.op.is_write() && lost.may_show(record, seen) {
+                    record.session = None;
+                }
+            }
+        }
+    }
+
+    /// Whether an entry is among them.
+    #[must_use]
+    pub fn has(&self, shard: ShardId, dot: Dot) -> bool {
+        let key = layout::entry(shard, dot.origin, dot.seq);
+        self.lost.iter().any(|it| it.stored.key == key)
+    }
+
+    /// For entries that were only away, until their node had `merged` them in: see [`late_writes`](super::late_writes).
+    pub fn excuse_absence(
+        &self,
+        replies: &Losses,
+        merged: &[(NodeId, u64)],
+        history: &mut History,
+    ) {
+        for lost in &self.lost {
+            let back = merged
+                .iter()
+                .find(|it| it.0 == lost.node && it.1 >= lost.at_ns);
+            let back_ns = back.map_or(u64::MAX, |it| it.1);
+            let keys: Vec<String> = lost.rows.iter().filter_map(key_of).collect();
+            for (line, record) in history.records.iter_mut().enumerate() {
+                if record.level == Some(Level::Strong) || !keys.iter().any(|it| record.tells_of(it))
+                {
+                    continue;
+                }
+                let seen = replies.told.get(&line).map(|it| it.get(lost.region));
+                let rests_on_it = match record.op.is_write() {
+                    true => lost.made_by(record, seen),
+                    false => lost.may_show(record, seen),
+                };
+                if rests_on_it {
+                    record.session = None;
+                }
+                let Some(receipt) = &mut record.receipt else {
+                    continue;
+                };
+                let stale_ms = receipt["staleness_ms"].as_u64().unwrap_or(u64::MAX);
+                let fresh_ns = record
+                    .invoke_ns
+                    .saturating_sub(stale_ms.saturating_mul(1_000_000));
+                if record.complete_ns >= Some(lost.at_ns) && fresh_ns <= back_ns {
+                    receipt["staleness_ms"].take();
+                    if record.op == Op::Page && keys.len() > 1 {
+                        (record.status, record.value) = (Status::Fail, None);
+                        record.error = Some("MERGING".into());
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl Lost {
+    /// Whether the entry is what made an acknowledged write, given the clock its reply named.
+    fn made_by(&self, record: &Record, named: Option<Hlc>) -> bool {
+        let requested = self.request.map(client::id_text);
+        let same = named == Some(self.hlc)
+            || (requested.is_some() && requested.as_ref() == record.request_id.as_ref());
+        let rows = client::rows_of(record);
+        same && rows.iter().any(|row| self.rows.contains(row))
+    }
+
+    /// Whether a read may have shown the entry, given the clock that its reply covers.
+    fn may_show(&self, record: &Record, covered: Option<Hlc>) -> bool {
+        let same = |row: &Row| key_of(row).is_some_and(|key| record.tells_of(&key));
+        record.invoke_ns <= self.at_ns && covered >= Some(self.hlc) && self.rows.iter().any(same)
+    }
+}

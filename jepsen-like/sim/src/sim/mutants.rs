@@ -1,0 +1,357 @@
+//! Rules broken on purpose, and the shape of run in which each one matters.
+//!
+//! Most mutants are looked for in the shapes the seeds draw. Where a rule guards against something rare,
+//! the shape is bent towards it; the checkers are the same for all.
+
+use hansa_consistency::mutants::{Finder, Mutant, Rules};
+use hansa_jepsen_check::parallel::in_parallel;
+use hansa_jepsen_check::workload::{Mix, Workload};
+
+use super::profile::{Profile, Shape};
+use super::scenario::Scenario;
+use super::{Run, run_scenario, run_shaped};
+
+/// A broken rule to look for in simulated runs.
+#[derive(Clone)]
+pub struct Candidate {
+    /// Its name in reports.
+    pub name: String,
+    /// The rules without it.
+    pub rules: Rules,
+    shape: Option<Shape>,
+    /// What the rule needs beside the shape to matter; nothing of it is broken.
+    setting: fn(&mut Profile),
+    /// What is broken below the core.
+    disk: fn(&mut Profile),
+    /// What a seed stands for where no drawn run has what the rule is about.
+    scenario: Option<fn(u64) -> Scenario>,
+}
+
+/// How a broken rule was caught.
+#[derive(Debug)]
+pub struct Caught {
+    /// Runs it took.
+    pub after: u64,
+    /// The seed that showed it.
+    pub seed: u64,
+    /// Which checker.
+    pub by: String,
+    /// Everything else that the same run violated.
+    pub also: Vec<String>,
+}
+
+impl Candidate {
+    /// The candidate of a rule of the core.
+    #[must_use]
+    pub fn of(mutant: Mutant) -> Candidate {
+        Candidate {
+            name: format!("{mutant:?}"),
+            rules: Rules::without(mutant),
+            shape: shape_for(mutant),
+            disk: match mutant {
+                Mutant::VoteBeforeSequence => |profile| profile.sequence_late = true,
+                Mutant::PendingNotOverlaid => |profile| profile.hides_pending = true,
+                _ => |_| {},
+            },
+            setting: setting_for(mutant),
+            scenario: match mutant {
+                // Only who started alone by a wrong clock says anything from the future.
+                Mutant::FarClockAccepted => Some(|seed| Scenario::clock_off(seed, 3_000)),
+                _ => None,
+            },
+        }
+    }
+
+    /// The disk whose sync does nothing.
+    #[must_use]
+    pub fn lying_sync() -> Candidate {
+        Candidate {
+            name: "LyingSync".into(),
+            rules: Rules::default(),
+            shape: Some(Shape::Crashing),
+            setting: |_| {},
+            disk: |profile| profile.lying_sync = true,
+            scenario: None,
+        }
+    }
+
+    /// All of them: the core's rules and the disk whose sync does nothing.
+    #[must_use]
+    pub fn all() -> Vec<Candidate> {
+        let rules = Mutant::ALL.into_iter().map(Candidate::of);
+        rules.chain([Candidate::lying_sync()]).collect()
+    }
+
+    /// Whether simulated runs are not asked: what the rule guards against takes several faults in one order, and scripts
+    /// of the core bring them about (`consistency/tests/integration/scripts.rs`).
+    #[must_use]
+    pub fn is_scripted(&self) -> bool {
+        let rule = Mutant::ALL.iter().find(|it| format!("{it:?}") == self.name);
+        rule.is_some_and(|rule| !rule.found_by().contains(&Finder::Simulator))
+    }
+
+    /// One run with the rule broken, in the shape in which it matters (or the given one).
+    #[must_use]
+    pub fn run(&self, seed: u64, shape: Option<Shape>) -> Run {
+        self.run_under(self.rules, seed, shape, self.disk)
+    }
+
+    /// One run under the given rules and disks, in the shape and setting in which this one matters.
+    fn run_under(
+        &self,
+        rules: Rules,
+        seed: u64,
+        shape: Option<Shape>,
+        disk: fn(&mut Profile),
+    ) -> Run {
+        let setting = self.setting;
+        if let Some(scenario) = self.scenario.filter(|_| shape.is_none()) {
+            return run_scenario(&scenario(seed), rules, disk);
+        }
+        run_shaped(seed, rules, shape.or(self.shape), |profile| {
+            setting(profile);
+            disk(profile);
+        })
+    }
+
+    /// A planned run with the rule broken.
+    #[must_use]
+    pub fn run_scenario(&self, scenario: &Scenario) -> Run {
+        run_scenario(scenario, self.rules, self.disk)
+    }
+
+    /// Runs seeds until a checker catches it; `None` when the budget is used up.
+    ///
+    /// A catch counts only if the same seed in the same shape and setting is clean with all rules in force.
+    #[must_use]
+    pub fn catch(&self, budget: u64) -> Option<Caught> {
+        let broken = self.clone();
+        let runs = in_parallel(1, budget, move |seed| broken.run(seed, None));
+        for run in runs {
+            let seed = run.seed;
+            let mut properties = run.violations.into_iter().map(|(by, _)| by);
+            let Some(by) = properties.next() else {
+                continue;
+            };
+            let mut also: Vec<String> = properties.filter(|other| *other != by).collect();
+            also.dedup();
+            let control = self.run_under(Rules::default(), seed, None, |_| {});
+            if control.violations.is_empty() {
+                let after = seed;
+                return Some(Caught {
+                    after,
+                    seed,
+                    by,
+                    also,
+                });
+            }
+        }
+        None
+    }
+}
+
+const MOSTLY_EVENTUAL: Mix = Mix {
+    eventual: 900,
+    session: 50,
+};
+
+/// What a rule needs beside the shape of run to matter.
+fn setting_for(mutant: Mutant) -> fn(&mut Profile) {
+    match mutant {
+        // What a disk lost was in nobody else's hands.
+        Mutant::RegionsAssumed => |profile| {
+            profile.restart_us = 300_000;
+            profile.mix = MOSTLY_EVENTUAL;
+        },
+        // The lost end of the log is written again before the peers that have it have answered.
+        Mutant::LogResumedInDoubt => |profile| {
+            profile.replicas = 1;
+            profile.restart_us = 60_000;
+            profile.think_us = 10_000;
+            profile.mix = Mix {
+                eventual: 950,
+                session: 50,
+            };
+        },
+        Mutant::PageSkipsRow | Mutant::PageNotInToken => {
+            |profile| profile.recipe = Workload::Scan.recipe()
+        }
+        Mutant::AtomicHalved | Mutant::AtomicTicks | Mutant::SnapshotCutsKeys => {
+            |profile| profile.recipe = Workload::Atomic.recipe()
+        }
+        Mutant::TakesForeignShares | Mutant::GivesWhatItLacks | Mutant::SharesTakenInDoubt => {
+            |profile| profile.recipe = Workload::Quota.recipe()
+        }
+        Mutant::QuotaNotSpread => |profile| profile.recipe = Workload::Quota.recipe(),
+        Mutant::LostKeyspaceBlocksNode | Mutant::LostKeyspaceServed => {
+            |profile| profile.idle_regions = 1
+        }
+        Mutant::PutReplacesUnread | Mutant::ReplacesUnread | Mutant::StrongPutReplacesUnread => {
+            |profile| profile.recipe = Workload::Siblings.recipe()
+        }
+        // Increments of one counter have to follow each other before the region has committed the first.
+        Mutant::UncommittedNotCounted => |profile| {
+            profile.replicas = 3;
+            profile.recipe = Workload::Counter.recipe();
+        },
+        // With one replica per region every own entry is committed at once.
+        Mutant::PushesHideUncommitted => |profile| profile.replicas = 3,
+        Mutant::RetryTakenElsewhere => retry_elsewhere,
+        // The process has to come back to the node that may have taken it.
+        Mutant::RepetitionTaken => |profile| {
+            (profile.hop, profile.replicas) = (0, 1);
+            leave_outcomes_unknown(profile);
+        },
+        // A strong write has to come by before the peers have answered.
+        Mutant::DelegatesWithoutVote => |profile| {
+            profile.replicas = 1;
+            profile.restart_us = 60_000;
+            profile.mix = Mix {
+                eventual: 50,
+                session: 50,
+            };
+            profile.think_us = 20_000;
+        },
+        // What one node alone has is lost only with its disk, while nobody else hears of it.
+        Mutant::CommittedAlone => |profile| {
+            profile.replicas = 3;
+            profile.weather.loss = 750;
+            profile.mix = Mix {
+                eventual: 600,
+                session: 300,
+            };
+        },
+        _ => setting_for_streams(mutant),
+    }
+}
+
+/// As [`setting_for`], for the rules that only a reader of changes sees.
+fn setting_for_streams(mutant: Mutant) -> fn(&mut Profile) {
+    match mutant {
+        Mutant::ToldBeyondResolved
+        | Mutant::ResolvedBeyondReserve
+        | Mutant::ToldAtEachEntry
+        | Mutant::EqualClockIsNews
+        | Mutant::ResumesUncovered
+        | Mutant::HoleSkipped
+        | Mutant::StableHere
+        | Mutant::UnchosenTold
+        | Mutant::OlderChosenTold
+        | Mutant::ToldLogByLog
+        | Mutant::RowsHideChanges
+        | Mutant::HistoryForgotten
+        | Mutant::HistoryNotMoved
+        | Mutant::CopyKeepsHistory => Profile::add_readers,
+        Mutant::JoinedUnequal => |profile| {
+            profile.replicas = profile.replicas.max(2);
+            profile.add_readers();
+        },
+        // What a disk loses was in nobody else's hands.
+        Mutant::LossNotStreamed => |profile| {
+            (profile.replicas, profile.mix) = (1, MOSTLY_EVENTUAL);
+            profile.faults.isolate = 10;
+            profile.add_readers();
+        },
+        _ => |_| {},
+    }
+}
+
+/// Another region has a write, and the answer is still under way.
+fn leave_outcomes_unknown(profile: &mut Profile) {
+    (profile.recipe.acked, profile.recipe.acking) = (1000, 1);
+    profile.mix = MOSTLY_EVENTUAL;
+    profile.faults.isolate = 10;
+}
+
+/// A process goes to another node after an increment whose outcome it does not know.
+fn retry_elsewhere(profile: &mut Profile) {
+    (profile.hop, profile.recipe) = (600, Workload::CounterIds.recipe());
+    leave_outcomes_unknown(profile);
+}
+
+/// The shape in which a rule matters; `None` where the drawn shapes will do.
+fn shape_for(mutant: Mutant) -> Option<Shape> {
+    match mutant {
+        Mutant::VoteBeforeSequence
+        | Mutant::IncarnationReused
+        | Mutant::LogResumedInDoubt
+        | Mutant::CommittedAlone
+        | Mutant::ReadmittedWithoutVotes
+        | Mutant::LossNotStreamed
+        | Mutant::RegionsAssumed => Some(Shape::TailLosing),
+        Mutant::PendingNotOverlaid => Some(Shape::Busy),
+        Mutant::SnapshotEndsLate | Mutant::SnapshotCutsKeys | Mutant::CopyKeepsHistory => {
+            Some(Shape::Away)
+        }
+        Mutant::SharesTakenInDoubt => Some(Shape::Forgetful),
+        Mutant::HistoryNotMoved => Some(Shape::Moving),
+        Mutant::LostKeyspaceBlocksNode | Mutant::LostKeyspaceServed => Some(Shape::Homes),
+        Mutant::ForgottenWhenAgreed
+        | Mutant::RetiredTooEarly
+        | Mutant::RetiredWins
+        | Mutant::NoFloor => Some(Shape::Forgetting),
+        Mutant::PromiseNotDurable => Some(Shape::Crashing),
+        // A clock goes back only over a restart shorter than it ran ahead.
+        Mutant::ClockNotReserved => Some(Shape::Flapping),
+        Mutant::OwnClockRules | Mutant::FastestClockRules | Mutant::TimeSetBack => {
+            Some(Shape::Astray)
+        }
+        // Only a group of several writes can share anything.
+        Mutant::GroupSharesDot => Some(Shape::Contended),
+        Mutant::HeartbeatSinceSent
+        | Mutant::HeartbeatOverGap
+        | Mutant::PushesOverGap
+        | Mutant::ExchangeSkipsLast
+        | Mutant::EntriesOverGap
+        | Mutant::PullNotRepeated => Some(Shape::Lossy),
+        // Sessions must come by while one direction is cut and a node has just come back.
+        Mutant::TrustsWhoeverStarts | Mutant::RepetitionTaken | Mutant::DelegatesWithoutVote => {
+            Some(Shape::Forgetful)
+        }
+        Mutant::DepsOmitted | Mutant::PushesHideUncommitted => Some(Shape::Torn),
+        Mutant::FenceNotDurable
+        | Mutant::EndOfOneself
+        | Mutant::ClosesAlone
+        | Mutant::OpensUnannounced
+        | Mutant::StatementWithoutRoster
+        | Mutant::RestDropped
+        | Mutant::MajorityClosed
+        | Mutant::RelayCountsForAll => Some(Shape::Neighbours),
+        Mutant::TokenReplaced
+        | Mutant::TokenFromStamp
+        | Mutant::ReplyBeforeEntry
+        | Mutant::ReadWithoutEntry
+        | Mutant::ViewJoinedAtCommit
+        | Mutant::StrongIgnoresToken
+        | Mutant::SessionPutDoesNotWait
+        | Mutant::SessionServedUncovered
+        | Mutant::PageNotInToken
+        | Mutant::RepeatNotInToken => Some(Shape::Wandering),
+        Mutant::UncommittedNotCounted => Some(Shape::Busy),
+        Mutant::LogEachStart => Some(Shape::Old),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_acknowledges_alone_loses_what_it_acknowledged() {
+        let caught = Candidate::of(Mutant::CommittedAlone).catch(60);
+        assert_eq!(caught.map(|it| it.by), Some("durability".to_owned()));
+    }
+
+    #[test]
+    fn the_newest_rules_of_the_core_are_missed_at_once() {
+        for mutant in [
+            Mutant::TimeoutSaysNotApplied,
+            Mutant::RetryTakenElsewhere,
+            Mutant::SessionServedUncovered,
+            Mutant::GroupSharesDot,
+        ] {
+            assert!(Candidate::of(mutant).catch(60).is_some(), "{mutant:?}");
+        }
+    }
+}

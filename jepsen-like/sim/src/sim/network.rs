@@ -1,0 +1,229 @@
+//! A simulated network: delay, jitter, loss, duplication and reordering per message. A fault gives single directions a [`Wire`] of their
+//! own on top of that.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use hansa_consistency::key::{NodeId, RegionId};
+use hansa_jepsen_check::nemesis::{Wire, Wiring};
+use hansa_jepsen_check::network::{round_trip, state_for};
+use hansa_jepsen_check::random::Random;
+use hansa_linkproxy::Cut;
+
+/// One-way delay inside a region, microseconds.
+const NEAR_US: u64 = 300;
+/// What waits longer than this for its turn on a slow wire is lost, microseconds: buffers end somewhere.
+const WIRE_QUEUE_MAX_US: u64 = 2_000_000;
+
+/// A direction that loses every message. Nobody is told, and its links stand.
+pub const CUT: Wire = Wire::Loss(1000);
+
+/// How bad the network is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Weather {
+    /// Messages lost, permille.
+    pub loss: u64,
+    /// Messages that arrive twice, permille.
+    pub duplication: u64,
+    /// Messages that are held back and overtaken, permille.
+    pub reordering: u64,
+}
+
+/// The network.
+#[derive(Debug)]
+pub struct Network {
+    weather: Weather,
+    wires: Wiring<NodeId>,
+    /// Until when slow wires are busy, microseconds of the run.
+    busy_until_us: BTreeMap<(NodeId, NodeId), u64>,
+}
+
+/// A message on its way.
+#[derive(Clone, Copy, Debug)]
+pub struct Parcel {
+    /// Who sends it, and from where.
+    pub from: (NodeId, RegionId),
+    /// Who gets it, and where.
+    pub to: (NodeId, RegionId),
+    /// Its size, bytes, about.
+    pub bytes: u64,
+}
+
+impl Network {
+    /// A network without faults.
+    #[must_use]
+    pub fn new(weather: Weather) -> Network {
+        Network {
+            weather,
+            wires: Wiring::default(),
+            busy_until_us: BTreeMap::new(),
+        }
+    }
+
+    /// What one direction does.
+    #[must_use]
+    pub fn wire(&self, from: NodeId, to: NodeId) -> Wire {
+        self.wires.get(from, to)
+    }
+
+    /// Changes what one direction does. Returns what it did before.
+    pub fn set_wire(&mut self, from: NodeId, to: NodeId, wire: Wire) -> Wire {
+        self.busy_until_us.remove(&(from, to));
+        self.wires.set(from, to, wire)
+    }
+
+    /// Turns one direction into a black hole.
+    pub fn cut(&mut self, from: NodeId, to: NodeId) {
+        self.set_wire(from, to, Wire::Blackhole);
+    }
+
+    /// Whether one direction is a black hole.
+    #[must_use]
+    pub fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
+        self.wire(from, to) == Wire::Blackhole
+    }
+
+    /// Opens all directions.
+    pub fn heal(&mut self) {
+        for (from, to) in self.bent() {
+            self.set_wire(from, to, Wire::Open);
+        }
+    }
+
+    /// The directions whose wire is not open.
+    #[must_use]
+    pub fn bent(&self) -> Vec<(NodeId, NodeId)> {
+        self.wires.faulty().collect()
+    }
+
+    /// Whether a new connection between two nodes comes about.
+    #[must_use]
+    pub fn connects(&self, a: NodeId, b: NodeId) -> bool {
+        let shut = |from, to| matches!(self.wire(from, to), Wire::Blackhole | Wire::Reset);
+        !shut(a, b) && !shut(b, a)
+    }
+
+    /// Loss, duplication and reordering end.
+    pub fn calm(&mut self) {
+        self.weather = Weather::default();
+    }
+
+    /// When the copies of a message arrive, microseconds from now; none when it is lost.
+    pub fn arrivals(&mut self, random: &mut Random, now_us: u64, parcel: Parcel) -> Vec<u64> {
+        let Parcel { from, to, .. } = parcel;
+        if random.chance(self.weather.loss) {
+            return Vec::new();
+        }
+        let base = delay_us(from.1, to.1);
+        let mut arrivals = vec![base + random.below(base / 20 + 100)];
+        if random.chance(self.weather.duplication) {
+            arrivals.push(base + random.below(base * 2 + 1000));
+        }
+        if random.chance(self.weather.reordering) {
+            arrivals[0] += random.below(base * 3 + 20_000);
+        }
+        self.pass_wire(random, now_us, parcel, arrivals)
+    }
+
+    /// What the wire does to a message that would arrive so. Chance is drawn only for a fault that is in force: any other draw would
+    /// change the run of every seed.
+    fn pass_wire(
+        &mut self,
+        random: &mut Random,
+        now_us: u64,
+        parcel: Parcel,
+        mut arrivals: Vec<u64>,
+    ) -> Vec<u64> {
+        let (from, to) = (parcel.from.0, parcel.to.0);
+        let state = state_for(self.wire(from, to), Duration::ZERO);
+        if state.cut != Cut::Open || state.loss > 0 && random.chance(state.loss) {
+            return Vec::new();
+        }
+        if state.duplication > 0 && random.chance(state.duplication) {
+            arrivals.push(arrivals[0] + random.below(arrivals[0] + 1000));
+        }
+        let mut waits = state.delay.as_micros() as u64;
+        if let Some(bytes_per_second) = state.bandwidth {
+            let busy = self.busy_until_us.entry((from, to)).or_default();
+            let begins = now_us.max(*busy);
+            if begins - now_us > WIRE_QUEUE_MAX_US {
+                return Vec::new();
+            }
+            *busy = begins + parcel.bytes * 1_000_000 / bytes_per_second;
+            waits += *busy - now_us;
+        }
+        for at in &mut arrivals {
+            *at += match state.jitter.as_micros() as u64 {
+                0 => waits,
+                most => waits + random.below(most + 1),
+            };
+        }
+        arrivals
+    }
+}
+
+/// The one-way delay between two regions.
+#[must_use]
+pub fn delay_us(a: RegionId, b: RegionId) -> u64 {
+    match a == b {
+        true => NEAR_US,
+        false => round_trip(a.0.into(), b.0.into()).as_micros() as u64 / 2,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CALM: Weather = Weather {
+        loss: 0,
+        duplication: 0,
+        reordering: 0,
+    };
+
+    fn arrivals(wire: Wire) -> Vec<Vec<u64>> {
+        let mut network = Network::new(CALM);
+        network.set_wire(NodeId(0), NodeId(1), wire);
+        let mut random = Random::new(1);
+        let parcel = Parcel {
+            from: (NodeId(0), RegionId(0)),
+            to: (NodeId(1), RegionId(1)),
+            bytes: 1000,
+        };
+        let mut send = |_| network.arrivals(&mut random, 0, parcel);
+        (0..100).map(&mut send).collect()
+    }
+
+    #[test]
+    fn every_wire_does_what_its_name_says() {
+        let open = |all: &[Vec<u64>]| all.iter().all(|it| it.len() == 1 && it[0] < 50_000);
+        assert!(open(&arrivals(Wire::Open)));
+        for closed in [Wire::Blackhole, Wire::Reset, Wire::HalfOpen, CUT] {
+            assert!(arrivals(closed).iter().all(Vec::is_empty));
+        }
+        assert!(arrivals(Wire::Delay(500)).iter().all(|it| it[0] > 500_000));
+        let jitter = arrivals(Wire::Jitter(400));
+        assert!(
+            jitter.windows(2).any(|it| it[0] > it[1]),
+            "nothing overtakes"
+        );
+        let count = |wire| arrivals(wire).iter().map(Vec::len).sum::<usize>();
+        assert!((40..90).contains(&count(Wire::Loss(300))));
+        assert!((120..190).contains(&count(Wire::Duplication(500))));
+        // A thousand bytes at ten thousand a second take a tenth of one; what would wait for two is lost.
+        let slow = arrivals(Wire::Bandwidth(10_000));
+        assert!((145_000..160_000).contains(&slow[0][0]));
+        assert_eq!(slow.iter().filter(|it| !it.is_empty()).count(), 21);
+    }
+
+    #[test]
+    fn no_connection_comes_about_over_a_direction_that_is_shut() {
+        let mut network = Network::new(CALM);
+        let (a, b) = (NodeId(0), NodeId(1));
+        assert!(network.connects(a, b));
+        assert_eq!(network.set_wire(a, b, Wire::Blackhole), Wire::Open);
+        assert!(!network.connects(b, a));
+        assert_eq!(network.set_wire(a, b, Wire::Open), Wire::Blackhole);
+        assert!(network.connects(a, b) && network.bent().is_empty());
+    }
+}

@@ -1,0 +1,199 @@
+//! Faults that a seed draws while a run goes on, by the weights of its profile. They are made of the actions of every plan, and `faults`
+//! carries them out. Unlike a plan they follow the cluster as it changes, and promise no region anything meanwhile.
+
+use hansa_consistency::event::Event;
+use hansa_consistency::key::NodeId;
+use hansa_consistency::version::ShardEpoch;
+use hansa_jepsen_check::history::{Datum, Op, Record, Status};
+use hansa_jepsen_check::nemesis::{Action, Clock, Data, Wire};
+use hansa_jepsen_check::random::Random;
+
+use super::network::CUT;
+use super::world::{Todo, World};
+
+/// Number of the process that faults are recorded under.
+const NEMESIS_PROCESS: u64 = 2_000_000;
+/// No fault strikes before, microseconds of the run.
+pub const FIRST_FAULT_US: u64 = 1_000_000;
+
+/// Actions, each with the microseconds after which it is due.
+type Fault = Vec<(u64, Action)>;
+
+/// What faults are drawn with.
+#[derive(Debug)]
+pub struct Drawn {
+    /// Apart from that of messages, so that one more of those does not shift all faults of a seed.
+    random: Random,
+    /// Whether a node has lost what it had synced. One at most may: two would be more than is promised.
+    pub(super) lost_data: bool,
+}
+
+impl Drawn {
+    /// Those of a seed.
+    #[must_use]
+    pub fn new(seed: u64) -> Drawn {
+        Drawn {
+            random: Random::new(seed ^ 0xfa17),
+            lost_data: false,
+        }
+    }
+}
+
+impl World {
+    /// Plans the next fault at any node, a while after so many microseconds.
+    pub(super) fn plan_strike(&mut self, after_us: u64) {
+        let mean = self.profile.fault_every_us.max(1);
+        let pause = self.drawn.random.between(mean / 4, mean * 2);
+        self.after(after_us + pause, Todo::Strike(None));
+    }
+
+    /// Draws a fault and begins it: one of the run's row, or one more among some nodes, which ends no other.
+    pub(super) fn strike(&mut self, among: Option<Vec<NodeId>>) {
+        if self.now_us >= self.profile.load_us {
+            return;
+        }
+        let may_heal = among.is_none();
+        let mut nodes = among.unwrap_or_else(|| {
+            self.plan_strike(0);
+            self.nodes.keys().copied().collect()
+        });
+        nodes.retain(|it| self.nodes.contains_key(it));
+        let mut random = Random::new(self.drawn.random.below(u64::MAX));
+        let mut fault = self.draw(&mut random, &nodes).unwrap_or_default();
+        fault.retain(|(_, action)| may_heal || *action != Action::HealWires);
+        if !fault.is_empty() {
+            self.note_drawn(format!("{fault:?}"));
+        }
+        for (after_us, action) in fault {
+            match after_us {
+                0 => self.do_drawn(action),
+                _ => self.after(after_us, Todo::Drawn(action)),
+            }
+        }
+    }
+
+    /// Carries out an action of a fault that was drawn. Its node may have left the cluster since: then there is nothing to do.
+    pub(super) fn do_drawn(&mut self, action: Action) {
+        let _ = self.do_action(action);
+    }
+
+    fn draw(&mut self, random: &mut Random, nodes: &[NodeId]) -> Option<Fault> {
+        let (faults, skew_ms) = (self.profile.faults, self.profile.skew_ms);
+        let (id, other) = (*random.pick(nodes)?, *random.pick(nodes)?);
+        let (node, back) = (id.0.into(), random.between(50_000, self.profile.restart_us));
+        let weights = [
+            faults.one_way,
+            faults.isolate,
+            faults.heal,
+            faults.crash,
+            faults.lost_tail,
+            faults.wiped,
+            faults.drop,
+            faults.pause,
+            faults.clock,
+            faults.astray,
+            faults.epoch,
+        ];
+        let mut roll = random.below(weights.iter().sum());
+        let kind = weights.iter().position(|weight| {
+            let hit = roll < *weight;
+            roll = roll.saturating_sub(*weight);
+            hit
+        })?;
+        Some(match kind {
+            0 => vec![(0, Action::Wire(node, other.0.into(), CUT))],
+            1 => self.isolation(id),
+            2 => vec![(0, Action::HealWires)],
+            3 => self.power_cut(id, Data::DropUnsynced, back)?,
+            4 => self.power_cut(id, Data::LoseTail(0), back)?,
+            5 => self.power_cut(id, Data::Wipe, back)?,
+            6 => self.reset(id, other)?,
+            7 => vec![(0, Action::Pause(node)), (back, Action::Resume(node))],
+            8 => self.clocks(
+                Some(id),
+                random.between(0, 2 * skew_ms) as i64 - skew_ms as i64,
+            ),
+            9 => self.clocks_astray(random, id),
+            _ => {
+                self.raise_epoch(id, random);
+                return None;
+            }
+        })
+    }
+
+    /// A node's region talks to no other.
+    fn isolation(&self, id: NodeId) -> Fault {
+        let region = self.nodes.get(&id).map(|it| it.region);
+        let (inside, outside): (Vec<_>, Vec<_>) = self
+            .nodes
+            .values()
+            .partition(|it| Some(it.region) == region);
+        let pairs = inside
+            .iter()
+            .flat_map(|a| outside.iter().flat_map(|b| [(a.id, b.id), (b.id, a.id)]));
+        let cut = |(from, to): (NodeId, NodeId)| (0, Action::Wire(from.0.into(), to.0.into(), CUT));
+        pairs.map(cut).collect()
+    }
+
+    /// A node that runs loses power, and is back after so many microseconds.
+    fn power_cut(&mut self, id: NodeId, mut data: Data, back_us: u64) -> Option<Fault> {
+        self.nodes.get(&id)?.replica.as_ref()?;
+        if data.destroys() && std::mem::replace(&mut self.drawn.lost_data, true) {
+            data = Data::DropUnsynced;
+        }
+        let node = id.0.into();
+        Some(vec![
+            (0, Action::Kill(node)),
+            (0, Action::Data(node, data)),
+            (back_us, Action::Start(node)),
+        ])
+    }
+
+    /// The links between two nodes break, and stand again soon. A cut between them stays.
+    fn reset(&self, a: NodeId, b: NodeId) -> Option<Fault> {
+        let set = |wire| (0, Action::Wire(a.0.into(), b.0.into(), wire));
+        (a != b).then(|| vec![set(Wire::Reset), set(self.network.wire(a, b))])
+    }
+
+    /// The wall clock of one node, or of all, is off by this from now on.
+    fn clocks(&self, only: Option<NodeId>, off_ms: i64) -> Fault {
+        let nodes = self.nodes.values();
+        let nodes = nodes.filter(|it| only.is_none_or(|id| id == it.id));
+        let offset = |skew_ms| Clock::Offset(off_ms - skew_ms);
+        let set = nodes.map(|it| (0, Action::Clock(it.id.0.into(), offset(it.skew_ms))));
+        set.collect()
+    }
+
+    /// A wall clock is off by a second up to nine hours, or all of them are, or they are set right.
+    fn clocks_astray(&self, random: &mut Random, id: NodeId) -> Fault {
+        let off = 1000 << random.below(16);
+        let off = if random.chance(500) { off } else { -off };
+        match random.below(5) {
+            0 => self.clocks(None, off),
+            1 => self.clocks(None, 0),
+            2 => self.clocks(Some(id), 0),
+            _ => self.clocks(Some(id), off),
+        }
+    }
+
+    /// No fault of a machine: a node adopts a new epoch of some shard, as when a peer is readmitted.
+    fn raise_epoch(&mut self, id: NodeId, random: &mut Random) {
+        let shards: Vec<_> = self.topology().shards().collect();
+        let epoch = ShardEpoch {
+            n: 1 + self.now_us / 1_000_000,
+            proposer: id.0,
+        };
+        if let Some(shard) = random.pick(&shards).copied() {
+            self.note_drawn(format!("{epoch:?} of {shard:?}"));
+            self.feed(id, Event::AdoptEpoch { shard, epoch });
+        }
+    }
+
+    pub(super) fn note_drawn(&mut self, what: String) {
+        let mut record = Record::event(NEMESIS_PROCESS, Op::Nemesis, self.now_ns());
+        record.status = Status::Ok;
+        record.value = Some(Datum::Text(what));
+        record.complete_ns = Some(self.now_ns());
+        self.history.records.push(record);
+    }
+}

@@ -1,0 +1,136 @@
+//! Readers at level strong, and what each is promised:
+//!
+//! * R8: the versions of a row only rise, unless `again` is said, history is too short to know, or deletions are forgotten.
+//! * R9: no row is told of which no version was ever chosen.
+//! * R10: every acknowledged strong write is told, or a newer version of its row.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use hansa_consistency::changes::{self, ChangesError, Cursor};
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::key::{KeyspaceId, NodeId, Row};
+use hansa_consistency::port::{Family, Reader as _};
+use hansa_consistency::record::Record;
+use hansa_consistency::replica::ChangeLevel;
+use hansa_consistency::version::Ballot;
+use hansa_jepsen_check::random::Random;
+
+use super::{PATIENCE, Surroundings, all, stamp};
+
+/// One reader of one keyspace, from its first change on.
+#[derive(Debug)]
+pub(super) struct StrongReader {
+    pub(super) keyspace: KeyspaceId,
+    random: Random,
+    at: NodeId,
+    waited: u32,
+    cursor: Option<Cursor>,
+    /// It met a loss or too short a history, and has stopped.
+    has_gap: bool,
+    /// The last version of each row since it went back, and the newest ever.
+    last: BTreeMap<Row, Bytes>,
+    newest: BTreeMap<Row, Bytes>,
+    /// The newest strong write of each row that was acknowledged.
+    acknowledged: BTreeMap<Row, Bytes>,
+    violations: Vec<String>,
+}
+
+fn raise(versions: &mut BTreeMap<Row, Bytes>, row: &Row, version: &Bytes) {
+    let newest = versions.entry(row.clone()).or_default();
+    *newest = version.max(newest).clone();
+}
+
+impl StrongReader {
+    pub(super) fn new(seed: u64, keyspace: KeyspaceId) -> StrongReader {
+        StrongReader {
+            keyspace,
+            random: Random::new(seed.rotate_left(17) ^ u64::from(keyspace.0)),
+            at: NodeId(0),
+            waited: 0,
+            cursor: None,
+            has_gap: false,
+            last: BTreeMap::new(),
+            newest: BTreeMap::new(),
+            acknowledged: BTreeMap::new(),
+            violations: Vec::new(),
+        }
+    }
+
+    pub(super) fn acknowledged(&mut self, row: &Row, version: &Bytes) {
+        raise(&mut self.acknowledged, row, version);
+    }
+
+    /// Reads once, and wanders on at times.
+    pub(super) fn read(&mut self, world: &Surroundings<'_>, is_inexact: bool) {
+        let room = self.random.below(1500).saturating_sub(500) as usize;
+        self.read_once(world, room, is_inexact);
+        if self.random.chance(50) {
+            let ids: Vec<NodeId> = world.nodes.keys().copied().collect();
+            self.at = self.random.pick(&ids).copied().unwrap_or(self.at);
+        }
+    }
+
+    /// Whether there is more, or `None` where nothing was told.
+    fn read_once(
+        &mut self,
+        world: &Surroundings<'_>,
+        room: usize,
+        is_inexact: bool,
+    ) -> Option<bool> {
+        let tip = world.tip(self.at, self.keyspace, ChangeLevel::Strong);
+        let (node, resolved) = tip.filter(|_| !self.has_gap)?;
+        let cursor = &*(self.cursor).get_or_insert_with(|| Cursor::at(&resolved, Hlc::ZERO));
+        self.waited += 1;
+        if !cursor.is_covered(&resolved) && self.waited < PATIENCE {
+            return None;
+        }
+        self.waited = 0;
+        let page = changes::read(&node.disk, &resolved, (cursor, &all(&resolved)), None, room);
+        self.has_gap = match &page {
+            Ok(page) => !page.lost.is_empty(),
+            Err(error) => matches!(error, ChangesError::TooOld { .. }),
+        };
+        let page = page.ok()?;
+        if page.again {
+            self.last.clear();
+        }
+        for change in &page.changes {
+            let row = &change.row;
+            let version = stamp(&change.etag, true).unwrap_or_default();
+            raise(&mut self.newest, row, &version);
+            let before = self.last.insert(row.clone(), version.clone());
+            if before.is_some_and(|it| it >= version) && !is_inexact && !world.forgets {
+                let text = format!("R8: node {} tells {change:?} after a newer one", node.id.0);
+                self.violations.push(text);
+            }
+            let stored = node.disk.get(Family::Data, row.as_bytes()).ok().flatten();
+            let record = stored.and_then(|it| Record::from_record(&it).ok());
+            if record.is_some_and(|it| it.chosen == Ballot::ZERO) && !is_inexact && !world.forgets {
+                let text = format!("R9: node {} tells {change:?}, never chosen", node.id.0);
+                self.violations.push(text);
+            }
+        }
+        self.cursor = Some(page.cursor);
+        Some(page.more)
+    }
+
+    /// All is quiet: it reads to the end. Returns all that was violated.
+    pub(super) fn finish(mut self, world: &Surroundings<'_>, is_inexact: bool) -> Vec<String> {
+        let ids = world.nodes.keys();
+        let mut tips = ids.filter_map(|it| world.tip(*it, self.keyspace, ChangeLevel::Strong));
+        let Some((node, _)) = tips.find(|it| world.is_sound(it)) else {
+            return self.violations;
+        };
+        (self.at, self.waited) = (node.id, PATIENCE);
+        while self.read_once(world, usize::MAX, is_inexact) == Some(true) {}
+        let is_missing = |it: &(&Row, &Bytes)| self.newest.get(it.0) < Some(it.1);
+        let missing = self.acknowledged.iter().find(is_missing);
+        if let Some(missing) = missing.filter(|_| !self.has_gap && !world.renames) {
+            let text = format!("R10: a strong reader was never told {missing:?}");
+            self.violations.push(text);
+        }
+        self.violations
+    }
+}

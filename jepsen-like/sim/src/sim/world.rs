@@ -1,0 +1,786 @@
+//! The simulated world: virtual time, an ordered queue of what happens next, and everything it
+//! happens to. One seed, one run.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hansa_consistency::configuration::{FORMAT_3, FORMAT_CONFIGURED};
+use hansa_consistency::effect::{Effect, Note};
+use hansa_consistency::event::Event;
+use hansa_consistency::key::{NodeId, OpId, RegionId};
+use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
+use hansa_consistency::message::{Envelope, Message, Run};
+use hansa_consistency::mutants::Rules;
+use hansa_consistency::quorum::majority;
+use hansa_consistency::request::{Applied, Refusal, Reply, Request};
+use hansa_consistency::topology::Topology;
+use hansa_jepsen_check::history::{History, Record, Status};
+use hansa_jepsen_check::nemesis::{Action, Layout, Wire};
+use hansa_jepsen_check::random::Random;
+use hansa_jepsen_check::workload::Generator;
+
+use super::client::{self, Asked, Open, Process};
+use super::faults::{self, Faults};
+use super::forgotten::Forgotten;
+use super::invariants::Invariants;
+use super::late_writes::Late;
+use super::loss::Losses;
+use super::network::{Network, Parcel};
+use super::node::{EPOCH_MS, Node, Said};
+use super::profile::Profile;
+use super::random_faults::{Drawn, FIRST_FAULT_US};
+use super::readers::Readers;
+
+mod answers;
+mod cancelling;
+mod configure;
+mod end;
+mod evictions;
+mod moves;
+mod reading;
+pub(super) use end::too_many_lost;
+
+/// Something that happens at a moment.
+#[derive(Debug)]
+pub enum Todo {
+    /// A message arrives.
+    Arrive(NodeId, Box<Envelope>),
+    /// What a node said may leave: its group is synced.
+    Release(NodeId, u64, Box<Said>),
+    /// A replica wanted to be woken.
+    Wake(NodeId, u64),
+    /// A client acts.
+    Act(usize),
+    /// A client gives up on an operation, for this reason.
+    GiveUp(u64, &'static str),
+    /// A request reaches a node.
+    Ask(NodeId, u64, Box<Request>),
+    /// An answer reaches a client.
+    Answer(u64, Box<Result<Reply, Refusal>>),
+    /// A fault is drawn, among these nodes or all.
+    Strike(Option<Vec<NodeId>>),
+    /// An action of such a fault is due.
+    Drawn(Action),
+    /// A node comes up again.
+    Restart(NodeId),
+    /// A link's state is told to a node.
+    Link(NodeId, NodeId, bool),
+    /// An action of a plan is due: its place in the plan.
+    Planned(usize),
+    /// A wake that was due while its node was held up.
+    Tick(NodeId, u64),
+    /// It is noticed that a connection is half open.
+    Noticed(NodeId, NodeId),
+    /// A record at rest is damaged.
+    Rot(NodeId, u64),
+    /// Everything that healed is back.
+    Healed,
+    /// Somebody has a node compare its rows with all others'.
+    Compare,
+    /// Some node proposes the next configuration.
+    Configure,
+    /// Some node proposes to move shards.
+    Move,
+    /// A node goes on merging in what its outdated stores hold.
+    MergeLate(NodeId, u64),
+    /// Readers ask for changes.
+    Read,
+}
+
+/// How late a straggler arrives at most, microseconds.
+const STRAGGLER_US_MAX: u64 = 3_000_000;
+/// Time between a client and a node of its region, microseconds.
+pub const CLIENT_US: u64 = 200;
+/// How long a client waits, microseconds.
+pub const PATIENCE_US: u64 = 3_000_000;
+/// How long it takes at most until a peer learns that a node is gone, microseconds.
+pub const LINK_BROKEN_US: u64 = 200_000;
+/// How long until a connection that did not come about is tried again, microseconds.
+const LINK_AGAIN_US: u64 = 100_000;
+/// Number of the process that reads final states.
+const FINAL_PROCESS: u64 = 1_000_000;
+
+/// The world.
+pub struct World {
+    /// Microseconds of the run.
+    pub now_us: u64,
+    queue: BinaryHeap<Reverse<(u64, u64)>>,
+    todos: BTreeMap<u64, Todo>,
+    next_todo: u64,
+    /// All chance but that of faults.
+    pub random: Random,
+    /// The shape of this run.
+    pub profile: Profile,
+    /// The nodes, by id.
+    pub nodes: BTreeMap<NodeId, Node>,
+    /// The network.
+    pub network: Network,
+    /// The newest one, and the one that the run began with.
+    topology: Arc<Topology>,
+    files: Arc<Topology>,
+    moves: moves::Moves,
+    rules: Rules,
+    generator: Generator,
+    processes: Vec<Process>,
+    open: BTreeMap<u64, usize>,
+    next_op: u64,
+    pub(super) drawn: Drawn,
+    /// Decides which operations are cancelled; `None` if clients cancel nothing.
+    cancellations: Option<Random>,
+    /// The plan and what came of it.
+    pub faults: Faults,
+    load_until_us: u64,
+    /// What was recorded.
+    pub history: History,
+    /// What was watched.
+    pub invariants: Invariants,
+    readers: Option<Readers>,
+    /// What disks lost.
+    pub losses: Losses,
+    /// What only outdated stores had.
+    pub late: Late,
+    /// Which deletions were forgotten.
+    pub forgotten: Forgotten,
+    /// How far a majority of the wall clocks was ever ahead of the time, milliseconds.
+    clocks_ahead_ms: i64,
+    /// Rare paths that were taken.
+    pub notes: BTreeMap<Note, u64>,
+    /// Starts that failed, and late rows that did not come in.
+    pub failures: Vec<String>,
+    finals: BTreeMap<u64, Record>,
+    trace: u64,
+    steps: u64,
+}
+
+/// A fingerprint of everything a value's debug text names.
+fn fingerprint(value: &impl std::fmt::Debug) -> u64 {
+    struct Sink(xxhash_rust::xxh3::Xxh3);
+    impl std::fmt::Write for Sink {
+        fn write_str(&mut self, text: &str) -> std::fmt::Result {
+            self.0.update(text.as_bytes());
+            Ok(())
+        }
+    }
+    let mut sink = Sink(xxhash_rust::xxh3::Xxh3::new());
+    // The sink takes everything, so only a `Debug` that fails by itself could fail, and ours do not.
+    let _ = std::fmt::Write::write_fmt(&mut sink, format_args!("{value:?}"));
+    sink.0.digest()
+}
+
+/// A fingerprint of who says what kind of thing to whom, and at which clock value and store sequence.
+fn brief(envelope: &Envelope, to: NodeId) -> u64 {
+    let ends = u64::from(envelope.from.0) << 16 | u64::from(to.0);
+    let kind = xxhash_rust::xxh3::xxh3_64(envelope.message.name().as_bytes());
+    envelope.hlc.0 ^ envelope.store_sequence.rotate_left(40) ^ ends ^ kind
+}
+
+/// About how many bytes a message is: what matters are the entries that it carries.
+fn size(message: &Message) -> u64 {
+    const REST: u64 = 150;
+    let entries = |run: &Run| run.entries.iter().map(|it| it.len() as u64).sum::<u64>();
+    REST + match message {
+        Message::Append(append) => entries(&append.run),
+        Message::Entries { runs, .. } => runs.iter().map(entries).sum(),
+        Message::Relayed(envelope) => return size(&envelope.message),
+        _ => 0,
+    }
+}
+
+impl World {
+    /// A world in which everything is about to start.
+    #[must_use]
+    pub fn new(seed: u64, profile: Profile, rules: Rules) -> World {
+        let mut random = Random::new(seed);
+        let topology = Arc::new(configure::topology(&profile));
+        let layout = Layout {
+            regions: profile.regions.into(),
+            nodes_per_region: profile.replicas.into(),
+        };
+        let mut nodes = BTreeMap::new();
+        for (region, ids) in &topology.regions {
+            for id in ids {
+                let skew = random.between(0, 2 * profile.skew_ms) as i64 - profile.skew_ms as i64;
+                let incarnation = random.between(1, 1 << 30) as u32;
+                let boot = Duration::from_millis(random.between(0, 1_000_000));
+                let mut node = Node::new(*id, *region, skew, incarnation, boot);
+                node.retention = profile.retention;
+                nodes.insert(*id, node);
+            }
+        }
+        let ids: Vec<NodeId> = nodes.keys().copied().collect();
+        let processes = (0..profile.processes)
+            .map(|id| Process::new(id, ids[id as usize % ids.len()]))
+            .collect();
+        let mut world = World {
+            now_us: 0,
+            queue: BinaryHeap::new(),
+            todos: BTreeMap::new(),
+            next_todo: 0,
+            random,
+            network: Network::new(profile.weather),
+            nodes,
+            files: topology.clone(),
+            moves: moves::Moves::default(),
+            topology,
+            rules,
+            generator: Generator::default().with_counter_deletes(profile.upgraded_us == 0),
+            processes,
+            open: BTreeMap::new(),
+            next_op: 0,
+            drawn: Drawn::new(seed),
+            cancellations: None,
+            faults: Faults::none(layout),
+            load_until_us: profile.load_us,
+            profile,
+            history: History::default(),
+            invariants: Invariants::default(),
+            readers: None,
+            losses: Losses::default(),
+            late: Late::default(),
+            forgotten: Forgotten::default(),
+            clocks_ahead_ms: i64::MIN,
+            notes: BTreeMap::new(),
+            failures: Vec::new(),
+            finals: BTreeMap::new(),
+            trace: 0,
+            steps: 0,
+        };
+        world.begin();
+        world.begin_reading(seed);
+        world
+    }
+
+    fn begin(&mut self) {
+        let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
+        for id in &ids {
+            self.after(0, Todo::Restart(*id));
+        }
+        for index in 0..self.processes.len() {
+            let start = self.random.between(300_000, 900_000);
+            self.after(start, Todo::Act(index));
+        }
+        if self.profile.compare_us > 0 {
+            self.after(self.profile.compare_us, Todo::Compare);
+        }
+        if self.profile.configure_us > 0 {
+            self.after(self.profile.configure_us, Todo::Configure);
+        }
+        if self.profile.configure_us + self.profile.move_us == 0 {
+            self.after(
+                self.profile.upgraded_us + configure::BEGUN_AFTER_US,
+                Todo::Configure,
+            );
+        }
+        if self.profile.move_us > 0 {
+            self.after(self.profile.move_us, Todo::Move);
+        }
+        self.plan_strike(FIRST_FAULT_US);
+    }
+
+    fn compare(&mut self) {
+        let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
+        if let Some(node) = self.random.pick(&ids) {
+            self.feed(*node, Event::Repair { mend: true });
+        }
+        if self.now_us < self.load_until_us {
+            self.after(self.profile.compare_us, Todo::Compare);
+        }
+    }
+
+    /// Plans something.
+    pub fn after(&mut self, delay_us: u64, todo: Todo) {
+        let number = self.next_todo;
+        self.next_todo += 1;
+        self.queue.push(Reverse((self.now_us + delay_us, number)));
+        self.todos.insert(number, todo);
+    }
+
+    /// Lets everything happen up to a moment.
+    pub fn run_until(&mut self, until_us: u64) {
+        while let Some(Reverse((at, number))) = self.queue.peek().copied()
+            && at <= until_us
+        {
+            self.queue.pop();
+            self.now_us = at;
+            if let Some(todo) = self.todos.remove(&number) {
+                self.happen(todo);
+            }
+        }
+        self.now_us = until_us;
+    }
+
+    fn happen(&mut self, todo: Todo) {
+        let Some(todo) = self.unhindered(todo) else {
+            return;
+        };
+        match todo {
+            Todo::Arrive(node, envelope) => self.feed(node, Event::Received(*envelope)),
+            Todo::Release(node, life, said) => self.release(node, life, *said),
+            Todo::Wake(node, life) => {
+                let wanted = self.nodes.get(&node).map(|n| (n.life, n.wake_us));
+                if wanted == Some((life, Some(self.now_us))) {
+                    self.feed(node, Event::Tick);
+                }
+            }
+            Todo::Act(process) => self.act(process),
+            Todo::GiveUp(number, why) => self.give_up(number, why),
+            Todo::Ask(node, number, request) => self.ask(node, number, *request),
+            Todo::Answer(number, result) => self.answered(number, *result),
+            Todo::Strike(among) => self.strike(among),
+            Todo::Drawn(action) => self.do_drawn(action),
+            Todo::Restart(node) => self.restart(node),
+            // Nobody gets a connection to a node that is down.
+            Todo::Link(_, peer, true)
+                if self.nodes.get(&peer).is_none_or(|n| n.replica.is_none()) => {}
+            Todo::Link(node, peer, true) if !self.network.connects(node, peer) => {
+                self.after(LINK_AGAIN_US, Todo::Link(node, peer, true));
+            }
+            Todo::Planned(place) => self.carry_out(place),
+            Todo::Tick(node, life) => {
+                if self.nodes.get(&node).is_some_and(|n| n.life == life) {
+                    self.feed(node, Event::Tick);
+                }
+            }
+            Todo::Noticed(from, to) => self.notice(from, to),
+            Todo::Rot(node, place) => {
+                if let Some(node) = self.nodes.get_mut(&node) {
+                    node.disk.damage_in_use(place);
+                }
+            }
+            Todo::Healed => self.note_healed(),
+            Todo::Compare => self.compare(),
+            Todo::Read => self.read_changes(),
+            Todo::Configure => self.configure(),
+            Todo::Move => self.propose_move(),
+            Todo::MergeLate(node, life) => self.merge_late(node, life),
+            Todo::Link(node, peer, up) => self.feed(
+                node,
+                match up {
+                    true => Event::LinkUp(peer),
+                    false => Event::LinkDown(peer),
+                },
+            ),
+        }
+    }
+
+    /// Feeds an event to a replica that is up, and plans what follows.
+    pub fn feed(&mut self, id: NodeId, event: Event) {
+        self.note_copy(id, &event);
+        let now = self.now_us;
+        let Some(node) = self.nodes.get_mut(&id).filter(|n| n.replica.is_some()) else {
+            return;
+        };
+        self.steps += 1;
+        let (at_once, said) = node.step(now, event);
+        let (life, wake) = (node.life, node.wake_us);
+        self.forgotten
+            .note(now * 1000, std::mem::take(&mut node.forgotten));
+        self.late
+            .logged(now * 1000, &std::mem::take(&mut node.logged));
+        for effect in at_once {
+            self.leave(id, effect);
+        }
+        if let Some(said) = said {
+            let node = self.nodes.get_mut(&id);
+            let Some(node) = node else { return };
+            let sync = match node.disk.is_clean() {
+                true => 0,
+                false => self.random.between(200, 2_000) + node.sync_takes_longer_us(),
+            };
+            let at = (now + sync).max(node.release_us);
+            node.release_us = at;
+            self.after(at - now, Todo::Release(id, life, Box::new(said)));
+        }
+        if let Some(at) = wake {
+            let at = at.max(now + 1);
+            if let Some(node) = self.nodes.get_mut(&id) {
+                node.wake_us = Some(at);
+            }
+            self.after(at - now, Todo::Wake(id, life));
+        }
+    }
+
+    fn release(&mut self, id: NodeId, life: u64, said: Said) {
+        let Some(node) = self.nodes.get_mut(&id).filter(|n| n.life == life) else {
+            return;
+        };
+        if node.disk_fails() {
+            self.strand(id);
+            return;
+        }
+        if !self.profile.lying_sync {
+            node.disk.sync(said.group);
+            if let Some(sequence) = said.sequence.filter(|_| !self.profile.sequence_late) {
+                node.disk.write_sequence(sequence);
+            }
+        }
+        for (row, vote) in &said.accepted {
+            self.invariants.accepted(&self.topology, id, row, vote);
+        }
+        let mut effects = said.effects;
+        // A node that begins anew says nothing after that.
+        effects.sort_by_key(|it| matches!(it, Effect::Outdated(_)));
+        for effect in effects {
+            self.leave(id, effect);
+        }
+    }
+
+    /// An effect leaves its node.
+    fn leave(&mut self, from: NodeId, effect: Effect) {
+        match effect {
+            Effect::Send { to, envelope } => self.transmit(from, to, envelope),
+            Effect::Reply { id, result, .. } => {
+                let said = match self.profile.whole_trace {
+                    true => fingerprint(&result),
+                    false => u64::from(result.is_ok()),
+                };
+                self.mix_trace(id.0 ^ said);
+                self.after(CLIENT_US, Todo::Answer(id.0, Box::new(result)));
+            }
+            Effect::Note(note) => {
+                *self.notes.entry(note).or_default() += 1;
+                if note == Note::Configured {
+                    self.follow_configuration(from);
+                }
+            }
+            Effect::Outdated(eviction) => self.renew(from, eviction),
+            Effect::Dispensable {
+                shard,
+                origin,
+                upto,
+            } => {
+                if let Some(node) = self.nodes.get_mut(&from) {
+                    node.disk.drop_entries(shard, origin, upto);
+                }
+            }
+            Effect::Persist(_) | Effect::StoreSequence { .. } | Effect::Wake(_) => {}
+        }
+    }
+
+    /// What a node's hybrid clock may show at most: how far its own wall clock or a majority of them was ever ahead, the bound, and
+    /// what its starts had reserved.
+    fn clock_ms_max(&mut self, node: NodeId) -> u64 {
+        self.look_at_clocks();
+        let now_ms = EPOCH_MS + self.now_us / 1000;
+        self.nodes.get(&node).map_or(0, |node| {
+            let ahead_ms = self.clocks_ahead_ms.max(node.ahead_ms_max);
+            now_ms.saturating_add_signed(ahead_ms) + CLOCK_AHEAD_MAX_MS + node.reserved_ms
+        })
+    }
+
+    /// Remembers how far the wall clocks are ahead, each and a majority of them, if they never were farther.
+    pub fn look_at_clocks(&mut self) {
+        let now_us = self.now_us;
+        let mut ahead = |id| {
+            self.nodes
+                .get_mut(id)
+                .map_or(0, |it| it.look_at_clock(now_us))
+        };
+        let most = |mut values: Vec<i64>| {
+            values.sort_unstable_by(|a, b| b.cmp(a));
+            values[majority(values.len()) - 1]
+        };
+        let regions = self.topology.regions.values();
+        let regions = regions.map(|nodes| most(nodes.iter().map(&mut ahead).collect()));
+        self.clocks_ahead_ms = self.clocks_ahead_ms.max(most(regions.collect()));
+    }
+
+    fn transmit(&mut self, from: NodeId, to: NodeId, envelope: Envelope) {
+        let clock_ms_max = self.clock_ms_max(from);
+        self.invariants
+            .sent(&self.topology, &envelope, clock_ms_max);
+        if let Message::Heartbeat(heartbeat) = &envelope.message
+            && self.profile.stays_connected
+        {
+            // What it wrote before the last roster of its set is in a log of its own.
+            let unanswered = self.nodes.get(&from).map_or(0, |node| node.unanswered)
+                + usize::from(self.profile.replicas > 1);
+            self.invariants
+                .stated(from, &heartbeat.assigned, unanswered);
+        }
+        self.mix_trace(match self.profile.whole_trace {
+            true => fingerprint(&envelope),
+            false => brief(&envelope, to),
+        });
+        if from == to {
+            self.after(0, Todo::Arrive(to, Box::new(envelope)));
+            return;
+        }
+        let region = |id: NodeId| self.nodes.get(&id).map_or(RegionId(0), |n| n.region);
+        let parcel = Parcel {
+            from: (from, region(from)),
+            to: (to, region(to)),
+            bytes: size(&envelope.message),
+        };
+        let now = self.now_us;
+        let mut arrivals = self.network.arrivals(&mut self.random, now, parcel);
+        // No chance is drawn in other shapes: their seeds go on to stand for the runs that they were.
+        let stragglers = self.profile.stragglers;
+        if stragglers > 0 && !arrivals.is_empty() && self.random.chance(stragglers) {
+            arrivals.push(self.random.below(STRAGGLER_US_MAX));
+        }
+        for delay in arrivals {
+            self.after(delay, Todo::Arrive(to, Box::new(envelope.clone())));
+        }
+        if self.network.wire(from, to) == Wire::Blackhole {
+            self.faults.hold((from, to), envelope);
+        }
+    }
+
+    fn mix_trace(&mut self, what: u64) {
+        self.trace = (self.trace ^ what ^ self.now_us)
+            .rotate_left(17)
+            .wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    }
+
+    /// A fingerprint of everything that was said, when.
+    #[must_use]
+    pub fn trace(&self) -> u64 {
+        self.trace
+    }
+
+    /// Steps taken by all replicas.
+    #[must_use]
+    pub fn steps(&self) -> u64 {
+        self.steps
+    }
+
+    // --- nodes
+
+    /// Every peer, and every client that waits for an answer, learns soon that a node's process is gone.
+    pub fn tell_gone(&mut self, id: NodeId) {
+        let peers: Vec<NodeId> = self.nodes.keys().copied().filter(|n| *n != id).collect();
+        for peer in peers {
+            let told = self.random.between(1_000, LINK_BROKEN_US - 1);
+            self.after(told, Todo::Link(peer, id, false));
+        }
+        for (number, _) in self.asked(id) {
+            let told = self.random.between(1_000, LINK_BROKEN_US - 1);
+            self.after(told, Todo::GiveUp(number, "UNREACHABLE"));
+        }
+    }
+
+    /// Breaks the links between two nodes and lets them stand again soon; both ends are told.
+    pub fn drop_link(&mut self, a: NodeId, b: NodeId) {
+        let broken = self.random.between(1_000, LINK_BROKEN_US);
+        for (from, to) in [(a, b), (b, a)].into_iter().filter(|_| a != b) {
+            let told = self.random.between(0, 1_000);
+            self.after(told, Todo::Link(from, to, false));
+            self.after(broken, Todo::Link(from, to, true));
+        }
+    }
+
+    fn restart(&mut self, id: NodeId) {
+        let seed = self.random.below(u64::MAX);
+        let kept = self.configuration_at_start(id);
+        let topology = kept.as_ref().map_or_else(
+            || self.topology_of_files(),
+            |it| it.opening_topology(id).clone(),
+        );
+        let (rules, now) = (self.rules, self.now_us);
+        let hides = self.profile.hides_pending;
+        let Some(node) = self.nodes.get_mut(&id).filter(|n| n.replica.is_none()) else {
+            return;
+        };
+        if node.disk.is_damaged() {
+            let lost = node.put_aside();
+            self.lose(id, lost);
+        }
+        let Some(node) = self.nodes.get_mut(&id) else {
+            return;
+        };
+        node.disk.hides_pending = hides;
+        if let Err(error) = node.start(&topology, rules, now, seed) {
+            self.failures
+                .push(format!("node {} does not open: {error}", id.0));
+            return;
+        }
+        if node.renewed {
+            let life = node.life;
+            self.after(0, Todo::MergeLate(id, life));
+        }
+        self.feed(id, Event::Started);
+        if let Some(kept) = kept {
+            self.feed(id, Event::Configuration(kept));
+        }
+        if now >= self.profile.upgraded_us {
+            self.feed(id, Event::Format(FORMAT_3));
+        } else if self.profile.configure_us + self.profile.move_us > 0 {
+            self.feed(id, Event::Format(FORMAT_CONFIGURED));
+        }
+        let peers: Vec<NodeId> = self.nodes.keys().copied().filter(|n| *n != id).collect();
+        for peer in peers {
+            // Later than anybody was told of the crash: links break before they stand again.
+            self.after(50_000, Todo::Link(id, peer, true));
+            self.after(LINK_BROKEN_US, Todo::Link(peer, id, true));
+        }
+    }
+
+    /// Everything heals, every node comes back.
+    pub fn heal(&mut self) {
+        self.network.calm();
+        self.end_faults();
+        let down: Vec<NodeId> = self
+            .nodes
+            .values()
+            .filter(|n| n.replica.is_none())
+            .map(|n| n.id)
+            .collect();
+        for id in down {
+            self.after(0, Todo::Restart(id));
+        }
+    }
+
+    // --- clients
+
+    /// Nanoseconds of the run.
+    #[must_use]
+    pub fn now_ns(&self) -> u64 {
+        self.now_us * 1000
+    }
+
+    fn act(&mut self, index: usize) {
+        if self.now_us >= self.load_until_us || self.processes[index].open.is_some() {
+            return;
+        }
+        let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
+        let hop = self.profile.recipe.hop.unwrap_or(self.profile.hop);
+        let hops = self.random.chance(hop);
+        if let Some(node) = self.random.pick(&ids).copied().filter(|_| hops) {
+            self.processes[index].node = node;
+        }
+        let now_ns = self.now_ns();
+        let Profile { mix, recipe, .. } = self.profile;
+        let (random, generator) = (&mut self.random, &mut self.generator);
+        let process = &mut self.processes[index];
+        // Whoever asks a node is connected to it, and was greeted by its present start.
+        let greeted = self.nodes.get(&process.node).map(|node| node.greeted);
+        process.issued = process.issued.max(greeted.unwrap_or_default());
+        let intend = |random: &mut Random| generator.next(random, &recipe, mix);
+        let made = client::next(random, process, intend, now_ns);
+        let Some((mut record, mut asked)) = made else {
+            return;
+        };
+        self.next_op += 1;
+        let number = self.next_op;
+        let node = process.node;
+        record.node = Some(format!("n{}", node.0));
+        let region = self.nodes.get(&node).map(|n| n.region.0);
+        record.region = region.map(|region| format!("r{region}"));
+        let requests = match &mut asked {
+            Asked::One(request) => vec![(number, (**request).clone())],
+            Asked::Several(several) => several.begin(|| {
+                self.next_op += 1;
+                self.next_op
+            }),
+        };
+        process.open = Some(Open {
+            number,
+            record,
+            asked,
+        });
+        self.open.insert(number, index);
+        for (part, request) in requests {
+            self.open.insert(part, index);
+            self.after(CLIENT_US, Todo::Ask(node, part, Box::new(request)));
+        }
+        self.after(PATIENCE_US, Todo::GiveUp(number, "TIMEOUT"));
+        self.plan_cancellation(number);
+    }
+
+    fn ask(&mut self, id: NodeId, number: u64, mut request: Request) {
+        let Some(node) = self.nodes.get(&id) else {
+            return;
+        };
+        if node.stranded {
+            let refused = faults::stranded(Applied::No);
+            self.after(CLIENT_US, Todo::Answer(number, Box::new(Err(refused))));
+            return;
+        }
+        request.deadline = node.now(self.now_us).monotonic + Duration::from_millis(2_500);
+        self.feed(
+            id,
+            Event::Request {
+                id: OpId(number),
+                request,
+            },
+        );
+    }
+
+    fn answered(&mut self, number: u64, result: Result<Reply, Refusal>) {
+        self.late_answered(number, &result);
+        if let Some(record) = self.finals.remove(&number) {
+            self.finish_final(record, &result);
+            return;
+        }
+        let Some(index) = self.open.get(&number).copied() else {
+            return;
+        };
+        let Some(result) = self.put_together(index, number, result) else {
+            return;
+        };
+        let now_ns = self.now_ns();
+        let Some(mut open) = self.close(index) else {
+            return;
+        };
+        let process = &mut self.processes[index];
+        client::complete(process, &mut open, &result);
+        open.record.complete_ns = Some(now_ns);
+        let region = self.nodes.get(&process.node).map(|node| node.region);
+        client::served(&mut open.record, process.node, region, result.as_ref().ok());
+        self.watch(&open, &result);
+        self.show_readers(&open, &result);
+        if let Ok(reply) = result {
+            let line = self.history.records.len();
+            self.losses.told(line, reply.context.clone());
+        }
+        self.record(index, open.record);
+    }
+
+    fn give_up(&mut self, number: u64, why: &str) {
+        let now_ns = self.now_ns();
+        let Some(index) = self.open.get(&number).copied() else {
+            return;
+        };
+        self.cancel_requests(index);
+        let Some(mut open) = self.close(index) else {
+            return;
+        };
+        open.record.complete_ns = Some(now_ns);
+        open.record.error = Some(why.into());
+        open.record.status = match open.record.op.is_write() {
+            true => Status::Info,
+            false => Status::Fail,
+        };
+        self.record(index, open.record);
+    }
+
+    fn record(&mut self, index: usize, record: Record) {
+        self.generator.seen(&record);
+        if record.status == Status::Info && record.request_id.is_some() {
+            self.processes[index].retry = Some(record.clone());
+        }
+        self.history.records.push(record);
+        let think = self
+            .random
+            .between(self.profile.think_us / 4, self.profile.think_us);
+        self.after(think, Todo::Act(index));
+    }
+
+    /// The number of the operation in flight of everybody who asked this node.
+    #[must_use]
+    pub fn asked(&self, id: NodeId) -> Vec<(u64, bool)> {
+        let asks = self.processes.iter().filter(|process| process.node == id);
+        let open = asks.filter_map(|process| process.open.as_ref());
+        open.map(|open| (open.number, open.record.op.is_write()))
+            .collect()
+    }
+
+    /// The cluster.
+    #[must_use]
+    pub fn topology(&self) -> &Topology {
+        &self.topology
+    }
+}

@@ -1,0 +1,151 @@
+//! After everything healed: whether all is quiet, and what there is to see then.
+
+use hansa_consistency::key::NodeId;
+use hansa_consistency::replica::{self, Obstacle, Standing};
+use hansa_consistency::request::{Refusal, Reply, Request};
+use hansa_consistency::topology::ValueType;
+use hansa_jepsen_check::history::{self, Datum, Op, Record, Status};
+use hansa_jepsen_check::workload::keyspaces::holds;
+
+use super::{FINAL_PROCESS, World};
+use crate::sim::client;
+use crate::sim::node::Node;
+
+/// Whether a node does not vote again because others lost their data, too.
+pub(in crate::sim) fn too_many_lost(status: &replica::Status) -> bool {
+    matches!(status.obstacle, Some(Obstacle::TooManyLost(_)))
+}
+
+impl World {
+    /// Whether all replicas of every shard show equal digests, none still fetches what it lost or looks for entries that
+    /// another one told of, and no voter holds an accepted value that is still to be settled, or an entry that is still to
+    /// be committed: either may take effect yet, whoever gave it up.
+    #[must_use]
+    pub fn converged(&self) -> bool {
+        let statuses = self.statuses();
+        // Where too many lost data to vote again, what they told of before is waited for.
+        let hopeless = statuses.iter().any(too_many_lost);
+        let quiet = |it: &replica::Status| {
+            let mut peers = it.peers.iter().filter(|peer| !(peer.lost && hopeless));
+            it.entries_uncommitted + it.shards_refilling == 0
+                && (it.standing != Standing::Lost || too_many_lost(it))
+                && (it.unsettled == 0 || it.standing == Standing::Lost)
+                && peers.all(|peer| peer.shards_behind == 0)
+        };
+        statuses.len() == self.nodes.len()
+            && statuses.iter().all(quiet)
+            && self.is_configured(&statuses)
+            && self.has_moved(&statuses)
+            && self.has_renewed(&statuses)
+            && self.topology.shards().all(|shard| {
+                let digest = |node: &Node| replica::digest(&node.disk, shard);
+                let (holders, others): (Vec<_>, Vec<_>) = self
+                    .nodes
+                    .values()
+                    .partition(|it| self.is_to_hold(it.id, shard));
+                let mut digests = holders.into_iter().map(digest);
+                let first = digests.next();
+                digests.all(|it| Some(it) == first) && others.iter().all(|it| digest(it) == Ok(0))
+            })
+    }
+
+    /// What every node that is up says of itself.
+    #[must_use]
+    pub fn statuses(&self) -> Vec<replica::Status> {
+        let now = self.now_us;
+        let up = self.nodes.values();
+        up.filter_map(|node| Some(node.replica.as_ref()?.status(node.now(now))))
+            .collect()
+    }
+
+    /// Records every key's final state in every region, and every node's digests.
+    pub fn record_finals(&mut self) {
+        let keys = history::keys(&self.history.records);
+        let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
+        let at = self.now_ns() + 1;
+        for id in &ids {
+            let Some(node) = self.nodes.get(id) else {
+                continue;
+            };
+            let held = self
+                .topology
+                .shards()
+                .filter(|it| self.is_to_hold(*id, *it));
+            for shard in held.collect::<Vec<_>>() {
+                let digest = replica::digest(&node.disk, shard);
+                let mut record = Record::event(FINAL_PROCESS, Op::Digest, at);
+                record.node = Some(format!("n{}", id.0));
+                record.key = Some(format!("{}/{}", shard.keyspace.0, shard.index));
+                record.value = Some(Datum::Text(format!("{digest:x?}")));
+                record.status = Status::Ok;
+                record.complete_ns = Some(at);
+                self.history.records.push(record);
+            }
+        }
+        for key in keys {
+            for id in &ids {
+                self.ask_final(&key, *id);
+            }
+        }
+        self.run_until(self.now_us + 5_000_000);
+        self.give_up_reads_at_end();
+    }
+
+    fn ask_final(&mut self, key: &str, id: NodeId) {
+        let Some(request) = client::final_request(key) else {
+            return;
+        };
+        let region = self.nodes.get(&id).map_or(0, |n| n.region.0);
+        let mut record = Record::event(FINAL_PROCESS, Op::Final, self.now_ns());
+        record.key = Some(key.to_owned());
+        record.region = Some(format!("r{region}"));
+        self.read_at_end(record, request, id);
+    }
+
+    /// Asks a node after everything healed; the answer goes into the history.
+    pub fn read_at_end(&mut self, mut record: Record, request: Request, id: NodeId) {
+        self.next_op += 1;
+        let number = self.next_op;
+        record.node = Some(format!("n{}", id.0));
+        self.finals.insert(number, record);
+        self.ask(id, number, request);
+    }
+
+    /// Reads at the end that are not answered yet.
+    #[must_use]
+    pub fn reads_at_end(&self) -> usize {
+        self.finals.len()
+    }
+
+    /// Records every read at the end that is not answered yet as failed.
+    pub fn give_up_reads_at_end(&mut self) {
+        for (_, mut record) in std::mem::take(&mut self.finals) {
+            record.complete_ns = Some(self.now_ns());
+            record.status = Status::Fail;
+            record.error = Some("TIMEOUT".into());
+            self.history.records.push(record);
+        }
+    }
+
+    pub(super) fn finish_final(&mut self, mut record: Record, result: &Result<Reply, Refusal>) {
+        record.complete_ns = Some(self.now_ns());
+        record.status = Status::Fail;
+        match result {
+            Ok(reply) => {
+                record.status = Status::Ok;
+                client::fill(&mut record, &reply.answer);
+                let counts = match record.key.as_deref().and_then(holds) {
+                    Some(ValueType::Counter | ValueType::Quota | ValueType::Distinct) => {
+                        record.op == Op::Final
+                    }
+                    _ => false,
+                };
+                if counts && record.value.is_none() {
+                    record.value = Some(Datum::Integer(0));
+                }
+            }
+            Err(refusal) => record.error = Some(refusal.reason.name().into()),
+        }
+        self.history.records.push(record);
+    }
+}

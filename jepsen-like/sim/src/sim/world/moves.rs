@@ -1,0 +1,477 @@
+//! Nodes and regions come and go, keyspaces change their regions, and changes are taken back.
+
+mod numbers;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hansa_consistency::configuration::{self, Change, Configuration, Placement, Proposal, Stage};
+use hansa_consistency::event::Event;
+use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, ShardId};
+use hansa_consistency::replica::Status;
+use hansa_consistency::topology::{Keyspace, Topology};
+use hansa_jepsen_check::random::Random;
+
+use super::configure::PROPOSED_FOR;
+use super::{LINK_BROKEN_US, Todo, World};
+use crate::sim::disk::LostEntry;
+use crate::sim::network::CUT;
+use crate::sim::node::{Damage, Node};
+
+/// So many regions there may be.
+const REGIONS_MAX: u64 = 5;
+/// So many nodes a region may get.
+const NODES_MAX: usize = 5;
+/// So many faults at most are drawn for the moment of a seal.
+const SEAL_FAULTS_MAX: u64 = 8;
+/// Bytes a second that a move may be held to; 0 for the default. The rows of a run are some ten thousand.
+const RATES: [u64; 3] = [0, 0, 20_000];
+/// Nobody is away before the first version may be decided, which takes all; microseconds of the run.
+const FIRST_AWAY_US: u64 = 3_000_000;
+/// How long nodes are away at least and at most, and how long all are there, microseconds.
+const AWAY_US: (u64, u64) = (7_000_000, 22_000_000);
+const BACK_US: (u64, u64) = (100_000, 6_000_000);
+/// So often a change is drawn again that needs a node which is away.
+const DRAWS_FOR_ABSENT: usize = 20;
+
+/// What the world knows of moves.
+#[derive(Debug, Default)]
+pub(super) struct Moves {
+    /// The newest configuration that any node knows.
+    newest: Option<Arc<Configuration>>,
+    /// What each node keeps beside its store.
+    copies: BTreeMap<NodeId, Arc<Configuration>>,
+    /// Who has dialled whom in its present start.
+    dialled: BTreeSet<(NodeId, NodeId)>,
+    given_up: BTreeSet<NodeId>,
+    /// The numbers of removed nodes, each with the first version without the node and the time of that version in microseconds.
+    released: BTreeMap<NodeId, (u64, u64)>,
+    /// Until when the last proposal may be tried again.
+    proposed_until_us: u64,
+    /// The nodes that are away on purpose, and until when they are, or nobody is.
+    away: (BTreeSet<NodeId>, u64),
+}
+
+impl World {
+    /// Some node proposes a change, or takes back the one under way. After the load the nodes that have left are stopped.
+    pub(super) fn propose_move(&mut self) {
+        let every = self.profile.move_us;
+        let next_us = self.random.between(every / 10, 2 * every);
+        self.after(next_us, Todo::Move);
+        let is_over = self.now_us >= self.profile.load_us;
+        if is_over && self.has_all_keyspaces() {
+            return self.stop_former_nodes();
+        }
+        if self.profile.absences && !is_over && self.see_to_absent() {
+            return;
+        }
+        let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
+        let node = self.random.pick(&ids).and_then(|id| self.nodes.get(id));
+        let Some((node, replica)) = node.and_then(|it| Some((it, it.replica.as_ref()?))) else {
+            return;
+        };
+        let (id, known) = (node.id, replica.configuration().cloned());
+        let deadline = node.now(self.now_us).monotonic + PROPOSED_FOR;
+        let before = known.as_ref().map(|it| it.topology.clone());
+        let before = before.unwrap_or_else(|| self.topology_of_files());
+        let under_way = known.as_ref().and_then(|it| it.moves.under_way.as_ref());
+        // It takes seconds until a move does without somebody: it is left alone meanwhile, as a rule.
+        let away = &self.moves.away.0;
+        let goes_on = |it: &Arc<Configuration>| it.moves.without(&before, away, 0).is_some();
+        let rarely = match !away.is_empty() && known.as_ref().is_some_and(goes_on) {
+            true => 8,
+            false => 1,
+        };
+        let mut next = match under_way {
+            _ if is_over => Topology::clone(&before),
+            None => self.draw_topology(&before),
+            Some(it) if self.random.chance(80 / rarely) => Topology::clone(&it.from),
+            Some(_) => Topology::clone(&before),
+        };
+        if let Some(keyspace) = self.files.keyspaces.get(next.keyspaces.len())
+            && (is_over || self.random.chance(200))
+        {
+            let regions = next.regions.keys().copied().collect();
+            next.keyspaces.push(Keyspace {
+                regions,
+                ..keyspace.clone()
+            });
+        }
+        let next = with_former(self.with_reused_numbers(next, &before), &before);
+        let from = under_way.map_or(&before, |it| &it.from);
+        let leaving = from.nodes().find(|it| !next.has(*it));
+        // A run loses one store at most.
+        let may_lose = (self.profile.replicas == 1 || self.profile.seals)
+            && !self.profile.evicts
+            && (under_way.is_some() || !self.profile.absences);
+        let loses =
+            may_lose && !is_over && !self.drawn.lost_data && self.random.chance(60 / rarely);
+        let given_up: BTreeSet<NodeId> = leaving.filter(|_| loses).into_iter().collect();
+        self.drawn.lost_data |= !given_up.is_empty();
+        if next != *before || !given_up.is_empty() {
+            let proposal = Proposal {
+                after: known.map_or(0, |it| it.version),
+                change: Change::Topology {
+                    topology: Arc::new(next),
+                    description: self.now_us.to_string().into(),
+                    given_up,
+                    max_rate: NonZeroU64::new(RATES[self.now_us as usize % RATES.len()]),
+                },
+                deadline,
+            };
+            self.moves.proposed_until_us = self.now_us + PROPOSED_FOR.as_micros() as u64;
+            self.feed(id, Event::Propose(proposal));
+        }
+    }
+
+    /// Keeps some nodes away, and evicts their region where the shape does; whether no change is to be proposed now.
+    fn see_to_absent(&mut self) -> bool {
+        self.keep_some_away();
+        let (away, until_us) = self.moves.away.clone();
+        self.profile.evicts && self.evict(&away, until_us)
+    }
+
+    fn has_all_keyspaces(&self) -> bool {
+        let newest = self.moves.newest.as_ref();
+        let count = newest.map(|it| it.topology.keyspaces.len());
+        !self.profile.adds_keyspaces || count == Some(self.files.keyspaces.len())
+    }
+
+    /// The next topology. While nodes are away, as a rule one that can be reached without them.
+    fn draw_topology(&mut self, before: &Topology) -> Topology {
+        let mut next = self.draw_change(before);
+        for _ in 0..DRAWS_FOR_ABSENT {
+            let (away, to) = (&self.moves.away.0, with_former(next.clone(), before));
+            let begun = configuration::Moves::default().followed_by((before, &to), &[].into(), 1);
+            if away.is_empty() || begun.is_ok_and(|it| it.without(&to, away, 2).is_some()) {
+                break;
+            }
+            next = self.draw_change(before);
+        }
+        next
+    }
+
+    fn draw_change(&mut self, before: &Topology) -> Topology {
+        let mut next = match self.profile.seals {
+            true => with_other_sets(before, &mut self.random),
+            false => changed(before, self.profile.replicas, &mut self.random),
+        };
+        if self.profile.read_only {
+            next = with_other_roles(next, &mut self.random);
+        }
+        let may_lose = self.profile.faults.lost_tail + self.profile.faults.wiped > 0;
+        match may_lose && !has_witnesses(&next) && !(self.profile.seals && has_triples(&next)) {
+            true => before.clone(),
+            false => next,
+        }
+    }
+
+    /// In turn everything heals, and a region or one node is cut off. Some others may still hear it.
+    fn keep_some_away(&mut self) {
+        // Nothing is evicted while data moves, so as a rule a region that is to be evicted goes away between two moves.
+        let newest = self.moves.newest.as_ref();
+        let moves = newest.is_none_or(|it| it.moves.under_way.is_some());
+        let waits =
+            self.profile.evicts && self.moves.away.0.is_empty() && moves && self.random.chance(970);
+        if !waits && self.now_us >= self.moves.away.1.max(FIRST_AWAY_US) {
+            self.open_wires();
+            let ids: Vec<NodeId> = self.topology.nodes().collect();
+            let first = self.random.pick(&ids).copied();
+            let first = first.filter(|_| self.moves.away.0.is_empty());
+            let region = first.and_then(|it| self.topology.region_of(it));
+            let region = region.filter(|_| self.random.chance(750) || self.profile.evicts);
+            let is_away =
+                |it: &NodeId| Some(*it) == first || self.topology.region_of(*it) == region;
+            let (least, most) = if first.is_some() { AWAY_US } else { BACK_US };
+            let until_us = self.now_us + self.random.between(least, most);
+            self.moves.away = (ids.into_iter().filter(is_away).collect(), until_us);
+        }
+        let (away, until_us) = &self.moves.away;
+        for other in self.nodes.keys().filter(|it| !away.contains(it)) {
+            for node in away {
+                self.network.set_wire(*other, *node, CUT);
+                if !(until_us + u64::from(other.0)).is_multiple_of(4) {
+                    self.network.set_wire(*node, *other, CUT);
+                }
+            }
+        }
+    }
+
+    /// A node has learned a configuration: it dials its new peers, and those that are new in it are started.
+    pub(super) fn follow_configuration(&mut self, id: NodeId) {
+        let node = self.nodes.get(&id).filter(|_| self.profile.move_us > 0);
+        let status = node.and_then(|it| Some(it.replica.as_ref()?.status(it.now(self.now_us))));
+        let Some(Status {
+            configuration: Some(known),
+            peers,
+            ..
+        }) = status
+        else {
+            return;
+        };
+        for peer in peers {
+            if self.moves.dialled.insert((id, peer.node)) && !peer.reachable {
+                self.after(LINK_BROKEN_US, Todo::Link(id, peer.node, true));
+            }
+        }
+        self.moves.copies.insert(id, known.clone());
+        if self
+            .moves
+            .newest
+            .as_ref()
+            .is_some_and(|it| it.version >= known.version)
+        {
+            return;
+        }
+        for (region, ids) in &known.topology.regions {
+            for id in ids
+                .iter()
+                .filter(|it| self.topology.region_of(**it).is_none())
+            {
+                let incarnation = self.random.between(1, 1 << 30) as u32;
+                let mut node = Node::new(*id, *region, 0, incarnation, Duration::ZERO);
+                node.retention = self.profile.retention;
+                self.nodes.insert(*id, node);
+            }
+        }
+        if self.profile.absences && self.now_us < self.profile.load_us {
+            self.keep_some_away();
+        }
+        let new = known
+            .topology
+            .nodes()
+            .filter(|it| self.topology.region_of(*it).is_none());
+        for id in new.collect::<Vec<_>>() {
+            let starts_us = self.random.between(0, 500_000);
+            self.after(starts_us, Todo::Restart(id));
+        }
+        let given_up = known.moves.under_way.iter().flat_map(|it| &it.given_up);
+        self.moves.given_up.extend(given_up);
+        self.follow_numbers(&known);
+        self.invariants.placed(&self.topology);
+        if let Some(under_way) = &known.moves.under_way {
+            self.invariants.placed(&under_way.from);
+        }
+        self.topology = known.topology.clone();
+        self.strike_seals(&known);
+        self.moves.newest = Some(known);
+    }
+
+    /// A seal takes milliseconds, which faults drawn over a whole run would seldom meet.
+    fn strike_seals(&mut self, known: &Configuration) {
+        let under_way = known.moves.under_way.as_ref();
+        let Some(it) = under_way.filter(|it| it.stage == Stage::Moved) else {
+            return;
+        };
+        let is_sealing = |node: &&Node| it.sealing.contains(&node.region);
+        let takes_part = |node: &NodeId| it.from.has(*node) || known.topology.has(*node);
+        let nodes = self.nodes.values().filter(is_sealing).map(|it| it.id);
+        let nodes: Vec<NodeId> = nodes.filter(takes_part).collect();
+        if nodes.is_empty() {
+            return;
+        }
+        for _ in 0..self.random.below(SEAL_FAULTS_MAX + 1) {
+            let within_us = 1000 << self.random.below(8);
+            let at_us = self.random.below(within_us);
+            self.after(at_us, Todo::Strike(Some(nodes.clone())));
+        }
+    }
+
+    /// The configuration with which a node starts: its copy, or on an empty disk what its peers tell it.
+    pub(super) fn configuration_at_start(&mut self, id: NodeId) -> Option<Arc<Configuration>> {
+        self.moves.dialled.retain(|(node, _)| *node != id);
+        let node = self.nodes.get(&id)?;
+        match node.disk.sequence_file() {
+            0 if !node.renewed => self.moves.newest.clone(),
+            _ => self.moves.copies.get(&id).cloned(),
+        }
+    }
+
+    /// Stops them when a node that stays knows that the move has ended, as an operator does. What only a node that was given up
+    /// holds is lost.
+    fn stop_former_nodes(&mut self) {
+        let newest = self.moves.newest.as_ref();
+        let ended = newest.filter(|it| it.moves.under_way.is_none());
+        let knows = |id| ended.is_some() && self.moves.copies.get(&id) == ended;
+        if !self.topology.nodes().any(knows) {
+            return;
+        }
+        let former = self
+            .nodes
+            .keys()
+            .copied()
+            .filter(|it| !self.topology.has(*it));
+        for id in former.collect::<Vec<_>>() {
+            let node = self
+                .nodes
+                .get_mut(&id)
+                .filter(|_| self.moves.given_up.contains(&id));
+            if let Some(lost) = node.map(|it| it.crash(Damage::Whole)) {
+                self.lose(id, lost);
+            }
+            self.tell_gone(id);
+            self.nodes.remove(&id);
+        }
+    }
+
+    /// A disk lost these entries, which had been durable on it. A new replica's copy is none yet: the move may be taken back.
+    pub fn lose(&mut self, id: NodeId, lost: Vec<LostEntry>) {
+        let keeps = |node, shard| {
+            self.moves.newest.as_ref().is_none_or(|it| {
+                let placement = Placement::of(&it.topology, &it.moves, shard);
+                placement.holders().contains(node) && !placement.is_learner(node)
+            })
+        };
+        let now_ns = self.now_ns();
+        self.losses.struck((&self.nodes, keeps), id, lost, now_ns);
+    }
+
+    /// A node has put a store with these entries aside. Those are late that no other region has in a store that counts.
+    pub(super) fn put_aside(&mut self, id: NodeId, entries: Vec<LostEntry>) {
+        let region = |node| self.nodes.get(&node).map(|it| it.region);
+        let keeps = |node, _| region(node) != region(id);
+        self.late
+            .entries
+            .struck((&self.nodes, keeps), id, entries, self.now_us * 1000);
+    }
+
+    /// Whether the last move has ended everywhere and left nothing behind, and no other one is about to begin.
+    pub(super) fn has_moved(&self, statuses: &[Status]) -> bool {
+        let newest = &self.moves.newest;
+        let is_done = |it: &Status| {
+            it.configuration == *newest && it.moves.shards_deleting == 0 && !it.moves.is_removed
+        };
+        let stands = newest
+            .as_ref()
+            .is_none_or(|it| it.moves.under_way.is_none() && it.moves.absences.missed.is_empty());
+        let mut replicas = self.nodes.values().filter_map(|it| it.replica.as_ref());
+        let is_last = self.now_us >= self.moves.proposed_until_us
+            && self.has_all_keyspaces()
+            && replicas.all(|it| it.accepted_configuration().is_none());
+        self.profile.move_us == 0 || (stands && is_last && statuses.iter().all(is_done))
+    }
+
+    /// Whether a node is to have the rows of a shard.
+    pub(super) fn is_to_hold(&self, node: NodeId, shard: ShardId) -> bool {
+        let replicas = self.topology.replicas(shard);
+        self.profile.move_us == 0 || replicas.values().any(|it| it.contains(&node))
+    }
+}
+
+/// A topology in which one or two things are otherwise. Each keyspace stays in two regions at least.
+fn changed(before: &Topology, replicas: u16, random: &mut Random) -> Topology {
+    let mut next = before.clone();
+    let mut fresh = ((before.nodes().count() + before.former.len()) as u16..).map(NodeId);
+    for _ in 0..random.between(1, 3) {
+        let region = RegionId(random.below(REGIONS_MAX) as u8);
+        let kind = random.below(if replicas == 1 { 8 } else { 2 });
+        let keyspace = random.below(next.keyspaces.len() as u64) as usize;
+        match (next.regions.get_mut(&region), kind) {
+            (None, 0..=2) => {
+                next.regions
+                    .insert(region, fresh.by_ref().take(replicas.into()).collect());
+                next.keyspaces
+                    .iter_mut()
+                    .for_each(|it| toggle(&mut it.regions, region));
+            }
+            (None, _) => {}
+            (Some(_), 0) => {
+                next.regions.remove(&region);
+                next.keyspaces
+                    .iter_mut()
+                    .for_each(|it| it.regions.retain(|it| *it != region));
+            }
+            (Some(_), 1) => toggle(&mut next.keyspaces[keyspace].regions, region),
+            (Some(nodes), 2 | 3) if nodes.len() < 3 => nodes.extend(fresh.next()),
+            (Some(nodes), kind) => {
+                nodes.remove(random.below(nodes.len() as u64) as usize);
+                if nodes.is_empty() || kind == 4 {
+                    nodes.extend(fresh.next());
+                }
+            }
+        }
+    }
+    let new = next.nodes().filter(|it| !before.has(*it)).count();
+    let has_no_gap = next
+        .nodes()
+        .all(|it| usize::from(it.0) < before.nodes().count() + before.former.len() + new);
+    match has_no_gap && next.keyspaces.iter().all(|it| it.regions.len() >= 2) {
+        true => next,
+        false => before.clone(),
+    }
+}
+
+/// The same in which some regions have become read-only for some keyspaces, or have ceased to be. Two vote on each.
+fn with_other_roles(mut next: Topology, random: &mut Random) -> Topology {
+    let mut read_only = BTreeSet::new();
+    for (id, keyspace) in (0..).map(KeyspaceId).zip(&next.keyspaces) {
+        let mut room = keyspace.regions.len().saturating_sub(2);
+        for role in keyspace.regions.iter().map(|region| (id, *region)) {
+            if room > 0 && next.read_only.contains(&role) != random.chance(300) {
+                read_only.insert(role);
+                room -= 1;
+            }
+        }
+    }
+    next.read_only = read_only;
+    next
+}
+
+/// A topology in which one region has other nodes, or keyspaces have another number of replicas.
+fn with_other_sets(before: &Topology, random: &mut Random) -> Topology {
+    let mut next = before.clone();
+    let mut fresh = ((before.nodes().count() + before.former.len()) as u16..).map(NodeId);
+    let region = RegionId(random.below(before.regions.len() as u64) as u8);
+    let (Some(nodes), kind) = (next.regions.get_mut(&region), random.below(8)) else {
+        return next;
+    };
+    if kind < 2 {
+        let keyspace = random.below(next.keyspaces.len() as u64) as usize;
+        next.keyspaces[keyspace].replicas = random.between(1, 3) as u16;
+        return next;
+    }
+    for _ in 0..random.below(3).min(nodes.len() as u64) {
+        nodes.remove(random.below(nodes.len() as u64) as usize);
+    }
+    let added = (random.below(3) as usize).max(usize::from(nodes.is_empty()));
+    nodes.extend(
+        fresh
+            .by_ref()
+            .take(added.min(NODES_MAX.saturating_sub(nodes.len()))),
+    );
+    next
+}
+
+/// Whether each region votes on a keyspace with two others. Else nobody vouches for a node that restarts while another has lost its
+/// store, and only an operator brings them back.
+fn has_witnesses(topology: &Topology) -> bool {
+    let keyspaces = (0..topology.keyspaces.len() as u16).map(KeyspaceId);
+    let wide = keyspaces.filter(|id| topology.voting_regions(*id).count() > 2);
+    let vouched: BTreeSet<RegionId> = wide.flat_map(|id| topology.voting_regions(id)).collect();
+    topology.regions.keys().all(|it| vouched.contains(it))
+}
+
+/// Whether every shard has three replicas in each of its regions, which vouch for each other.
+fn has_triples(topology: &Topology) -> bool {
+    let mut shards = topology.shards();
+    shards.all(|shard| topology.replicas(shard).values().all(|it| it.len() > 2))
+}
+
+fn toggle(regions: &mut Vec<RegionId>, region: RegionId) {
+    match regions.binary_search(&region) {
+        Ok(at) => drop(regions.remove(at)),
+        Err(at) => regions.insert(at, region),
+    }
+}
+
+/// The same, in which all nodes that `before` knows and it has not are former ones.
+fn with_former(mut next: Topology, before: &Topology) -> Topology {
+    let known = before.nodes().chain(before.former.keys().copied());
+    let former = known.filter(|it| !next.has(*it));
+    next.former = former
+        .filter_map(|it| Some((it, before.region_of(it)?)))
+        .collect();
+    next
+}

@@ -1,0 +1,132 @@
+//! Where [readers of changes](crate::sim::readers) meet the world.
+
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::configuration::{FORMAT_3, Placement, Stage};
+use hansa_consistency::event::Event;
+use hansa_consistency::key::{NodeId, Row};
+use hansa_consistency::layout;
+use hansa_consistency::message::Message;
+use hansa_consistency::port::{Family, Reader as _};
+use hansa_consistency::replica::{Retention, Standing};
+use hansa_consistency::request::{Answer, Level, Refusal, Reply};
+use hansa_consistency::topology::ValueType;
+use hansa_jepsen_check::workload::keyspaces;
+
+use super::{Todo, World};
+use crate::sim::client::{Asked, Open};
+use crate::sim::node::Node;
+use crate::sim::profile::WHOLE_HISTORY;
+use crate::sim::readers::{Readers, Surroundings};
+
+/// How long it takes until heartbeats have resolved the last write everywhere, microseconds.
+const RESOLVED_WITHIN_US: u64 = 4_000_000;
+
+impl World {
+    pub(super) fn begin_reading(&mut self, seed: u64) {
+        if self.profile.readers {
+            let mut readers = Readers::new(seed, keyspaces::ALL.len() as u16);
+            if self.profile.retention.history < WHOLE_HISTORY {
+                readers.history_begins(Hlc(u64::MAX));
+            }
+            self.readers = Some(readers);
+            self.after(0, Todo::Read);
+        }
+    }
+
+    pub(super) fn read_changes(&mut self) {
+        let Some(mut readers) = self.readers.take() else {
+            return;
+        };
+        let mut nodes = self.nodes.values();
+        if self.profile.move_us > 0 && nodes.any(|it| self.may_have_failed_as_source(it)) {
+            readers.source_failed();
+        }
+        let pause = self.surround(|world| readers.read(world));
+        self.readers = Some(readers);
+        self.after(pause, Todo::Read);
+    }
+
+    /// Whether a node has lost data, or knows of a node that rebalancing has left out.
+    fn may_have_failed_as_source(&self, node: &Node) -> bool {
+        let Some(replica) = &node.replica else {
+            return node.lost_data;
+        };
+        let has_left_out = replica.configuration().is_some_and(|it| {
+            let absences = &it.moves.absences;
+            !(absences.absent.is_empty()
+                && absences.missed.is_empty()
+                && it.moves.losses.is_empty())
+        });
+        has_left_out
+            || self.profile.evicts
+            || node.lost_data
+            || node.disk.is_damaged()
+            || replica.status(node.now(self.now_us)).standing == Standing::Lost
+    }
+
+    /// Notes if an event brings a node the last page of a copy of rows, which replaces log entries.
+    pub(super) fn note_copy(&mut self, id: NodeId, event: &Event) {
+        let (Event::Received(envelope), Some(readers)) = (event, &mut self.readers) else {
+            return;
+        };
+        let (Message::Snapshot(page), Some(node)) = (&envelope.message, self.nodes.get(&id)) else {
+            return;
+        };
+        let Some(replica) = node.replica.as_ref().filter(|_| !page.more) else {
+            return;
+        };
+        let clock = replica.status(node.now(self.now_us)).hlc;
+        let newest = page.ends.iter().map(|it| it.hlc).fold(clock, Ord::max);
+        // After a copy in a later stage, the node may serve readers before it has the history again.
+        let is_first_copy = replica.configuration().is_some_and(|it| {
+            let placement = Placement::of(&it.topology, &it.moves, page.shard);
+            it.version >= envelope.configuration
+                && placement.stage() == Some(Stage::Learning)
+                && placement.is_learner(id)
+        });
+        let format = node.disk.get(Family::Meta, layout::FORMAT).ok().flatten();
+        let format = format.and_then(|it| u64::from_record(&it).ok());
+        match is_first_copy && format >= Some(u64::from(FORMAT_3)) {
+            true => readers.shard_moved(newest),
+            false => readers.history_begins(newest),
+        }
+    }
+
+    /// Notes a write that readers have to be told.
+    pub(super) fn show_readers(&mut self, open: &Open, result: &Result<Reply, Refusal>) {
+        if let (Asked::One(request), Ok(reply)) = (&open.asked, result)
+            && let (Some(row), Answer::Written { etag, .. }) =
+                (request.command.row(), &reply.answer)
+            && self.is_register(row)
+            && let Some(readers) = &mut self.readers
+        {
+            readers.acknowledged(row, etag, reply.level == Level::Strong);
+        }
+    }
+
+    /// Lets readers read to the end, once all replicas are equal. Returns what they were promised in vain.
+    pub fn finish_readers(&mut self) -> Vec<String> {
+        if self.readers.is_some() {
+            self.run_until(self.now_us + RESOLVED_WITHIN_US);
+        }
+        let readers = self.readers.take();
+        readers.map_or_else(Vec::new, |it| self.surround(|world| it.finish(world)))
+    }
+
+    fn is_register(&self, row: &Row) -> bool {
+        let holds = self.topology.holds(row);
+        matches!(holds, Some(ValueType::Register | ValueType::Bundle))
+    }
+
+    fn surround<T>(&self, read: impl FnOnce(&Surroundings<'_>) -> T) -> T {
+        read(&Surroundings {
+            nodes: &self.nodes,
+            now_us: self.now_us,
+            shards: &|id| self.topology.keyspace(id).map_or(0, |it| it.shards.into()),
+            is_register: &|row| self.is_register(row),
+            renames: self.profile.evicts,
+            forgets: self.profile.retention.deleted < Retention::default().deleted,
+        })
+    }
+}
