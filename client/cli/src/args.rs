@@ -39,9 +39,9 @@ use crate::commands::security::erase::EraseArgs;
 use crate::commands::security::keys::KeysCommand;
 use crate::commands::security::residency::ResidencyCommand;
 use crate::connect::context::ContextCommand;
-use crate::connect::options::{Asking, Patience, Reach};
+use crate::connect::options::{ClusterCommandArgs, ConnectionOptions, TimeoutOption};
 use crate::terminal::exit::EXIT_CODES;
-use crate::terminal::output::{Format, Printing};
+use crate::terminal::output::{Format, OutputOptions};
 
 /// The text that follows the options in `hansa --help`.
 const ROOT_HELP: &str = "\
@@ -137,21 +137,21 @@ The cluster stores the position of a named consumer and redelivers each change u
 
 Example:
   hansa consumer create mails orders && hansa consumer list")]
-    Consumer(Asking<ConsumerCommand>),
+    Consumer(ClusterCommandArgs<ConsumerCommand>),
     /// Measure the overlap of sets without revealing their elements
     #[command(
         after_help = "Example:\n  hansa audience overlap audiences ours/runners theirs/hikers"
     )]
-    Audience(Asking<AudienceCommand>),
+    Audience(ClusterCommandArgs<AudienceCommand>),
     /// Create, verify and restore backups
     #[command(
         after_help = "Example:\n  hansa backup create backups/monday && hansa backup verify backups/monday"
     )]
     Backup {
         #[command(flatten)]
-        reach: Reach,
+        reach: ConnectionOptions,
         #[command(flatten)]
-        printing: Printing,
+        printing: OutputOptions,
         #[command(subcommand)]
         command: BackupCommand,
     },
@@ -159,9 +159,9 @@ Example:
     #[command(after_help = "Example:\n  hansa conflicts list profiles")]
     Conflicts {
         #[command(flatten)]
-        reach: Reach,
+        reach: ConnectionOptions,
         #[command(flatten)]
-        printing: Printing,
+        printing: OutputOptions,
         #[command(subcommand)]
         command: ConflictsCommand,
     },
@@ -198,9 +198,9 @@ Example:
   hansa keyspace list")]
     Keyspace {
         #[command(flatten)]
-        reach: Reach,
+        reach: ConnectionOptions,
         #[command(flatten)]
-        printing: Printing,
+        printing: OutputOptions,
         #[command(subcommand)]
         command: KeyspaceCommand,
     },
@@ -208,9 +208,9 @@ Example:
     #[command(after_help = "Example:\n  hansa region list")]
     Region {
         #[command(flatten)]
-        reach: Reach,
+        reach: ConnectionOptions,
         #[command(flatten)]
-        printing: Printing,
+        printing: OutputOptions,
         #[command(subcommand)]
         command: RegionCommand,
     },
@@ -218,9 +218,9 @@ Example:
     #[command(after_help = "Example:\n  hansa node drain eu-central-1")]
     Node {
         #[command(flatten)]
-        reach: Reach,
+        reach: ConnectionOptions,
         #[command(flatten)]
-        printing: Printing,
+        printing: OutputOptions,
         #[command(subcommand)]
         command: NodeCommand,
     },
@@ -228,7 +228,7 @@ Example:
     #[command(after_help = "Example:\n  hansa context set prod --endpoint eu-1:7101,us-1:7101")]
     Context {
         #[command(flatten)]
-        printing: Printing,
+        printing: OutputOptions,
         #[command(subcommand)]
         command: ContextCommand,
     },
@@ -236,22 +236,22 @@ Example:
     #[command(after_help = "Example:\n  hansa certs create --topology topology.toml certs")]
     Certs {
         #[command(flatten)]
-        printing: Printing,
+        printing: OutputOptions,
         #[command(subcommand)]
         command: CertsCommand,
     },
     /// Manage access control: users, roles, grants and tokens
     #[command(after_help = ACCESS_HELP)]
-    Access(Asking<AccessCommand>),
+    Access(ClusterCommandArgs<AccessCommand>),
     /// Verify that restricted keyspaces stay in their allowed regions
     #[command(after_help = "Example:\n  hansa residency verify")]
-    Residency(Asking<ResidencyCommand>),
+    Residency(ClusterCommandArgs<ResidencyCommand>),
     /// Read and verify the audit logs of nodes
     #[command(after_help = "Example:\n  hansa audit read")]
-    Audit(Asking<AuditCommand>),
+    Audit(ClusterCommandArgs<AuditCommand>),
     /// Show and rotate the keys that encrypt data at rest
     #[command(after_help = "Example:\n  hansa keys show")]
-    Keys(Asking<KeysCommand>),
+    Keys(ClusterCommandArgs<KeysCommand>),
     /// Erase a data subject permanently in all regions and backups
     Erase(EraseArgs),
     /// Collect diagnostics from all nodes, without keys or values
@@ -260,9 +260,9 @@ Example:
     #[command(after_help = "Example:\n  hansa repair status")]
     Repair {
         #[command(flatten)]
-        reach: Reach,
+        reach: ConnectionOptions,
         #[command(flatten)]
-        printing: Printing,
+        printing: OutputOptions,
         #[command(subcommand)]
         command: RepairCommand,
     },
@@ -272,7 +272,7 @@ Example:
     )]
     Config {
         #[command(flatten)]
-        printing: Printing,
+        printing: OutputOptions,
         #[command(subcommand)]
         command: ConfigCommand,
     },
@@ -280,9 +280,9 @@ Example:
     #[command(after_help = "Example:\n  hansa admin cut eu-central")]
     Admin {
         #[command(flatten)]
-        printing: Printing,
+        printing: OutputOptions,
         #[command(flatten)]
-        patience: Patience,
+        patience: TimeoutOption,
         #[command(subcommand)]
         command: AdminCommand,
     },
@@ -314,12 +314,12 @@ impl Command {
             Command::Latency(args) => args.printing.format,
             Command::Top(args) => args.printing.format,
             Command::Tune { args, .. } => args.printing.format,
-            Command::Access(Asking { printing, .. })
-            | Command::Residency(Asking { printing, .. })
-            | Command::Audit(Asking { printing, .. })
-            | Command::Keys(Asking { printing, .. })
-            | Command::Consumer(Asking { printing, .. })
-            | Command::Audience(Asking { printing, .. })
+            Command::Access(ClusterCommandArgs { printing, .. })
+            | Command::Residency(ClusterCommandArgs { printing, .. })
+            | Command::Audit(ClusterCommandArgs { printing, .. })
+            | Command::Keys(ClusterCommandArgs { printing, .. })
+            | Command::Consumer(ClusterCommandArgs { printing, .. })
+            | Command::Audience(ClusterCommandArgs { printing, .. })
             | Command::Erase(EraseArgs { printing, .. })
             | Command::Topology(TopologyArgs { printing, .. })
             | Command::Backup { printing, .. }
@@ -343,7 +343,7 @@ impl Command {
     }
 
     /// Whom it asks, if it asks nodes.
-    pub(crate) fn reach(&mut self) -> Option<&mut Reach> {
+    pub(crate) fn reach(&mut self) -> Option<&mut ConnectionOptions> {
         match self {
             Command::Kv { options, .. } => Some(&mut options.reach),
             Command::Watch(WatchArgs { following, .. })
@@ -354,12 +354,12 @@ impl Command {
             Command::Top(args) => Some(&mut args.reach),
             Command::Tune { args, .. } => Some(&mut args.reach),
             Command::Debug(args) => Some(&mut args.reach),
-            Command::Access(Asking { reach, .. })
-            | Command::Residency(Asking { reach, .. })
-            | Command::Audit(Asking { reach, .. })
-            | Command::Keys(Asking { reach, .. })
-            | Command::Consumer(Asking { reach, .. })
-            | Command::Audience(Asking { reach, .. })
+            Command::Access(ClusterCommandArgs { reach, .. })
+            | Command::Residency(ClusterCommandArgs { reach, .. })
+            | Command::Audit(ClusterCommandArgs { reach, .. })
+            | Command::Keys(ClusterCommandArgs { reach, .. })
+            | Command::Consumer(ClusterCommandArgs { reach, .. })
+            | Command::Audience(ClusterCommandArgs { reach, .. })
             | Command::Erase(EraseArgs { reach, .. })
             | Command::Topology(TopologyArgs { reach, .. })
             | Command::Backup { reach, .. }

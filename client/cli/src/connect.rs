@@ -20,7 +20,7 @@ use serde_json::{Value as Json, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use self::options::Reach;
+use self::options::ConnectionOptions;
 use crate::terminal::exit::Failure;
 
 /// Request numbers left out in the stored session while a command runs: if it is killed, none of the
@@ -55,7 +55,7 @@ pub(crate) fn url_of(address: &str, has_certs: bool) -> String {
     }
 }
 
-impl Reach {
+impl ConnectionOptions {
     /// Whom these commands believe, and who they say they are: the user that is named, else `root`, else the node beside which they
     /// run, of whose certificates the folder has some. Beside a token none is shown.
     pub(crate) fn credentials(&self) -> Option<Certs> {
@@ -66,7 +66,7 @@ impl Reach {
         })
     }
 
-    /// The name of the certificate that [`Reach::credentials`] presents, if any.
+    /// The name of the certificate that [`ConnectionOptions::credentials`] presents, if any.
     fn certificate_name(&self) -> Option<String> {
         let dir = self.certs.as_ref()?;
         let there = |name: &String| dir.join(format!("{name}.key")).exists();
@@ -111,13 +111,13 @@ impl Reach {
 }
 
 /// What one endpoint answered.
-pub(crate) type Answer<T> = (String, Result<T, Error>);
+pub(crate) type EndpointReply<T> = (String, Result<T, Error>);
 
 /// Asks all endpoints at once; their answers in the order in which they were named.
 pub(crate) async fn ask_all<T, F>(
-    reach: &Reach,
+    reach: &ConnectionOptions,
     ask: impl Fn(Admin) -> F + Clone + Send + 'static,
-) -> Vec<Answer<T>>
+) -> Vec<EndpointReply<T>>
 where
     T: Send + 'static,
     F: Future<Output = Result<T, Error>> + Send + 'static,
@@ -134,13 +134,13 @@ where
             (index, (url, answer))
         });
     }
-    let mut answers: Vec<(usize, Answer<T>)> = asking.join_all().await;
+    let mut answers: Vec<(usize, EndpointReply<T>)> = asking.join_all().await;
     answers.sort_by_key(|(index, _)| *index);
     answers.into_iter().map(|(_, answer)| answer).collect()
 }
 
 /// How all endpoints see themselves and their peers.
-pub(crate) async fn ask_statuses(reach: &Reach) -> Vec<Answer<StatusReply>> {
+pub(crate) async fn ask_statuses(reach: &ConnectionOptions) -> Vec<EndpointReply<StatusReply>> {
     ask_all(reach, |admin| async move { admin.status().await }).await
 }
 
@@ -148,7 +148,7 @@ pub(crate) async fn ask_statuses(reach: &Reach) -> Vec<Answer<StatusReply>> {
 ///
 /// # Errors
 /// Why the last one did not, when none did.
-pub(crate) fn answered<T>(answers: Vec<Answer<T>>) -> Result<Vec<T>, Failure> {
+pub(crate) fn answered<T>(answers: Vec<EndpointReply<T>>) -> Result<Vec<T>, Failure> {
     let (mut said, mut last) = (Vec::new(), None);
     for (_, answer) in answers {
         match answer {
@@ -183,7 +183,7 @@ where
 
 /// A client with a home region, in which it may have to stay.
 pub(crate) async fn client_in(
-    reach: &Reach,
+    reach: &ConnectionOptions,
     region: Option<&str>,
     stay: bool,
 ) -> Result<Client, Failure> {
@@ -204,7 +204,7 @@ pub(crate) fn unanswered(url: &str, error: &Error) -> Json {
 }
 
 /// The beginning of a client that asks these nodes.
-pub(crate) fn builder(reach: &Reach) -> Builder {
+pub(crate) fn builder(reach: &ConnectionOptions) -> Builder {
     let time = reach.patience.timeout;
     let builder = Client::builder()
         .deadline(time)

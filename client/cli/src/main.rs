@@ -18,7 +18,7 @@ use clap::CommandFactory as _;
 use crate::args::{Cli, Command};
 use crate::commands::cluster::{admin, keyspace, node, region, repair, topology};
 use crate::commands::data::backup::args::BackupCommand;
-use crate::commands::data::changes::{ChangesArgs, Following, WatchArgs};
+use crate::commands::data::changes::{ChangesArgs, StreamOptions, WatchArgs};
 use crate::commands::data::kv::args::KvOptions;
 use crate::commands::data::{audience, backup, changes, conflicts, consumer, kv};
 use crate::commands::local::{config, demo, serve, wan};
@@ -26,7 +26,7 @@ use crate::commands::observe::{check, debug, latency, status, top, tune};
 use crate::commands::security::residency::ResidencyCommand;
 use crate::commands::security::{access, audit, certs, erase, keys, residency};
 use crate::connect::context;
-use crate::connect::options::Asking;
+use crate::connect::options::ClusterCommandArgs;
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output;
 
@@ -77,11 +77,11 @@ async fn run(mut cli: Cli) -> Result<Code, Failure> {
         ..
     }
     | Command::Watch(WatchArgs {
-        following: Following { region, .. },
+        following: StreamOptions { region, .. },
         ..
     })
     | Command::Changes(ChangesArgs {
-        following: Following { region, .. },
+        following: StreamOptions { region, .. },
         ..
     }) = &mut cli.command
     {
@@ -102,7 +102,7 @@ fn is_offline(command: &Command) -> bool {
         Command::Backup {
             command: BackupCommand::Verify { .. },
             ..
-        } | Command::Residency(Asking {
+        } | Command::Residency(ClusterCommandArgs {
             command: ResidencyCommand::Check { .. },
             ..
         })

@@ -10,9 +10,9 @@ use clap::Subcommand;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
-use super::options::{ENDPOINTS_DEFAULT, Reach};
+use super::options::{ConnectionOptions, ENDPOINTS_DEFAULT};
 use crate::terminal::exit::{Code, Failure, told};
-use crate::terminal::output::{Output, Printing};
+use crate::terminal::output::{Output, OutputOptions};
 use crate::terminal::parse::word;
 
 #[derive(Subcommand, Clone, Debug)]
@@ -126,7 +126,7 @@ pub(crate) struct Context {
 }
 
 /// Fills in whom to ask, and what to show, where the command does not say it. Returns the context, if one counts.
-pub(crate) fn settle(reach: &mut Reach) -> Result<Option<Context>, Failure> {
+pub(crate) fn settle(reach: &mut ConnectionOptions) -> Result<Option<Context>, Failure> {
     let context = whom(reach)?;
     reach.token = variable("HANSA_TOKEN").filter(|_| reach.user.is_none());
     if reach.certs.is_none() {
@@ -152,7 +152,7 @@ pub(crate) fn settle(reach: &mut Reach) -> Result<Option<Context>, Failure> {
 }
 
 /// Where nobody is named, a file `token` beside the certificates says who asks.
-pub(crate) fn find_token(reach: &mut Reach) -> Result<(), Failure> {
+pub(crate) fn find_token(reach: &mut ConnectionOptions) -> Result<(), Failure> {
     let path = reach.certs.as_ref().map(|dir| dir.join("token"));
     if let (Some(path), None, None) = (path.filter(|it| it.exists()), &reach.user, &reach.token) {
         let read = fs::read_to_string(&path);
@@ -174,7 +174,7 @@ fn variable(name: &str) -> Option<String> {
 
 /// Fills in where the nodes are: at those of the context that the command names, of HANSA_ENDPOINTS, of the current context, or of a
 /// demo.
-fn whom(reach: &mut Reach) -> Result<Option<Context>, Failure> {
+fn whom(reach: &mut ConnectionOptions) -> Result<Option<Context>, Failure> {
     if !reach.endpoints.is_empty() {
         return Ok(None);
     }
@@ -205,7 +205,7 @@ fn split(endpoints: &str) -> Vec<String> {
 }
 
 /// Runs one command.
-pub(crate) fn run(printing: Printing, command: ContextCommand) -> Result<Code, Failure> {
+pub(crate) fn run(printing: OutputOptions, command: ContextCommand) -> Result<Code, Failure> {
     let output = Output::new(printing.format);
     let path = place().ok_or_else(|| {
         Failure::local(

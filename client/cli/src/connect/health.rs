@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use hansa_client::admin::{Standing, StatusReply};
 
-use self::membership::Nodes;
-use super::Answer;
+use self::membership::NodesByName;
+use super::EndpointReply;
 
 pub(crate) use self::membership::{Membership, Role};
 
@@ -50,7 +50,7 @@ pub(crate) struct Health {
 
 impl Health {
     /// What these say. Data that is older than `stale` where it could be newer is worth a warning.
-    pub(crate) fn of(answers: &[Answer<StatusReply>], stale: Duration) -> Health {
+    pub(crate) fn of(answers: &[EndpointReply<StatusReply>], stale: Duration) -> Health {
         let replies = || {
             answers
                 .iter()
@@ -149,7 +149,7 @@ fn spare(all: usize, up: usize) -> Option<usize> {
 }
 
 /// Returns the regions of these nodes, each with whether a majority of its nodes is up.
-fn regions_up<'a>(nodes: &Nodes<'a>) -> BTreeMap<&'a str, bool> {
+fn regions_up<'a>(nodes: &NodesByName<'a>) -> BTreeMap<&'a str, bool> {
     let mut counts: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
     for &(region, is_up) in nodes.values() {
         let (all, up) = counts.entry(region).or_default();
@@ -162,13 +162,13 @@ fn regions_up<'a>(nodes: &Nodes<'a>) -> BTreeMap<&'a str, bool> {
 }
 
 /// Returns the number of regions of these nodes, and the number of regions that are up.
-fn count_regions(nodes: &Nodes<'_>) -> (usize, usize) {
+fn count_regions(nodes: &NodesByName<'_>) -> (usize, usize) {
     let regions = regions_up(nodes);
     (regions.len(), regions.values().filter(|it| **it).count())
 }
 
 /// Returns the number of regions that these voters can lose, or `None` if they have no quorum.
-fn spare_of(voters: &Nodes<'_>) -> Option<usize> {
+fn spare_of(voters: &NodesByName<'_>) -> Option<usize> {
     let (all, up) = count_regions(voters);
     spare(all, up)
 }
@@ -251,7 +251,7 @@ mod tests {
     const STALE: Duration = Duration::from_secs(30);
 
     /// What node `own` of three says, each in a region of its own, that reaches these.
-    fn says(own: usize, reached: &[usize]) -> Answer<StatusReply> {
+    fn says(own: usize, reached: &[usize]) -> EndpointReply<StatusReply> {
         let name = |node: usize| (format!("node-{node}"), format!("region-{node}"));
         let peer = |other: usize| {
             let (node, region) = name(other);
@@ -277,7 +277,7 @@ mod tests {
         (format!("http://{own}"), Ok(reply))
     }
 
-    fn health(answers: &[Answer<StatusReply>]) -> (Severity, Option<usize>, usize) {
+    fn health(answers: &[EndpointReply<StatusReply>]) -> (Severity, Option<usize>, usize) {
         let health = Health::of(answers, STALE);
         (health.severity(), health.spare_regions(), health.nodes_up)
     }
@@ -363,7 +363,7 @@ mod tests {
     }
 
     /// The reply of `node-0` while rebalancing adds the unreachable `node-3`. `node-2` is down.
-    fn adding(stage: &str, region: &str) -> Answer<StatusReply> {
+    fn adding(stage: &str, region: &str) -> EndpointReply<StatusReply> {
         let (url, reply) = says(0, &[1]);
         let mut reply = reply.unwrap();
         reply.peers.push(PeerStatus {

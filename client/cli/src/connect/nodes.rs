@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::described::described;
-use super::options::Reach;
+use super::options::ConnectionOptions;
 use crate::terminal::exit::Failure;
 
 /// How often all nodes are asked for the same thing before it is given up.
@@ -23,17 +23,17 @@ const ROUNDS_MAX: usize = 4;
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// The nodes that answered, those of the command line first.
-pub(crate) struct Nodes {
-    found: Vec<Found>,
+pub(crate) struct ReachableNodes {
+    found: Vec<RespondingNode>,
     /// The regions of the restricted keyspaces.
     homes: BTreeMap<String, Vec<String>>,
 }
 
 /// What each node answered, by name.
-pub(crate) type Answers<T> = BTreeMap<String, Result<T, Error>>;
+pub(crate) type RepliesByNode<T> = BTreeMap<String, Result<T, Error>>;
 
 /// What they said of their cluster.
-pub(crate) struct Cluster {
+pub(crate) struct ClusterInfo {
     pub(crate) id: String,
     /// What each node said that answered.
     pub(crate) statuses: Vec<StatusReply>,
@@ -48,11 +48,13 @@ pub(crate) struct Cluster {
 }
 
 /// A node that answered.
-type Found = (Admin, StatusReply);
+type RespondingNode = (Admin, StatusReply);
 
-impl Nodes {
+impl ReachableNodes {
     /// Asks the endpoints, and then the nodes that their topology names besides.
-    pub(crate) async fn find(reach: &Reach) -> Result<(Nodes, Cluster), Failure> {
+    pub(crate) async fn find(
+        reach: &ConnectionOptions,
+    ) -> Result<(ReachableNodes, ClusterInfo), Failure> {
         let urls = reach
             .endpoints
             .iter()
@@ -77,11 +79,11 @@ impl Nodes {
         let near = found.iter().map(|(_, it)| it.region.clone()).collect();
         let others = others(reach, &topology, &found);
         // Seen from here, an address of the topology may be somebody else's.
-        let ours = |(_, status): &Found| status.cluster_id == id;
+        let ours = |(_, status): &RespondingNode| status.cluster_id == id;
         found.extend(greet(reach, others).await.0.into_iter().filter(ours));
         let nodes = topology.regions.iter().flat_map(|region| &region.nodes);
         let silent = nodes.filter(|node| found.iter().all(|(_, it)| it.node != node.name));
-        let cluster = Cluster {
+        let cluster = ClusterInfo {
             id,
             near,
             statuses: found.iter().map(|(_, status)| status.clone()).collect(),
@@ -100,7 +102,7 @@ impl Nodes {
         let homes = restricted
             .map(|it| (it.name.clone(), it.regions.clone()))
             .collect();
-        Ok((Nodes { found, homes }, cluster))
+        Ok((ReachableNodes { found, homes }, cluster))
     }
 
     /// All of them.
@@ -110,7 +112,7 @@ impl Nodes {
 
     /// Those that may hear of a keyspace's rows.
     pub(crate) fn within(&self, keyspace: &str) -> Vec<&Admin> {
-        let may = |(_, status): &&Found| {
+        let may = |(_, status): &&RespondingNode| {
             self.homes
                 .get(keyspace)
                 .is_none_or(|it| it.contains(&status.region))
@@ -123,7 +125,7 @@ impl Nodes {
     }
 
     /// Something that one of those is to do.
-    pub(crate) fn errand(&self, keyspace: &str) -> Result<Errand<'_>, Failure> {
+    pub(crate) fn errand(&self, keyspace: &str) -> Result<FailoverRequest<'_>, Failure> {
         let nodes = self.within(keyspace);
         match self.homes.get(keyspace).filter(|_| nodes.is_empty()) {
             Some(homes) => Err(Failure::Node(format!(
@@ -131,7 +133,7 @@ impl Nodes {
                  check that those nodes are running and reachable",
                 homes.join(", ")
             ))),
-            None => Ok(Errand {
+            None => Ok(FailoverRequest {
                 nodes,
                 asked: 0,
                 last: None,
@@ -144,7 +146,7 @@ impl Nodes {
         &self,
         is_meant: impl Fn(&String) -> bool,
         ask: impl Fn(Admin) -> F,
-    ) -> Answers<T>
+    ) -> RepliesByNode<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,
@@ -158,7 +160,7 @@ impl Nodes {
     }
 }
 
-impl Cluster {
+impl ClusterInfo {
     /// Its topology as nodes work with it.
     pub(crate) fn names(&self) -> Result<Names, Failure> {
         self.described.names().map_err(|it| {
@@ -186,7 +188,7 @@ impl Cluster {
     pub(crate) fn missing<T>(
         &self,
         is_meant: impl Fn(&String) -> bool,
-        answers: &Answers<T>,
+        answers: &RepliesByNode<T>,
     ) -> BTreeMap<String, String> {
         let nodes = self
             .regions
@@ -219,7 +221,10 @@ impl Cluster {
 }
 
 /// Connects to all of them at once. Those that answer, in order, and the first error.
-async fn greet(reach: &Reach, urls: Vec<String>) -> (Vec<Found>, Option<Error>) {
+async fn greet(
+    reach: &ConnectionOptions,
+    urls: Vec<String>,
+) -> (Vec<RespondingNode>, Option<Error>) {
     let mut asking = JoinSet::new();
     for (at, url) in urls.into_iter().enumerate() {
         let reach = reach.clone();
@@ -244,7 +249,11 @@ async fn greet(reach: &Reach, urls: Vec<String>) -> (Vec<Found>, Option<Error>) 
 }
 
 /// The addresses of the topology's nodes that did not answer yet.
-fn others(reach: &Reach, topology: &TopologyReply, found: &[Found]) -> Vec<String> {
+fn others(
+    reach: &ConnectionOptions,
+    topology: &TopologyReply,
+    found: &[RespondingNode],
+) -> Vec<String> {
     let nodes = topology.regions.iter().flat_map(|region| &region.nodes);
     let new = nodes.filter(|node| found.iter().all(|(_, status)| status.node != node.name));
     new.map(|node| reach.endpoint(&node.client_address).1)
@@ -252,14 +261,14 @@ fn others(reach: &Reach, topology: &TopologyReply, found: &[Found]) -> Vec<Strin
 }
 
 /// Something on its way from node to node until one has done it.
-pub(crate) struct Errand<'a> {
+pub(crate) struct FailoverRequest<'a> {
     nodes: Vec<&'a Admin>,
     asked: usize,
     /// The last error that says more than that a node does not hold the data.
     last: Option<Error>,
 }
 
-impl<'a> Errand<'a> {
+impl<'a> FailoverRequest<'a> {
     /// Who is to do it now.
     pub(crate) fn node(&self) -> &'a Admin {
         self.nodes[self.asked % self.nodes.len()]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use crate::terminal::output::Printing;
+use crate::terminal::output::OutputOptions;
 use crate::terminal::parse::{duration, word};
 
 /// The ports of `demo`: what is asked when nobody names an endpoint.
@@ -17,7 +17,7 @@ const CONNECTION: &str = "Connection options";
 
 /// How long to wait; of every command that asks a node or a demo.
 #[derive(Args, Clone, Copy, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct TimeoutOption {
     /// Timeout for each request, such as 500ms, 5s or 1m; the maximum is 60s
     #[arg(
         long,
@@ -33,7 +33,7 @@ pub(crate) struct Patience {
 
 /// Whom to ask; of every command that asks nodes.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct Reach {
+pub(crate) struct ConnectionOptions {
     /// Client address of a node, optionally preceded by its region. Repeat the option or separate addresses with commas
     /// [env: HANSA_ENDPOINTS] [default: the current context, or the ports of `hansa demo`]
     // Filled in by `context::settle`.
@@ -61,16 +61,16 @@ pub(crate) struct Reach {
     #[arg(skip)]
     pub(crate) token: Option<String>,
     #[command(flatten)]
-    pub(crate) patience: Patience,
+    pub(crate) patience: TimeoutOption,
 }
 
 /// A group of commands that ask nodes and print.
 #[derive(Args, Debug)]
-pub(crate) struct Asking<C: Subcommand> {
+pub(crate) struct ClusterCommandArgs<C: Subcommand> {
     #[command(flatten)]
-    pub(crate) reach: Reach,
+    pub(crate) reach: ConnectionOptions,
     #[command(flatten)]
-    pub(crate) printing: Printing,
+    pub(crate) printing: OutputOptions,
     #[command(subcommand)]
     pub(crate) command: C,
 }

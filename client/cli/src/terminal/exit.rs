@@ -6,7 +6,7 @@ use std::io;
 
 use hansa_client::{Applied, Error, ErrorKind};
 
-use super::numbers::Numbers;
+use super::numbers::NumberRanges;
 
 /// The documented exit codes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -125,8 +125,8 @@ impl Stopped {
     }
 
     /// What is still to be imported, besides lines that may have been applied.
-    pub(crate) fn rest(&self) -> Numbers {
-        Numbers::and_all_from(&self.failed, self.last + 1)
+    pub(crate) fn rest(&self) -> NumberRanges {
+        NumberRanges::and_all_from(&self.failed, self.last + 1)
     }
 }
 

@@ -5,11 +5,11 @@ use std::str::FromStr;
 
 /// Some numbers from 1, as ranges of which the last may have no end.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Numbers(Vec<(u64, u64)>);
+pub(crate) struct NumberRanges(Vec<(u64, u64)>);
 
-impl Numbers {
+impl NumberRanges {
     /// These, in rising order, and all from `rest` on.
-    pub(crate) fn and_all_from(numbers: &[u64], rest: u64) -> Numbers {
+    pub(crate) fn and_all_from(numbers: &[u64], rest: u64) -> NumberRanges {
         let mut ranges: Vec<(u64, u64)> = Vec::new();
         let rest = (rest, u64::MAX);
         for (first, last) in numbers.iter().map(|it| (*it, *it)).chain([rest]) {
@@ -18,7 +18,7 @@ impl Numbers {
                 _ => ranges.push((first, last)),
             }
         }
-        Numbers(ranges)
+        NumberRanges(ranges)
     }
 
     pub(crate) fn contain(&self, number: u64) -> bool {
@@ -36,7 +36,7 @@ impl Numbers {
     }
 }
 
-impl fmt::Display for Numbers {
+impl fmt::Display for NumberRanges {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, (first, last)) in self.0.iter().enumerate() {
             let comma = if at > 0 { "," } else { "" };
@@ -50,10 +50,10 @@ impl fmt::Display for Numbers {
     }
 }
 
-impl FromStr for Numbers {
+impl FromStr for NumberRanges {
     type Err = &'static str;
 
-    fn from_str(text: &str) -> Result<Numbers, &'static str> {
+    fn from_str(text: &str) -> Result<NumberRanges, &'static str> {
         let number = |text: &str| text.parse::<u64>().ok().filter(|it| *it > 0);
         let range = |text: &str| match text.split_once('-') {
             None => Some((number(text)?, number(text)?)),
@@ -63,7 +63,7 @@ impl FromStr for Numbers {
         let ranges: Option<Vec<_>> = text.split(',').map(|it| range(it.trim())).collect();
         let advice = "expected a comma-separated list of numbers and ranges, counted from 1, such as \
              4,7-9,1301-";
-        ranges.map(Numbers).ok_or(advice)
+        ranges.map(NumberRanges).ok_or(advice)
     }
 }
 
@@ -73,14 +73,14 @@ mod tests {
 
     #[test]
     fn lists_of_numbers_print_and_parse() {
-        let rest = Numbers::and_all_from(&[4, 7, 8, 9, 20], 21);
+        let rest = NumberRanges::and_all_from(&[4, 7, 8, 9, 20], 21);
         assert_eq!(rest.to_string(), "4,7-9,20-");
         assert_eq!("4, 7-9,20-".parse(), Ok(rest.clone()));
         let held = (1..=22).filter(|number| rest.contain(*number));
         assert_eq!(held.collect::<Vec<_>>(), [4, 7, 8, 9, 20, 21, 22]);
-        assert_eq!("3,1-2".parse::<Numbers>().unwrap().last(), 3);
+        assert_eq!("3,1-2".parse::<NumberRanges>().unwrap().last(), 3);
         for wrong in ["", "0", "3-1", "-3", "a", "1,,2"] {
-            assert!(wrong.parse::<Numbers>().is_err(), "{wrong}");
+            assert!(wrong.parse::<NumberRanges>().is_err(), "{wrong}");
         }
     }
 }

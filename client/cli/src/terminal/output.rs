@@ -17,7 +17,7 @@ use super::text::{Encoding, to_base64};
 
 /// How to print; of every command that prints an answer.
 #[derive(Args, Clone, Copy, Debug)]
-pub(crate) struct Printing {
+pub(crate) struct OutputOptions {
     /// Output format [default: a table on a terminal, plain text otherwise]
     #[arg(short = 'o', long = "output", id = "output", global = true, value_enum)]
     pub(crate) format: Option<Format>,

@@ -15,16 +15,16 @@ const WIDTH: usize = 24;
 
 /// The bar of one command. Nobody needs it: what can not be written is left out.
 #[derive(Debug)]
-pub(crate) struct Bar {
+pub(crate) struct ProgressBar {
     terminal: bool,
     began: Instant,
     /// When it was drawn last, milliseconds after the beginning; 0 = never.
     drawn: AtomicU64,
 }
 
-impl Bar {
-    pub(crate) fn new() -> Bar {
-        Bar {
+impl ProgressBar {
+    pub(crate) fn new() -> ProgressBar {
+        ProgressBar {
             terminal: io::stderr().is_terminal(),
             began: Instant::now(),
             drawn: AtomicU64::new(0),
@@ -48,7 +48,7 @@ impl Bar {
     }
 }
 
-impl Drop for Bar {
+impl Drop for ProgressBar {
     fn drop(&mut self) {
         if self.drawn.load(Ordering::Relaxed) > 0 {
             over("");

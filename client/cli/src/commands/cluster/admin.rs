@@ -9,10 +9,10 @@ use hansa_client::admin::{LinkDirection, LinkState, Standing, StatusReply};
 use serde_json::json;
 
 use super::recover::{self, RecoverArgs};
-use crate::connect::options::{Patience, Reach};
+use crate::connect::options::{ConnectionOptions, TimeoutOption};
 use crate::connect::{ask_all, ask_statuses, ask_until, endpoint};
 use crate::terminal::exit::{Code, Failure, LINKS, told};
-use crate::terminal::output::{Output, Printing};
+use crate::terminal::output::{Output, OutputOptions};
 use crate::terminal::parse::ttl;
 
 /// Where `demo` takes orders.
@@ -65,7 +65,7 @@ Examples:
 
 impl AdminCommand {
     /// Whom it asks, if it asks nodes.
-    pub(crate) fn reach(&mut self) -> Option<&mut Reach> {
+    pub(crate) fn reach(&mut self) -> Option<&mut ConnectionOptions> {
         match self {
             AdminCommand::EvictRegion(args) => Some(&mut args.reach),
             AdminCommand::Readmit(args) => Some(&mut args.reach),
@@ -83,7 +83,7 @@ pub(crate) struct ReadmitArgs {
     #[arg(long, value_name = "TIME", value_parser = ttl, default_value = "1m")]
     pub(crate) wait: Duration,
     #[command(flatten)]
-    pub(crate) reach: Reach,
+    pub(crate) reach: ConnectionOptions,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -91,7 +91,7 @@ pub(crate) struct EvictArgs {
     /// Name of the region
     pub(crate) name: String,
     #[command(flatten)]
-    pub(crate) reach: Reach,
+    pub(crate) reach: ConnectionOptions,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -118,8 +118,8 @@ pub(crate) enum Direction {
 
 /// Runs one command.
 pub(crate) async fn run(
-    printing: Printing,
-    patience: Patience,
+    printing: OutputOptions,
+    patience: TimeoutOption,
     command: AdminCommand,
 ) -> Result<Code, Failure> {
     let output = Output::new(printing.format);
@@ -219,7 +219,7 @@ async fn evict(output: Output, args: EvictArgs) -> Result<Code, Failure> {
 
 async fn set(
     output: Output,
-    patience: Patience,
+    patience: TimeoutOption,
     state: LinkState,
     done: &str,
     args: LinkArgs,

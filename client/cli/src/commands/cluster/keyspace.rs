@@ -5,10 +5,10 @@ use hansa_client::Admin;
 use hansa_client::admin::{HotKey, KeyspaceInfo, TopologyReply};
 use serde_json::{Map, Value as Json, json};
 
-use crate::connect::options::Reach;
+use crate::connect::options::ConnectionOptions;
 use crate::connect::{answered, ask_all};
 use crate::terminal::exit::{Code, Failure, told};
-use crate::terminal::output::{Output, Printing, put_bytes};
+use crate::terminal::output::{Output, OutputOptions, put_bytes};
 use crate::terminal::text::{Encoding, span};
 
 #[derive(Subcommand, Clone, Copy, Debug)]
@@ -36,8 +36,8 @@ Example:
 
 /// Runs one command.
 pub(crate) async fn run(
-    reach: &Reach,
-    printing: Printing,
+    reach: &ConnectionOptions,
+    printing: OutputOptions,
     command: KeyspaceCommand,
 ) -> Result<Code, Failure> {
     let output = Output::new(printing.format);
@@ -54,7 +54,7 @@ pub(crate) async fn run(
     told(print(output, &newest), Code::Ok)
 }
 
-async fn hot_keys(reach: &Reach, output: Output) -> Result<Code, Failure> {
+async fn hot_keys(reach: &ConnectionOptions, output: Output) -> Result<Code, Failure> {
     let ask =
         |admin: Admin| async move { Ok((admin.status().await?.node, admin.hot_keys().await?)) };
     let nodes = answered(ask_all(reach, ask).await)?;

@@ -6,10 +6,10 @@ use clap::Subcommand;
 use hansa_client::{Admin, Error};
 use serde_json::json;
 
-use crate::connect::options::Reach;
+use crate::connect::options::ConnectionOptions;
 use crate::connect::{answered, ask_all, ask_until};
 use crate::terminal::exit::{Code, Failure, told};
-use crate::terminal::output::{Output, Printing};
+use crate::terminal::output::{Output, OutputOptions};
 use crate::terminal::parse::ttl;
 
 #[derive(Subcommand, Clone, Debug)]
@@ -43,8 +43,8 @@ Example:
 
 /// Runs one command.
 pub(crate) async fn run(
-    reach: &Reach,
-    printing: Printing,
+    reach: &ConnectionOptions,
+    printing: OutputOptions,
     command: &NodeCommand,
 ) -> Result<Code, Failure> {
     let output = Output::new(printing.format);
@@ -86,7 +86,7 @@ async fn drain(admin: &Admin, wait: Duration) -> Result<u64, Failure> {
 }
 
 /// A node by its name: one of the endpoints, or where the topology says that it answers.
-async fn find(reach: &Reach, name: &str) -> Result<Admin, Failure> {
+async fn find(reach: &ConnectionOptions, name: &str) -> Result<Admin, Failure> {
     let ask = |admin: Admin| async move {
         let node = admin.status().await?.node;
         Ok((node, admin.topology().await?, admin))

@@ -15,13 +15,13 @@ use hansa_node::settings::{Described, KeyspaceSettings, TopologySettings};
 use serde_json::{Value as Json, json};
 use tokio::time::sleep;
 
-use crate::commands::data::backup::args::Saving;
+use crate::commands::data::backup::args::SaveOptions;
 use crate::commands::data::backup::create::{begin, save_all, wanted};
 use crate::commands::data::backup::files::Manifest;
 use crate::commands::data::backup::size;
 use crate::connect::described::{keyspace_settings, region_settings};
-use crate::connect::nodes::{Cluster, Nodes};
-use crate::connect::options::Reach;
+use crate::connect::nodes::{ClusterInfo, ReachableNodes};
+use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Code, Failure, told};
 use crate::terminal::output::Output;
 use crate::terminal::text::about;
@@ -50,22 +50,22 @@ pub(crate) struct RecoverArgs {
     #[arg(long = "as", value_name = "CLUSTER", requires = "go")]
     pub(crate) next: Option<String>,
     #[command(flatten)]
-    pub(crate) saving: Saving,
+    pub(crate) saving: SaveOptions,
     #[command(flatten)]
-    pub(crate) reach: Reach,
+    pub(crate) reach: ConnectionOptions,
 }
 
 /// What a cluster has lost, as far as those can tell who are left.
 struct Loss {
     cluster_id: String,
     nodes: usize,
-    silent: Vec<Silent>,
+    silent: Vec<UnreachableNode>,
     /// Keyspaces that none of the others holds, or can decrypt.
     keyspaces: Vec<String>,
 }
 
 /// A node that does not answer.
-struct Silent {
+struct UnreachableNode {
     node: String,
     region: String,
     /// Whatever it had this long ago, milliseconds, somebody has who is left.
@@ -73,7 +73,7 @@ struct Silent {
 }
 
 pub(crate) async fn run(output: Output, args: RecoverArgs) -> Result<Code, Failure> {
-    let (nodes, cluster) = Nodes::find(&args.reach).await?;
+    let (nodes, cluster) = ReachableNodes::find(&args.reach).await?;
     let loss = Loss::of(&cluster)?;
     let Some(directory) = args.directory.filter(|_| args.go) else {
         return told(loss.print(output), Code::Ok);
@@ -102,7 +102,7 @@ pub(crate) async fn run(output: Output, args: RecoverArgs) -> Result<Code, Failu
 impl Loss {
     /// # Errors
     /// When strong operations go on: nothing is lost then.
-    fn of(cluster: &Cluster) -> Result<Loss, Failure> {
+    fn of(cluster: &ClusterInfo) -> Result<Loss, Failure> {
         let id = &cluster.id;
         if cluster
             .statuses
@@ -118,7 +118,7 @@ impl Loss {
         let mut silent = Vec::new();
         for region in &cluster.regions {
             let lost = region.nodes.iter().filter(|node| !answers(cluster, node));
-            silent.extend(lost.map(|node| Silent {
+            silent.extend(lost.map(|node| UnreachableNode {
                 node: node.name.clone(),
                 region: region.name.clone(),
                 heard_ms: heard_ms(&cluster.statuses, &node.name),
@@ -194,8 +194,7 @@ impl Loss {
     }
 
     fn json(&self) -> Json {
-        let silent =
-            |it: &Silent| json!({"node": it.node, "region": it.region, "heard_ms": it.heard_ms});
+        let silent = |it: &UnreachableNode| json!({"node": it.node, "region": it.region, "heard_ms": it.heard_ms});
         json!({
             "cluster_id": self.cluster_id,
             "nodes": self.nodes,
@@ -215,7 +214,7 @@ impl Loss {
     }
 }
 
-fn answers(cluster: &Cluster, node: &NodeInfo) -> bool {
+fn answers(cluster: &ClusterInfo, node: &NodeInfo) -> bool {
     cluster
         .statuses
         .iter()
@@ -223,7 +222,7 @@ fn answers(cluster: &Cluster, node: &NodeInfo) -> bool {
 }
 
 /// The regions with the nodes that answer.
-fn left(cluster: &Cluster) -> Vec<RegionInfo> {
+fn left(cluster: &ClusterInfo) -> Vec<RegionInfo> {
     let regions = cluster.regions.iter().cloned().map(|mut region| {
         region.nodes.retain(|node| answers(cluster, node));
         region
@@ -265,7 +264,7 @@ fn confirm(id: &str, given: Option<String>) -> Result<(), Failure> {
 }
 
 /// What one of them knows to be decided all have to know: else an older attempt would be saved beside it.
-async fn wait_until_equal(nodes: &Nodes) -> Result<(), Failure> {
+async fn wait_until_equal(nodes: &ReachableNodes) -> Result<(), Failure> {
     let begun = Instant::now();
     loop {
         let mut statuses = Vec::new();
@@ -291,7 +290,7 @@ async fn wait_until_equal(nodes: &Nodes) -> Result<(), Failure> {
 }
 
 /// A cluster of those who are left, under the given name or the next one.
-fn next_topology(cluster: &Cluster, name: Option<String>) -> Result<Described, Failure> {
+fn next_topology(cluster: &ClusterInfo, name: Option<String>) -> Result<Described, Failure> {
     let name = name.unwrap_or_else(|| next_name(&cluster.id));
     if name == cluster.id {
         return Err(Failure::local(format!(
@@ -360,7 +359,7 @@ fn next_name(id: &str) -> String {
     }
 }
 
-fn write_topology(directory: &Path, old: &Cluster, next: &Described) -> Result<(), Failure> {
+fn write_topology(directory: &Path, old: &ClusterInfo, next: &Described) -> Result<(), Failure> {
     let path = directory.join(TOPOLOGY);
     let failed = |what: String| Failure::local(format!("{}: {what}", path.display()));
     // What is left has to vote.

@@ -9,10 +9,10 @@ use serde_json::{Value as Json, json};
 
 use crate::commands::observe::top::behind;
 use crate::connect::health::{Health, Membership};
-use crate::connect::options::Reach;
+use crate::connect::options::ConnectionOptions;
 use crate::connect::{answered, ask_statuses};
 use crate::terminal::exit::{Code, Failure, told};
-use crate::terminal::output::{Output, Printing, Style};
+use crate::terminal::output::{Output, OutputOptions, Style};
 
 #[derive(Subcommand, Clone, Copy, Debug)]
 pub(crate) enum RegionCommand {
@@ -39,8 +39,8 @@ struct Region {
 
 /// Runs one command.
 pub(crate) async fn run(
-    reach: &Reach,
-    printing: Printing,
+    reach: &ConnectionOptions,
+    printing: OutputOptions,
     command: RegionCommand,
 ) -> Result<Code, Failure> {
     let RegionCommand::List = command;

@@ -9,11 +9,11 @@ use hansa_client::admin::{RepairPair, RepairReply, RepairRow, RepairStart};
 use hansa_client::{Admin, Error};
 use serde_json::{Value as Json, json};
 
-use crate::connect::options::Reach;
+use crate::connect::options::ConnectionOptions;
 use crate::connect::{self, ask_all};
 use crate::terminal::exit::{Code, Failure, told};
-use crate::terminal::output::{Output, Printing, Style};
-use crate::terminal::progress::Bar;
+use crate::terminal::output::{Output, OutputOptions, Style};
+use crate::terminal::progress::ProgressBar;
 use crate::terminal::text::{Encoding, to_base64};
 
 #[derive(Subcommand, Clone, Copy, Debug)]
@@ -50,15 +50,15 @@ respond.")]
     Verify,
 }
 
-type Answer = connect::Answer<RepairReply>;
+type RepairAnswer = connect::EndpointReply<RepairReply>;
 
 /// How often nodes are asked whether they are done.
 const LOOK: Duration = Duration::from_millis(200);
 
 /// Asks all endpoints at once.
 pub(crate) async fn run(
-    reach: &Reach,
-    printing: Printing,
+    reach: &ConnectionOptions,
+    printing: OutputOptions,
     command: RepairCommand,
 ) -> Result<Code, Failure> {
     let output = Output::new(printing.format);
@@ -94,9 +94,9 @@ fn is_compared(pair: &RepairPair) -> bool {
 }
 
 /// Begins at all nodes, and waits until they are done.
-async fn compare(reach: &Reach, start: RepairStart) -> Vec<Answer> {
-    let seen = Arc::new(Seen {
-        bar: Bar::new(),
+async fn compare(reach: &ConnectionOptions, start: RepairStart) -> Vec<RepairAnswer> {
+    let seen = Arc::new(RepairProgress {
+        bar: ProgressBar::new(),
         nodes: Mutex::default(),
     });
     ask_all(reach, move |admin| {
@@ -106,13 +106,13 @@ async fn compare(reach: &Reach, start: RepairStart) -> Vec<Answer> {
 }
 
 /// How far the nodes are, for the bar of all.
-struct Seen {
-    bar: Bar,
+struct RepairProgress {
+    bar: ProgressBar,
     /// Shards that were compared, and those that are to be, by node.
     nodes: Mutex<BTreeMap<String, (u64, u64)>>,
 }
 
-impl Seen {
+impl RepairProgress {
     fn show(&self, reply: &RepairReply) {
         let sum = |of: fn(&RepairPair) -> u64| reply.pairs.iter().map(of).sum();
         let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
@@ -132,7 +132,7 @@ impl Seen {
 async fn to_its_end(
     admin: Admin,
     start: RepairStart,
-    seen: Arc<Seen>,
+    seen: Arc<RepairProgress>,
 ) -> Result<RepairReply, Error> {
     let mut reply = admin.repair(start).await?;
     while reply.running {
@@ -143,7 +143,7 @@ async fn to_its_end(
     Ok(reply)
 }
 
-fn print(output: Output, answers: &[Answer]) -> Result<(), Failure> {
+fn print(output: Output, answers: &[RepairAnswer]) -> Result<(), Failure> {
     match output.style {
         Style::Json => {
             let nodes: Vec<Json> = answers.iter().map(node_json).collect();
@@ -173,7 +173,7 @@ fn print(output: Output, answers: &[Answer]) -> Result<(), Failure> {
 }
 
 /// Some of the rows that differ, for people.
-fn print_differing(output: Output, answers: &[Answer]) -> Result<(), Failure> {
+fn print_differing(output: Output, answers: &[RepairAnswer]) -> Result<(), Failure> {
     for reply in answers
         .iter()
         .filter_map(|(_, answer)| answer.as_ref().ok())
@@ -211,7 +211,7 @@ fn state(reply: &RepairReply) -> String {
     }
 }
 
-fn pair_rows((url, answer): &Answer) -> Vec<Vec<String>> {
+fn pair_rows((url, answer): &RepairAnswer) -> Vec<Vec<String>> {
     let reply = match answer {
         Ok(reply) => reply,
         Err(error) => {
@@ -234,7 +234,7 @@ fn pair_rows((url, answer): &Answer) -> Vec<Vec<String>> {
     reply.pairs.iter().map(row).collect()
 }
 
-fn node_json((url, answer): &Answer) -> Json {
+fn node_json((url, answer): &RepairAnswer) -> Json {
     let reply = match answer {
         Ok(reply) => reply,
         Err(error) => return connect::unanswered(url, error),

@@ -14,26 +14,26 @@ use hansa_client::{Admin, Error, ErrorKind};
 use hansa_node::settings::{Change, Described, Fleet, Procedure, SettingsError};
 use serde_json::{Value as Json, json};
 
-use self::args::{TopologyArgs, TopologyCommand, WantedTopology};
+use self::args::{TargetTopologyArgs, TopologyArgs, TopologyCommand};
 use crate::commands::local::config::wrong;
 use crate::connect::described::{described, fleet};
-use crate::connect::nodes::Nodes;
-use crate::connect::options::Reach;
+use crate::connect::nodes::ReachableNodes;
+use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Code, Failure, told};
 use crate::terminal::output::Output;
 
 /// What a command prints, as JSON and as text, and how it ends.
-type Shown = (Json, String, Code);
+type CommandOutput = (Json, String, Code);
 
 /// What the nodes of a cluster run with.
-struct Running {
-    by_node: BTreeMap<String, Its>,
+struct RunningTopology {
+    by_node: BTreeMap<String, NodeTopology>,
     /// Nodes that did not tell, and why.
     unchecked: BTreeMap<String, String>,
 }
 
 /// What one node runs with.
-struct Its {
+struct NodeTopology {
     described: Described,
     fleet: Fleet,
     /// Of the cluster's configuration; 0 while the node goes by a file of its own.
@@ -48,12 +48,12 @@ struct Its {
 
 /// Runs one command.
 pub(crate) async fn run(args: &TopologyArgs) -> Result<Code, Failure> {
-    let running = Running::ask(&args.reach);
+    let running = RunningTopology::ask(&args.reach);
     let output = Output::new(args.printing.format);
     let (json, text, code) = match &args.command {
         TopologyCommand::Show => show(&running.await?)?,
         TopologyCommand::Plan(wanted) => {
-            plan(&args.reach, &Wanted::read(wanted)?, &running.await?).await?
+            plan(&args.reach, &TargetTopology::read(wanted)?, &running.await?).await?
         }
         TopologyCommand::Apply(wanted) => return apply::run(&args.reach, wanted, output).await,
         TopologyCommand::Status => status::status(&running.await?)?,
@@ -94,16 +94,16 @@ impl File<'_> {
 }
 
 /// A file, or else the topology that runs, and single values on top.
-struct Wanted<'a> {
+struct TargetTopology<'a> {
     file: Option<File<'a>>,
     set: &'a [String],
     leave: &'a [String],
 }
 
-impl Wanted<'_> {
-    fn read(asked: &WantedTopology) -> Result<Wanted<'_>, Failure> {
+impl TargetTopology<'_> {
+    fn read(asked: &TargetTopologyArgs) -> Result<TargetTopology<'_>, Failure> {
         let file = asked.file.as_deref().map(File::read).transpose()?;
-        Ok(Wanted {
+        Ok(TargetTopology {
             file,
             set: &asked.set,
             leave: &asked.leave,
@@ -122,7 +122,7 @@ impl Wanted<'_> {
     }
 
     /// What it comes to at one node.
-    fn at(&self, its: &Its) -> Result<Described, SettingsError> {
+    fn at(&self, its: &NodeTopology) -> Result<Described, SettingsError> {
         let fleet = Fleet {
             leaving: self.leave.to_vec(),
             ..its.fleet.clone()
@@ -132,16 +132,16 @@ impl Wanted<'_> {
     }
 }
 
-impl Running {
-    async fn ask(reach: &Reach) -> Result<Running, Failure> {
-        let (nodes, cluster) = Nodes::find(reach).await?;
+impl RunningTopology {
+    async fn ask(reach: &ConnectionOptions) -> Result<RunningTopology, Failure> {
+        let (nodes, cluster) = ReachableNodes::find(reach).await?;
         let answers = nodes
             .ask(|_| true, |node: Admin| async move { node.topology().await })
             .await;
         let (mut by_node, mut unchecked) = (BTreeMap::new(), cluster.missing(|_| true, &answers));
         for (node, reply) in answers {
             let Ok(reply) = reply else { continue };
-            let its = Its {
+            let its = NodeTopology {
                 described: described(&reply),
                 fleet: fleet(&reply),
                 version: reply.configuration_version,
@@ -164,11 +164,11 @@ impl Running {
                 );
             }
         }
-        Ok(Running { by_node, unchecked })
+        Ok(RunningTopology { by_node, unchecked })
     }
 
     /// The node whose topology is the newest.
-    fn newest(&self) -> Result<(&String, &Its), Failure> {
+    fn newest(&self) -> Result<(&String, &NodeTopology), Failure> {
         let all = self.by_node.iter();
         let newest = all.max_by_key(|(_, it)| (it.version, it.described.topology.epoch));
         newest.ok_or_else(|| Failure::Node(self.gaps("").trim_end().to_owned()))
@@ -200,8 +200,8 @@ impl Running {
     }
 }
 
-fn show(running: &Running) -> Result<Shown, Failure> {
-    let (one, Its { described, .. }) = running.newest()?;
+fn show(running: &RunningTopology) -> Result<CommandOutput, Failure> {
+    let (one, NodeTopology { described, .. }) = running.newest()?;
     if let Some(other) = running.stranger()? {
         return Err(Failure::Node(format!(
             "{other} and {one} are running with different topologies; run `hansa topology drift \
@@ -216,7 +216,11 @@ fn show(running: &Running) -> Result<Shown, Failure> {
 /// What would change, what that takes, and the same in words.
 type Plan = (Vec<Change>, Procedure, String);
 
-async fn plan(reach: &Reach, asked: &Wanted<'_>, running: &Running) -> Result<Shown, Failure> {
+async fn plan(
+    reach: &ConnectionOptions,
+    asked: &TargetTopology<'_>,
+    running: &RunningTopology,
+) -> Result<CommandOutput, Failure> {
     let (_, newest) = running.newest()?;
     let epoch = newest.described.topology.epoch;
     let wanted = asked.at(newest).map_err(wrong)?;
@@ -271,7 +275,12 @@ fn verdict(epoch: u64, rejection: Option<&Error>) -> Result<String, String> {
 }
 
 /// Describes the consequences of a change. Each line starts with a line break.
-fn effects_of(wanted: &Described, changes: &[Change], newest: &Its, running: &Running) -> String {
+fn effects_of(
+    wanted: &Described,
+    changes: &[Change],
+    newest: &NodeTopology,
+    running: &RunningTopology,
+) -> String {
     let dropped = changes.iter().filter_map(Change::dropped_keyspace);
     let mut text = String::new();
     // Writing to a String cannot fail.
@@ -297,9 +306,9 @@ fn effects_of(wanted: &Described, changes: &[Change], newest: &Its, running: &Ru
 const NOTHING: &str = "Nothing to change.";
 
 /// What is left to do at any node that goes by its file: some may have the new one already.
-fn plan_restarts(wanted: &Described, running: &Running) -> Result<Plan, Failure> {
+fn plan_restarts(wanted: &Described, running: &RunningTopology) -> Result<Plan, Failure> {
     let (mut changes, mut procedure) = (BTreeSet::new(), Procedure::Nothing);
-    for Its { described, .. } in running.by_node.values() {
+    for NodeTopology { described, .. } in running.by_node.values() {
         changes.extend(described.changes_to(wanted));
         procedure = procedure.max(described.procedure_to(wanted).map_err(wrong)?);
     }
@@ -325,7 +334,7 @@ fn plan_restarts(wanted: &Described, running: &Running) -> Result<Plan, Failure>
     Ok((changes.into_iter().collect(), procedure, advice.to_owned()))
 }
 
-fn drift(wanted: &Described, running: &Running) -> Shown {
+fn drift(wanted: &Described, running: &RunningTopology) -> CommandOutput {
     let mut groups = BTreeMap::<Vec<Change>, Vec<&str>>::new();
     for (node, its) in &running.by_node {
         let changes = match its.version {

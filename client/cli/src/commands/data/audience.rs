@@ -4,7 +4,7 @@ use clap::Subcommand;
 use serde_json::json;
 
 use crate::connect::client_in;
-use crate::connect::options::Asking;
+use crate::connect::options::ClusterCommandArgs;
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output::Output;
 
@@ -30,7 +30,7 @@ another number.")]
     },
 }
 
-pub(crate) async fn run(args: Asking<AudienceCommand>) -> Result<Code, Failure> {
+pub(crate) async fn run(args: ClusterCommandArgs<AudienceCommand>) -> Result<Code, Failure> {
     let AudienceCommand::Overlap {
         keyspace,
         key,

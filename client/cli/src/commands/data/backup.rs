@@ -18,14 +18,14 @@ mod subjects;
 mod verify;
 
 use self::args::BackupCommand;
-use crate::connect::options::Reach;
+use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Code, Failure};
-use crate::terminal::output::{Output, Printing};
+use crate::terminal::output::{Output, OutputOptions};
 
 /// Runs one command.
 pub(crate) async fn run(
-    reach: &Reach,
-    printing: Printing,
+    reach: &ConnectionOptions,
+    printing: OutputOptions,
     command: BackupCommand,
 ) -> Result<Code, Failure> {
     let output = Output::new(printing.format);

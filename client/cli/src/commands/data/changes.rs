@@ -11,10 +11,10 @@ use hansa_node::settings::Span;
 use serde_json::{Map, Value as Json, json};
 
 use crate::connect::client_in;
-use crate::connect::options::Reach;
+use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output::{
-    Output, Printing, bytes, put_bytes, put_expiry, put_value, show_value,
+    Output, OutputOptions, bytes, put_bytes, put_expiry, put_value, show_value,
 };
 use crate::terminal::parse::word;
 use crate::terminal::text::Encoding;
@@ -37,7 +37,7 @@ pub(crate) enum ChangeLevel {
 
 /// What both commands take.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct Following {
+pub(crate) struct StreamOptions {
     /// Name of the keyspace
     pub(crate) keyspace: String,
     /// Include only the rows of this partition key
@@ -82,12 +82,12 @@ pub(crate) struct Following {
     #[arg(long)]
     base64: bool,
     #[command(flatten)]
-    pub(crate) reach: Reach,
+    pub(crate) reach: ConnectionOptions,
     #[command(flatten)]
-    pub(crate) printing: Printing,
+    pub(crate) printing: OutputOptions,
 }
 
-impl Following {
+impl StreamOptions {
     pub(crate) fn encoding(&self) -> Encoding {
         Encoding::of(self.hex, self.base64)
     }
@@ -100,7 +100,7 @@ pub(crate) struct WatchArgs {
     #[arg(long)]
     pub(crate) no_ends: bool,
     #[command(flatten)]
-    pub(crate) following: Following,
+    pub(crate) following: StreamOptions,
 }
 
 /// Of `hansa changes`.
@@ -117,7 +117,7 @@ pub(crate) struct ChangesArgs {
     #[arg(long)]
     pub(crate) ends: bool,
     #[command(flatten)]
-    pub(crate) following: Following,
+    pub(crate) following: StreamOptions,
 }
 
 fn slice(text: &str) -> Result<(u32, u32), String> {
@@ -168,11 +168,11 @@ pub(crate) async fn watch(args: &WatchArgs) -> Result<Code, Failure> {
     follow(following, stream.ends(!args.no_ends)).await
 }
 
-async fn client(args: &Following) -> Result<Client, Failure> {
+async fn client(args: &StreamOptions) -> Result<Client, Failure> {
     client_in(&args.reach, args.region.as_deref(), args.stay).await
 }
 
-async fn follow(args: &Following, stream: Changes) -> Result<Code, Failure> {
+async fn follow(args: &StreamOptions, stream: Changes) -> Result<Code, Failure> {
     let (output, mut stream) = (Output::new(args.printing.format), narrowed(args, stream)?);
     let (mut told, mut trouble) = (None, String::new());
     while let Some(page) = stream.next().await {
@@ -201,7 +201,7 @@ async fn follow(args: &Following, stream: Changes) -> Result<Code, Failure> {
 }
 
 /// A stream as the options want it.
-fn narrowed(args: &Following, mut stream: Changes) -> Result<Changes, Failure> {
+fn narrowed(args: &StreamOptions, mut stream: Changes) -> Result<Changes, Failure> {
     let decode =
         |text: &Option<String>| args.encoding().decode(text.as_deref().unwrap_or_default());
     if args.key.as_deref() == Some("") {
@@ -214,8 +214,8 @@ fn narrowed(args: &Following, mut stream: Changes) -> Result<Changes, Failure> {
     if let Some((slice, of)) = args.slice {
         stream = stream.slice(slice, of);
     }
-    type Switch = fn(Changes) -> Changes;
-    let switches: [(bool, Switch); 4] = [
+    type StreamModifier = fn(Changes) -> Changes;
+    let switches: [(bool, StreamModifier); 4] = [
         (args.without_parts, Changes::without_parts),
         (args.keys_only, Changes::keys_only),
         (args.level == ChangeLevel::Stable, Changes::stable),

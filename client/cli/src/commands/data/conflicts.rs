@@ -12,10 +12,10 @@ use hansa_client::{Consistency, Error, Etag, Expect, Key, TTL_MIN, Written};
 use serde_json::{Map, Value as Json, json};
 
 use crate::connect::builder;
-use crate::connect::nodes::Nodes;
-use crate::connect::options::Reach;
+use crate::connect::nodes::ReachableNodes;
+use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{CONFLICT, Code, Failure, told};
-use crate::terminal::output::{Output, Printing, Style, put_bytes, receipt};
+use crate::terminal::output::{Output, OutputOptions, Style, put_bytes, receipt};
 use crate::terminal::parse::ttl;
 use crate::terminal::text::{Encoding, about};
 
@@ -82,8 +82,8 @@ Example:
 
 /// Runs one command.
 pub(crate) async fn run(
-    reach: &Reach,
-    printing: Printing,
+    reach: &ConnectionOptions,
+    printing: OutputOptions,
     command: ConflictsCommand,
 ) -> Result<Code, Failure> {
     let output = Output::new(printing.format);
@@ -103,7 +103,7 @@ pub(crate) async fn run(
                 since_ms: since,
                 ..ConflictsRequest::default()
             };
-            let found = Found::by(reach, request, key.as_deref()).await?;
+            let found = CollectedConflicts::by(reach, request, key.as_deref()).await?;
             told(found.print(output, encoding), Code::Ok)
         }
         ConflictsCommand::Show { id } => match one(reach, id).await? {
@@ -128,20 +128,20 @@ fn partition_key(encoding: Encoding, text: &str) -> Result<Vec<u8>, Failure> {
 }
 
 /// What all nodes together know.
-struct Found {
+struct CollectedConflicts {
     /// The oldest first.
     conflicts: Vec<Conflict>,
     /// Nodes that were not asked or did not answer.
     silent: Vec<String>,
 }
 
-impl Found {
+impl CollectedConflicts {
     async fn by(
-        reach: &Reach,
+        reach: &ConnectionOptions,
         request: ConflictsRequest,
         key: Option<&[u8]>,
-    ) -> Result<Found, Failure> {
-        let (nodes, cluster) = Nodes::find(reach).await?;
+    ) -> Result<CollectedConflicts, Failure> {
+        let (nodes, cluster) = ReachableNodes::find(reach).await?;
         let mut silent = cluster.silent;
         let mut known = BTreeMap::new();
         let (mut answered, mut failed) = (false, None);
@@ -168,7 +168,7 @@ impl Found {
                      included"
             );
         }
-        Ok(Found { conflicts, silent })
+        Ok(CollectedConflicts { conflicts, silent })
     }
 
     fn print(&self, output: Output, encoding: Encoding) -> Result<(), Failure> {
@@ -227,13 +227,16 @@ where
 }
 
 /// One conflict with its value. Says so when nobody has it.
-async fn one(reach: &Reach, id: u64) -> Result<Option<Conflict>, Failure> {
+async fn one(reach: &ConnectionOptions, id: u64) -> Result<Option<Conflict>, Failure> {
     let request = ConflictsRequest {
         id,
         values: true,
         ..ConflictsRequest::default()
     };
-    let found = Found::by(reach, request, None).await?.conflicts.pop();
+    let found = CollectedConflicts::by(reach, request, None)
+        .await?
+        .conflicts
+        .pop();
     if found.is_none() {
         let why = "the ID is wrong, the conflict is no longer retained, or its value has expired";
         let _ = writeln!(io::stderr(), "not found: {why}");
@@ -243,7 +246,7 @@ async fn one(reach: &Reach, id: u64) -> Result<Option<Conflict>, Failure> {
 
 /// Writes the loser back as a new write.
 async fn restore(
-    reach: &Reach,
+    reach: &ConnectionOptions,
     output: Output,
     conflict: Conflict,
     force: bool,

@@ -7,7 +7,7 @@ use serde_json::{Map, Value as Json, json};
 
 use super::changes::{ChangeLevel, start};
 use crate::connect::client_in;
-use crate::connect::options::Asking;
+use crate::connect::options::ClusterCommandArgs;
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output::{Output, put_bytes};
 
@@ -78,7 +78,7 @@ pub(crate) struct NewConsumer {
     pub(crate) tries: Option<u32>,
 }
 
-pub(crate) async fn run(args: Asking<ConsumerCommand>) -> Result<Code, Failure> {
+pub(crate) async fn run(args: ClusterCommandArgs<ConsumerCommand>) -> Result<Code, Failure> {
     let output = Output::new(args.printing.format);
     let client = client_in(&args.reach, None, false).await?;
     let (name, done) = match &args.command {
@@ -112,8 +112,8 @@ fn spec(new: &NewConsumer) -> ConsumerSpec {
         .slices(new.slices.unwrap_or_default())
         .dead_letters(new.dead_letters.clone().unwrap_or_default())
         .tries(new.tries.unwrap_or_default());
-    type Switch = fn(ConsumerSpec) -> ConsumerSpec;
-    let switches: [(bool, Switch); 4] = [
+    type SpecModifier = fn(ConsumerSpec) -> ConsumerSpec;
+    let switches: [(bool, SpecModifier); 4] = [
         (new.without_parts, ConsumerSpec::without_parts),
         (new.current_only, ConsumerSpec::current_only),
         (new.level == ChangeLevel::Stable, ConsumerSpec::stable),

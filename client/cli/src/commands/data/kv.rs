@@ -16,15 +16,17 @@ use std::io::{self, IsTerminal as _, Read as _};
 
 use hansa_client::{Bytes, Call, Client, Consistency, Field, Key, Unfinished};
 
-use self::args::{Again, AtomicArgs, FieldKind, KeyArgs, KvCommand, KvOptions, Switch, ValueArgs};
-use self::level::Wanted;
+use self::args::{
+    AtomicArgs, FieldKind, KeyArgs, KvCommand, KvOptions, RetryOption, Switch, ValueArgs,
+};
+use self::level::RequestedLevel;
 use crate::connect::{StoredSession, client_in};
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output::Output;
 use crate::terminal::text::Encoding;
 
 /// What every command here works with.
-pub(crate) struct Work<'a> {
+pub(crate) struct KvContext<'a> {
     pub(crate) options: &'a KvOptions,
     pub(crate) output: Output,
     pub(crate) encoding: Encoding,
@@ -62,7 +64,7 @@ pub(crate) async fn run(options: &KvOptions, command: KvCommand) -> Result<Code,
         Some(path) => Some(StoredSession::open(&client, path).await?),
         None => None,
     };
-    let work = Work {
+    let work = KvContext {
         options,
         output,
         encoding: options.encoding(),
@@ -96,8 +98,8 @@ pub(crate) async fn run(options: &KvOptions, command: KvCommand) -> Result<Code,
 
 /// For people only: a session without a file ends with its command.
 fn session_hint(options: &KvOptions, output: Output) -> Option<&'static str> {
-    let ends =
-        options.level == Some(Wanted::One(Consistency::Session)) && options.session.is_none();
+    let ends = options.level == Some(RequestedLevel::One(Consistency::Session))
+        && options.session.is_none();
     (ends && !output.is_json()).then_some(
         "note: this session ends when the command exits; use --session FILE to continue it \
              in later commands",
@@ -106,7 +108,7 @@ fn session_hint(options: &KvOptions, output: Output) -> Option<&'static str> {
 
 impl KvCommand {
     /// Of a single write.
-    fn again(&self) -> Option<&Again> {
+    fn again(&self) -> Option<&RetryOption> {
         match self {
             KvCommand::Put { again, .. }
             | KvCommand::Delete { again, .. }
@@ -134,7 +136,7 @@ impl KvCommand {
     }
 }
 
-impl Work<'_> {
+impl KvContext<'_> {
     async fn run(&self, command: KvCommand) -> Result<Code, Failure> {
         match command {
             KvCommand::Get {

@@ -23,7 +23,7 @@ use super::monitoring;
 use super::node_args::NodeArgs;
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::hint::invocation;
-use crate::terminal::output::{Output, Printing, bytes};
+use crate::terminal::output::{Output, OutputOptions, bytes};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ConfigCommand {
@@ -133,7 +133,7 @@ fn check_keys(settings: &Settings) -> Result<(), Failure> {
 
 /// Runs one command.
 pub(crate) fn run(
-    printing: Printing,
+    printing: OutputOptions,
     command: ConfigCommand,
     root_command: fn() -> clap::Command,
 ) -> Result<Code, Failure> {
@@ -309,15 +309,15 @@ fn check_data(settings: &Settings) -> Result<(), Failure> {
 }
 
 /// Name, text and origin of a setting.
-type Origined = (&'static str, String, Origin);
+type SettingWithOrigin = (&'static str, String, Origin);
 
 fn show(output: Output, loaded: &Loaded) -> Result<(), Failure> {
     if output.is_json() {
-        let one = |(name, text, origin): &Origined| json!({"setting": name, "value": text, "origin": origin.to_string()});
+        let one = |(name, text, origin): &SettingWithOrigin| json!({"setting": name, "value": text, "origin": origin.to_string()});
         let all: Vec<_> = loaded.origins.iter().map(one).collect();
         return output.json(&json!({"settings": all}));
     }
-    let row = |(name, text, origin): &Origined| {
+    let row = |(name, text, origin): &SettingWithOrigin| {
         vec![(*name).to_owned(), text.clone(), origin.to_string()]
     };
     let rows: Vec<_> = loaded.origins.iter().map(row).collect();

@@ -18,7 +18,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// A link that takes its time.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Distance {
+pub(crate) struct LinkSpec {
     /// What is dialled instead of the target.
     pub(crate) listen: SocketAddr,
     /// host:port.
@@ -27,10 +27,10 @@ pub(crate) struct Distance {
     pub(crate) round_trip: Duration,
 }
 
-impl FromStr for Distance {
+impl FromStr for LinkSpec {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Distance, String> {
+    fn from_str(text: &str) -> Result<LinkSpec, String> {
         let advice = "expected IP:PORT=HOST:PORT@TIME, such as 0.0.0.0:7212=eu-central:7201@90ms";
         let parts = || {
             let (listen, rest) = text.split_once('=')?;
@@ -39,7 +39,7 @@ impl FromStr for Distance {
             Some((listen.parse().ok()?, target.to_owned(), time))
         };
         let (listen, target, time) = parts().ok_or(advice)?;
-        Ok(Distance {
+        Ok(LinkSpec {
             listen,
             target,
             round_trip: duration(time)?,
@@ -58,7 +58,7 @@ Example:
 pub(crate) struct WanArgs {
     /// Link to simulate: the address to listen on, the address to forward to, and the round-trip time to add
     #[arg(value_name = "IP:PORT=HOST:PORT@TIME", required = true)]
-    pub(crate) links: Vec<Distance>,
+    pub(crate) links: Vec<LinkSpec>,
 }
 
 /// Keeps all links until the process ends.
@@ -77,7 +77,7 @@ pub(crate) async fn run(args: WanArgs) -> Result<Code, Failure> {
 }
 
 /// A link to whatever address the name stands for now: a container may be there later than we, and come back with another one.
-async fn keep(distance: Distance) -> Failure {
+async fn keep(distance: LinkSpec) -> Failure {
     let mut link = None;
     loop {
         link = match follow(&distance, link).await {
@@ -89,11 +89,14 @@ async fn keep(distance: Distance) -> Failure {
 }
 
 /// A link, and the address that it leads to.
-type Found = (SocketAddr, Link);
+type ResolvedLink = (SocketAddr, Link);
 
 /// Looks once where the name leads, and links to there. The link that there is stays if it does already, or if the name leads nowhere.
-async fn follow(distance: &Distance, link: Option<Found>) -> Result<Option<Found>, Failure> {
-    let Distance {
+async fn follow(
+    distance: &LinkSpec,
+    link: Option<ResolvedLink>,
+) -> Result<Option<ResolvedLink>, Failure> {
+    let LinkSpec {
         listen,
         target,
         round_trip,
@@ -134,7 +137,7 @@ mod tests {
         let port = (31_000..32_000).find(free).unwrap();
         let listen = SocketAddr::from(([127, 0, 0, 1], port));
         let round_trip = Duration::from_millis(60);
-        let distance = Distance {
+        let distance = LinkSpec {
             listen,
             target,
             round_trip,
@@ -159,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_link_is_read_or_refused() {
-        let link: Distance = "0.0.0.0:7212=eu-central:7201@90ms".parse().unwrap();
+        let link: LinkSpec = "0.0.0.0:7212=eu-central:7201@90ms".parse().unwrap();
         assert_eq!(link.target, "eu-central:7201");
         assert_eq!(link.round_trip, Duration::from_millis(90));
         for wrong in [
@@ -169,7 +172,7 @@ mod tests {
             "0.0.0.0:1=a:1",
             "0.0.0.0:1=a:1@soon",
         ] {
-            assert!(wrong.parse::<Distance>().is_err(), "{wrong}");
+            assert!(wrong.parse::<LinkSpec>().is_err(), "{wrong}");
         }
     }
 }

@@ -8,8 +8,8 @@ use hansa_client::admin::StatusReply;
 use serde_json::json;
 
 use crate::connect::health::{Health, Severity};
-use crate::connect::options::Reach;
-use crate::connect::{Answer, ask_statuses};
+use crate::connect::options::ConnectionOptions;
+use crate::connect::{EndpointReply, ask_statuses};
 use crate::terminal::exit::{Code, Failure, told};
 use crate::terminal::output::{self, Format, Output};
 use crate::terminal::parse::ttl;
@@ -44,13 +44,13 @@ pub(crate) struct CheckArgs {
     #[arg(long, value_name = "TIME", value_parser = ttl, default_value = "30s")]
     pub(crate) stale: Duration,
     #[command(flatten)]
-    pub(crate) reach: Reach,
+    pub(crate) reach: ConnectionOptions,
 }
 
 /// Asks all endpoints at once.
 pub(crate) async fn run(args: &CheckArgs) -> Result<Code, Failure> {
     let answers = ask_statuses(&args.reach).await;
-    let refuses = |(_, answer): &Answer<StatusReply>| match answer {
+    let refuses = |(_, answer): &EndpointReply<StatusReply>| match answer {
         Err(error) if error.reason() == "UNAUTHENTICATED" => Some(error.clone()),
         _ => None,
     };

@@ -8,7 +8,7 @@ use hansa_client::admin::{RepairReply, RepairStart, StatusReply, TopologyReply};
 use hansa_node::json::Messages;
 use serde_json::{Value as Json, json};
 
-use crate::connect::options::Reach;
+use crate::connect::options::ConnectionOptions;
 use crate::connect::{ask_all, unanswered};
 use crate::terminal::exit::{Code, Failure, told};
 use crate::terminal::output;
@@ -38,11 +38,11 @@ pub(crate) struct DebugArgs {
     #[arg(long)]
     pub(crate) redact: bool,
     #[command(flatten)]
-    pub(crate) reach: Reach,
+    pub(crate) reach: ConnectionOptions,
 }
 
 /// What one node says.
-type Said = (StatusReply, TopologyReply, RepairReply, String);
+type NodeDiagnostics = (StatusReply, TopologyReply, RepairReply, String);
 
 /// Asks all endpoints at once, and writes a file for each.
 pub(crate) async fn run(args: &DebugArgs) -> Result<Code, Failure> {
@@ -87,7 +87,10 @@ fn unwritten(path: &Path, error: &std::io::Error) -> Failure {
     Failure::local(format!("cannot create {}: {error}", path.display()))
 }
 
-fn describe(url: &str, (status, topology, repair, metrics): &Said) -> Result<Json, Failure> {
+fn describe(
+    url: &str,
+    (status, topology, repair, metrics): &NodeDiagnostics,
+) -> Result<Json, Failure> {
     let messages = Messages::new().map_err(|error| Failure::local(error.to_string()))?;
     Ok(json!({
         "endpoint": url,

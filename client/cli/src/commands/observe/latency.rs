@@ -7,10 +7,10 @@ use clap::Args;
 use hansa_client::admin::StatusReply;
 use serde_json::{Value as Json, json};
 
-use crate::connect::options::Reach;
+use crate::connect::options::ConnectionOptions;
 use crate::connect::{answered, ask_statuses};
 use crate::terminal::exit::{Code, Failure, told};
-use crate::terminal::output::{Output, Printing, Style};
+use crate::terminal::output::{Output, OutputOptions, Style};
 use crate::terminal::text::micros;
 
 #[derive(Args, Clone, Debug)]
@@ -24,14 +24,14 @@ Examples:
   hansa latency -o json")]
 pub(crate) struct LatencyArgs {
     #[command(flatten)]
-    pub(crate) reach: Reach,
+    pub(crate) reach: ConnectionOptions,
     #[command(flatten)]
-    pub(crate) printing: Printing,
+    pub(crate) printing: OutputOptions,
 }
 
 /// Round trips between regions, of the nearest two nodes; from a region to itself there is none.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Matrix {
+pub(crate) struct RoundTripMatrix {
     pub(crate) regions: Vec<String>,
     times: BTreeMap<(String, String), Duration>,
     /// Regions that answer nobody; they count for majorities.
@@ -40,7 +40,7 @@ pub(crate) struct Matrix {
 
 /// Asks all endpoints at once.
 pub(crate) async fn run(args: &LatencyArgs) -> Result<Code, Failure> {
-    let mut matrix = Matrix::default();
+    let mut matrix = RoundTripMatrix::default();
     // One that answers knows the way to all others.
     for reply in answered(ask_statuses(&args.reach).await)? {
         matrix.add(&reply);
@@ -48,7 +48,7 @@ pub(crate) async fn run(args: &LatencyArgs) -> Result<Code, Failure> {
     told(matrix.print(Output::new(args.printing.format)), Code::Ok)
 }
 
-impl Matrix {
+impl RoundTripMatrix {
     pub(crate) fn add(&mut self, reply: &StatusReply) {
         let others = reply.peers.iter().map(|peer| &peer.region);
         for region in std::iter::once(&reply.region).chain(others) {
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn one_end_is_enough_and_the_nearest_nodes_count() {
-        let mut matrix = Matrix::default();
+        let mut matrix = RoundTripMatrix::default();
         matrix.add(&says(
             "us",
             &[

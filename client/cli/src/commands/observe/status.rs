@@ -7,10 +7,10 @@ use hansa_client::admin::{PeerStatus, Standing, StatusReply};
 use serde_json::{Value as Json, json};
 
 use crate::connect::health::{Health, Membership, Role};
-use crate::connect::options::Reach;
+use crate::connect::options::ConnectionOptions;
 use crate::connect::{self, ask_statuses};
 use crate::terminal::exit::{Code, Failure, told};
-use crate::terminal::output::{Output, Printing, Style};
+use crate::terminal::output::{Output, OutputOptions, Style};
 use crate::terminal::text::about;
 
 #[derive(Args, Debug)]
@@ -25,12 +25,12 @@ lists the peers of each node.
 Exits with code 0 if every endpoint responds, and 5 otherwise.")]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
-    pub(crate) reach: Reach,
+    pub(crate) reach: ConnectionOptions,
     #[command(flatten)]
-    pub(crate) printing: Printing,
+    pub(crate) printing: OutputOptions,
 }
 
-type Answer = connect::Answer<StatusReply>;
+type StatusAnswer = connect::EndpointReply<StatusReply>;
 
 /// Asks all endpoints at once.
 pub(crate) async fn run(args: &StatusArgs) -> Result<Code, Failure> {
@@ -43,7 +43,7 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<Code, Failure> {
     told(print(output, &answers), code)
 }
 
-fn print(output: Output, answers: &[Answer]) -> Result<(), Failure> {
+fn print(output: Output, answers: &[StatusAnswer]) -> Result<(), Failure> {
     let membership = Membership::of(answers.iter().filter_map(|(_, it)| it.as_ref().ok()));
     match output.style {
         Style::Json => {
@@ -129,7 +129,7 @@ fn votes(peer: &PeerStatus, membership: &Membership<'_>) -> bool {
     peer.votes && membership.role(&peer.node) == Role::Voter
 }
 
-fn node_row((url, answer): &Answer, membership: &Membership<'_>) -> Vec<String> {
+fn node_row((url, answer): &StatusAnswer, membership: &Membership<'_>) -> Vec<String> {
     match answer {
         Ok(reply) => vec![
             url.clone(),
@@ -153,7 +153,7 @@ fn node_row((url, answer): &Answer, membership: &Membership<'_>) -> Vec<String> 
     }
 }
 
-fn peer_rows((_, answer): &Answer, membership: &Membership<'_>) -> Vec<Vec<String>> {
+fn peer_rows((_, answer): &StatusAnswer, membership: &Membership<'_>) -> Vec<Vec<String>> {
     let Ok(reply) = answer else {
         return Vec::new();
     };
@@ -180,7 +180,7 @@ fn peer_rows((_, answer): &Answer, membership: &Membership<'_>) -> Vec<Vec<Strin
     reply.peers.iter().map(row).collect()
 }
 
-fn node_json((url, answer): &Answer, membership: &Membership<'_>) -> Json {
+fn node_json((url, answer): &StatusAnswer, membership: &Membership<'_>) -> Json {
     let reply = match answer {
         Ok(reply) => reply,
         Err(error) => return connect::unanswered(url, error),

@@ -9,11 +9,11 @@ use hansa_client::admin::StatusReply;
 use serde_json::{Value as Json, json};
 use tokio::time::sleep;
 
-use crate::connect::options::Reach;
+use crate::connect::options::ConnectionOptions;
 use crate::connect::samples::Samples;
 use crate::connect::{answered, ask_all};
 use crate::terminal::exit::{Code, Failure, told};
-use crate::terminal::output::{self, Output, Printing};
+use crate::terminal::output::{self, Output, OutputOptions};
 use crate::terminal::parse::duration;
 use crate::terminal::text::micros;
 
@@ -37,17 +37,17 @@ pub(crate) struct TopArgs {
     #[arg(long)]
     pub(crate) once: bool,
     #[command(flatten)]
-    pub(crate) reach: Reach,
+    pub(crate) reach: ConnectionOptions,
     #[command(flatten)]
-    pub(crate) printing: Printing,
+    pub(crate) printing: OutputOptions,
 }
 
 /// A node's status and samples, and when they came.
-type Seen = (StatusReply, Samples, Instant);
+type NodeSnapshot = (StatusReply, Samples, Instant);
 
 /// What one region did at one level between two looks.
 #[derive(Clone, PartialEq, Debug)]
-struct Line {
+struct LevelActivity {
     region: String,
     level: &'static str,
     per_second: f64,
@@ -76,7 +76,7 @@ pub(crate) async fn run(args: &TopArgs) -> Result<Code, Failure> {
 }
 
 /// By node.
-async fn look(args: &TopArgs) -> Result<BTreeMap<String, Seen>, Failure> {
+async fn look(args: &TopArgs) -> Result<BTreeMap<String, NodeSnapshot>, Failure> {
     let asked = ask_all(&args.reach, |admin| async move {
         let (status, text) = (admin.status().await?, admin.metrics().await?);
         Ok((status, text, Instant::now()))
@@ -91,7 +91,10 @@ async fn look(args: &TopArgs) -> Result<BTreeMap<String, Seen>, Failure> {
 }
 
 /// A line for each region and level with requests.
-fn lines(before: &BTreeMap<String, Seen>, now: &BTreeMap<String, Seen>) -> Vec<Line> {
+fn lines(
+    before: &BTreeMap<String, NodeSnapshot>,
+    now: &BTreeMap<String, NodeSnapshot>,
+) -> Vec<LevelActivity> {
     let mut regions: BTreeMap<&str, Samples> = BTreeMap::new();
     for (node, (status, samples, at)) in now {
         // What somebody counted who was not asked before is not of this time.
@@ -114,7 +117,7 @@ fn lines(before: &BTreeMap<String, Seen>, now: &BTreeMap<String, Seen>) -> Vec<L
         let done = [("level", level), ("outcome", "ok")];
         let done = samples.count("hansa_operations_total", &done);
         let took = |part| samples.quantile(part, "hansa_operation_seconds", &at);
-        (all > 0.0).then(|| Line {
+        (all > 0.0).then(|| LevelActivity {
             region: region.to_owned(),
             level,
             per_second: all,
@@ -148,15 +151,19 @@ pub(crate) fn behind(status: &StatusReply) -> Option<u64> {
     status.peers.iter().filter_map(|it| it.staleness_ms).max()
 }
 
-fn print(output: Output, lines: &[Line], nodes: &BTreeMap<String, Seen>) -> Result<(), Failure> {
+fn print(
+    output: Output,
+    lines: &[LevelActivity],
+    nodes: &BTreeMap<String, NodeSnapshot>,
+) -> Result<(), Failure> {
     if output.is_json() {
-        let line = |it: &Line| {
+        let line = |it: &LevelActivity| {
             json!({
                 "region": it.region, "level": it.level, "per_second": it.per_second,
                 "refused_per_second": it.refused_per_second, "p50_us": micros(it.p50), "p99_us": micros(it.p99),
             })
         };
-        let node = |(name, (status, ..)): (&String, &Seen)| json!({"node": name, "staleness_ms": behind(status)});
+        let node = |(name, (status, ..)): (&String, &NodeSnapshot)| json!({"node": name, "staleness_ms": behind(status)});
         let requests: Vec<Json> = lines.iter().map(line).collect();
         let nodes: Vec<Json> = nodes.iter().map(node).collect();
         return output.json(&json!({"requests": requests, "nodes": nodes}));
@@ -169,7 +176,7 @@ fn print(output: Output, lines: &[Line], nodes: &BTreeMap<String, Seen>) -> Resu
         "p99 ms",
         "refused a second",
     ];
-    let row = |it: &Line| {
+    let row = |it: &LevelActivity| {
         vec![
             it.region.clone(),
             it.level.to_owned(),
@@ -181,7 +188,7 @@ fn print(output: Output, lines: &[Line], nodes: &BTreeMap<String, Seen>) -> Resu
     };
     let rows: Vec<_> = lines.iter().map(row).collect();
     output.report(&head, &rows)?;
-    let late = |(name, (status, ..)): (&String, &Seen)| {
+    let late = |(name, (status, ..)): (&String, &NodeSnapshot)| {
         let late = behind(status).map(Duration::from_millis);
         vec![name.clone(), ms(late), status.open_requests.to_string()]
     };
@@ -194,7 +201,7 @@ fn print(output: Output, lines: &[Line], nodes: &BTreeMap<String, Seen>) -> Resu
 mod tests {
     use super::*;
 
-    fn seen(start: u64, at: Instant, done: u32, refused: u32) -> BTreeMap<String, Seen> {
+    fn seen(start: u64, at: Instant, done: u32, refused: u32) -> BTreeMap<String, NodeSnapshot> {
         let text = format!(
             "hansa_operations_total{{level=\"strong\",outcome=\"ok\"}} {done}\n\
              hansa_operations_total{{level=\"strong\",outcome=\"INVALID\"}} {refused}\n\

@@ -11,11 +11,11 @@ use std::time::Duration;
 use hansa_client::admin::{KeyspaceInfo, StatusReply, TopologyReply};
 use serde_json::{Value as Json, json};
 
-use self::advice::{Advice, Use};
+use self::advice::{Advice, KeyspaceUsage};
 use self::args::{TuneArgs, TuneCommand, WhatIf};
-use super::latency::Matrix;
+use super::latency::RoundTripMatrix;
 use super::top::ms;
-use crate::connect::options::Reach;
+use crate::connect::options::ConnectionOptions;
 use crate::connect::samples::Samples;
 use crate::connect::{answered, ask_all};
 use crate::terminal::exit::{Code, Failure, told};
@@ -29,9 +29,9 @@ const LOCAL: Duration = Duration::from_millis(1);
 
 /// What all nodes that answered say together.
 #[derive(Debug, Default)]
-struct Seen {
+struct ClusterMeasurements {
     topology: TopologyReply,
-    matrix: Matrix,
+    matrix: RoundTripMatrix,
     /// What the nodes of each region counted together.
     regions: BTreeMap<String, Samples>,
     /// Those that requests come from.
@@ -44,7 +44,7 @@ struct Seen {
 
 /// The median price of each level in one region.
 #[derive(Clone, PartialEq, Debug)]
-struct Price {
+struct LevelLatencies {
     region: String,
     /// `None` where no region answers that holds the keyspace.
     eventual: Option<Duration>,
@@ -55,7 +55,7 @@ struct Price {
     now: Option<Duration>,
 }
 
-impl Price {
+impl LevelLatencies {
     /// That of this level.
     fn at(&self, level: &str) -> Option<Duration> {
         match level {
@@ -67,7 +67,7 @@ impl Price {
 }
 
 /// Asks all endpoints at once.
-async fn look(reach: &Reach) -> Result<Seen, Failure> {
+async fn look(reach: &ConnectionOptions) -> Result<ClusterMeasurements, Failure> {
     let answers = ask_all(reach, |admin| async move {
         Ok((
             admin.status().await?,
@@ -75,7 +75,7 @@ async fn look(reach: &Reach) -> Result<Seen, Failure> {
             admin.metrics().await?,
         ))
     });
-    let mut seen = Seen::default();
+    let mut seen = ClusterMeasurements::default();
     for (status, topology, metrics) in answered(answers.await)? {
         seen.add(&status, topology, &Samples::parse(&metrics));
     }
@@ -100,7 +100,7 @@ pub(crate) async fn run(args: &TuneArgs, command: Option<&TuneCommand>) -> Resul
     told(seen.print(&keyspaces, output), Code::Ok)
 }
 
-impl Seen {
+impl ClusterMeasurements {
     fn add(&mut self, status: &StatusReply, topology: TopologyReply, samples: &Samples) {
         self.matrix.add(status);
         let known = self.regions.remove(&status.region).unwrap_or_default();
@@ -158,7 +158,7 @@ impl Seen {
     }
 
     /// What a keyspace's requests cost in each region that answers.
-    fn prices(&self, keyspace: &KeyspaceInfo) -> Vec<Price> {
+    fn prices(&self, keyspace: &KeyspaceInfo) -> Vec<LevelLatencies> {
         let name = "hansa_operation_seconds";
         let mut voting = keyspace.regions.clone();
         voting.retain(|it| !keyspace.read_only.contains(it));
@@ -171,7 +171,7 @@ impl Seen {
             let away = self.matrix.nearest(region, &keyspace.regions);
             let away = away.map(|(_, time)| time);
             let strong = self.matrix.strong_read(region, &voting);
-            Price {
+            LevelLatencies {
                 region: region.clone(),
                 eventual: away.map(|away| away + local),
                 session: away.map(|away| away + local),
@@ -183,7 +183,7 @@ impl Seen {
     }
 
     /// What was done with a keyspace.
-    fn used(&self, keyspace: &KeyspaceInfo) -> Use {
+    fn used(&self, keyspace: &KeyspaceInfo) -> KeyspaceUsage {
         let name = keyspace.name.as_str();
         let count = |commands: &[&str]| -> f64 {
             let of = |samples: &Samples, command: &&str| {
@@ -197,7 +197,7 @@ impl Seen {
         // Every replica finds the same conflicts.
         let lost = |it: &Samples| it.count("hansa_conflicts_total", &[("keyspace", name)]);
         let lost = self.regions.values().map(lost).fold(0.0, f64::max);
-        Use {
+        KeyspaceUsage {
             reads: count(&READS),
             writes: count(&WRITES),
             lost: lost / f64::from(keyspace.replicas.max(1)),
@@ -209,7 +209,7 @@ impl Seen {
             let used = self.used(it);
             (*it, self.prices(it), used, advice::of(it, used))
         });
-        let all: Vec<(&KeyspaceInfo, Vec<Price>, Use, Advice)> = all.collect();
+        let all: Vec<(&KeyspaceInfo, Vec<LevelLatencies>, KeyspaceUsage, Advice)> = all.collect();
         if output.is_json() {
             let keyspaces: Vec<Json> = all.iter().map(shown).collect();
             return output.json(&json!({"keyspaces": keyspaces, "regions": borders::json(self)}));
@@ -287,8 +287,10 @@ fn difference(now: Option<Duration>, then: Option<Duration>) -> String {
     }
 }
 
-fn shown((keyspace, prices, used, advice): &(&KeyspaceInfo, Vec<Price>, Use, Advice)) -> Json {
-    let price = |it: &Price| {
+fn shown(
+    (keyspace, prices, used, advice): &(&KeyspaceInfo, Vec<LevelLatencies>, KeyspaceUsage, Advice),
+) -> Json {
+    let price = |it: &LevelLatencies| {
         json!({
             "region": it.region, "now_us": micros(it.now), "eventual_us": micros(it.eventual),
             "session_us": micros(it.session), "strong_us": micros(it.strong),
@@ -313,14 +315,14 @@ mod tests {
     use super::*;
 
     /// Three regions, 90, 150 and 220 ms from each other, whose eventual requests take 1 ms.
-    fn seen() -> Seen {
+    fn seen() -> ClusterMeasurements {
         let far = |region: &str, ms: u64| PeerStatus {
             region: region.to_owned(),
             reachable: true,
             rtt_us: Some(ms * 1000),
             ..PeerStatus::default()
         };
-        let mut seen = Seen::default();
+        let mut seen = ClusterMeasurements::default();
         for (region, peers) in [
             ("us", [far("eu", 90), far("ap", 150)]),
             ("eu", [far("us", 90), far("ap", 220)]),
@@ -352,7 +354,7 @@ mod tests {
         }
     }
 
-    fn strong(seen: &Seen) -> Vec<(String, Option<u128>)> {
+    fn strong(seen: &ClusterMeasurements) -> Vec<(String, Option<u128>)> {
         let prices = seen.prices(&seen.topology.keyspaces[0]).into_iter();
         let each = prices.map(|it| (it.region, it.strong.map(|time| time.as_millis())));
         each.collect()

@@ -14,8 +14,8 @@ use hansa_node::audit::timestamp;
 use serde_json::json;
 
 use self::args::AccessCommand;
-use crate::connect::nodes::{Answers, Cluster, Nodes};
-use crate::connect::options::{Asking, Reach};
+use crate::connect::nodes::{ClusterInfo, ReachableNodes, RepliesByNode};
+use crate::connect::options::{ClusterCommandArgs, ConnectionOptions};
 use crate::terminal::exit::{ACCESS, Code, Failure, told};
 use crate::terminal::hint::{invocation, quoted};
 use crate::terminal::output::Output;
@@ -27,9 +27,9 @@ const LAST_ADMINISTRATOR_REVOKED: &str = "note: no remaining token has the `acce
      now requires a certificate. If the cluster has no certificates, follow \"Regain access\" in docs/operate/security.md.";
 
 /// Runs one command.
-pub(crate) async fn run(args: &Asking<AccessCommand>) -> Result<Code, Failure> {
+pub(crate) async fn run(args: &ClusterCommandArgs<AccessCommand>) -> Result<Code, Failure> {
     let output = Output::new(args.printing.format);
-    let mut found = Found::at(&args.reach).await?;
+    let mut found = ClusterRules::at(&args.reach).await?;
     match &args.command {
         AccessCommand::Show => told(
             output.either(&json!(found.rules), &plan::as_file(&found.rules)?),
@@ -79,7 +79,7 @@ fn now() -> u64 {
 }
 
 /// The newest rules, and the node that told them: it reaches a majority.
-async fn newest(nodes: &Nodes) -> Result<(Rules, Admin), Failure> {
+async fn newest(nodes: &ReachableNodes) -> Result<(Rules, Admin), Failure> {
     let mut errand = nodes.errand("")?;
     let reply = errand.run(|node| node.access(true)).await.map_err(failed)?;
     let rules = Rules::from_json(reply.rules.as_bytes()).map_err(Failure::local)?;
@@ -87,17 +87,17 @@ async fn newest(nodes: &Nodes) -> Result<(Rules, Admin), Failure> {
 }
 
 /// A cluster and its rules.
-struct Found {
-    nodes: Nodes,
-    cluster: Cluster,
+struct ClusterRules {
+    nodes: ReachableNodes,
+    cluster: ClusterInfo,
     rules: Rules,
     teller: Admin,
 }
 
 /// The nodes of which it is not known that they apply a change, and why.
-struct Pending(BTreeMap<String, String>);
+struct PendingNodes(BTreeMap<String, String>);
 
-impl Pending {
+impl PendingNodes {
     /// How a command ends that has printed what it did.
     fn end(&self, printed: Result<(), Failure>) -> Result<Code, Failure> {
         told(printed.map_err(Failure::afterwards), Code::Ok)?;
@@ -117,11 +117,11 @@ impl Pending {
     }
 }
 
-impl Found {
-    async fn at(reach: &Reach) -> Result<Found, Failure> {
-        let (nodes, cluster) = Nodes::find(reach).await?;
+impl ClusterRules {
+    async fn at(reach: &ConnectionOptions) -> Result<ClusterRules, Failure> {
+        let (nodes, cluster) = ReachableNodes::find(reach).await?;
         let (rules, teller) = newest(&nodes).await?;
-        Ok(Found {
+        Ok(ClusterRules {
             nodes,
             cluster,
             rules,
@@ -135,17 +135,17 @@ impl Found {
     }
 
     /// Which nodes tell this user the rules before a change. Before the first ones they learn by that that there are none.
-    async fn before(&self) -> Answers<()> {
+    async fn before(&self) -> RepliesByNode<()> {
         self.ask_all(self.rules.version == 0).await
     }
 
-    async fn ask_all(&self, newest: bool) -> Answers<()> {
+    async fn ask_all(&self, newest: bool) -> RepliesByNode<()> {
         let ask = |node: Admin| async move { node.access(newest).await.map(drop) };
         self.nodes.ask(|_| true, ask).await
     }
 
     /// Has every node take the newest rules now.
-    async fn spread(&self, before: &Answers<()>) -> Pending {
+    async fn spread(&self, before: &RepliesByNode<()>) -> PendingNodes {
         let mut answers = self.ask_all(true).await;
         for (node, answer) in &mut answers {
             // A node that refuses what it allowed before has the rules by which this user gave up the right to ask.
@@ -156,7 +156,7 @@ impl Found {
                 *answer = Ok(());
             }
         }
-        Pending(self.cluster.missing(|_| true, &answers))
+        PendingNodes(self.cluster.missing(|_| true, &answers))
     }
 
     /// Says what a file changes; with a version it replaces the rules of that one.
@@ -170,7 +170,7 @@ impl Found {
         next.version = replaced.unwrap_or(next.version);
         let (changes, mut version) = (plan::changes(&self.rules, &next), self.rules.version);
         let applied = yes && !changes.is_empty();
-        let mut pending = Pending(BTreeMap::new());
+        let mut pending = PendingNodes(BTreeMap::new());
         if yes {
             let before = self.before().await;
             if applied {
@@ -205,7 +205,7 @@ impl Found {
         &mut self,
         name: &str,
         change: impl Fn(&mut Vec<Token>),
-    ) -> Result<Pending, Failure> {
+    ) -> Result<PendingNodes, Failure> {
         let before = self.before().await;
         for round in 1.. {
             let unknown = || {

@@ -7,7 +7,7 @@ use hansa_client::admin::AuditRequest;
 use hansa_node::audit::{Summary, verify};
 use serde_json::json;
 
-use crate::connect::options::{Asking, Reach};
+use crate::connect::options::{ClusterCommandArgs, ConnectionOptions};
 use crate::terminal::exit::{Code, Failure, told};
 use crate::terminal::output::{Output, bytes};
 
@@ -35,7 +35,7 @@ Example:
 }
 
 /// Runs one command.
-pub(crate) async fn run(args: &Asking<AuditCommand>) -> Result<Code, Failure> {
+pub(crate) async fn run(args: &ClusterCommandArgs<AuditCommand>) -> Result<Code, Failure> {
     match &args.command {
         AuditCommand::Read => read(&args.reach).await,
         AuditCommand::Verify { dirs, replaced } => {
@@ -45,7 +45,7 @@ pub(crate) async fn run(args: &Asking<AuditCommand>) -> Result<Code, Failure> {
 }
 
 /// Prints the logs of all endpoints that give theirs, and then fails as the first did that does not.
-async fn read(reach: &Reach) -> Result<Code, Failure> {
+async fn read(reach: &ConnectionOptions) -> Result<Code, Failure> {
     let mut ended = Ok(());
     for endpoint in &reach.endpoints {
         ended = ended.and(read_at(reach, endpoint).await);
@@ -53,7 +53,7 @@ async fn read(reach: &Reach) -> Result<Code, Failure> {
     ended.map(|()| Code::Ok)
 }
 
-async fn read_at(reach: &Reach, endpoint: &str) -> Result<(), Failure> {
+async fn read_at(reach: &ConnectionOptions, endpoint: &str) -> Result<(), Failure> {
     let node = reach.admin(&reach.endpoint(endpoint).1).await?;
     let mut page = node.audit(AuditRequest::default()).await?;
     while !page.lines.is_empty() {

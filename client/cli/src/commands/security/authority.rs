@@ -18,7 +18,7 @@ use hansa_node::settings::Described;
 use self::made::NODE_DAYS;
 use crate::terminal::exit::Failure;
 
-pub(crate) use self::folder::{Authority, Held, held};
+pub(crate) use self::folder::{Authority, StoredCertificate, held};
 pub(crate) use self::made::{Names, USER_DAYS};
 pub(crate) use hansa_node::access::ROOT;
 

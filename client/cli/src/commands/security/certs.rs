@@ -9,9 +9,9 @@ use hansa_certs::chain::Chain;
 use hansa_node::settings::is_name;
 use serde_json::json;
 
-use super::authority::{Authority, Held, Names, USER_DAYS, create, held};
+use super::authority::{Authority, Names, StoredCertificate, USER_DAYS, create, held};
 use crate::terminal::exit::{Code, Failure, told};
-use crate::terminal::output::{Output, Printing};
+use crate::terminal::output::{Output, OutputOptions};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum CertsCommand {
@@ -76,7 +76,7 @@ fn user_name(text: &str) -> Result<String, String> {
 }
 
 /// Runs one command.
-pub(crate) fn run(printing: Printing, command: &CertsCommand) -> Result<Code, Failure> {
+pub(crate) fn run(printing: OutputOptions, command: &CertsCommand) -> Result<Code, Failure> {
     let output = Output::new(printing.format);
     let made = match command {
         CertsCommand::Create { topology, dir } => create(topology, dir)?,
@@ -126,7 +126,7 @@ fn show(output: Output, dir: &Path) -> Result<(), Failure> {
         }
     }
     if output.is_json() {
-        let one = |it: &Held| {
+        let one = |it: &StoredCertificate| {
             json!({
                 "name": it.file,
                 "names": it.names.all,
@@ -137,7 +137,7 @@ fn show(output: Output, dir: &Path) -> Result<(), Failure> {
         let all: Vec<_> = held.iter().map(one).collect();
         return output.json(&json!({ "certificates": all }));
     }
-    let row = |it: &Held| {
+    let row = |it: &StoredCertificate| {
         vec![
             it.file.clone(),
             it.ends.clone(),

@@ -9,10 +9,10 @@ use hansa_client::admin::{EraseReply, EraseRequest, EraseStep};
 use hansa_node::audit::timestamp;
 use serde_json::{Value as Json, json};
 
-use crate::connect::nodes::Nodes;
-use crate::connect::options::Reach;
+use crate::connect::nodes::ReachableNodes;
+use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Code, ERASURE, Failure, told};
-use crate::terminal::output::{Format, Output, Printing, put_bytes};
+use crate::terminal::output::{Format, Output, OutputOptions, put_bytes};
 use crate::terminal::text::Encoding;
 
 #[derive(Args, Debug)]
@@ -35,9 +35,9 @@ pub(crate) struct EraseArgs {
     #[arg(long)]
     hex: bool,
     #[command(flatten)]
-    pub(crate) reach: Reach,
+    pub(crate) reach: ConnectionOptions,
     #[command(flatten)]
-    pub(crate) printing: Printing,
+    pub(crate) printing: OutputOptions,
 }
 
 impl EraseArgs {
@@ -52,7 +52,7 @@ impl EraseArgs {
 
 /// Erases one subject.
 pub(crate) async fn run(args: &EraseArgs) -> Result<Code, Failure> {
-    let (nodes, cluster) = Nodes::find(&args.reach).await?;
+    let (nodes, cluster) = ReachableNodes::find(&args.reach).await?;
     let homes = &cluster.keyspace(&args.keys)?.regions;
     let (subject, number) = (
         args.encoding().decode(&args.subject)?,
@@ -132,14 +132,14 @@ fn print(args: &EraseArgs, receipt: &Json, is_complete: bool) -> Result<Code, Fa
 }
 
 /// A step at the first node of a home region that can take it.
-async fn at_any(nodes: &Nodes, step: &EraseRequest) -> Result<EraseReply, Failure> {
+async fn at_any(nodes: &ReachableNodes, step: &EraseRequest) -> Result<EraseReply, Failure> {
     let mut errand = nodes.errand(&step.keys)?;
     let reply = errand.run(|node| node.erase(step.clone())).await;
     reply.map_err(|error| Failure::Call(error, ERASURE.to_owned()))
 }
 
 async fn delete_rows(
-    nodes: &Nodes,
+    nodes: &ReachableNodes,
     mut step: EraseRequest,
     deleted: &mut u64,
 ) -> Result<(), Failure> {

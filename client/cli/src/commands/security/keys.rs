@@ -7,8 +7,8 @@ use hansa_node::audit::timestamp;
 use serde_json::{Value as Json, json};
 
 use crate::connect::answered;
-use crate::connect::nodes::Nodes;
-use crate::connect::options::Asking;
+use crate::connect::nodes::ReachableNodes;
+use crate::connect::options::ClusterCommandArgs;
 use crate::terminal::exit::{Code, Failure, told};
 use crate::terminal::output::Output;
 
@@ -37,9 +37,9 @@ Example:
 }
 
 /// Runs one command.
-pub(crate) async fn run(args: &Asking<KeysCommand>) -> Result<Code, Failure> {
+pub(crate) async fn run(args: &ClusterCommandArgs<KeysCommand>) -> Result<Code, Failure> {
     let output = Output::new(args.printing.format);
-    let (nodes, cluster) = Nodes::find(&args.reach).await?;
+    let (nodes, cluster) = ReachableNodes::find(&args.reach).await?;
     let (rotate, region) = match &args.command {
         KeysCommand::Show => (None, None),
         KeysCommand::Rotate {

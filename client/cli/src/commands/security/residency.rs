@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::connect::answered;
-use crate::connect::nodes::Nodes;
-use crate::connect::options::{Asking, Reach};
+use crate::connect::nodes::ReachableNodes;
+use crate::connect::options::{ClusterCommandArgs, ConnectionOptions};
 use crate::terminal::exit::{Code, Failure, told};
 use crate::terminal::output::Output;
 
@@ -60,7 +60,7 @@ struct Signed {
 
 /// What all nodes together say of one keyspace.
 #[derive(Default, Serialize)]
-struct Sum {
+struct KeyspaceSummary {
     regions: Vec<String>,
     records_elsewhere: u64,
     bytes_sent_elsewhere: u64,
@@ -70,7 +70,7 @@ struct Sum {
 }
 
 /// Runs one command.
-pub(crate) async fn run(args: &Asking<ResidencyCommand>) -> Result<Code, Failure> {
+pub(crate) async fn run(args: &ClusterCommandArgs<ResidencyCommand>) -> Result<Code, Failure> {
     let certs = args
         .reach
         .certs
@@ -110,8 +110,8 @@ fn wrong(path: &Path, why: impl std::fmt::Display) -> Failure {
     Failure::local(format!("{}: {why}", path.display()))
 }
 
-async fn gather(reach: &Reach, path: Option<&Path>) -> Result<Vec<Signed>, Failure> {
-    let ((nodes, _), challenge) = (Nodes::find(reach).await?, rand::random());
+async fn gather(reach: &ConnectionOptions, path: Option<&Path>) -> Result<Vec<Signed>, Failure> {
+    let ((nodes, _), challenge) = (ReachableNodes::find(reach).await?, rand::random());
     let answers = nodes
         .ask(
             |_| true,
@@ -160,12 +160,12 @@ impl Signed {
     }
 }
 
-fn sums(statements: &[Statement]) -> BTreeMap<&String, Sum> {
+fn sums(statements: &[Statement]) -> BTreeMap<&String, KeyspaceSummary> {
     let mut sums = BTreeMap::new();
     for (name, it) in statements.iter().flat_map(|it| &it.keyspaces) {
-        sums.entry(name).or_insert_with(|| Sum {
+        sums.entry(name).or_insert_with(|| KeyspaceSummary {
             regions: it.regions.clone(),
-            ..Sum::default()
+            ..KeyspaceSummary::default()
         });
     }
     for (name, sum) in &mut sums {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use hansa_client::admin::{Standing, StatusReply};
 
 /// Nodes by name, each with its region and whether it is up.
-pub(crate) type Nodes<'a> = BTreeMap<&'a str, (&'a str, bool)>;
+pub(crate) type NodesByName<'a> = BTreeMap<&'a str, (&'a str, bool)>;
 
 /// The part that a node has in the cluster's quorums.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,7 +27,7 @@ pub(crate) struct Membership<'a> {
     /// The reply with the newest configuration. `None` if no member has answered.
     pub(super) newest: Option<&'a StatusReply>,
     /// All members, including those that are joining or leaving.
-    members: Nodes<'a>,
+    members: NodesByName<'a>,
 }
 
 impl<'a> Membership<'a> {
@@ -46,7 +46,7 @@ impl<'a> Membership<'a> {
             )
         };
         let newest = candidates.clone().max_by_key(|it| rank(it));
-        let mut members = Nodes::new();
+        let mut members = NodesByName::new();
         // Replies of equal rank are equally authoritative.
         for reply in candidates.filter(|it| Some(rank(it)) == newest.map(rank)) {
             members.insert(&reply.node, (&reply.region, false));
@@ -89,7 +89,7 @@ impl<'a> Membership<'a> {
     }
 
     /// Returns all members. Only voters count as up.
-    pub(crate) fn members(&self) -> Nodes<'a> {
+    pub(crate) fn members(&self) -> NodesByName<'a> {
         let mut members = self.members.clone();
         for (node, (_, up)) in &mut members {
             *up &= self.role(node) == Role::Voter;
@@ -99,9 +99,9 @@ impl<'a> Membership<'a> {
 
     /// Returns the nodes that strong requests need a quorum of. In the `joint` stage of rebalancing, requests need a quorum of the
     /// previous nodes, which are returned first, and also a quorum of the next nodes.
-    pub(super) fn voters(&self) -> (Nodes<'a>, Option<Nodes<'a>>) {
+    pub(super) fn voters(&self) -> (NodesByName<'a>, Option<NodesByName<'a>>) {
         let Some(newest) = self.newest else {
-            return (Nodes::new(), None);
+            return (NodesByName::new(), None);
         };
         let without = |excluded: &[String]| {
             let mut nodes = self.members.clone();

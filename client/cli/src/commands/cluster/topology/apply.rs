@@ -11,9 +11,9 @@ use serde_json::json;
 
 use super::args::ApplyTopologyArgs;
 use super::status::{self, stage};
-use super::{Its, Running, Wanted, lines};
-use crate::connect::nodes::Nodes;
-use crate::connect::options::Reach;
+use super::{NodeTopology, RunningTopology, TargetTopology, lines};
+use crate::connect::nodes::ReachableNodes;
+use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Code, Failure, TOPOLOGY, told};
 use crate::terminal::output::Output;
 
@@ -24,11 +24,11 @@ const ASKED_EVERY: Duration = Duration::from_millis(200);
 const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(
-    reach: &Reach,
+    reach: &ConnectionOptions,
     args: &ApplyTopologyArgs,
     output: Output,
 ) -> Result<Code, Failure> {
-    let (wanted, began) = (Wanted::read(&args.wanted)?, Instant::now());
+    let (wanted, began) = (TargetTopology::read(&args.wanted)?, Instant::now());
     if let Some(patience) = args.wait {
         await_nodes(reach, &wanted, patience, output).await;
     }
@@ -44,11 +44,16 @@ pub(super) async fn run(
 }
 
 /// Returns when the nodes have heard of as many that wait to join as are wanted, or after this time.
-async fn await_nodes(reach: &Reach, wanted: &Wanted<'_>, time: Duration, output: Output) {
+async fn await_nodes(
+    reach: &ConnectionOptions,
+    wanted: &TargetTopology<'_>,
+    time: Duration,
+    output: Output,
+) {
     let (mut until, mut said) = (Instant::now() + time, String::new());
-    let lacking = |its: &Its| wanted.at(its).err().filter(|it| it.awaits_nodes());
+    let lacking = |its: &NodeTopology| wanted.at(its).err().filter(|it| it.awaits_nodes());
     while Instant::now() < until
-        && let Ok(running) = Running::ask(reach).await
+        && let Ok(running) = RunningTopology::ask(reach).await
         && let Some(why) = running.by_node.values().find_map(lacking)
     {
         let why = why.to_string();
@@ -65,7 +70,7 @@ async fn await_nodes(reach: &Reach, wanted: &Wanted<'_>, time: Duration, output:
 }
 
 /// Takes back the change for which data is moving.
-pub(super) async fn back(reach: &Reach, output: Output) -> Result<Code, Failure> {
+pub(super) async fn back(reach: &ConnectionOptions, output: Output) -> Result<Code, Failure> {
     let request = ApplyTopologyRequest {
         back: true,
         ..ApplyTopologyRequest::default()
@@ -74,12 +79,12 @@ pub(super) async fn back(reach: &Reach, output: Output) -> Result<Code, Failure>
 }
 
 async fn change(
-    reach: &Reach,
+    reach: &ConnectionOptions,
     request: &ApplyTopologyRequest,
-    waiting: Option<(Duration, &Wanted<'_>)>,
+    waiting: Option<(Duration, &TargetTopology<'_>)>,
     output: Output,
 ) -> Result<Code, Failure> {
-    let (nodes, _) = Nodes::find(reach).await?;
+    let (nodes, _) = ReachableNodes::find(reach).await?;
     let reply = match ask(&nodes.all(), request).await {
         Err(Failure::Call(error, what)) if error.kind() == ErrorKind::Conflict => {
             let made = made_before(&nodes.all(), request).await;
@@ -87,9 +92,9 @@ async fn change(
         }
         reply => reply?,
     };
-    let Waited { behind, absent } = match waiting {
+    let WaitOutcome { behind, absent } = match waiting {
         Some((time, wanted)) => wait(reach, wanted, &reply, time).await,
-        None => Waited::default(),
+        None => WaitOutcome::default(),
     };
     let json =
         json!({"epoch": reply.epoch, "changes": reply.changes, "behind": behind, "absent": absent});
@@ -133,14 +138,14 @@ async fn ask(
 
 /// Has the cluster validate a change exactly as `apply` would, without applying it. Returns the error if the change is rejected.
 pub(super) async fn rejection(
-    reach: &Reach,
-    wanted: &Wanted<'_>,
+    reach: &ConnectionOptions,
+    wanted: &TargetTopology<'_>,
 ) -> Result<Option<Error>, Failure> {
     let request = ApplyTopologyRequest {
         plan_only: true,
         ..wanted.request()
     };
-    let (nodes, _) = Nodes::find(reach).await?;
+    let (nodes, _) = ReachableNodes::find(reach).await?;
     match ask(&nodes.all(), &request).await {
         Ok(_) => Ok(None),
         Err(Failure::Call(error, _)) => Ok(Some(error)),
@@ -164,15 +169,15 @@ async fn made_before(
 
 /// Who does not go by a version yet.
 #[derive(Default)]
-struct Waited {
+struct WaitOutcome {
     /// Those that are waited for, and why.
     behind: BTreeMap<String, String>,
     /// Those that a move does or did without.
     absent: Vec<String>,
 }
 
-impl Waited {
-    fn for_version(running: Running, version: u64) -> Waited {
+impl WaitOutcome {
+    fn for_version(running: RunningTopology, version: u64) -> WaitOutcome {
         let newest = running.newest().map(|(_, it)| it.absent.clone());
         let (absent, mut behind) = (newest.unwrap_or_default(), running.unchecked);
         for (node, its) in running.by_node {
@@ -184,13 +189,17 @@ impl Waited {
             behind.insert(node, why);
         }
         behind.retain(|node, _| !absent.contains(node));
-        Waited { behind, absent }
+        WaitOutcome { behind, absent }
     }
 }
 
 /// A node that goes by a later epoch in which data does not lie where it was wanted, and what that lacks. No data moves any more after a
 /// change was taken back, either; but a node that was to leave is needed then.
-fn overruled(running: &Running, wanted: &Wanted<'_>, epoch: u64) -> Option<(String, String)> {
+fn overruled(
+    running: &RunningTopology,
+    wanted: &TargetTopology<'_>,
+    epoch: u64,
+) -> Option<(String, String)> {
     let (node, its) = running.newest().ok()?;
     let later = Some(its.described.topology.epoch).filter(|it| *it > epoch)?;
     let lacks: Vec<String> = match wanted.at(its) {
@@ -213,22 +222,22 @@ fn overruled(running: &Running, wanted: &Wanted<'_>, epoch: u64) -> Option<(Stri
 
 /// Returns when all nodes that are not absent go by a change and no data moves, or when it is overruled, or else after this time.
 async fn wait(
-    reach: &Reach,
-    wanted: &Wanted<'_>,
+    reach: &ConnectionOptions,
+    wanted: &TargetTopology<'_>,
     reply: &ApplyTopologyReply,
     time: Duration,
-) -> Waited {
+) -> WaitOutcome {
     let began = Instant::now();
     loop {
-        let waited = match Running::ask(reach).await {
+        let waited = match RunningTopology::ask(reach).await {
             Ok(running) => match overruled(&running, wanted, reply.epoch) {
                 Some(why) => {
                     let (behind, absent) = (BTreeMap::from([why]), Vec::new());
-                    return Waited { behind, absent };
+                    return WaitOutcome { behind, absent };
                 }
-                None => Waited::for_version(running, reply.configuration_version),
+                None => WaitOutcome::for_version(running, reply.configuration_version),
             },
-            Err(failure) => Waited {
+            Err(failure) => WaitOutcome {
                 behind: BTreeMap::from([("any node".to_owned(), failure.to_string())]),
                 absent: Vec::new(),
             },

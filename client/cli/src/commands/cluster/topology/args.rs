@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use crate::connect::options::Reach;
-use crate::terminal::output::Printing;
+use crate::connect::options::ConnectionOptions;
+use crate::terminal::output::OutputOptions;
 use crate::terminal::parse::ttl;
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct TopologyArgs {
     #[command(flatten)]
-    pub(crate) reach: Reach,
+    pub(crate) reach: ConnectionOptions,
     #[command(flatten)]
-    pub(crate) printing: Printing,
+    pub(crate) printing: OutputOptions,
     #[command(subcommand)]
     pub(crate) command: TopologyCommand,
 }
@@ -34,7 +34,7 @@ Example:
 Examples:
   hansa topology plan topology.toml
   hansa topology plan --set keyspaces.profiles.ttl=30d")]
-    Plan(WantedTopology),
+    Plan(TargetTopologyArgs),
     /// Apply changes to nodes, regions and keyspaces while the cluster serves requests
     #[command(after_help = "\
 The command returns once the change is committed. This requires a majority of regions, or all regions for the first \
@@ -82,7 +82,7 @@ Example:
 
 #[derive(Args, Clone, Debug)]
 #[command(group(clap::ArgGroup::new("something").multiple(true)))]
-pub(crate) struct WantedTopology {
+pub(crate) struct TargetTopologyArgs {
     /// Path of the desired topology file [default: the current topology]
     #[arg(required_unless_present = "something")]
     pub(crate) file: Option<PathBuf>,
@@ -98,7 +98,7 @@ pub(crate) struct WantedTopology {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ApplyTopologyArgs {
     #[command(flatten)]
-    pub(crate) wanted: WantedTopology,
+    pub(crate) wanted: TargetTopologyArgs,
     /// Apply only if the current epoch is this one, as shown by `hansa topology plan`; otherwise exit with code 1. The
     /// command also succeeds if the next epoch is current and already contains this change
     #[arg(long, value_name = "EPOCH", value_parser = clap::value_parser!(u64).range(1..))]

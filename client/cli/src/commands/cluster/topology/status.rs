@@ -7,10 +7,10 @@ use hansa_client::admin::TopologyMove;
 use serde_json::json;
 
 use super::effects::size;
-use super::{Running, Shown, lines};
+use super::{CommandOutput, RunningTopology, lines};
 use crate::terminal::exit::{Code, Failure};
 
-pub(super) fn status(running: &Running) -> Result<Shown, Failure> {
+pub(super) fn status(running: &RunningTopology) -> Result<CommandOutput, Failure> {
     let (_, newest) = running.newest()?;
     let epoch = newest.described.topology.epoch;
     let dropped = newest.dropped.iter().map(|it| (&it.name, it.kept_until_ms));
@@ -94,7 +94,7 @@ pub(super) fn stage(moving: &TopologyMove) -> String {
 }
 
 /// Why a node has not done the stage, as far as it tells.
-fn why(running: &Running, node: &str) -> String {
+fn why(running: &RunningTopology, node: &str) -> String {
     match running.by_node.get(node).map(|its| its.moving.as_ref()) {
         Some(Some(its)) if its.shards_left > 0 => {
             let (shards, copied) = (its.shards_left, size(its.bytes_copied as f64));

@@ -45,11 +45,11 @@ pub(crate) struct CreateArgs {
     /// Keyspaces to back up, including their parts [default: all keyspaces]
     pub(crate) keyspaces: Vec<String>,
     #[command(flatten)]
-    pub(crate) saving: Saving,
+    pub(crate) saving: SaveOptions,
 }
 
 #[derive(Args, Clone, Debug)]
-pub(crate) struct Saving {
+pub(crate) struct SaveOptions {
     /// Exclude this keyspace or part, for example because it must not leave its regions; may be repeated
     #[arg(long, value_name = "KEYSPACE")]
     pub(crate) without: Vec<String>,

@@ -18,8 +18,8 @@ use super::encryption::{Key, wrapped};
 use super::files::{self, Keyspace, MANIFEST, Manifest, Note, PLAN, Plan, Reader, Shard, Writer};
 use super::shards::{Accepted, Progress, each};
 use super::size;
-use crate::connect::nodes::{Cluster, Nodes};
-use crate::connect::options::Reach;
+use crate::connect::nodes::{ClusterInfo, ReachableNodes};
+use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{BACKUP, Code, Failure, told};
 use crate::terminal::output::Output;
 
@@ -27,8 +27,8 @@ const BUSY: &str =
     "another command is writing this backup; wait for it to finish, or use a different directory";
 
 /// What all shards need.
-struct Work {
-    nodes: Nodes,
+struct BackupJob {
+    nodes: ReachableNodes,
     directory: PathBuf,
     plan: Plan,
     key: Key,
@@ -38,8 +38,12 @@ struct Work {
     notes: Mutex<Vec<(usize, Note)>>,
 }
 
-pub(super) async fn run(reach: &Reach, output: Output, args: &CreateArgs) -> Result<Code, Failure> {
-    let (nodes, cluster) = Nodes::find(reach).await?;
+pub(super) async fn run(
+    reach: &ConnectionOptions,
+    output: Output,
+    args: &CreateArgs,
+) -> Result<Code, Failure> {
+    let (nodes, cluster) = ReachableNodes::find(reach).await?;
     let wanted = wanted(&cluster, &args.keyspaces, &args.saving.without)?;
     let begun = begin(
         &args.directory,
@@ -62,7 +66,7 @@ pub(crate) struct OpenBackup {
 
 /// Saves all shards. Returns what the backup holds, and how many shards an earlier run had finished.
 pub(crate) async fn save_all(
-    nodes: Nodes,
+    nodes: ReachableNodes,
     directory: &Path,
     backup: OpenBackup,
 ) -> Result<(Manifest, u64), Failure> {
@@ -72,7 +76,7 @@ pub(crate) async fn save_all(
         lock: _lock,
     } = backup;
     let shards = plan.shards();
-    let work = Arc::new(Work {
+    let work = Arc::new(BackupJob {
         nodes,
         directory: directory.to_owned(),
         plan,
@@ -89,7 +93,7 @@ pub(crate) async fn save_all(
 
 /// The keyspaces that were asked for with their parts, in the cluster's order; all when none was, but never subjects' keys.
 pub(crate) fn wanted(
-    cluster: &Cluster,
+    cluster: &ClusterInfo,
     names: &[String],
     without: &[String],
 ) -> Result<Vec<Keyspace>, Failure> {
@@ -129,7 +133,7 @@ pub(crate) fn wanted(
 }
 
 /// A job abroad would find a restricted keyspace's nodes by itself, and those take a user without a region for a neighbour.
-fn at_home(cluster: &Cluster, keyspace: Keyspace) -> Result<Keyspace, Failure> {
+fn at_home(cluster: &ClusterInfo, keyspace: Keyspace) -> Result<Keyspace, Failure> {
     let (name, homes) = (&keyspace.name, &keyspace.restricted_to);
     let is_reached = cluster.statuses.iter().any(|it| homes.contains(&it.region));
     if is_reached && !cluster.near.iter().any(|it| homes.contains(it)) {
@@ -147,7 +151,7 @@ fn at_home(cluster: &Cluster, keyspace: Keyspace) -> Result<Keyspace, Failure> {
 /// lives, so that two commands never write into one.
 pub(crate) fn begin(
     directory: &Path,
-    cluster: &Cluster,
+    cluster: &ClusterInfo,
     keyspaces: Vec<Keyspace>,
     recovered: bool,
     provider: Option<&Provider>,
@@ -212,7 +216,7 @@ pub(crate) fn begin(
 /// Whether a half-written backup is of this cluster and these keyspaces, and made in the same way.
 fn check(
     plan: &Plan,
-    cluster: &Cluster,
+    cluster: &ClusterInfo,
     keyspaces: &[Keyspace],
     recovered: bool,
 ) -> Result<(), String> {
@@ -246,7 +250,7 @@ fn check(
 }
 
 /// Saves one shard, unless an earlier run did.
-async fn save(work: Arc<Work>, at: usize, shard: Shard) -> Result<(), Failure> {
+async fn save(work: Arc<BackupJob>, at: usize, shard: Shard) -> Result<(), Failure> {
     let file = shard.file();
     // Reads the whole file.
     let kept = block_in_place(|| {
@@ -268,7 +272,7 @@ async fn save(work: Arc<Work>, at: usize, shard: Shard) -> Result<(), Failure> {
 }
 
 /// Reads a shard from whoever holds it. All of it comes from one node: another one begins anew.
-async fn fetch(work: &Work, shard: &Shard) -> Result<Note, Failure> {
+async fn fetch(work: &BackupJob, shard: &Shard) -> Result<Note, Failure> {
     let mut errand = work.nodes.errand(&shard.keyspace)?;
     loop {
         match copy(errand.node(), work, shard).await {
@@ -281,7 +285,7 @@ async fn fetch(work: &Work, shard: &Shard) -> Result<Note, Failure> {
     }
 }
 
-async fn copy(node: &Admin, work: &Work, shard: &Shard) -> Result<Note, Failure> {
+async fn copy(node: &Admin, work: &BackupJob, shard: &Shard) -> Result<Note, Failure> {
     let mut pages = node.read_shard(&shard.keyspace, shard.index).await?;
     let mut writer = work.write(shard)?;
     while let Some(page) = pages.next().await? {
@@ -291,7 +295,7 @@ async fn copy(node: &Admin, work: &Work, shard: &Shard) -> Result<Note, Failure>
 }
 
 /// Reads a shard from everybody who holds it. Pages merge: what several have in common does no harm.
-async fn gather(work: &Work, shard: &Shard) -> Result<Note, Failure> {
+async fn gather(work: &BackupJob, shard: &Shard) -> Result<Note, Failure> {
     let mut writer = work.write(shard)?;
     let mut add = |page: &ShardPage| work.add(shard, &mut writer, page);
     let mut accepted = Accepted::default();
@@ -320,7 +324,7 @@ fn again(error: Error) -> Failure {
     )
 }
 
-impl Work {
+impl BackupJob {
     fn write(&self, shard: &Shard) -> Result<Writer, Failure> {
         let writer = Writer::create(&self.directory, shard.file(), self.plan.id);
         writer.map_err(|error| self.failed(shard, &error))
@@ -350,7 +354,7 @@ impl Work {
 }
 
 /// Marks the backup as finished.
-fn finish(work: &Work) -> Result<Manifest, Failure> {
+fn finish(work: &BackupJob) -> Result<Manifest, Failure> {
     let mut notes = work.notes.lock().unwrap_or_else(PoisonError::into_inner);
     notes.sort_by_key(|(at, _)| *at);
     let manifest = Manifest {

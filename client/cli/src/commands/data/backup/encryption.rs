@@ -9,7 +9,7 @@ use hansa_node::cipher::{Cipher, fresh_secret};
 use hansa_node::provider::Provider;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::files::{Page, Plan};
+use super::files::{Plan, StoredPage};
 
 /// The key of a backup's pages, if they have one.
 pub(super) struct Key(Option<Cipher>);
@@ -61,14 +61,14 @@ impl Key {
     }
 
     /// A page as its node made it.
-    pub(super) fn decrypt(&self, file: &str, stored: Page) -> Result<Page, String> {
+    pub(super) fn decrypt(&self, file: &str, stored: StoredPage) -> Result<StoredPage, String> {
         let Some(cipher) = &self.0 else {
             return Ok(stored);
         };
         let page = cipher
             .unwrap(file.as_bytes(), &stored.page)
             .ok_or("a page cannot be decrypted with the backup's key")?;
-        Ok(Page {
+        Ok(StoredPage {
             check: xxh3_64(&page),
             page,
             ..stored

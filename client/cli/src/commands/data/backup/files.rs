@@ -288,7 +288,7 @@ impl Writer {
 
 /// A page as it was read back: whole.
 #[derive(PartialEq, Eq, Debug)]
-pub(super) struct Page {
+pub(super) struct StoredPage {
     pub(super) page: Vec<u8>,
     pub(super) check: u64,
     pub(super) rows: u32,
@@ -352,7 +352,7 @@ impl Reader {
     }
 
     /// The next page; `None` when the file was read to its end and holds.
-    pub(super) fn next(&mut self) -> Result<Option<Page>, String> {
+    pub(super) fn next(&mut self) -> Result<Option<StoredPage>, String> {
         let damaged = format!("page {} is damaged", self.pages + 1);
         let length = u32::from_be_bytes(self.take()?) as usize;
         let rows = u32::from_be_bytes(self.take()?);
@@ -373,7 +373,7 @@ impl Reader {
         }
         self.pages += 1;
         self.note.rows += u64::from(rows);
-        Ok(Some(Page { page, check, rows }))
+        Ok(Some(StoredPage { page, check, rows }))
     }
 
     fn end(&mut self) -> Result<(), String> {

@@ -14,8 +14,8 @@ use super::files::{Keyspace, Manifest, Plan, Reader, Shard};
 use super::shards::{Progress, each, merge};
 use super::subjects::copy_keys;
 use super::{size, verify};
-use crate::connect::nodes::{Cluster, Nodes};
-use crate::connect::options::Reach;
+use crate::connect::nodes::{ClusterInfo, ReachableNodes};
+use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Code, Failure, RESTORE, told};
 use crate::terminal::output::Output;
 
@@ -23,8 +23,8 @@ use crate::terminal::output::Output;
 const NAMED_MAX: usize = 3;
 
 /// What all shards need.
-struct Work {
-    nodes: Nodes,
+struct RestoreJob {
+    nodes: ReachableNodes,
     directory: PathBuf,
     backup: u64,
     key: Key,
@@ -32,7 +32,7 @@ struct Work {
 }
 
 pub(super) async fn run(
-    reach: &Reach,
+    reach: &ConnectionOptions,
     output: Output,
     args: &RestoreArgs,
 ) -> Result<Code, Failure> {
@@ -42,7 +42,7 @@ pub(super) async fn run(
     let key = Key::of(&plan, args.decrypt_with.as_ref(), "--decrypt-with");
     let key = key.map_err(|why| Failure::local(format!("{}: {why}", directory.display())))?;
     plan.keyspaces.retain(|it| it.is_among(&args.keyspaces));
-    let (nodes, cluster) = Nodes::find(reach).await?;
+    let (nodes, cluster) = ReachableNodes::find(reach).await?;
     check(&plan, &cluster, &args.keyspaces)?;
     for saved in &plan.keyspaces {
         check_protection(saved, cluster.keyspace(&saved.name)?, args.other_regions)?;
@@ -58,7 +58,7 @@ pub(super) async fn run(
     if !keys.is_empty() && plan.cluster_id != cluster.id {
         copy_keys(reach, args, &plan, &keys, &nodes, &cluster).await?;
     }
-    let work = Arc::new(Work {
+    let work = Arc::new(RestoreJob {
         nodes,
         directory,
         key,
@@ -77,7 +77,7 @@ pub(super) async fn run(
 }
 
 /// Whether the cluster can take these keyspaces.
-fn check(plan: &Plan, cluster: &Cluster, names: &[String]) -> Result<(), Failure> {
+fn check(plan: &Plan, cluster: &ClusterInfo, names: &[String]) -> Result<(), Failure> {
     let id = &cluster.id;
     let has = |name: &&String| plan.keyspaces.iter().any(|it| it.name == **name);
     if let Some(unknown) = names.iter().find(|name| !has(name)) {
@@ -171,7 +171,7 @@ fn check_files(directory: &Path, manifest: &Manifest, shards: &[Shard]) -> Resul
 }
 
 /// Restores one shard, page by page.
-async fn restore(work: Arc<Work>, shard: Shard) -> Result<(), Failure> {
+async fn restore(work: Arc<RestoreJob>, shard: Shard) -> Result<(), Failure> {
     let file = shard.file();
     let damaged = |what: String| {
         let path = work.directory.join(&file);
@@ -188,7 +188,7 @@ async fn restore(work: Arc<Work>, shard: Shard) -> Result<(), Failure> {
     Ok(())
 }
 
-fn print(output: Output, work: &Work, cluster: &str, shards: usize) -> Result<(), Failure> {
+fn print(output: Output, work: &RestoreJob, cluster: &str, shards: usize) -> Result<(), Failure> {
     let rows = work.progress.rows.load(Ordering::Relaxed);
     let bytes = work.progress.bytes.load(Ordering::Relaxed);
     if output.is_json() {

@@ -9,12 +9,12 @@ use hansa_client::admin::ShardPage;
 use tokio::task::JoinSet;
 use tokio::time::interval;
 
-use super::files::Page;
+use super::files::StoredPage;
 use super::size;
-use crate::connect::nodes::Errand;
+use crate::connect::nodes::FailoverRequest;
 use crate::terminal::exit::{Failure, RESTORE};
 use crate::terminal::interrupt::Interrupt;
-use crate::terminal::progress::{Bar, PERIOD};
+use crate::terminal::progress::{PERIOD, ProgressBar};
 
 /// As many as a node serves at once; each has a page or two in memory.
 const AT_ONCE: usize = 4;
@@ -49,7 +49,7 @@ impl Progress {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    fn show(&self, bar: &Bar) {
+    fn show(&self, bar: &ProgressBar) {
         let count = |number: &AtomicU64| number.load(Ordering::Relaxed);
         let (shards, rows) = (count(&self.shards), count(&self.rows));
         let (doing, all, bytes) = (self.doing, self.all, size(count(&self.bytes)));
@@ -64,7 +64,7 @@ pub(super) async fn each<W>(progress: &Progress, work: impl Fn(usize) -> W) -> R
 where
     W: Future<Output = Result<(), Failure>> + Send + 'static,
 {
-    let bar = Bar::new();
+    let bar = ProgressBar::new();
     let mut shards = 0..progress.all;
     let mut running = JoinSet::new();
     let mut ticks = interval(PERIOD);
@@ -115,9 +115,9 @@ impl Accepted {
 
 /// Gives a page to the first node that takes it. Any may: it hands rows on that it does not hold.
 pub(super) async fn merge(
-    errand: &mut Errand<'_>,
+    errand: &mut FailoverRequest<'_>,
     keyspace: &str,
-    page: Page,
+    page: StoredPage,
 ) -> Result<(), Failure> {
     if page.rows == 0 {
         return Ok(());

@@ -8,21 +8,21 @@ use hansa_node::grpc::backup::joined;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::args::RestoreArgs;
-use super::files::{Page, Plan};
+use super::files::{Plan, StoredPage};
 use super::shards::{Accepted, merge};
 use crate::connect::context::find_token;
-use crate::connect::nodes::{Cluster, Errand, Nodes};
-use crate::connect::options::Reach;
+use crate::connect::nodes::{ClusterInfo, FailoverRequest, ReachableNodes};
+use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Failure, RESTORE};
 
 /// Copies these keyspaces of type `keys`, unless the cluster that has them is this one.
 pub(super) async fn copy_keys(
-    reach: &Reach,
+    reach: &ConnectionOptions,
     args: &RestoreArgs,
     plan: &Plan,
     keyspaces: &BTreeSet<&str>,
-    to: &Nodes,
-    here: &Cluster,
+    to: &ReachableNodes,
+    here: &ClusterInfo,
 ) -> Result<(), Failure> {
     let Some(url) = &args.keys_from else {
         return Err(Failure::local(
@@ -32,7 +32,7 @@ pub(super) async fn copy_keys(
              command line",
         ));
     };
-    let mut reach = Reach {
+    let mut reach = ConnectionOptions {
         endpoints: url.split(',').map(str::to_owned).collect(),
         ..reach.clone()
     };
@@ -40,7 +40,7 @@ pub(super) async fn copy_keys(
         (reach.certs, reach.token) = (args.keys_certs.clone(), None);
         find_token(&mut reach)?;
     }
-    let (from, there) = Nodes::find(&reach).await?;
+    let (from, there) = ReachableNodes::find(&reach).await?;
     let (meant, id) = (
         args.keys_cluster.as_ref().unwrap_or(&plan.cluster_id),
         &there.id,
@@ -64,7 +64,7 @@ pub(super) async fn copy_keys(
 }
 
 /// Only a majority of the homes is sure to have every key.
-fn check_majority(there: &Cluster, keyspace: &str) -> Result<(), Failure> {
+fn check_majority(there: &ClusterInfo, keyspace: &str) -> Result<(), Failure> {
     let homes = &there.keyspace(keyspace)?.regions;
     let regions = there.regions.iter().filter(|it| homes.contains(&it.name));
     let whole = regions.filter(|it| {
@@ -85,8 +85,8 @@ fn check_majority(there: &Cluster, keyspace: &str) -> Result<(), Failure> {
 
 /// Copies what all replicas of a shard have together that answer: one alone may lack a new key, or have an erased one.
 async fn copy(
-    from: &Nodes,
-    taker: &mut Errand<'_>,
+    from: &ReachableNodes,
+    taker: &mut FailoverRequest<'_>,
     keyspace: &str,
     shard: u32,
 ) -> Result<(), Failure> {
@@ -117,7 +117,7 @@ async fn copy(
         merge(
             taker,
             keyspace,
-            Page {
+            StoredPage {
                 page: it.page.into(),
                 check: it.check,
                 rows: it.rows,

@@ -7,9 +7,9 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use hansa_client::{Etag, Unfinished};
 
 use super::import::args::ImportArgs;
-use super::level::{Wanted, wanted};
-use crate::connect::options::Reach;
-use crate::terminal::output::Printing;
+use super::level::{RequestedLevel, wanted};
+use crate::connect::options::ConnectionOptions;
+use crate::terminal::output::OutputOptions;
 use crate::terminal::parse::{ttl, word};
 use crate::terminal::text::Encoding;
 
@@ -20,7 +20,7 @@ pub(crate) struct KvOptions {
     /// list of levels in order of preference, each with an optional latency limit, such as
     /// strong@80ms,session,bounded=2s [default: the keyspace's default level]
     #[arg(long, global = true, value_name = "LEVEL", value_parser = wanted, env = "HANSA_LEVEL")]
-    pub(crate) level: Option<Wanted>,
+    pub(crate) level: Option<RequestedLevel>,
     /// Home region of the client; its endpoints are tried first
     #[arg(long, global = true, value_parser = word, env = "HANSA_REGION")]
     pub(crate) region: Option<String>,
@@ -28,13 +28,13 @@ pub(crate) struct KvOptions {
     #[arg(long, global = true)]
     pub(crate) stay: bool,
     #[command(flatten)]
-    pub(crate) reach: Reach,
+    pub(crate) reach: ConnectionOptions,
     /// Resume the session stored in this file and save it afterward. A missing file is created; an empty file is
     /// rejected
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) session: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) printing: Printing,
+    pub(crate) printing: OutputOptions,
     /// Read and print keys and values as hexadecimal
     #[arg(long, global = true, conflicts_with = "base64")]
     hex: bool,
@@ -91,7 +91,7 @@ pub(crate) enum Switch {
 
 /// Of every write: which earlier one it repeats.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct Again {
+pub(crate) struct RetryOption {
     /// Retry a write whose outcome was unknown, using the request ID from its error message; the write takes effect
     /// only once
     #[arg(long, value_name = "ID")]
@@ -155,7 +155,7 @@ values written since.")]
         #[arg(long, value_name = "N", default_value_t = 0)]
         ack_regions: u8,
         #[command(flatten)]
-        again: Again,
+        again: RetryOption,
     },
     /// Delete a register or its siblings, or reset a counter
     #[command(after_help = "\
@@ -177,7 +177,7 @@ Example:
         #[arg(long, value_name = "ETAG")]
         context: Option<Etag>,
         #[command(flatten)]
-        again: Again,
+        again: RetryOption,
     },
     /// Write or delete a register if a condition holds (compare-and-set)
     #[command(
@@ -212,7 +212,7 @@ Examples:
         #[arg(long, value_name = "TIME", value_parser = ttl, conflicts_with = "delete")]
         ttl: Option<Duration>,
         #[command(flatten)]
-        again: Again,
+        again: RetryOption,
     },
     /// Increment or decrement a counter or a quota
     #[command(after_help = "\
@@ -234,7 +234,7 @@ from the error message. The retry applies the increment only if the first attemp
         #[arg(default_value_t = 1, allow_negative_numbers = true)]
         by: i64,
         #[command(flatten)]
-        again: Again,
+        again: RetryOption,
     },
     /// Add an element to a set, or an item to a distinct count
     #[command(
@@ -244,7 +244,7 @@ from the error message. The retry applies the increment only if the first attemp
         #[command(flatten)]
         element: ElementArgs,
         #[command(flatten)]
-        again: Again,
+        again: RetryOption,
     },
     /// Remove an element from a set
     #[command(after_help = "Example:\n  hansa kv remove carts alice 'TEA-01 x2'")]
@@ -252,7 +252,7 @@ from the error message. The retry applies the increment only if the first attemp
         #[command(flatten)]
         element: ElementArgs,
         #[command(flatten)]
-        again: Again,
+        again: RetryOption,
     },
     /// Turn a flag in a map on or off
     #[command(after_help = "Example:\n  hansa kv turn users alice on --field newsletter")]
@@ -263,7 +263,7 @@ from the error message. The retry applies the increment only if the first attemp
         #[arg(value_enum)]
         to: Switch,
         #[command(flatten)]
-        again: Again,
+        again: RetryOption,
     },
     /// List the fields of a map (levels eventual and session)
     #[command(after_help = "Example:\n  hansa kv fields users alice")]
@@ -433,7 +433,7 @@ pub(crate) struct AtomicArgs {
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub(crate) ack_regions: u8,
     #[command(flatten)]
-    pub(crate) again: Again,
+    pub(crate) again: RetryOption,
 }
 
 #[derive(Args, Clone, Debug)]

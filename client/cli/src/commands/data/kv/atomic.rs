@@ -5,13 +5,13 @@ use std::path::Path;
 use hansa_client::{Atomic, Bytes};
 
 use super::args::AtomicArgs;
-use super::import::file::Changes;
+use super::import::file::ChangeReader;
 use super::line::{Change, Write};
 use super::write::{done, living};
-use super::{Work, call};
+use super::{KvContext, call};
 use crate::terminal::exit::{Code, Failure};
 
-pub(super) async fn run(work: &Work<'_>, args: AtomicArgs) -> Result<Code, Failure> {
+pub(super) async fn run(work: &KvContext<'_>, args: AtomicArgs) -> Result<Code, Failure> {
     let (keyspace, changes) = match &args.file {
         Some(path) => from_file(path)?,
         None => from_arguments(work, &args)?,
@@ -21,7 +21,7 @@ pub(super) async fn run(work: &Work<'_>, args: AtomicArgs) -> Result<Code, Failu
     done(work, call.ack_regions(args.ack_regions)).await
 }
 
-fn from_arguments(work: &Work<'_>, args: &AtomicArgs) -> Result<(String, Atomic), Failure> {
+fn from_arguments(work: &KvContext<'_>, args: &AtomicArgs) -> Result<(String, Atomic), Failure> {
     let valued = [&args.put, &args.add, &args.remove, &args.if_value];
     let values = valued
         .iter()
@@ -65,7 +65,11 @@ fn from_arguments(work: &Work<'_>, args: &AtomicArgs) -> Result<(String, Atomic)
 }
 
 /// The same changes, made only if what is said of the bundle holds.
-fn conditional(work: &Work<'_>, args: &AtomicArgs, mut all: Atomic) -> Result<Atomic, Failure> {
+fn conditional(
+    work: &KvContext<'_>,
+    args: &AtomicArgs,
+    mut all: Atomic,
+) -> Result<Atomic, Failure> {
     for pair in args.if_value.chunks_exact(2) {
         all = all.if_value(work.encoding.decode(&pair[0])?, work.bytes(&pair[1])?);
     }
@@ -80,7 +84,7 @@ fn conditional(work: &Work<'_>, args: &AtomicArgs, mut all: Atomic) -> Result<At
 
 /// The lines of a file, which are about one partition key.
 fn from_file(path: &Path) -> Result<(String, Atomic), Failure> {
-    let changes = Changes::open(path, None, None)?;
+    let changes = ChangeReader::open(path, None, None)?;
     let origin = changes.origin.clone();
     let mut all: Option<(String, Bytes, Atomic)> = None;
     for (number, write) in changes {

@@ -3,16 +3,16 @@
 use std::io::{self, IsTerminal as _};
 
 use super::line::writes;
-use super::{Work, call, types};
+use super::{KvContext, call, types};
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output::bytes;
-use crate::terminal::progress::Bar;
+use crate::terminal::progress::ProgressBar;
 
 /// The largest page.
 const PAGE_SIZE: u32 = 1000;
 
 /// No snapshot: rows that change meanwhile appear as they were when their page was read.
-pub(super) async fn run(work: &Work<'_>, keyspaces: Vec<String>) -> Result<Code, Failure> {
+pub(super) async fn run(work: &KvContext<'_>, keyspaces: Vec<String>) -> Result<Code, Failure> {
     let known = types::keyspaces(&work.options.reach).await;
     let mut estimates = known.iter().filter(|it| it.r#type == "distinct");
     if let Some(estimate) = estimates.find(|it| keyspaces.contains(&it.name)) {
@@ -24,7 +24,7 @@ pub(super) async fn run(work: &Work<'_>, keyspaces: Vec<String>) -> Result<Code,
         )));
     }
     // On a terminal the rows themselves show how it goes.
-    let bar = (!io::stdout().is_terminal()).then(Bar::new);
+    let bar = (!io::stdout().is_terminal()).then(ProgressBar::new);
     let (mut rows, all) = (0, keyspaces.len() as u64 * 1000);
     for (before, keyspace) in keyspaces.into_iter().enumerate() {
         let mut pages = call!(work, scan(&keyspace)).page_size(PAGE_SIZE).pages();

@@ -18,15 +18,15 @@ use tokio::sync::oneshot;
 use tokio::task::{Id, JoinError, JoinSet};
 
 use self::args::ImportArgs;
-use self::file::{Changes, Item, Origin};
-use self::order::{Order, Row};
+use self::file::{ChangeReader, Item, Origin};
+use self::order::{RowId, WriteScheduler};
 use super::line::{Change, Write};
 use super::write::living;
-use super::{Work, call};
+use super::{KvContext, call};
 use crate::terminal::exit::{Code, Failure, Stopped, told};
 use crate::terminal::interrupt::Interrupt;
-use crate::terminal::numbers::Numbers;
-use crate::terminal::progress::Bar;
+use crate::terminal::numbers::NumberRanges;
+use crate::terminal::progress::ProgressBar;
 
 /// Changes after which a stored session moves its reserve of request numbers on; well below the
 /// reserve.
@@ -37,14 +37,14 @@ const AHEAD: usize = 64;
 
 /// Writes under way, and what became of those before.
 struct Import<'a> {
-    work: &'a Work<'a>,
+    work: &'a KvContext<'a>,
     origin: Origin,
     /// Writes under way at most, and lines at most that wait for their row.
     concurrency: usize,
-    order: Order,
+    order: WriteScheduler,
     open: JoinSet<Result<Written, Error>>,
     /// The lines of the writes under way, and their rows.
-    lines: HashMap<Id, (u64, Row)>,
+    lines: HashMap<Id, (u64, RowId)>,
     applied: u64,
     /// Lines whose values have ended since they were written down.
     expired: u64,
@@ -60,8 +60,8 @@ struct Import<'a> {
     interrupted: bool,
 }
 
-pub(super) async fn run(work: &Work<'_>, args: &ImportArgs) -> Result<Code, Failure> {
-    let open = || Changes::open(&args.file, args.encoding, args.table().as_ref());
+pub(super) async fn run(work: &KvContext<'_>, args: &ImportArgs) -> Result<Code, Failure> {
+    let open = || ChangeReader::open(&args.file, args.encoding, args.table().as_ref());
     // What a pipe says can be read once only.
     let checked = args.file.is_file().then(open).transpose()?;
     let changes = open()?;
@@ -69,7 +69,7 @@ pub(super) async fn run(work: &Work<'_>, args: &ImportArgs) -> Result<Code, Fail
     if let Some(checked) = checked {
         check(checked, args, &mut interrupt).await?;
     }
-    let bar = Bar::new();
+    let bar = ProgressBar::new();
     let mut import = Import::new(work, changes.origin.clone(), args);
     let mut items = read_ahead(changes, args)?;
     while !import.is_done() {
@@ -92,9 +92,9 @@ pub(super) async fn run(work: &Work<'_>, args: &ImportArgs) -> Result<Code, Fail
 }
 
 /// The changes that are wanted of a file.
-fn wanted(changes: Changes, args: &ImportArgs) -> impl Iterator<Item = Item> + Send + use<> {
+fn wanted(changes: ChangeReader, args: &ImportArgs) -> impl Iterator<Item = Item> + Send + use<> {
     let lines = args.lines.clone();
-    let last = lines.as_ref().map_or(u64::MAX, Numbers::last);
+    let last = lines.as_ref().map_or(u64::MAX, NumberRanges::last);
     let is_wanted =
         move |(number, _): &Item| lines.as_ref().is_none_or(|lines| lines.contain(*number));
     let changes = changes.take_while(move |(number, _)| *number <= last);
@@ -113,7 +113,7 @@ fn read_aside(read: impl FnOnce() + Send + 'static) -> Result<(), Failure> {
 
 /// Looks through a whole file before the first write: what is wrong in it costs nothing then.
 async fn check(
-    changes: Changes,
+    changes: ChangeReader,
     args: &ImportArgs,
     interrupt: &mut Interrupt,
 ) -> Result<(), Failure> {
@@ -121,7 +121,7 @@ async fn check(
     let mut items = wanted(changes, args);
     let (tell, told) = oneshot::channel();
     read_aside(move || {
-        let bar = Bar::new();
+        let bar = ProgressBar::new();
         let wrong = items.find_map(|(number, write)| {
             bar.show(origin.taken(), origin.size, || format!("checked {number}"));
             write.err().map(|what| origin.wrong(number, &what))
@@ -137,7 +137,7 @@ async fn check(
 }
 
 /// Reads some changes ahead.
-fn read_ahead(changes: Changes, args: &ImportArgs) -> Result<Receiver<Item>, Failure> {
+fn read_ahead(changes: ChangeReader, args: &ImportArgs) -> Result<Receiver<Item>, Failure> {
     let (tell, told) = channel(AHEAD);
     let items = wanted(changes, args);
     read_aside(move || {
@@ -151,7 +151,7 @@ fn read_ahead(changes: Changes, args: &ImportArgs) -> Result<Receiver<Item>, Fai
 }
 
 impl<'a> Import<'a> {
-    fn new(work: &'a Work<'a>, origin: Origin, args: &ImportArgs) -> Import<'a> {
+    fn new(work: &'a KvContext<'a>, origin: Origin, args: &ImportArgs) -> Import<'a> {
         Import {
             work,
             origin,
@@ -159,7 +159,7 @@ impl<'a> Import<'a> {
                 Some(_) => 1,
                 None => args.concurrency.into(),
             },
-            order: Order::default(),
+            order: WriteScheduler::default(),
             open: JoinSet::new(),
             lines: HashMap::new(),
             applied: 0,
@@ -203,7 +203,7 @@ impl<'a> Import<'a> {
     }
 
     /// Begins the lines about a row that may begin now.
-    fn begin(&mut self, row: &Row) {
+    fn begin(&mut self, row: &RowId) {
         while self.worst.is_none()
             && self.open.len() < self.concurrency
             && let Some((number, write)) = self.order.next(row)
@@ -315,7 +315,7 @@ fn left(expires_at: Option<SystemTime>) -> Option<Duration> {
     expires_at.map(|at| at.duration_since(now).unwrap_or_default())
 }
 
-fn call_of(work: &Work<'_>, write: Write, left: Option<Duration>) -> Call<Written> {
+fn call_of(work: &KvContext<'_>, write: Write, left: Option<Duration>) -> Call<Written> {
     let Write {
         keyspace,
         key,

@@ -8,18 +8,18 @@ use crate::terminal::parse::duration;
 
 /// What a command's answer is to be worth.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Wanted {
+pub(crate) enum RequestedLevel {
     One(Consistency),
     /// The best of these that holds, in this order.
     Best(Vec<Wish>),
 }
 
-impl Wanted {
+impl RequestedLevel {
     /// Puts it into a call.
     pub(crate) fn put_into<R>(&self, call: Call<R>) -> Call<R> {
         match self {
-            Wanted::One(level) => call.level(*level),
-            Wanted::Best(wishes) => call.wishes(wishes.iter().copied()),
+            RequestedLevel::One(level) => call.level(*level),
+            RequestedLevel::Best(wishes) => call.wishes(wishes.iter().copied()),
         }
     }
 }
@@ -29,7 +29,7 @@ const ADVICE: &str = "expected eventual, session, strong, or a staleness bound s
      strong@80ms,session,bounded=2s";
 
 /// Reads what `--level` says.
-pub(crate) fn wanted(text: &str) -> Result<Wanted, String> {
+pub(crate) fn wanted(text: &str) -> Result<RequestedLevel, String> {
     let wishes: Vec<Wish> = text
         .split(',')
         .map(str::trim)
@@ -41,8 +41,8 @@ pub(crate) fn wanted(text: &str) -> Result<Wanted, String> {
                 level,
                 within: None,
             },
-        ] => Wanted::One(level),
-        _ => Wanted::Best(wishes),
+        ] => RequestedLevel::One(level),
+        _ => RequestedLevel::Best(wishes),
     })
 }
 
@@ -80,8 +80,11 @@ mod tests {
     #[test]
     fn levels_and_wishes_are_told_apart() {
         let ms = Duration::from_millis;
-        assert_eq!(wanted("strong"), Ok(Wanted::One(Consistency::Strong)));
-        let bounded = |time| Ok(Wanted::One(Consistency::Bounded(time)));
+        assert_eq!(
+            wanted("strong"),
+            Ok(RequestedLevel::One(Consistency::Strong))
+        );
+        let bounded = |time| Ok(RequestedLevel::One(Consistency::Bounded(time)));
         assert_eq!(wanted("bounded=300ms"), bounded(ms(300)));
         assert_eq!(wanted("bounded=2h"), bounded(ms(7_200_000)));
         let wishes = vec![
@@ -90,9 +93,9 @@ mod tests {
             Wish::new(Consistency::Eventual),
         ];
         let several = wanted("strong@80ms,bounded=2s@9ms,eventual");
-        assert_eq!(several, Ok(Wanted::Best(wishes)));
+        assert_eq!(several, Ok(RequestedLevel::Best(wishes)));
         let one = vec![Wish::new(Consistency::Strong).within(ms(1))];
-        assert_eq!(wanted("strong@1ms"), Ok(Wanted::Best(one)));
+        assert_eq!(wanted("strong@1ms"), Ok(RequestedLevel::Best(one)));
         for wrong in [
             "",
             "default",

@@ -4,7 +4,7 @@ use hansa_client::{Field, Key, Page, Paged, Pages, Receipt, Row, Value};
 use serde_json::{Map, Value as Json};
 
 use super::args::KeyArgs;
-use super::{Work, call};
+use super::{KvContext, call};
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output::{Style, put_bytes, put_expiry, put_value, receipt, show_value};
 use crate::terminal::text::Encoding;
@@ -18,7 +18,7 @@ fn page_size(limit: Option<usize>) -> u32 {
 }
 
 pub(super) async fn members(
-    work: &Work<'_>,
+    work: &KvContext<'_>,
     args: KeyArgs,
     limit: Option<usize>,
 ) -> Result<Code, Failure> {
@@ -33,7 +33,7 @@ pub(super) async fn members(
     };
     let encoding = work.encoding;
     let show = |element: &hansa_client::Bytes| vec![encoding.show(element)];
-    let shape = Shape {
+    let shape = ItemFormat {
         head: &["element"],
         show: &show,
         object: &object,
@@ -51,7 +51,7 @@ pub(super) async fn members(
 /// The rows of a keyspace, or those of a partition key whose sort keys begin with a prefix; or of these only those that hold several
 /// values.
 pub(super) async fn scan(
-    work: &Work<'_>,
+    work: &KvContext<'_>,
     keyspace: String,
     key: Option<String>,
     prefix: Option<String>,
@@ -70,7 +70,7 @@ pub(super) async fn scan(
     let pages: Pages<Page> = call.page_size(size).pages();
     let encoding = work.encoding;
     let show = |row: &Row| show_row(encoding, row);
-    let shape = Shape {
+    let shape = ItemFormat {
         head: &["key", "sort", "element", "value", "etag"],
         show: &show,
         object: &row_object,
@@ -85,7 +85,7 @@ pub(super) async fn scan(
 
 /// The fields of one map.
 pub(super) async fn fields(
-    work: &Work<'_>,
+    work: &KvContext<'_>,
     args: KeyArgs,
     limit: Option<usize>,
 ) -> Result<Code, Failure> {
@@ -110,7 +110,7 @@ pub(super) async fn fields(
             row.etag.to_string(),
         ]
     };
-    let shape = Shape {
+    let shape = ItemFormat {
         head: &["field", "type", "element", "value", "etag"],
         show: &show,
         object: &row_object,
@@ -157,7 +157,7 @@ fn row_object(row: &Row) -> Json {
 }
 
 /// How one item is printed.
-struct Shape<'a, T> {
+struct ItemFormat<'a, T> {
     head: &'a [&'a str],
     show: &'a dyn Fn(&T) -> Vec<String>,
     object: &'a dyn Fn(&T) -> Json,
@@ -165,11 +165,11 @@ struct Shape<'a, T> {
 
 /// Prints items as they come; JSON over several lines is one object and needs them all first.
 async fn list<R: Paged, T>(
-    work: &Work<'_>,
+    work: &KvContext<'_>,
     mut pages: Pages<R>,
     limit: Option<usize>,
     take: impl Fn(R) -> (Vec<T>, Receipt),
-    shape: Shape<'_, T>,
+    shape: ItemFormat<'_, T>,
 ) -> Result<Code, Failure> {
     let limit = limit.unwrap_or(usize::MAX);
     let (mut count, mut kept, mut rows) = (0, Vec::new(), Vec::new());

@@ -6,13 +6,13 @@ use hansa_client::{Bytes, Etag, Field, Value};
 use serde_json::{Map, json};
 
 use super::args::{ElementArgs, FieldKind, KeyArgs};
-use super::{Work, call};
+use super::{KvContext, call};
 use crate::terminal::exit::{Code, Failure, told};
 use crate::terminal::output::{put_bytes, put_expiry, put_value, receipt};
 
 /// The bytes of a register, a counter's total, or siblings.
 pub(super) async fn get(
-    work: &Work<'_>,
+    work: &KvContext<'_>,
     args: KeyArgs,
     kind: Option<FieldKind>,
 ) -> Result<Code, Failure> {
@@ -60,7 +60,7 @@ pub(super) async fn get(
 }
 
 /// The only value as it is; several in lines, and how to make them one.
-fn siblings(work: &Work<'_>, values: &[Bytes], etag: &Etag) -> Result<(), Failure> {
+fn siblings(work: &KvContext<'_>, values: &[Bytes], etag: &Etag) -> Result<(), Failure> {
     if let [value] = values {
         if work.options.explain {
             let _ = writeln!(io::stderr(), "context    {etag}");
@@ -78,7 +78,7 @@ fn siblings(work: &Work<'_>, values: &[Bytes], etag: &Etag) -> Result<(), Failur
 }
 
 /// `yes` or `no`, and the exit code.
-pub(super) async fn contains(work: &Work<'_>, args: ElementArgs) -> Result<Code, Failure> {
+pub(super) async fn contains(work: &KvContext<'_>, args: ElementArgs) -> Result<Code, Failure> {
     let key = work.key(&args.key)?;
     let element = work.bytes(&args.element)?;
     let call = call!(work, contains(&args.key.keyspace, key, element));

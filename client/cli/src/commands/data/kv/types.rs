@@ -4,7 +4,7 @@ use hansa_client::Error;
 use hansa_client::admin::KeyspaceInfo;
 
 use super::args::{ElementArgs, KvCommand};
-use crate::connect::options::Reach;
+use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Failure, OF_TYPE};
 
 impl KvCommand {
@@ -36,7 +36,7 @@ impl KvCommand {
 }
 
 /// All keyspaces with their types, if some node tells them.
-pub(super) async fn keyspaces(reach: &Reach) -> Vec<KeyspaceInfo> {
+pub(super) async fn keyspaces(reach: &ConnectionOptions) -> Vec<KeyspaceInfo> {
     for text in &reach.endpoints {
         let Ok(admin) = reach.admin(&reach.endpoint(text).1).await else {
             continue;
@@ -52,7 +52,7 @@ pub(super) async fn keyspaces(reach: &Reach) -> Vec<KeyspaceInfo> {
 pub(super) async fn with_type(
     error: Error,
     doing: String,
-    reach: &Reach,
+    reach: &ConnectionOptions,
     keyspace: &str,
 ) -> Failure {
     let known = keyspaces(reach).await;

@@ -6,14 +6,14 @@ use hansa_client::{Applied, Call, Etag, Expect, Field, Written};
 use serde_json::json;
 
 use super::args::{ElementArgs, FieldKind, KeyArgs, ValueArgs};
-use super::{Work, call};
+use super::{KvContext, call};
 use crate::terminal::exit::{Code, Failure, told};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output::{receipt, whole};
 
 /// The write of a value in the place of what a read showed.
 pub(super) fn put(
-    work: &Work<'_>,
+    work: &KvContext<'_>,
     args: &KeyArgs,
     value: &ValueArgs,
     context: Option<Etag>,
@@ -40,7 +40,7 @@ pub(super) fn living(call: Call<Written>, ttl: Option<Duration>) -> Call<Written
 }
 
 pub(super) async fn delete(
-    work: &Work<'_>,
+    work: &KvContext<'_>,
     args: KeyArgs,
     kind: Option<FieldKind>,
     context: Option<Etag>,
@@ -53,7 +53,7 @@ pub(super) async fn delete(
 
 /// What a compare-and-set that writes `new` has to find.
 pub(super) fn expect(
-    work: &Work<'_>,
+    work: &KvContext<'_>,
     new: &ValueArgs,
     absent: bool,
     etag: Option<Etag>,
@@ -75,7 +75,7 @@ pub(super) fn expect(
 }
 
 pub(super) async fn cas(
-    work: &Work<'_>,
+    work: &KvContext<'_>,
     args: KeyArgs,
     value: ValueArgs,
     delete: bool,
@@ -93,32 +93,36 @@ pub(super) async fn cas(
     done(work, call).await
 }
 
-pub(super) async fn increment(work: &Work<'_>, args: KeyArgs, by: i64) -> Result<Code, Failure> {
+pub(super) async fn increment(
+    work: &KvContext<'_>,
+    args: KeyArgs,
+    by: i64,
+) -> Result<Code, Failure> {
     let key = work.key(&args)?;
     let call = call!(work, increment(&args.keyspace, key, by));
     done(work, work.on_field(call, &args, Field::Counter)?).await
 }
 
-pub(super) async fn add(work: &Work<'_>, args: ElementArgs) -> Result<Code, Failure> {
+pub(super) async fn add(work: &KvContext<'_>, args: ElementArgs) -> Result<Code, Failure> {
     let (key, element) = (work.key(&args.key)?, work.bytes(&args.element)?);
     let call = call!(work, add(&args.key.keyspace, key, element));
     done(work, work.on_field(call, &args.key, Field::Set)?).await
 }
 
-pub(super) async fn remove(work: &Work<'_>, args: ElementArgs) -> Result<Code, Failure> {
+pub(super) async fn remove(work: &KvContext<'_>, args: ElementArgs) -> Result<Code, Failure> {
     let (key, element) = (work.key(&args.key)?, work.bytes(&args.element)?);
     let call = call!(work, remove(&args.key.keyspace, key, element));
     done(work, work.on_field(call, &args.key, Field::Set)?).await
 }
 
-pub(super) async fn turn(work: &Work<'_>, args: KeyArgs, on: bool) -> Result<Code, Failure> {
+pub(super) async fn turn(work: &KvContext<'_>, args: KeyArgs, on: bool) -> Result<Code, Failure> {
     let key = work.key(&args)?;
     let call = call!(work, turn(&args.keyspace, key, on));
     done(work, work.on_field(call, &args, Field::Flag)?).await
 }
 
 /// Makes the write, and tells a counter's new value, else the row's new version; neither where several rows were written.
-pub(super) async fn done(work: &Work<'_>, call: Call<Written>) -> Result<Code, Failure> {
+pub(super) async fn done(work: &KvContext<'_>, call: Call<Written>) -> Result<Code, Failure> {
     let call = match &work.repeats {
         Some(before) => call.repeat(before),
         None => call,

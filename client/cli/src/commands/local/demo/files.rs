@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, bail};
 use tempfile::TempDir;
 
 use super::DemoArgs;
-use super::links::Planned;
+use super::links::PlannedLink;
 use super::ports::Ports;
 use super::secure::{self, CERTS};
 use super::shape::{REGIONS, Shape};
@@ -141,7 +141,7 @@ impl Files {
         &self,
         shape: &Shape,
         ports: Ports,
-        plan: &[Planned],
+        plan: &[PlannedLink],
         args: &DemoArgs,
     ) -> Result<()> {
         let write = |path: PathBuf, text: String| {
@@ -208,7 +208,13 @@ fn topology(shape: &Shape, ports: Ports, cluster: &str) -> String {
 }
 
 /// One node's settings: it dials the nodes of other regions at its own links.
-fn settings(shape: &Shape, ports: Ports, plan: &[Planned], args: &DemoArgs, node: usize) -> String {
+fn settings(
+    shape: &Shape,
+    ports: Ports,
+    plan: &[PlannedLink],
+    args: &DemoArgs,
+    node: usize,
+) -> String {
     let name = shape.node_name(node);
     let (client, peer, metrics) = (ports.client(node), ports.peer(node), ports.metrics(node));
     let engine = &args.engine;

@@ -17,7 +17,7 @@ use super::shape::Shape;
 const STOP_WITHIN: Duration = Duration::from_secs(12);
 
 /// A node that runs.
-struct Running {
+struct NodeProcess {
     child: Child,
     /// Held open, never written: see [`super::lifeline`].
     _lifeline: Option<ChildStdin>,
@@ -26,7 +26,7 @@ struct Running {
 /// All nodes, running or not.
 pub(crate) struct Launcher {
     names: Vec<String>,
-    running: Vec<Option<Running>>,
+    running: Vec<Option<NodeProcess>>,
 }
 
 impl Launcher {
@@ -116,7 +116,7 @@ fn terminate(child: &Child) {
     }
 }
 
-fn spawn(files: &Files, name: &str) -> Result<Running> {
+fn spawn(files: &Files, name: &str) -> Result<NodeProcess> {
     let program =
         std::env::current_exe().context("cannot determine the path of the hansa executable")?;
     let log = open_log(&files.log(name))?;
@@ -143,7 +143,7 @@ fn spawn(files: &Files, name: &str) -> Result<Running> {
     let mut child = command.spawn().with_context(failed)?;
     // Out of the child: waiting for a child closes the input that it still holds.
     let lifeline = child.stdin.take();
-    Ok(Running {
+    Ok(NodeProcess {
         child,
         _lifeline: lifeline,
     })

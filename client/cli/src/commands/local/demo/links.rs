@@ -17,7 +17,7 @@ use super::shape::{REGIONS, Shape};
 
 /// A link as planned: who dials whom through it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Planned {
+pub(crate) struct PlannedLink {
     /// The node that dials.
     pub(crate) from: usize,
     /// The node that is dialled.
@@ -43,8 +43,8 @@ fn pairs(shape: &Shape) -> impl Iterator<Item = (usize, usize)> {
 }
 
 /// Every link, in the order of its ports.
-pub(crate) fn plan(shape: &Shape, ports: Ports) -> Vec<Planned> {
-    let planned = |(link, (from, to))| Planned {
+pub(crate) fn plan(shape: &Shape, ports: Ports) -> Vec<PlannedLink> {
+    let planned = |(link, (from, to))| PlannedLink {
         from,
         to,
         listen: ports.link(link),
@@ -56,7 +56,7 @@ pub(crate) fn plan(shape: &Shape, ports: Ports) -> Vec<Planned> {
 
 /// Which way, seen from the region that is cut or healed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Way {
+pub(crate) enum CutDirection {
     /// Both.
     Both,
     /// What the region receives.
@@ -74,11 +74,11 @@ struct Cuts {
 }
 
 impl Cuts {
-    fn change(&mut self, region: usize, peer: Option<usize>, way: Way, cut: bool) {
+    fn change(&mut self, region: usize, peer: Option<usize>, way: CutDirection, cut: bool) {
         let peers = (0..REGIONS.len()).filter(|other| *other != region);
         for other in peers.filter(|other| peer.is_none_or(|peer| peer == *other)) {
-            let inbound = (way != Way::Outbound).then_some((region, other, region));
-            let outbound = (way != Way::Inbound).then_some((region, region, other));
+            let inbound = (way != CutDirection::Outbound).then_some((region, other, region));
+            let outbound = (way != CutDirection::Inbound).then_some((region, region, other));
             for path in inbound.into_iter().chain(outbound) {
                 if cut {
                     self.made.insert(path);
@@ -103,8 +103,8 @@ impl Cuts {
     }
 }
 
-struct Running {
-    planned: Planned,
+struct RunningLink {
+    planned: PlannedLink,
     from: usize,
     to: usize,
     link: Link,
@@ -112,7 +112,7 @@ struct Running {
 
 /// All links, running. Dropping them stops them.
 pub(crate) struct Links {
-    links: Vec<Running>,
+    links: Vec<RunningLink>,
     cuts: Mutex<Cuts>,
 }
 
@@ -121,7 +121,7 @@ impl Links {
     ///
     /// # Errors
     /// When a port can not be had.
-    pub(crate) async fn start(shape: &Shape, plan: &[Planned]) -> Result<Links> {
+    pub(crate) async fn start(shape: &Shape, plan: &[PlannedLink]) -> Result<Links> {
         let mut links = Vec::with_capacity(plan.len());
         for planned in plan {
             let both = DirectionSettings::delayed(planned.one_way);
@@ -135,7 +135,7 @@ impl Links {
                         planned.listen
                     )
                 })?;
-            links.push(Running {
+            links.push(RunningLink {
                 planned: *planned,
                 from: shape.region_of(planned.from),
                 to: shape.region_of(planned.to),
@@ -151,7 +151,13 @@ impl Links {
     /// Cuts (`cut`) or heals the links of a region, all or those with one other region. Returns how
     /// many directions of links changed. A cut is a black hole: connections stay up, nothing passes,
     /// and what is held passes after the heal.
-    pub(crate) fn set(&self, region: usize, peer: Option<usize>, way: Way, cut: bool) -> u32 {
+    pub(crate) fn set(
+        &self,
+        region: usize,
+        peer: Option<usize>,
+        way: CutDirection,
+        cut: bool,
+    ) -> u32 {
         // The lock is held to the end: of two changes at once, the second has the last word.
         let mut cuts = self.cuts.lock().unwrap_or_else(PoisonError::into_inner);
         cuts.change(region, peer, way, cut);
@@ -177,7 +183,7 @@ impl Links {
     /// Bytes taken from both ends of all links since their start, by pair of nodes (lower number first).
     pub(crate) fn bytes_by_pair(&self) -> BTreeMap<(usize, usize), u64> {
         let mut pairs = BTreeMap::new();
-        for Running { planned, link, .. } in &self.links {
+        for RunningLink { planned, link, .. } in &self.links {
             let (from, to) = (planned.from, planned.to);
             let counters = link.counters();
             let bytes = counters.forward.bytes_in + counters.backward.bytes_in;

@@ -16,8 +16,8 @@ use super::BUILD_NOTE;
 use super::board::Board;
 use super::cluster::Cluster;
 use super::files::Files;
-use super::links::{Links, Way};
-use super::orders::Orders;
+use super::links::{CutDirection, Links};
+use super::orders::AdminServer;
 use super::ports::BASE_DEFAULT;
 use super::ready::Nodes;
 use super::schedule::ScheduledCut;
@@ -36,7 +36,8 @@ const PERIOD: Duration = Duration::from_secs(2);
 /// When the admin port can not be had.
 pub(crate) async fn run(cluster: &mut Cluster, cuts: &[ScheduledCut]) -> Result<()> {
     let (news, mut told) = mpsc::unbounded_channel();
-    let _orders = Orders::serve(cluster.ports.admin(), cluster.links.clone(), news.clone()).await?;
+    let _orders =
+        AdminServer::serve(cluster.ports.admin(), cluster.links.clone(), news.clone()).await?;
     let _cuts = schedule(&cluster.links, cuts, &news);
     let board = Arc::new(Board::default());
     let _workload = Workload::start(&cluster.clients, &board);
@@ -149,7 +150,7 @@ fn schedule(
         running.spawn(async move {
             for (at, is_cut, done) in [(cut.from, true, "cut"), (cut.until, false, "healed")] {
                 sleep_until(ready + at).await;
-                let changed = links.set(cut.region, None, Way::Both, is_cut);
+                let changed = links.set(cut.region, None, CutDirection::Both, is_cut);
                 let name = cut.region_name();
                 // Without a reader nobody wants the news.
                 let _ = news.send(format!(

@@ -10,16 +10,16 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::links::{Links, Way};
+use super::links::{CutDirection, Links};
 use super::shape::region_index;
 
 /// Carries orders to the links, and tells the screen about them.
-struct Desk {
+struct LinkController {
     links: Arc<Links>,
     news: mpsc::UnboundedSender<String>,
 }
 
-impl Desk {
+impl LinkController {
     fn carry_out(&self, change: &LinkChange) -> Result<u32, String> {
         let index = |name: &str| region_index(name).map_err(|error| error.to_string());
         let region = index(&change.region)?;
@@ -31,9 +31,9 @@ impl Desk {
             );
         }
         let way = match (change.inbound, change.outbound) {
-            (true, false) => Way::Inbound,
-            (false, true) => Way::Outbound,
-            _ => Way::Both,
+            (true, false) => CutDirection::Inbound,
+            (false, true) => CutDirection::Outbound,
+            _ => CutDirection::Both,
         };
         let changed = self.links.set(region, peer, way, change.cut);
         let done = if change.cut { "cut" } else { "healed" };
@@ -46,7 +46,7 @@ impl Desk {
     }
 }
 
-impl Controls for Desk {
+impl Controls for LinkController {
     // Written out as the trait's attribute would: the answer is there at once.
     fn set<'desk, 'answer>(
         &'desk self,
@@ -62,9 +62,9 @@ impl Controls for Desk {
 }
 
 /// The running admin service; ends when it is dropped.
-pub(crate) struct Orders(JoinHandle<()>);
+pub(crate) struct AdminServer(JoinHandle<()>);
 
-impl Orders {
+impl AdminServer {
     /// Serves on `address`; what is done is also sent to `news`.
     ///
     /// # Errors
@@ -73,18 +73,18 @@ impl Orders {
         address: SocketAddr,
         links: Arc<Links>,
         news: mpsc::UnboundedSender<String>,
-    ) -> Result<Orders> {
+    ) -> Result<AdminServer> {
         let listener = TcpListener::bind(address).await.with_context(|| {
             format!(
                 "cannot start the demo's admin service on {address}; use --port-base to choose \
                  different ports"
             )
         })?;
-        let desk: Arc<dyn Controls> = Arc::new(Desk {
+        let desk: Arc<dyn Controls> = Arc::new(LinkController {
             links,
             news: news.clone(),
         });
-        Ok(Orders(tokio::spawn(async move {
+        Ok(AdminServer(tokio::spawn(async move {
             let served = serve_links(listener, desk, std::future::pending()).await;
             if let Err(error) = served {
                 let _ = news.send(format!("the demo's admin service stopped: {error}"));
@@ -93,7 +93,7 @@ impl Orders {
     }
 }
 
-impl Drop for Orders {
+impl Drop for AdminServer {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -131,7 +131,7 @@ mod tests {
             .unwrap()
             .local_addr()
             .unwrap();
-        let _orders = Orders::serve(free, links.clone(), news).await.unwrap();
+        let _orders = AdminServer::serve(free, links.clone(), news).await.unwrap();
         let admin = Admin::connect(&format!("http://{free}"), Duration::from_secs(5))
             .await
             .unwrap();

@@ -26,7 +26,7 @@ use anyhow::{Result, bail, ensure};
 use serde_json::{Map, Value as Json, json};
 use tokio::time::{Instant, sleep, timeout};
 
-use self::actor::Desk;
+use self::actor::SharedRunState;
 use self::load::Load;
 use super::board::LEVELS;
 use super::cluster::Cluster;
@@ -50,13 +50,13 @@ const LOAD_AFTER_HEAL: Duration = Duration::from_secs(2);
 const HEAL_WITHIN: Duration = Duration::from_secs(20);
 
 /// What a run found out, in the order of the story.
-pub(crate) type Figures = Map<String, Json>;
+pub(crate) type SmokeResults = Map<String, Json>;
 
 /// Runs the story on a cluster that is ready and loaded, and prints one JSON line of figures. The
 /// verdict is in it: `"ok": true`, or `false` and `"error"`.
 pub(crate) async fn run(cluster: &mut Cluster, history: Option<&Path>) -> bool {
     let started = Instant::now();
-    let mut figures = Figures::new();
+    let mut figures = SmokeResults::new();
     let outcome = story(cluster, history, &mut figures).await;
     let mut line = Map::new();
     line.insert("demo".to_owned(), "smoke".into());
@@ -73,10 +73,14 @@ pub(crate) async fn run(cluster: &mut Cluster, history: Option<&Path>) -> bool {
     outcome.is_ok() && shown
 }
 
-async fn story(cluster: &mut Cluster, path: Option<&Path>, figures: &mut Figures) -> Result<()> {
+async fn story(
+    cluster: &mut Cluster,
+    path: Option<&Path>,
+    figures: &mut SmokeResults,
+) -> Result<()> {
     figures.insert("ready_ms".to_owned(), millis(cluster.ready_after));
     let history = History::begin(path, rand::random())?;
-    let desk = Arc::new(Desk::new(history, cluster.clients.clone()));
+    let desk = Arc::new(SharedRunState::new(history, cluster.clients.clone()));
 
     step("testing every consistency level from every region");
     levels::run(&desk).await?;
@@ -97,7 +101,11 @@ async fn story(cluster: &mut Cluster, path: Option<&Path>, figures: &mut Figures
 }
 
 /// The faults, under load.
-async fn bad_days(cluster: &mut Cluster, desk: &Arc<Desk>, figures: &mut Figures) -> Result<()> {
+async fn bad_days(
+    cluster: &mut Cluster,
+    desk: &Arc<SharedRunState>,
+    figures: &mut SmokeResults,
+) -> Result<()> {
     step("writing from 64 concurrent clients in one region");
     burst::run(cluster, desk, figures).await?;
 
@@ -132,7 +140,7 @@ async fn bad_days(cluster: &mut Cluster, desk: &Arc<Desk>, figures: &mut Figures
 }
 
 /// What the whole run adds up to; and the promises that only the whole run can break.
-fn summarise(desk: &Desk, figures: &mut Figures) -> Result<()> {
+fn summarise(desk: &SharedRunState, figures: &mut SmokeResults) -> Result<()> {
     let broken = desk.broken();
     ensure!(
         broken.is_empty(),

@@ -7,7 +7,7 @@ const LOST_MAX: f64 = 0.01;
 
 /// What was done with a keyspace since the nodes started.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
-pub(super) struct Use {
+pub(super) struct KeyspaceUsage {
     pub(super) reads: f64,
     pub(super) writes: f64,
     /// Values that were overwritten by writes that had not seen them.
@@ -22,7 +22,7 @@ pub(super) struct Advice {
 }
 
 /// Advice for a keyspace that is used like that.
-pub(super) fn of(keyspace: &KeyspaceInfo, used: Use) -> Advice {
+pub(super) fn of(keyspace: &KeyspaceInfo, used: KeyspaceUsage) -> Advice {
     let advice = |level, why: &str| Advice {
         level,
         why: why.to_owned(),
@@ -79,7 +79,7 @@ mod tests {
         let reads = 1.0;
         of(
             &keyspace,
-            Use {
+            KeyspaceUsage {
                 reads,
                 writes,
                 lost,

@@ -7,8 +7,8 @@ use hansa_client::{Admin, Applied};
 use serde_json::{Value as Json, json};
 
 use super::args::TuneCommand;
-use super::{Price, Seen, shown_price, unknown};
-use crate::connect::options::{ENDPOINTS_DEFAULT, Reach};
+use super::{ClusterMeasurements, LevelLatencies, shown_price, unknown};
+use crate::connect::options::{ConnectionOptions, ENDPOINTS_DEFAULT};
 use crate::connect::{answered, ask_all, ask_until};
 use crate::terminal::exit::{Code, Failure, LEVELS, told};
 use crate::terminal::hint::{invocation, quoted};
@@ -20,9 +20,9 @@ const IN_FORCE_WITHIN: Duration = Duration::from_secs(10);
 
 /// Says what would change, and changes it with `--yes`.
 pub(super) async fn run(
-    reach: &Reach,
+    reach: &ConnectionOptions,
     output: Output,
-    seen: &Seen,
+    seen: &ClusterMeasurements,
     command: &TuneCommand,
 ) -> Result<Code, Failure> {
     let TuneCommand::Apply {
@@ -82,7 +82,7 @@ const TOPOLOGY: &str = "topology";
 
 /// Asks one node after the other until one reaches those that decide: they may be in another region.
 async fn choose(
-    reach: &Reach,
+    reach: &ConnectionOptions,
     keyspace: &str,
     level: Option<&str>,
     version: u64,
@@ -108,10 +108,10 @@ async fn choose(
 }
 
 /// The nodes that apply a version, and those that do not yet or do not answer.
-type InForce = (Vec<String>, Vec<String>);
+type RolloutStatus = (Vec<String>, Vec<String>);
 
 /// Waits until all nodes apply this version.
-async fn in_force(reach: &Reach, version: u64) -> InForce {
+async fn in_force(reach: &ConnectionOptions, version: u64) -> RolloutStatus {
     let ask = || async {
         let ask = |admin: Admin| async move {
             let node = admin.status().await?.node;
@@ -124,7 +124,12 @@ async fn in_force(reach: &Reach, version: u64) -> InForce {
         let names = |nodes: Vec<(String, u64)>| nodes.into_iter().map(|(node, _)| node).collect();
         (names(new), names(old))
     };
-    ask_until(IN_FORCE_WITHIN, |(_, old): &InForce| old.is_empty(), ask).await
+    ask_until(
+        IN_FORCE_WITHIN,
+        |(_, old): &RolloutStatus| old.is_empty(),
+        ask,
+    )
+    .await
 }
 
 struct Change<'a> {
@@ -137,9 +142,9 @@ struct Change<'a> {
     named: &'a str,
     /// Of all default levels: now, or once it is changed.
     version: u64,
-    prices: Vec<Price>,
+    prices: Vec<LevelLatencies>,
     /// `None` when nothing was changed.
-    in_force: Option<InForce>,
+    in_force: Option<RolloutStatus>,
 }
 
 impl Change<'_> {
@@ -147,7 +152,7 @@ impl Change<'_> {
         let (keyspace, was) = (&self.found.name, &self.found.default_level);
         let level = self.level;
         if output.is_json() {
-            let price = |it: &Price| {
+            let price = |it: &LevelLatencies| {
                 let (now, then) = (it.at(was), it.at(level));
                 json!({"region": it.region, "now_us": micros(now), "then_us": micros(then)})
             };
@@ -159,7 +164,7 @@ impl Change<'_> {
                 "nodes": new, "nodes_not_yet": old,
             }));
         }
-        let row = |it: &Price| {
+        let row = |it: &LevelLatencies| {
             let (now, then) = (it.at(was), it.at(level));
             vec![it.region.clone(), shown_price(now), shown_price(then)]
         };

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use crate::connect::options::Reach;
-use crate::terminal::output::Printing;
+use crate::connect::options::ConnectionOptions;
+use crate::terminal::output::OutputOptions;
 
 /// The levels that a keyspace's requests can have by default.
 const LEVELS: [&str; 3] = ["eventual", "session", "strong"];
@@ -73,9 +73,9 @@ pub(crate) struct TuneArgs {
     #[arg(long, value_name = "CHANGE")]
     pub(crate) what_if: Vec<WhatIf>,
     #[command(flatten)]
-    pub(crate) reach: Reach,
+    pub(crate) reach: ConnectionOptions,
     #[command(flatten)]
-    pub(crate) printing: Printing,
+    pub(crate) printing: OutputOptions,
 }
 
 #[derive(Subcommand, Clone, Debug)]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use hansa_client::admin::StatusReply;
 use serde_json::{Value as Json, json};
 
-use super::Seen;
+use super::ClusterMeasurements;
 use crate::commands::observe::top::ms;
 use crate::connect::samples::Samples;
 use crate::terminal::exit::Failure;
@@ -18,7 +18,7 @@ use crate::terminal::text::micros;
 const CONTENDED: [&str; 2] = ["nacked", "combined"];
 
 /// The way from one region to another, as its nodes see it.
-struct Way {
+struct RegionLink {
     to: String,
     round_trip: Option<Duration>,
     /// Everything that the other region had so long ago is here.
@@ -37,9 +37,9 @@ pub(super) fn add_staleness(late: &mut BTreeMap<String, Duration>, status: &Stat
     }
 }
 
-fn ways(seen: &Seen, from: &str, samples: &Samples) -> Vec<Way> {
+fn ways(seen: &ClusterMeasurements, from: &str, samples: &Samples) -> Vec<RegionLink> {
     let others = seen.matrix.regions.iter().filter(|to| *to != from);
-    let way = |to: &String| Way {
+    let way = |to: &String| RegionLink {
         to: to.clone(),
         round_trip: seen.matrix.between(from, to),
         staleness: seen.late.get(from).and_then(|late| late.get(to)).copied(),
@@ -58,8 +58,8 @@ fn contention(samples: &Samples) -> (f64, f64) {
     (strong, met.iter().sum())
 }
 
-pub(super) fn json(seen: &Seen) -> Vec<Json> {
-    let way = |it: Way| {
+pub(super) fn json(seen: &ClusterMeasurements) -> Vec<Json> {
+    let way = |it: RegionLink| {
         json!({
             "region": it.to, "rtt_us": micros(it.round_trip),
             "staleness_ms": it.staleness.map(|late| late.as_millis() as u64), "sent_bytes": it.sent as u64,
@@ -73,7 +73,7 @@ pub(super) fn json(seen: &Seen) -> Vec<Json> {
     seen.regions.iter().map(region).collect()
 }
 
-pub(super) fn print(seen: &Seen, output: Output) -> Result<(), Failure> {
+pub(super) fn print(seen: &ClusterMeasurements, output: Output) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for (from, samples) in &seen.regions {
         for way in ways(seen, from, samples) {
@@ -119,7 +119,7 @@ mod tests {
                     hansa_operations_total{level=\"strong\",outcome=\"ok\"} 40\n";
         let samples = Samples::parse(text);
         assert_eq!(contention(&samples), (40.0, 5.0));
-        let mut seen = Seen::default();
+        let mut seen = ClusterMeasurements::default();
         seen.matrix.regions = vec!["us".to_owned(), "eu".to_owned()];
         let late = BTreeMap::from([("eu".to_owned(), Duration::from_millis(80))]);
         seen.late.insert("us".to_owned(), late);

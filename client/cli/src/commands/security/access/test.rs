@@ -6,14 +6,14 @@ use hansa_node::settings::Names;
 use serde_json::json;
 
 use super::args::TestArgs;
-use crate::connect::nodes::Cluster;
+use crate::connect::nodes::ClusterInfo;
 use crate::terminal::exit::{Code, Failure, told};
 use crate::terminal::output::Output;
 
 pub(super) fn run(
     output: Output,
     rules: &Rules,
-    cluster: &Cluster,
+    cluster: &ClusterInfo,
     asked: &TestArgs,
 ) -> Result<Code, Failure> {
     let names = cluster.names()?;

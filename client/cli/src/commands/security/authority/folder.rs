@@ -30,7 +30,7 @@ pub(crate) struct Authority {
 
 /// A certificate that is there.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct StoredCertificate {
     /// Its file's name, without the ending.
     pub(crate) file: String,
     pub(crate) names: Names,
@@ -94,7 +94,7 @@ impl Authority {
 
     /// Makes all certificates of the folder anew, and says whose.
     pub(crate) fn renew(&self) -> Result<Vec<String>, Failure> {
-        let renew = |one: Held| {
+        let renew = |one: StoredCertificate| {
             self.make(&one.file, &one.names, one.days)
                 .map(|()| one.file)
         };
@@ -199,7 +199,7 @@ fn text(path: &Path) -> Result<String, Failure> {
 }
 
 /// The certificates of nodes and users in a folder, by name.
-pub(crate) fn held(dir: &Path) -> Result<Vec<Held>, Failure> {
+pub(crate) fn held(dir: &Path) -> Result<Vec<StoredCertificate>, Failure> {
     let files = fs::read_dir(dir).map_err(|error| wrong(dir, error))?;
     let mut held = Vec::new();
     for file in files {
@@ -221,7 +221,7 @@ pub(crate) fn held(dir: &Path) -> Result<Vec<Held>, Failure> {
             ..
         } = describe(&path).map_err(|error| Failure::local(error.to_string()))?;
         let kind = if is_server { Kind::Node } else { Kind::User };
-        held.push(Held {
+        held.push(StoredCertificate {
             file: name.to_owned(),
             fingerprint: fingerprint(&der)
                 .ok_or_else(|| wrong(&path, "the certificate is not valid for TLS"))?,

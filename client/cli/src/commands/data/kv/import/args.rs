@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use encoding_rs::Encoding;
 
-use crate::terminal::numbers::Numbers;
+use crate::terminal::numbers::NumberRanges;
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ImportArgs {
@@ -13,7 +13,7 @@ pub(crate) struct ImportArgs {
     pub(crate) file: PathBuf,
     /// Import only these lines, or these entries of a JSON array, such as 4,7-9,1301-
     #[arg(long, value_name = "LIST")]
-    pub(crate) lines: Option<Numbers>,
+    pub(crate) lines: Option<NumberRanges>,
     /// Maximum number of concurrent writes; with --session, writes run one at a time
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) concurrency: u16,

@@ -20,7 +20,7 @@ const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
 
 /// What a row does with the row of its key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum What {
+enum RowAction {
     /// Puts all of it, as JSON.
     Whole,
     Put(usize),
@@ -33,11 +33,11 @@ enum What {
 struct Columns {
     key: usize,
     sort: Option<usize>,
-    what: What,
+    what: RowAction,
 }
 
 /// The rows that are left.
-pub(super) struct Table {
+pub(super) struct CsvReader {
     rows: Rows,
     names: Vec<String>,
     columns: Columns,
@@ -48,12 +48,12 @@ pub(super) struct Table {
     ended: bool,
 }
 
-impl Table {
+impl CsvReader {
     /// Finds the columns in the header.
     ///
     /// # Errors
     /// Says in which line, if the header does not fit.
-    pub(super) fn new(mut text: Text, args: &TableArgs) -> Result<Table, (u64, String)> {
+    pub(super) fn new(mut text: Text, args: &TableArgs) -> Result<CsvReader, (u64, String)> {
         let mut separator = args.separator;
         let (mut line, mut head) = (1, header(&mut text)?);
         if let Some(told) = told_separator(&head) {
@@ -74,7 +74,7 @@ impl Table {
         let text = Box::new(Cursor::new(head).chain(text));
         let mut rows = Rows::new(text, separator as u8, line);
         rows.next()?;
-        Ok(Table {
+        Ok(CsvReader {
             rows,
             names,
             columns,
@@ -123,10 +123,10 @@ impl Table {
             None => String::new(),
         };
         let change = match self.columns.what {
-            What::Whole => Change::Put(Bytes::from(self.whole(row)?)),
-            What::Put(column) => Change::Put(Bytes::from(self.cell(row, column)?)),
-            What::Increment(column) => Change::Increment(self.amount(row, column)?),
-            What::Add(column) => match self.cell(row, column)? {
+            RowAction::Whole => Change::Put(Bytes::from(self.whole(row)?)),
+            RowAction::Put(column) => Change::Put(Bytes::from(self.cell(row, column)?)),
+            RowAction::Increment(column) => Change::Increment(self.amount(row, column)?),
+            RowAction::Add(column) => match self.cell(row, column)? {
                 element if element.is_empty() => {
                     return Err(format!(
                         "the element is missing: column `{}` is empty",
@@ -199,7 +199,7 @@ impl Table {
     }
 }
 
-impl Iterator for Table {
+impl Iterator for CsvReader {
     type Item = Item;
 
     fn next(&mut self) -> Option<Item> {
@@ -256,12 +256,12 @@ fn names(head: &[u8], separator: char) -> Option<Vec<String>> {
 fn columns(names: &[String], args: &TableArgs) -> Result<Columns, String> {
     let find = |wanted: &String| find(names, wanted);
     let what = match (&args.value, &args.amount, &args.element) {
-        (Some(value), ..) => What::Put(find(value)?),
-        (_, Some(amount), _) => What::Increment(find(amount)?),
-        (_, _, Some(element)) => What::Add(find(element)?),
-        _ => What::Whole,
+        (Some(value), ..) => RowAction::Put(find(value)?),
+        (_, Some(amount), _) => RowAction::Increment(find(amount)?),
+        (_, _, Some(element)) => RowAction::Add(find(element)?),
+        _ => RowAction::Whole,
     };
-    if what == What::Whole {
+    if what == RowAction::Whole {
         let named = names.iter().filter(|name| !name.is_empty());
         for name in named {
             self::find(names, name)?;

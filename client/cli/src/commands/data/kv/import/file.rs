@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use encoding_rs::Encoding;
 
 use super::args::TableArgs;
-use super::csv::Table;
-use super::json::Objects;
+use super::csv::CsvReader;
+use super::json::JsonReader;
 use super::text::text_of;
 use crate::commands::data::kv::line::Write;
 use crate::terminal::exit::Failure;
@@ -51,18 +51,18 @@ impl Origin {
 }
 
 /// The changes that are left.
-pub(crate) struct Changes {
+pub(crate) struct ChangeReader {
     pub(crate) origin: Origin,
     items: Box<dyn Iterator<Item = Item> + Send>,
 }
 
-impl Changes {
+impl ChangeReader {
     /// Of the file at `path`, or of standard input when that is `-`. Without a `table` it holds JSON objects.
     pub(crate) fn open(
         path: &Path,
         encoding: Option<&'static Encoding>,
         table: Option<&TableArgs>,
-    ) -> Result<Changes, Failure> {
+    ) -> Result<ChangeReader, Failure> {
         let (source, name, size): (Box<dyn Read + Send>, _, _) = match path.as_os_str() == "-" {
             true => (Box::new(stdin()), "standard input".to_owned(), 0),
             false => {
@@ -83,20 +83,20 @@ impl Changes {
         let text = text_of(source, encoding, Arc::clone(&origin.taken)).map_err(failed)?;
         let items: Box<dyn Iterator<Item = Item> + Send> = match table {
             Some(table) => {
-                let table = Table::new(text, table);
+                let table = CsvReader::new(text, table);
                 Box::new(table.map_err(|(line, what)| origin.wrong(line, &what))?)
             }
             None => {
-                let objects = Objects::new(text).map_err(failed)?;
+                let objects = JsonReader::new(text).map_err(failed)?;
                 origin.unit = objects.unit();
                 Box::new(objects)
             }
         };
-        Ok(Changes { origin, items })
+        Ok(ChangeReader { origin, items })
     }
 }
 
-impl Iterator for Changes {
+impl Iterator for ChangeReader {
     type Item = Item;
 
     fn next(&mut self) -> Option<Item> {

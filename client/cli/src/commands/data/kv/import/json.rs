@@ -10,7 +10,7 @@ use crate::commands::data::kv::line::read;
 pub(super) const BYTES_MAX: usize = 8 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Form {
+enum JsonLayout {
     Lines,
     Array,
     Ended,
@@ -20,9 +20,9 @@ enum Form {
 type Object = (Vec<u8>, Option<u64>);
 
 /// The objects that are left.
-pub(super) struct Objects {
+pub(super) struct JsonReader {
     text: Text,
-    form: Form,
+    form: JsonLayout,
     /// The line of what is read next, from 1.
     line: u64,
     /// Entries of the array so far.
@@ -50,18 +50,18 @@ impl Depth {
     }
 }
 
-impl Objects {
+impl JsonReader {
     /// Reads as far as tells whether it is an array.
-    pub(super) fn new(text: Text) -> io::Result<Objects> {
-        let mut objects = Objects {
+    pub(super) fn new(text: Text) -> io::Result<JsonReader> {
+        let mut objects = JsonReader {
             text,
-            form: Form::Lines,
+            form: JsonLayout::Lines,
             line: 1,
             entries: 0,
         };
         if objects.peek()? == Some(b'[') {
             objects.text.consume(1);
-            objects.form = Form::Array;
+            objects.form = JsonLayout::Array;
         }
         Ok(objects)
     }
@@ -69,8 +69,8 @@ impl Objects {
     /// What the numbers of its items count.
     pub(super) fn unit(&self) -> &'static str {
         match self.form {
-            Form::Array => "entry",
-            Form::Lines | Form::Ended => "line",
+            JsonLayout::Array => "entry",
+            JsonLayout::Lines | JsonLayout::Ended => "line",
         }
     }
 
@@ -92,7 +92,7 @@ impl Objects {
 
     /// The next object; `None` after the last.
     fn object(&mut self) -> Result<Option<Object>, String> {
-        if self.form == Form::Array {
+        if self.form == JsonLayout::Array {
             return self.entry();
         }
         match self.peek().map_err(|error| error.to_string())? {
@@ -187,26 +187,26 @@ fn newlines(bytes: &[u8]) -> u64 {
     bytes.iter().filter(|byte| **byte == b'\n').count() as u64
 }
 
-impl Iterator for Objects {
+impl Iterator for JsonReader {
     type Item = Item;
 
     fn next(&mut self) -> Option<Item> {
-        if self.form == Form::Ended {
+        if self.form == JsonLayout::Ended {
             return None;
         }
         let object = self.object();
-        if self.form == Form::Array && !matches!(object, Ok(None)) {
+        if self.form == JsonLayout::Array && !matches!(object, Ok(None)) {
             self.entries += 1;
         }
         let number = match self.form {
-            Form::Array => self.entries,
+            JsonLayout::Array => self.entries,
             _ => self.line,
         };
         let (object, begins) = match object {
             Ok(Some(object)) => object,
             Ok(None) => return None,
             Err(what) => {
-                self.form = Form::Ended;
+                self.form = JsonLayout::Ended;
                 return Some((number, Err(what)));
             }
         };
@@ -225,7 +225,7 @@ mod tests {
     const CHANGE: &str = r#"{"keyspace":"p","key":"k}\"{","op":"delete"}"#;
 
     fn numbers_and_errors(text: impl Into<Vec<u8>>) -> Vec<(u64, Option<String>)> {
-        let objects = Objects::new(Box::new(Cursor::new(text.into()))).unwrap();
+        let objects = JsonReader::new(Box::new(Cursor::new(text.into()))).unwrap();
         objects
             .map(|(number, write)| (number, write.err()))
             .collect()

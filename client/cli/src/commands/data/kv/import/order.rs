@@ -9,7 +9,7 @@ use crate::commands::data::kv::line::{Change, Write};
 
 /// What a write changes.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(super) struct Row {
+pub(super) struct RowId {
     keyspace: String,
     key: Key,
     field: Option<Field>,
@@ -17,9 +17,9 @@ pub(super) struct Row {
     element: Option<Bytes>,
 }
 
-impl Row {
-    fn of(write: &Write) -> Row {
-        Row {
+impl RowId {
+    fn of(write: &Write) -> RowId {
+        RowId {
             keyspace: write.keyspace.clone(),
             key: write.key.clone(),
             field: write.field.clone(),
@@ -37,18 +37,18 @@ fn only_adds(write: &Write) -> bool {
 }
 
 /// A write and its line's number.
-pub(super) type Line = (u64, Write);
+pub(super) type NumberedWrite = (u64, Write);
 
 /// The lines about one row, from the first that has not ended.
 #[derive(Debug, Default)]
-struct Turns {
+struct RowQueue {
     under_way: usize,
     /// Whether what is under way only adds.
     adds: bool,
-    waiting: VecDeque<Line>,
+    waiting: VecDeque<NumberedWrite>,
 }
 
-impl Turns {
+impl RowQueue {
     fn admits(&self, write: &Write) -> bool {
         self.under_way == 0 || (self.adds && only_adds(write))
     }
@@ -56,15 +56,15 @@ impl Turns {
 
 /// The rows that are written now, and the lines that wait for them.
 #[derive(Debug, Default)]
-pub(super) struct Order {
-    rows: HashMap<Row, Turns>,
+pub(super) struct WriteScheduler {
+    rows: HashMap<RowId, RowQueue>,
     waiting: usize,
 }
 
-impl Order {
-    /// Takes the next line of the file, behind all earlier ones about its row. Returns the row, for [`Order::next`].
-    pub(super) fn take(&mut self, line: Line) -> Row {
-        let row = Row::of(&line.1);
+impl WriteScheduler {
+    /// Takes the next line of the file, behind all earlier ones about its row. Returns the row, for [`WriteScheduler::next`].
+    pub(super) fn take(&mut self, line: NumberedWrite) -> RowId {
+        let row = RowId::of(&line.1);
         let turns = self.rows.entry(row.clone()).or_default();
         turns.waiting.push_back(line);
         self.waiting += 1;
@@ -72,7 +72,7 @@ impl Order {
     }
 
     /// The next line about a row, if it may begin now: it counts as under way.
-    pub(super) fn next(&mut self, row: &Row) -> Option<Line> {
+    pub(super) fn next(&mut self, row: &RowId) -> Option<NumberedWrite> {
         let turns = self.rows.get_mut(row)?;
         let (_, write) = turns.waiting.front()?;
         if !turns.admits(write) {
@@ -85,7 +85,7 @@ impl Order {
     }
 
     /// A write of this row has ended.
-    pub(super) fn ended(&mut self, row: &Row) {
+    pub(super) fn ended(&mut self, row: &RowId) {
         if let Some(turns) = self.rows.get_mut(row) {
             turns.under_way -= 1;
             if turns.under_way == 0 && turns.waiting.is_empty() {
@@ -123,22 +123,22 @@ mod tests {
     }
 
     /// Gives the lines in, numbered from 1. Returns the numbers of those that begin at once, and the rows.
-    fn begun(order: &mut Order, writes: Vec<Write>) -> (Vec<u64>, Vec<Row>) {
+    fn begun(order: &mut WriteScheduler, writes: Vec<Write>) -> (Vec<u64>, Vec<RowId>) {
         let lines = (1..).zip(writes);
-        let rows: Vec<Row> = lines.map(|line| order.take(line)).collect();
+        let rows: Vec<RowId> = lines.map(|line| order.take(line)).collect();
         (
             rows.iter().filter_map(|row| next(order, row)).collect(),
             rows,
         )
     }
 
-    fn next(order: &mut Order, row: &Row) -> Option<u64> {
+    fn next(order: &mut WriteScheduler, row: &RowId) -> Option<u64> {
         order.next(row).map(|(number, _)| number)
     }
 
     #[test]
     fn lines_about_one_row_wait_for_each_other_and_for_nobody_else() {
-        let mut order = Order::default();
+        let mut order = WriteScheduler::default();
         let put = |key| write(key, Change::Put("v".into()));
         let all = vec![put("a"), write("a", Change::Delete), put("b"), put("a")];
         let (first, rows) = begun(&mut order, all);
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn only_what_adds_goes_side_by_side_on_one_row() {
-        let mut order = Order::default();
+        let mut order = WriteScheduler::default();
         let amounts = [1, 2, -3, 4, 5];
         let all = amounts.map(|by| write("c", Change::Increment(by)));
         let (first, rows) = begun(&mut order, all.to_vec());
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn each_element_of_a_set_has_its_own_order() {
-        let mut order = Order::default();
+        let mut order = WriteScheduler::default();
         let element = |name: &'static str| Bytes::from_static(name.as_bytes());
         let all = vec![
             write("s", Change::Add(element("tea"))),

@@ -1,7 +1,7 @@
 use super::*;
 use crate::commands::local::demo::ports::BASE_DEFAULT;
 
-fn planned(nodes_per_region: u16) -> (Shape, Ports, Vec<Planned>) {
+fn planned(nodes_per_region: u16) -> (Shape, Ports, Vec<PlannedLink>) {
     let shape = Shape::new(nodes_per_region, &[]);
     let ports = Ports::new(BASE_DEFAULT, shape.nodes(), count(&shape)).unwrap();
     let plan = plan(&shape, ports);
@@ -36,14 +36,14 @@ fn every_ordered_pair_of_regions_has_its_own_link_with_half_the_round_trip() {
 fn nodes_of_one_region_have_no_link() {
     let (shape, _, plan) = planned(2);
     assert_eq!(plan.len(), 6 * 4);
-    let inside = |link: &&Planned| shape.region_of(link.from) == shape.region_of(link.to);
+    let inside = |link: &&PlannedLink| shape.region_of(link.from) == shape.region_of(link.to);
     assert_eq!(plan.iter().filter(inside).count(), 0);
 }
 
 #[test]
 fn a_cut_covers_both_directions_of_all_links_of_the_region_and_no_other() {
     let mut cuts = Cuts::default();
-    cuts.change(2, None, Way::Both, true);
+    cuts.change(2, None, CutDirection::Both, true);
     for (from, to, expected) in [(0, 2, true), (2, 1, true), (0, 1, false), (1, 0, false)] {
         assert_eq!(cuts.covers(from, to), expected, "{from} to {to}");
     }
@@ -54,19 +54,19 @@ fn a_cut_covers_both_directions_of_all_links_of_the_region_and_no_other() {
 #[test]
 fn healing_one_region_leaves_what_another_was_cut_for() {
     let mut cuts = Cuts::default();
-    cuts.change(1, None, Way::Both, true);
-    cuts.change(2, None, Way::Both, true);
-    cuts.change(1, None, Way::Both, false);
+    cuts.change(1, None, CutDirection::Both, true);
+    cuts.change(2, None, CutDirection::Both, true);
+    cuts.change(1, None, CutDirection::Both, false);
     assert!(cuts.covers(1, 2), "ap-northeast is still cut");
     assert!(!cuts.covers(0, 1));
-    cuts.change(2, None, Way::Both, false);
+    cuts.change(2, None, CutDirection::Both, false);
     assert_eq!(cuts, Cuts::default());
 }
 
 #[test]
 fn one_way_and_one_peer_can_be_cut_alone() {
     let mut cuts = Cuts::default();
-    cuts.change(0, Some(1), Way::Inbound, true);
+    cuts.change(0, Some(1), CutDirection::Inbound, true);
     // Forward is from us-east to eu-central here: only the way back is cut.
     assert_eq!(cuts.of(0, 1), [Cut::Open, Cut::Blackhole]);
     assert_eq!(cuts.of(1, 0), [Cut::Blackhole, Cut::Open]);
@@ -84,16 +84,20 @@ async fn running_links_count_each_direction_that_changes() {
         link.listen = any;
     }
     let links = Links::start(&shape, &plan).await.unwrap();
-    assert_eq!(links.set(2, None, Way::Both, true), 8);
-    assert_eq!(links.set(2, None, Way::Both, true), 0, "it is cut already");
+    assert_eq!(links.set(2, None, CutDirection::Both, true), 8);
     assert_eq!(
-        links.set(0, None, Way::Outbound, true),
+        links.set(2, None, CutDirection::Both, true),
+        0,
+        "it is cut already"
+    );
+    assert_eq!(
+        links.set(0, None, CutDirection::Outbound, true),
         2,
         "the way to eu-central"
     );
     assert_eq!(links.cut_now(), ["us-east (outbound)", "ap-northeast"]);
-    assert_eq!(links.set(0, None, Way::Both, false), 2);
-    assert_eq!(links.set(2, None, Way::Both, false), 8);
+    assert_eq!(links.set(0, None, CutDirection::Both, false), 2);
+    assert_eq!(links.set(2, None, CutDirection::Both, false), 8);
     assert!(links.cut_now().is_empty());
     let delays = links.links[0].link.settings().forward.delay;
     assert_eq!(

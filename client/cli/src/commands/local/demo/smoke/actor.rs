@@ -18,7 +18,7 @@ use super::super::board::Board;
 use super::super::board::LEVELS;
 use super::super::history::{History, Line, Op, Status};
 use super::super::shape::REGIONS;
-use super::ledger::{Fate, Ledger, STRONG_UNIT, split};
+use super::ledger::{Ledger, STRONG_UNIT, WriteOutcome, split};
 use crate::terminal::output;
 
 /// Keyspaces by type.
@@ -30,7 +30,7 @@ pub(crate) const SETS: &str = "carts";
 
 /// What all actors of a run share.
 #[derive(Debug)]
-pub(crate) struct Desk {
+pub(crate) struct SharedRunState {
     /// Where operations are recorded.
     pub(crate) history: History,
     /// What was acknowledged.
@@ -44,10 +44,10 @@ pub(crate) struct Desk {
     numbers: AtomicU64,
 }
 
-impl Desk {
+impl SharedRunState {
     /// The desk of a run.
-    pub(crate) fn new(history: History, clients: Vec<Client>) -> Desk {
-        Desk {
+    pub(crate) fn new(history: History, clients: Vec<Client>) -> SharedRunState {
+        SharedRunState {
             history,
             ledger: Ledger::default(),
             board: Board::default(),
@@ -81,12 +81,12 @@ impl Desk {
 
 /// What an actor's session has seen.
 #[derive(Default, Debug)]
-struct Seen {
+struct SessionObservations {
     registers: BTreeMap<String, String>,
     totals: BTreeMap<String, (i64, i64)>,
 }
 
-impl Seen {
+impl SessionObservations {
     /// Takes a version in; says so if it is older than what was seen.
     fn version(&mut self, key: &str, etag: &str) -> Option<String> {
         let newest = self.registers.entry(key.to_owned()).or_default();
@@ -128,7 +128,7 @@ impl Seen {
 }
 
 /// What a reply says, for the history.
-struct Answer {
+struct RecordedReply {
     value: Option<Json>,
     etag: Option<String>,
     receipt: Receipt,
@@ -137,14 +137,14 @@ struct Answer {
 /// One logical client.
 #[derive(Debug)]
 pub(crate) struct Actor {
-    desk: Arc<Desk>,
+    desk: Arc<SharedRunState>,
     process: u64,
     region: usize,
     client: Client,
     /// Carries operations at level session and strong.
     session: Session,
     session_name: String,
-    seen: Seen,
+    seen: SessionObservations,
     last_ns: u64,
     deadline: Duration,
     /// Whether its operations count among the figures of latency.
@@ -163,7 +163,7 @@ macro_rules! call {
 
 impl Actor {
     /// A new client with a new session in a region. Its calls end after `deadline`.
-    pub(crate) fn new(desk: &Arc<Desk>, region: usize, deadline: Duration) -> Actor {
+    pub(crate) fn new(desk: &Arc<SharedRunState>, region: usize, deadline: Duration) -> Actor {
         let client = desk.clients[region].clone();
         let process = desk.number();
         Actor {
@@ -173,7 +173,7 @@ impl Actor {
             session: client.session(),
             session_name: format!("s{process}"),
             client,
-            seen: Seen::default(),
+            seen: SessionObservations::default(),
             last_ns: 0,
             deadline,
             counted: true,
@@ -254,12 +254,14 @@ impl Actor {
         match outcome {
             Ok(written) => {
                 let etag = written.etag.to_string();
-                ledger.wrote(key, Some(&etag), Fate::Acked);
+                ledger.wrote(key, Some(&etag), WriteOutcome::Acked);
                 if level != Consistency::Eventual {
                     self.check(|seen| seen.version(key, &etag));
                 }
             }
-            Err(error) if error.applied() == Applied::Maybe => ledger.wrote(key, None, Fate::Maybe),
+            Err(error) if error.applied() == Applied::Maybe => {
+                ledger.wrote(key, None, WriteOutcome::Maybe)
+            }
             Err(_) => {}
         }
     }
@@ -302,13 +304,13 @@ impl Actor {
             .await;
         match &outcome {
             Ok(_) => {
-                self.desk.ledger.incremented(&key, by, Fate::Acked);
+                self.desk.ledger.incremented(&key, by, WriteOutcome::Acked);
                 if level != Consistency::Eventual {
                     self.seen.incremented(&key, by);
                 }
             }
             Err(error) if error.applied() == Applied::Maybe => {
-                self.desk.ledger.incremented(&key, by, Fate::Maybe);
+                self.desk.ledger.incremented(&key, by, WriteOutcome::Maybe);
             }
             Err(_) => {}
         }
@@ -337,9 +339,9 @@ impl Actor {
             .act(Op::Add, SETS, key, level, argument, call, counted)
             .await;
         match &outcome {
-            Ok(_) => self.desk.ledger.added(key, &element, Fate::Acked),
+            Ok(_) => self.desk.ledger.added(key, &element, WriteOutcome::Acked),
             Err(error) if error.applied() == Applied::Maybe => {
-                self.desk.ledger.added(key, &element, Fate::Maybe);
+                self.desk.ledger.added(key, &element, WriteOutcome::Maybe);
             }
             Err(_) => {}
         }
@@ -371,7 +373,7 @@ impl Actor {
     ) -> Result<bool, Error> {
         let call = call!(self, level, contains(SETS, key, element.to_owned()));
         let asked = element.to_owned();
-        let answer = move |it: &Contained| Answer {
+        let answer = move |it: &Contained| RecordedReply {
             value: Some(json!({"element": asked, "present": it.member})),
             etag: None,
             receipt: it.receipt.clone(),
@@ -383,7 +385,7 @@ impl Actor {
         Ok(outcome?.member)
     }
 
-    fn check(&mut self, look: impl FnOnce(&mut Seen) -> Option<String>) {
+    fn check(&mut self, look: impl FnOnce(&mut SessionObservations) -> Option<String>) {
         if let Some(fault) = look(&mut self.seen) {
             self.desk.broke(format!(
                 "session {} read older data than it had already seen: {fault}",
@@ -401,7 +403,7 @@ impl Actor {
         level: Consistency,
         argument: Option<Json>,
         call: Call<R>,
-        answer: impl Fn(&R) -> Answer,
+        answer: impl Fn(&R) -> RecordedReply,
     ) -> Result<R, Error> {
         let in_session = level != Consistency::Eventual;
         let token_in = self.token(in_session).await;
@@ -459,8 +461,8 @@ impl Actor {
     }
 }
 
-fn written(it: &Written) -> Answer {
-    Answer {
+fn written(it: &Written) -> RecordedReply {
+    RecordedReply {
         value: None,
         etag: Some(it.etag.to_string()),
         receipt: it.receipt.clone(),
@@ -468,15 +470,15 @@ fn written(it: &Written) -> Answer {
 }
 
 /// Counters and sets have no versions that the history wants.
-fn counted(it: &Written) -> Answer {
-    Answer {
+fn counted(it: &Written) -> RecordedReply {
+    RecordedReply {
         etag: None,
         ..written(it)
     }
 }
 
-fn got(it: &Got) -> Answer {
-    Answer {
+fn got(it: &Got) -> RecordedReply {
+    RecordedReply {
         value: it
             .bytes()
             .map(|bytes| String::from_utf8_lossy(bytes).into()),
@@ -485,8 +487,8 @@ fn got(it: &Got) -> Answer {
     }
 }
 
-fn total(it: &Got) -> Answer {
-    Answer {
+fn total(it: &Got) -> RecordedReply {
+    RecordedReply {
         value: Some(it.total().unwrap_or(0).into()),
         etag: None,
         receipt: it.receipt.clone(),
@@ -499,7 +501,7 @@ mod tests {
 
     #[test]
     fn a_session_that_goes_back_is_noticed() {
-        let mut seen = Seen::default();
+        let mut seen = SessionObservations::default();
         for (etag, back) in [("03", false), ("05", false), ("05", false), ("04", true)] {
             assert_eq!(seen.version("k", etag).is_some(), back, "{etag}");
         }
@@ -509,7 +511,7 @@ mod tests {
 
     #[test]
     fn a_total_without_what_was_seen_is_noticed() {
-        let mut seen = Seen::default();
+        let mut seen = SessionObservations::default();
         seen.incremented("k", 4);
         assert!(seen.total("k", 1 + 4).is_none());
         assert!(seen.total("k", 4).is_some(), "the increment of 1 is gone");

@@ -10,8 +10,8 @@ use tokio::task::JoinSet;
 use super::super::cluster::Cluster;
 use super::super::scrape::counter;
 use super::super::shape::REGIONS;
-use super::Figures;
-use super::actor::{Actor, Desk};
+use super::SmokeResults;
+use super::actor::{Actor, SharedRunState};
 
 /// The region whose clients write.
 const REGION: usize = 0;
@@ -26,7 +26,11 @@ const WRITES: usize = 30;
 const DEADLINE: Duration = Duration::from_secs(10);
 
 /// Lets the clients write and counts the syncs of the region's stores meanwhile, the load's included.
-pub(super) async fn run(cluster: &Cluster, desk: &Arc<Desk>, figures: &mut Figures) -> Result<()> {
+pub(super) async fn run(
+    cluster: &Cluster,
+    desk: &Arc<SharedRunState>,
+    figures: &mut SmokeResults,
+) -> Result<()> {
     let before = syncs(cluster).await?;
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use super::super::cluster::Cluster;
 use super::super::shape::REGIONS;
-use super::actor::{Actor, Desk};
-use super::{Figures, KILLED_NODE, millis, until};
+use super::actor::{Actor, SharedRunState};
+use super::{KILLED_NODE, SmokeResults, millis, until};
 
 /// How long the node may take until it votes again. The majority needs its region while another one
 /// is cut off.
@@ -26,8 +26,8 @@ const WRITES: usize = 10;
 /// Kills the node, starts it again, and looks whether it has what it acknowledged.
 pub(super) async fn run(
     cluster: &mut Cluster,
-    desk: &Arc<Desk>,
-    figures: &mut Figures,
+    desk: &Arc<SharedRunState>,
+    figures: &mut SmokeResults,
 ) -> Result<()> {
     let name = cluster.shape.node_name(KILLED_NODE);
     let region = cluster.shape.region_of(KILLED_NODE);

@@ -10,11 +10,11 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::super::cluster::Cluster;
-use super::super::links::Way;
+use super::super::links::CutDirection;
 use super::super::ready::is_ready;
 use super::super::shape::REGIONS;
-use super::actor::{Actor, Desk};
-use super::{CUT_REGION, Figures, HEAL_WITHIN, millis, until};
+use super::actor::{Actor, SharedRunState};
+use super::{CUT_REGION, HEAL_WITHIN, SmokeResults, millis, until};
 
 /// How long the cut-off region may take to notice that it is a minority.
 const NOTICE_WITHIN: Duration = Duration::from_secs(15);
@@ -29,10 +29,16 @@ const DEADLINE: Duration = Duration::from_secs(5);
 const ROUNDS: usize = 5;
 
 /// Cuts the region off and checks both sides.
-pub(super) async fn run(cluster: &Cluster, desk: &Arc<Desk>, figures: &mut Figures) -> Result<()> {
+pub(super) async fn run(
+    cluster: &Cluster,
+    desk: &Arc<SharedRunState>,
+    figures: &mut SmokeResults,
+) -> Result<()> {
     desk.history
         .nemesis(&format!("cut {}", REGIONS[CUT_REGION]));
-    cluster.links.set(CUT_REGION, None, Way::Both, true);
+    cluster
+        .links
+        .set(CUT_REGION, None, CutDirection::Both, true);
     let noticed = until(
         "the cut-off region to detect the partition",
         NOTICE_WITHIN,
@@ -74,7 +80,10 @@ pub(super) async fn run(cluster: &Cluster, desk: &Arc<Desk>, figures: &mut Figur
 }
 
 /// Strong reads and writes are refused at once, with a clear error, and nothing is applied.
-async fn refused_in_the_minority(desk: &Arc<Desk>, figures: &mut Figures) -> Result<()> {
+async fn refused_in_the_minority(
+    desk: &Arc<SharedRunState>,
+    figures: &mut SmokeResults,
+) -> Result<()> {
     let mut actor = Actor::new(desk, CUT_REGION, DEADLINE);
     let key = shared(desk);
     let mut slowest = Duration::ZERO;
@@ -103,7 +112,7 @@ async fn refused_in_the_minority(desk: &Arc<Desk>, figures: &mut Figures) -> Res
     Ok(())
 }
 
-async fn served_by_the_majority(desk: &Arc<Desk>, region: usize) -> Result<()> {
+async fn served_by_the_majority(desk: &Arc<SharedRunState>, region: usize) -> Result<()> {
     let mut actor = Actor::new(desk, region, DEADLINE);
     let key = shared(desk);
     for _ in 0..ROUNDS {
@@ -119,7 +128,7 @@ async fn served_by_the_majority(desk: &Arc<Desk>, region: usize) -> Result<()> {
 }
 
 /// Eventual and session operations go on in every region, on the keys that the others write, too.
-async fn eventual_served(desk: &Arc<Desk>, region: usize) -> Result<()> {
+async fn eventual_served(desk: &Arc<SharedRunState>, region: usize) -> Result<()> {
     let mut actor = Actor::new(desk, region, DEADLINE);
     let key = shared(desk);
     for _ in 0..ROUNDS {
@@ -140,15 +149,21 @@ async fn eventual_served(desk: &Arc<Desk>, region: usize) -> Result<()> {
     Ok(())
 }
 
-fn shared(desk: &Desk) -> String {
+fn shared(desk: &SharedRunState) -> String {
     format!("{}/shared/0", desk.history.run())
 }
 
 /// Heals the cut; waits until all nodes are ready again and the region serves strong.
-pub(super) async fn heal(cluster: &Cluster, desk: &Arc<Desk>, figures: &mut Figures) -> Result<()> {
+pub(super) async fn heal(
+    cluster: &Cluster,
+    desk: &Arc<SharedRunState>,
+    figures: &mut SmokeResults,
+) -> Result<()> {
     desk.history
         .nemesis(&format!("heal {}", REGIONS[CUT_REGION]));
-    cluster.links.set(CUT_REGION, None, Way::Both, false);
+    cluster
+        .links
+        .set(CUT_REGION, None, CutDirection::Both, false);
     let healed = until(
         "all nodes to be ready after the partition healed",
         HEAL_WITHIN,

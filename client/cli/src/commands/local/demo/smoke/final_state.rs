@@ -12,8 +12,8 @@ use serde_json::Value as Json;
 use super::super::cluster::Cluster;
 use super::super::history::{Line, Op};
 use super::super::shape::REGIONS;
-use super::actor::{COUNTERS, Desk, REGISTERS, SETS};
-use super::{Figures, millis, until};
+use super::actor::{COUNTERS, REGISTERS, SETS, SharedRunState};
+use super::{SmokeResults, millis, until};
 
 /// How long the regions may take to hold the same after the load ended.
 const CONVERGED_WITHIN: Duration = Duration::from_secs(20);
@@ -23,7 +23,11 @@ type Digests = Vec<(String, String)>;
 
 /// Waits for equal digests, then reads everything in every region. What is missing is noted at the
 /// desk, for the verdict at the end.
-pub(super) async fn run(cluster: &Cluster, desk: &Arc<Desk>, figures: &mut Figures) -> Result<()> {
+pub(super) async fn run(
+    cluster: &Cluster,
+    desk: &Arc<SharedRunState>,
+    figures: &mut SmokeResults,
+) -> Result<()> {
     let equal = until(
         "all nodes to have equal digests",
         CONVERGED_WITHIN,
@@ -90,7 +94,7 @@ fn difference(all: &[Digests]) -> Option<String> {
     (!names.is_empty()).then(|| format!("the digests of {} differ", names.join(", ")))
 }
 
-async fn record_digests(cluster: &Cluster, desk: &Desk) -> Result<()> {
+async fn record_digests(cluster: &Cluster, desk: &SharedRunState) -> Result<()> {
     let all = digests(cluster)
         .await
         .context("cannot record the digests: a node is not responding")?;
@@ -109,7 +113,7 @@ async fn record_digests(cluster: &Cluster, desk: &Desk) -> Result<()> {
 
 /// Reads the final state in one region.
 struct Reader<'a> {
-    desk: &'a Desk,
+    desk: &'a SharedRunState,
     region: usize,
 }
 

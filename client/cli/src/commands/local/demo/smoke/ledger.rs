@@ -16,7 +16,7 @@ const WEAK_PER_COUNTER: u32 = 20;
 
 /// How sure it is that a write took effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Fate {
+pub(crate) enum WriteOutcome {
     /// Acknowledged.
     Acked,
     /// Nobody knows.
@@ -75,11 +75,11 @@ impl Ledger {
     }
 
     /// A write of a register; `etag` in hexadecimal digits, if there is one.
-    pub(crate) fn wrote(&self, key: &str, etag: Option<&str>, fate: Fate) {
+    pub(crate) fn wrote(&self, key: &str, etag: Option<&str>, fate: WriteOutcome) {
         let mut facts = self.facts();
-        facts.acknowledged += u64::from(fate == Fate::Acked);
+        facts.acknowledged += u64::from(fate == WriteOutcome::Acked);
         let newest = facts.registers.entry(key.to_owned()).or_default();
-        if let (Fate::Acked, Some(etag)) = (fate, etag)
+        if let (WriteOutcome::Acked, Some(etag)) = (fate, etag)
             && etag > newest.as_str()
         {
             etag.clone_into(newest);
@@ -87,26 +87,26 @@ impl Ledger {
     }
 
     /// An increment of a counter.
-    pub(crate) fn incremented(&self, key: &str, by: i64, fate: Fate) {
+    pub(crate) fn incremented(&self, key: &str, by: i64, fate: WriteOutcome) {
         let mut facts = self.facts();
-        facts.acknowledged += u64::from(fate == Fate::Acked);
+        facts.acknowledged += u64::from(fate == WriteOutcome::Acked);
         let counter = facts.counters.entry(key.to_owned()).or_default();
         match (by >= STRONG_UNIT, fate) {
-            (false, Fate::Acked) => counter.acked |= by,
-            (false, Fate::Maybe) => counter.maybe |= by,
-            (true, Fate::Acked) => counter.acked_strong += by,
-            (true, Fate::Maybe) => counter.maybe_strong += by,
+            (false, WriteOutcome::Acked) => counter.acked |= by,
+            (false, WriteOutcome::Maybe) => counter.maybe |= by,
+            (true, WriteOutcome::Acked) => counter.acked_strong += by,
+            (true, WriteOutcome::Maybe) => counter.maybe_strong += by,
         }
     }
 
     /// An element added to a set.
-    pub(crate) fn added(&self, key: &str, element: &str, fate: Fate) {
+    pub(crate) fn added(&self, key: &str, element: &str, fate: WriteOutcome) {
         let mut facts = self.facts();
-        facts.acknowledged += u64::from(fate == Fate::Acked);
+        facts.acknowledged += u64::from(fate == WriteOutcome::Acked);
         let set = facts.sets.entry(key.to_owned()).or_default();
         match fate {
-            Fate::Acked => set.acked.insert(element.to_owned()),
-            Fate::Maybe => set.maybe.insert(element.to_owned()),
+            WriteOutcome::Acked => set.acked.insert(element.to_owned()),
+            WriteOutcome::Maybe => set.maybe.insert(element.to_owned()),
         };
     }
 
@@ -219,9 +219,9 @@ mod tests {
     fn a_lost_register_write_is_noticed() {
         let ledger = Ledger::default();
         for (etag, fate) in [
-            ("05", Fate::Acked),
-            ("03", Fate::Acked),
-            ("09", Fate::Maybe),
+            ("05", WriteOutcome::Acked),
+            ("03", WriteOutcome::Acked),
+            ("09", WriteOutcome::Maybe),
         ] {
             ledger.wrote("k", Some(etag), fate);
         }
@@ -235,10 +235,10 @@ mod tests {
     #[test]
     fn lost_doubled_and_alien_increments_are_noticed() {
         let ledger = Ledger::default();
-        ledger.incremented("k", 1, Fate::Acked);
-        ledger.incremented("k", 4, Fate::Maybe);
-        ledger.incremented("k", STRONG_UNIT, Fate::Acked);
-        ledger.incremented("k", STRONG_UNIT, Fate::Maybe);
+        ledger.incremented("k", 1, WriteOutcome::Acked);
+        ledger.incremented("k", 4, WriteOutcome::Maybe);
+        ledger.incremented("k", STRONG_UNIT, WriteOutcome::Acked);
+        ledger.incremented("k", STRONG_UNIT, WriteOutcome::Maybe);
         for good in [1 + STRONG_UNIT, 5 + STRONG_UNIT, 1 + 2 * STRONG_UNIT] {
             assert_eq!(ledger.counter_fault("k", good), None, "{good}");
         }
@@ -257,9 +257,9 @@ mod tests {
     #[test]
     fn lost_and_alien_elements_are_noticed() {
         let ledger = Ledger::default();
-        ledger.added("k", "kept", Fate::Acked);
-        ledger.added("k", "removed", Fate::Acked);
-        ledger.added("k", "unknown", Fate::Maybe);
+        ledger.added("k", "kept", WriteOutcome::Acked);
+        ledger.added("k", "removed", WriteOutcome::Acked);
+        ledger.added("k", "unknown", WriteOutcome::Maybe);
         ledger.removing("k", "removed");
         let set = |elements: &[&str]| elements.iter().map(|it| (*it).to_owned()).collect();
         for good in [&["kept"][..], &["kept", "removed", "unknown"]] {

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use hansa_client::Consistency::{self, Eventual, Session, Strong};
 
 use super::super::shape::REGIONS;
-use super::actor::{Actor, Desk};
+use super::actor::{Actor, SharedRunState};
 use super::until;
 
 /// How long one operation may take here.
@@ -17,7 +17,7 @@ const DEADLINE: Duration = Duration::from_secs(5);
 const SPREAD_WITHIN: Duration = Duration::from_secs(10);
 
 /// Runs the checks of all regions, one region after the other.
-pub(super) async fn run(desk: &Arc<Desk>) -> Result<()> {
+pub(super) async fn run(desk: &Arc<SharedRunState>) -> Result<()> {
     for (region, name) in REGIONS.iter().enumerate() {
         for level in [Eventual, Session, Strong] {
             registers(desk, region, level)
@@ -37,7 +37,7 @@ pub(super) async fn run(desk: &Arc<Desk>) -> Result<()> {
 }
 
 /// Writes in one region and reads in all.
-async fn registers(desk: &Arc<Desk>, region: usize, level: Consistency) -> Result<()> {
+async fn registers(desk: &Arc<SharedRunState>, region: usize, level: Consistency) -> Result<()> {
     let key = format!("{}/levels/{}-{level}", desk.history.run(), REGIONS[region]);
     let mut writer = Actor::new(desk, region, DEADLINE);
     let (value, receipt) = writer.put(level, &key).await?;
@@ -103,7 +103,11 @@ async fn spread(reader: &mut Actor, key: &str, value: &str) -> Result<()> {
     }
 }
 
-async fn counters_and_sets(desk: &Arc<Desk>, region: usize, level: Consistency) -> Result<()> {
+async fn counters_and_sets(
+    desk: &Arc<SharedRunState>,
+    region: usize,
+    level: Consistency,
+) -> Result<()> {
     let mut actor = Actor::new(desk, region, DEADLINE);
     let (counter, receipt) = actor.increment(level).await?;
     ensure!(
@@ -129,7 +133,7 @@ async fn counters_and_sets(desk: &Arc<Desk>, region: usize, level: Consistency) 
 }
 
 /// Compare-and-set on absence and on a version, and a condition that does not hold; delete.
-async fn conditions(desk: &Arc<Desk>, region: usize) -> Result<()> {
+async fn conditions(desk: &Arc<SharedRunState>, region: usize) -> Result<()> {
     let key = format!("{}/levels/{}-cas", desk.history.run(), REGIONS[region]);
     let mut actor = Actor::new(desk, region, DEADLINE);
     let value = actor.cas(&key, None).await?;

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::super::shape::REGIONS;
-use super::actor::{Actor, Desk};
+use super::actor::{Actor, SharedRunState};
 
 /// Registers and sets that everybody shares.
 const SHARED_KEYS: u32 = 6;
@@ -41,7 +41,7 @@ pub(super) struct Load {
 
 impl Load {
     /// Starts it.
-    pub(super) fn start(desk: &Arc<Desk>) -> Load {
+    pub(super) fn start(desk: &Arc<SharedRunState>) -> Load {
         let (stop, stopped) = watch::channel(false);
         let mut clients = JoinSet::new();
         for region in 0..REGIONS.len() {
@@ -83,7 +83,7 @@ impl Load {
 /// One client, until it is told to stop.
 async fn run(
     mut actor: Actor,
-    desk: Arc<Desk>,
+    desk: Arc<SharedRunState>,
     levels: Vec<Consistency>,
     pause: Duration,
     hops: bool,
@@ -110,7 +110,11 @@ async fn run(
     }
 }
 
-async fn operate(actor: &mut Actor, desk: &Desk, level: Consistency) -> Result<(), Error> {
+async fn operate(
+    actor: &mut Actor,
+    desk: &SharedRunState,
+    level: Consistency,
+) -> Result<(), Error> {
     let (key, kind) = {
         let mut rng = rand::rng();
         let number = rng.random_range(0..SHARED_KEYS);

@@ -10,10 +10,10 @@ use tokio::time::Instant;
 
 use super::super::board::{count, histogram};
 use super::super::cluster::Cluster;
-use super::super::links::Way;
+use super::super::links::CutDirection;
 use super::super::shape::REGIONS;
-use super::actor::{Actor, Desk};
-use super::{CUT_REGION, Figures, milliseconds};
+use super::actor::{Actor, SharedRunState};
+use super::{CUT_REGION, SmokeResults, milliseconds};
 
 /// How long an operation may take that must succeed.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -22,10 +22,16 @@ const DEADLINE: Duration = Duration::from_secs(5);
 const ROUNDS: usize = 200;
 
 /// Cuts what the region sends, measures eventual operations in every region, and heals the cut.
-pub(super) async fn run(cluster: &Cluster, desk: &Arc<Desk>, figures: &mut Figures) -> Result<()> {
+pub(super) async fn run(
+    cluster: &Cluster,
+    desk: &Arc<SharedRunState>,
+    figures: &mut SmokeResults,
+) -> Result<()> {
     let region = REGIONS[CUT_REGION];
     desk.history.nemesis(&format!("cut {region} (outbound)"));
-    cluster.links.set(CUT_REGION, None, Way::Outbound, true);
+    cluster
+        .links
+        .set(CUT_REGION, None, CutDirection::Outbound, true);
     let (mut puts, mut gets) = (Vec::new(), Vec::new());
     for (region, name) in REGIONS.iter().enumerate() {
         let measured = measure(desk, region).await;
@@ -40,14 +46,19 @@ pub(super) async fn run(cluster: &Cluster, desk: &Arc<Desk>, figures: &mut Figur
         )));
     }
     desk.history.nemesis(&format!("heal {region} (outbound)"));
-    cluster.links.set(CUT_REGION, None, Way::Outbound, false);
+    cluster
+        .links
+        .set(CUT_REGION, None, CutDirection::Outbound, false);
     figures.insert("one_way_cut_put_p50_ms".to_owned(), puts.into());
     figures.insert("one_way_cut_get_p50_ms".to_owned(), gets.into());
     Ok(())
 }
 
 /// Times of eventual puts and gets as the caller sees them, in microseconds.
-async fn measure(desk: &Arc<Desk>, region: usize) -> Result<(Histogram<u64>, Histogram<u64>)> {
+async fn measure(
+    desk: &Arc<SharedRunState>,
+    region: usize,
+) -> Result<(Histogram<u64>, Histogram<u64>)> {
     let mut actor = Actor::new(desk, region, DEADLINE);
     let key = format!("{}/one way/{}", desk.history.run(), REGIONS[region]);
     let (mut puts, mut gets) = (histogram(3), histogram(3));

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use tokio::time::sleep;
 
 use super::super::cluster::Cluster;
-use super::Figures;
+use super::SmokeResults;
 
 /// How long the pairs are watched. Longer than a few heartbeats.
 const WATCHED: Duration = Duration::from_secs(4);
@@ -19,7 +19,7 @@ const SETTLED: Duration = Duration::from_secs(1);
 const PAIR_BYTES_MAX: u64 = 1024;
 
 /// Counts what passes through the links of the busiest pair of nodes in different regions.
-pub(super) async fn run(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
+pub(super) async fn run(cluster: &Cluster, figures: &mut SmokeResults) -> Result<()> {
     sleep(SETTLED).await;
     let before = cluster.links.bytes_by_pair();
     sleep(WATCHED).await;
