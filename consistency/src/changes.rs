@@ -288,8 +288,8 @@ impl Reading<'_> {
             let (told_before, mut told_bytes) = (self.changes.len(), 0);
             for change in &entry.changes {
                 match self.filter.passes(&change.row) {
-                    true if self.resolved.is_strong => self.tell_chosen(change, (region, hlc)),
-                    true => self.tell(change, (region, hlc))?,
+                    true if self.resolved.is_strong => self.tell_chosen(change, region, hlc),
+                    true => self.tell(change, region, hlc)?,
                     false => {}
                 }
             }
@@ -312,7 +312,7 @@ impl Reading<'_> {
     }
 
     /// Tells one change of an entry, unless it is no news.
-    fn tell(&mut self, change: &Change, (region, hlc): (RegionId, Hlc)) -> Result<(), Damaged> {
+    fn tell(&mut self, change: &Change, region: RegionId, hlc: Hlc) -> Result<(), Damaged> {
         let (row, stamp) = (&change.row, change.state.stamp().copied());
         let repeats = self.resolved.rules.broken(Mutant::ToldAtEachEntry);
         if !self.told.insert((row.clone(), stamp)) && !repeats {
@@ -325,7 +325,7 @@ impl Reading<'_> {
             return Ok(());
         }
         let state = shown.map_or(&change.state, |it| &it.state);
-        let mut told = self.version(row, state, (Some(region), hlc), self.ended_by);
+        let mut told = self.version(row, state, Some(region), hlc, self.ended_by);
         if stamp.is_none() {
             match shown {
                 Some(record) => self.seen.join(&record.context()),
@@ -360,7 +360,8 @@ impl Reading<'_> {
         &self,
         row: &Row,
         state: &State,
-        beside: (Option<RegionId>, Hlc),
+        region: Option<RegionId>,
+        hlc: Hlc,
         moment: Hlc,
     ) -> RowChange {
         // A total beyond 64 bits is shown to nobody.
@@ -370,7 +371,7 @@ impl Reading<'_> {
             found => (Kind::Put, found.unwrap_or(Found::Nothing)),
         };
         let written = |it: &Stamp| (self.resolved.topology.region_of(it.writer()), it.hlc);
-        let (region, hlc) = state.stamp().map_or(beside, written);
+        let (region, hlc) = state.stamp().map_or((region, hlc), written);
         RowChange {
             kind,
             row: row.clone(),

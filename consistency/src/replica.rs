@@ -229,7 +229,7 @@ impl Replica {
         let clocks = moving::established(&topology, configuration.as_ref());
         let first_number = first_number(opened.start);
         let replica = Replica {
-            time: time::Time::new(me.node, clocks, rules, (stored.clock, stored.agreed), now),
+            time: time::Time::new(me.node, clocks, rules, stored.clock, stored.agreed, now),
             clock: stored.resumed_clock(rules),
             strong: strong::Strong::default(),
             eventual: eventual::Eventual::new(stored.clock),
@@ -238,7 +238,8 @@ impl Replica {
             membership: membership::Membership::open(
                 &mut stored,
                 configuration,
-                (opened, rules),
+                opened,
+                rules,
                 reader,
             )?,
             upkeep: maintenance::Upkeep::open(reader),

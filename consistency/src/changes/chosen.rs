@@ -16,7 +16,7 @@ pub(super) fn chosen(change: &Change, rules: Rules) -> Option<Stamp> {
 
 /// Whether a chosen version, in an entry of some clock, makes another one no news. Versions begin anew when a deletion is forgotten:
 /// but who logs a later value of a row has taken over the clock of the earlier one.
-pub(super) fn outdoes((told, logged): (Stamp, Hlc), version: &Stamp, rules: Rules) -> bool {
+pub(super) fn outdoes(told: Stamp, logged: Hlc, version: &Stamp, rules: Rules) -> bool {
     match rules.broken(Mutant::OlderChosenTold) {
         true => told == *version,
         false => told >= *version && logged >= version.hlc,
@@ -25,11 +25,11 @@ pub(super) fn outdoes((told, logged): (Stamp, Hlc), version: &Stamp, rules: Rule
 
 impl Reading<'_> {
     /// Tells one change of an entry, if it is chosen and news.
-    pub(super) fn tell_chosen(&mut self, change: &Change, (region, hlc): (RegionId, Hlc)) {
+    pub(super) fn tell_chosen(&mut self, change: &Change, region: RegionId, hlc: Hlc) {
         let (row, rules) = (&change.row, self.resolved.rules);
         let is_news = |it: &Stamp| {
             let newest = self.newest.get(row);
-            !newest.is_some_and(|told| outdoes(*told, it, rules))
+            !newest.is_some_and(|(told, logged)| outdoes(*told, *logged, it, rules))
         };
         let Some(stamp) = chosen(change, rules).filter(is_news) else {
             return;
@@ -38,7 +38,7 @@ impl Reading<'_> {
         if self.may_be_told(&stamp) {
             self.doubtful.push((self.changes.len(), stamp));
         }
-        let told = self.version(row, &change.state, (Some(region), hlc), self.ended_by);
+        let told = self.version(row, &change.state, Some(region), hlc, self.ended_by);
         self.changes.push(told);
     }
 }

@@ -155,7 +155,7 @@ impl Reading<'_> {
             let is_told = next.has_told(&record.touched)
                 || self.resolved.rules.broken(Mutant::EndsBeforeTold);
             if record.state.expires_at() == ends_at && is_told {
-                let end = self.version(&row, &record.state, (None, ends_at), until);
+                let end = self.version(&row, &record.state, None, ends_at, until);
                 self.seen.pass(ends_at);
                 self.changes.push(RowChange {
                     hlc: ends_at,

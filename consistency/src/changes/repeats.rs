@@ -29,10 +29,10 @@ impl Reading<'_> {
     }
 
     /// Whether a version is no news to who has passed a change of its row, in an entry of some clock.
-    fn has_told(&self, (change, logged): (&Change, Hlc), version: &Stamp) -> bool {
+    fn has_told(&self, change: &Change, logged: Hlc, version: &Stamp) -> bool {
         let rules = self.resolved.rules;
         match self.resolved.is_strong {
-            true => chosen(change, rules).is_some_and(|it| outdoes((it, logged), version, rules)),
+            true => chosen(change, rules).is_some_and(|it| outdoes(it, logged, version, rules)),
             false => change.state.stamp() == Some(version),
         }
     }
@@ -68,7 +68,7 @@ impl Reading<'_> {
                         continue;
                     };
                     let repeats =
-                        of_row.extract_if(.., |it| self.has_told((change, entry.hlc), &it.0));
+                        of_row.extract_if(.., |it| self.has_told(change, entry.hlc, &it.0));
                     repeats.for_each(|(_, place)| is_repeat[place] = true);
                     if of_row.is_empty() {
                         versions.remove(&change.row);

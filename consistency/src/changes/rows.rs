@@ -46,8 +46,8 @@ impl Reading<'_> {
         let row = Row::from_bytes(Bytes::copy_from_slice(key));
         if let Some(row) = row.filter(|it| !it.is_internal()) {
             let last = record.touched.iter().max_by_key(|it| it.1);
-            let touched = (last.map(|it| it.0), record.touched.newest());
-            let mut told = self.version(&row, &record.state, touched, self.resolved.moment);
+            let (region, hlc) = (last.map(|it| it.0), record.touched.newest());
+            let mut told = self.version(&row, &record.state, region, hlc, self.resolved.moment);
             if told.kind == Kind::Put {
                 told.kind = Kind::Row;
                 bytes = bytes.max(told.size());

@@ -180,7 +180,7 @@ impl Replica {
                 have,
                 after,
                 retired,
-            } => self.on_pull(turn, from, shard, (&have, retired), after),
+            } => self.on_pull(turn, from, shard, &have, retired, after),
             Message::Entries {
                 shard,
                 runs,

@@ -70,7 +70,8 @@ impl Membership {
     pub(super) fn open(
         stored: &mut start::Stored,
         configuration: Option<Arc<Configuration>>,
-        (opened, rules): (Opened, Rules),
+        opened: Opened,
+        rules: Rules,
         reader: &dyn Reader,
     ) -> Result<Membership, Damaged> {
         Ok(Membership {

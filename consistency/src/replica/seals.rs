@@ -4,7 +4,25 @@ use std::collections::BTreeMap;
 
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::NodeId;
+use crate::message::Sealing;
 use crate::version::{Ballot, Origin};
+
+/// Identifies one attempt to seal the logs of a writer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SealAttemptId {
+    pub(crate) writer: NodeId,
+    pub(crate) ballot: Ballot,
+}
+
+impl SealAttemptId {
+    /// Returns the attempt that a message belongs to.
+    pub(crate) fn of(message: &Sealing) -> SealAttemptId {
+        SealAttemptId {
+            writer: message.writer,
+            ballot: message.ballot,
+        }
+    }
+}
 
 /// That of one writer. Every writer begins in the term [`Ballot::ZERO`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -63,7 +63,8 @@ impl<'a> Turn<'a> {
     pub(crate) fn scan(
         &self,
         family: Family,
-        (from, to): (&Bytes, &Bytes),
+        from: &Bytes,
+        to: &Bytes,
         visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
     ) -> Result<(), Damaged> {
         if from >= to {

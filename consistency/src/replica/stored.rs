@@ -60,7 +60,7 @@ pub(crate) fn read_page(
     let (mut records, mut more): (Vec<(Bytes, Bytes)>, _) = (Vec::new(), false);
     // Where the rows of the newest partition key begin, and what may still come to end with all of them.
     let (mut key_from, mut spare) = (0, room);
-    turn.scan(family, (&from, &to), &mut |key, value| {
+    turn.scan(family, &from, &to, &mut |key, value| {
         let bytes = key.len() + value.len();
         let goes_on = |(last, _): &(Bytes, Bytes)| partition_prefix(last) == partition_prefix(key);
         if !records.last().is_some_and(goes_on) {
@@ -131,12 +131,13 @@ pub(crate) fn read_run(
 pub(crate) fn delete_behind(
     turn: &mut Turn<'_>,
     family: Family,
-    (shard, after): (ShardId, &Bytes),
+    shard: ShardId,
+    after: &Bytes,
     room: &mut usize,
 ) -> Result<Option<Bytes>, Damaged> {
     let mut keys = Vec::new();
     let scanned = range_behind(shard, after).map_or(Ok(()), |(from, to)| {
-        turn.scan(family, (&from, &to), &mut |key, _| {
+        turn.scan(family, &from, &to, &mut |key, _| {
             keys.push(Bytes::copy_from_slice(key));
             match keys.len() < *room {
                 true => ControlFlow::Continue(()),

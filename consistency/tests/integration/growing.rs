@@ -200,9 +200,11 @@ mod copying {
     /// Has some nodes join over a link that breaks so often, and returns the bytes that it has carried.
     fn grow(
         play: &mut Play,
-        (nodes, replicas): (&str, u16),
+        nodes: &str,
+        replicas: u16,
         new: &[u16],
-        (speed, breaks): (f64, u32),
+        speed: f64,
+        breaks: u32,
     ) -> usize {
         let old: Vec<NodeId> = play.cluster.machines.keys().copied().collect();
         play.cluster.post.inlet = Some(inlet(new, speed));
@@ -247,9 +249,11 @@ mod copying {
         let mut play = filled("a1,b1,c1", 1);
         let carried = grow(
             &mut play,
-            ("a1,b1,c1,d1", 1),
+            "a1,b1,c1,d1",
+            1,
             &[15],
-            (LINK_BYTES_PER_SECOND, 10),
+            LINK_BYTES_PER_SECOND,
+            10,
         );
         is_at_most(1.05, carried, ROWS);
     }
@@ -259,12 +263,7 @@ mod copying {
         let old = "a1,a2,a3,b1,b2,b3";
         let mut play = filled(old, 3);
         let all = format!("{old},d1,d2,d3");
-        let carried = grow(
-            &mut play,
-            (&all, 3),
-            &[15, 16, 17],
-            (LINK_BYTES_PER_SECOND, 0),
-        );
+        let carried = grow(&mut play, &all, 3, &[15, 16, 17], LINK_BYTES_PER_SECOND, 0);
         is_at_most(1.1, carried, ROWS);
     }
 
@@ -317,9 +316,11 @@ mod copying {
         let mut play = filled("a1,a2,a3,b1,c1", 1);
         let carried = grow(
             &mut play,
-            ("a1,a2,a3,a4,a5,b1,c1", 1),
+            "a1,a2,a3,a4,a5,b1,c1",
+            1,
             &[3, 4],
-            (LAN_BYTES_PER_SECOND, 0),
+            LAN_BYTES_PER_SECOND,
+            0,
         );
         let first = play.cluster.machines[&NodeId(0)].replica.as_ref().unwrap();
         let topology = &first.configuration().unwrap().topology;

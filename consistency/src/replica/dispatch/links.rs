@@ -173,7 +173,7 @@ impl Replica {
         (peer.takes_more, peer.applied) = (heartbeat.takes_more, heartbeat.applied);
         // Relative to a heartbeat we never saw: neither believed nor echoed, so that the next lists all.
         if heartbeat.since <= processed {
-            self.believe_heartbeat(turn, from, heartbeat, (hlc, sent_at));
+            self.believe_heartbeat(turn, from, heartbeat, hlc, sent_at);
             self.end_lateness(turn, from);
         }
         if newly_lost {

@@ -63,7 +63,7 @@ impl Replica {
                 .quota(turn, row)
                 .map_err(|damage| self.meet_damage(turn, damage))?;
             if self.own_share(row, &quota) < amount {
-                self.ask_for_shares(turn, id, (row.clone(), amount), &quota)?;
+                self.ask_for_shares(turn, id, row.clone(), amount, &quota)?;
                 return Ok(false);
             }
         }
@@ -128,7 +128,8 @@ impl Replica {
     pub(crate) fn with_inherited(
         &self,
         mut change: Quota,
-        (row, quota): (&Row, &Quota),
+        row: &Row,
+        quota: &Quota,
         origin: Origin,
     ) -> Result<Quota, Overflow> {
         let is_sure = self.votes() && !self.awaits_late_writes();
@@ -164,7 +165,8 @@ impl Replica {
         &mut self,
         turn: &mut Turn<'_>,
         id: JobId,
-        (row, amount): (Row, u64),
+        row: Row,
+        amount: u64,
         quota: &Quota,
     ) -> Result<(), Refusal> {
         let left = quota.left().map_err(overflow)?.unsigned_abs();
@@ -316,7 +318,7 @@ impl Replica {
             };
             change.merge(&gift);
         }
-        let Ok(change) = self.with_inherited(change, (&row, quota), origin) else {
+        let Ok(change) = self.with_inherited(change, &row, quota, origin) else {
             return;
         };
         let shard = row.shard();

@@ -141,7 +141,7 @@ impl Replica {
                 }
             }
         };
-        turn.scan(Family::Data, (&scan.from, &scan.to), &mut visit)
+        turn.scan(Family::Data, &scan.from, &scan.to, &mut visit)
             .map_err(|damage| self.meet_damage(turn, damage))?;
         if let Some(damage) = damage {
             return Err(self.meet_damage(turn, damage));
@@ -214,8 +214,13 @@ impl Replica {
         let mut context = self.session_base(request);
         context.raise(self.me.region, hlc);
         if let Some(request_id) = request.request_id {
-            let told = (dot, answer.clone(), context.clone());
-            self.eventual.recent.remember_here(row, request_id, told);
+            self.eventual.recent.remember_here(
+                row,
+                request_id,
+                dot,
+                answer.clone(),
+                context.clone(),
+            );
         }
         let mut entry = self.own_entry(request, hlc, changes);
         if self.was_deleted(turn, &request.command) {
@@ -322,7 +327,7 @@ impl Replica {
                 let quota = self.logged_quota(row, before);
                 let change = quota.plus(dot.origin, *amount).map_err(overflow)?;
                 State::Quota(
-                    self.with_inherited(change, (row, &quota), dot.origin)
+                    self.with_inherited(change, row, &quota, dot.origin)
                         .map_err(overflow)?,
                 )
             }

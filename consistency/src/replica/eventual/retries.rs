@@ -145,8 +145,15 @@ impl Recent {
     }
 
     /// A request was taken here.
-    pub(crate) fn remember_here(&mut self, row: Row, id: RequestId, told: (Dot, Answer, Context)) {
-        let here = Some(told);
+    pub(crate) fn remember_here(
+        &mut self,
+        row: Row,
+        id: RequestId,
+        dot: Dot,
+        answer: Answer,
+        context: Context,
+    ) {
+        let here = Some((dot, answer, context));
         self.remember(row, Taken { id, here });
     }
 

@@ -246,7 +246,7 @@ impl Replica {
         let (from, to) = range_behind(shard, after)?;
         let (spreading, now) = (&mut self.eventual.spreading, turn.now.monotonic);
         let mut last = None;
-        let read = turn.scan(Family::Data, (&from, &to), &mut |key, record| {
+        let read = turn.scan(Family::Data, &from, &to, &mut |key, record| {
             *room = room.saturating_sub(key.len() + record.len());
             let key = Bytes::copy_from_slice(key);
             if let Some(row) = Row::from_bytes(key.clone()).filter(|it| !it.is_internal()) {

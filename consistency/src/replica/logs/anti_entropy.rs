@@ -230,7 +230,8 @@ impl Replica {
         turn: &mut Turn<'_>,
         from: NodeId,
         shard: ShardId,
-        (runs, more): (Vec<Run>, bool),
+        runs: Vec<Run>,
+        more: bool,
     ) {
         let statements = self.statements(turn, shard);
         self.send(

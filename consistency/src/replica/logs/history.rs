@@ -226,7 +226,8 @@ impl Replica {
     pub(super) fn add_to_history(
         &mut self,
         turn: &mut Turn<'_>,
-        (shard, origin): (ShardId, Origin),
+        shard: ShardId,
+        origin: Origin,
         before: Seq,
         bytes: u64,
     ) {
@@ -246,7 +247,8 @@ impl Replica {
     pub(crate) fn begin_history(
         &mut self,
         turn: &mut Turn<'_>,
-        (shard, origin): (ShardId, Origin),
+        shard: ShardId,
+        origin: Origin,
         begin: Place,
     ) {
         if self.keeps_history() && !self.rules.broken(Mutant::CopyKeepsHistory) {

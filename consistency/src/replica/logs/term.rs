@@ -10,7 +10,7 @@ use crate::message::{Message, SealStep, Sealing, Tail};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Committers;
-use crate::replica::seals::{Seal, Seals, term_of};
+use crate::replica::seals::{Seal, SealAttemptId, Seals, term_of};
 use crate::replica::step::Turn;
 use crate::replica::stored::read_named;
 use crate::replica::{Replica, Standing};
@@ -127,7 +127,8 @@ impl Replica {
     pub(crate) fn keep_seal(
         &mut self,
         turn: &mut Turn<'_>,
-        (shard, writer): (ShardId, NodeId),
+        shard: ShardId,
+        writer: NodeId,
         seal: Seal,
     ) {
         let Some(held) = self
@@ -152,11 +153,7 @@ impl Replica {
     }
 
     /// The seal with a ballot promised; `None` where a higher one is. Who promises one of the writer itself vouches for it no more.
-    pub(crate) fn promising(
-        &self,
-        (shard, writer): (ShardId, NodeId),
-        ballot: Ballot,
-    ) -> Option<Seal> {
+    pub(crate) fn promising(&self, shard: ShardId, writer: NodeId, ballot: Ballot) -> Option<Seal> {
         let seal = self.seal_of(shard, writer);
         let ends_word = ballot == term_of(writer, ballot.n)
             && writer != self.me.node
@@ -172,7 +169,8 @@ impl Replica {
     pub(crate) fn knowing(
         &mut self,
         turn: &mut Turn<'_>,
-        (shard, writer): (ShardId, NodeId),
+        shard: ShardId,
+        writer: NodeId,
         mut seal: Seal,
         chosen: Ballot,
     ) -> Seal {
@@ -196,7 +194,7 @@ impl Replica {
         origin: Origin,
         number: u64,
     ) -> bool {
-        let (log, writer) = ((shard, origin.node), origin.node);
+        let writer = origin.node;
         if self.keeps_roster(shard) {
             return self.takes_by_roster(turn, shard, origin, number);
         }
@@ -204,12 +202,12 @@ impl Replica {
             return false;
         }
         let term = term_of(writer, number & !SEALED);
-        let Some(seal) = self.promising(log, term) else {
-            self.refuse_seal(turn, (writer, writer), term, &[shard]);
+        let Some(seal) = self.promising(shard, writer, term) else {
+            self.refuse_seal(turn, writer, writer, term, &[shard]);
             return self.rules.broken(Mutant::OldSeals);
         };
-        let seal = self.knowing(turn, log, seal, term);
-        self.keep_seal(turn, log, seal);
+        let seal = self.knowing(turn, shard, writer, seal, term);
+        self.keep_seal(turn, shard, writer, seal);
         true
     }
 
@@ -243,7 +241,8 @@ impl Replica {
     pub(crate) fn refuse_seal(
         &mut self,
         turn: &mut Turn<'_>,
-        (to, writer): (NodeId, NodeId),
+        to: NodeId,
+        writer: NodeId,
         ballot: Ballot,
         shards: &[ShardId],
     ) {
@@ -252,7 +251,13 @@ impl Replica {
             ..Tail::of(*shard)
         };
         let tails = shards.iter().map(promised).collect();
-        self.say_seal(turn, to, (writer, ballot), SealStep::Refused, tails);
+        self.say_seal(
+            turn,
+            to,
+            SealAttemptId { writer, ballot },
+            SealStep::Refused,
+            tails,
+        );
     }
 
     /// Says something about a seal, unless it is of no shard.
@@ -260,10 +265,11 @@ impl Replica {
         &mut self,
         turn: &mut Turn<'_>,
         to: NodeId,
-        (writer, ballot): (NodeId, Ballot),
+        attempt: SealAttemptId,
         step: SealStep,
         tails: Vec<Tail>,
     ) {
+        let SealAttemptId { writer, ballot } = attempt;
         if !tails.is_empty() {
             self.send(
                 turn,

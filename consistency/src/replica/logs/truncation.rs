@@ -140,7 +140,7 @@ impl Replica {
                 false => log.applied.saturating_sub(self.retention.lacking),
             };
             if needless < log.applied {
-                lacking = lacking.max(self.too_old(turn, shard, (*origin, log)));
+                lacking = lacking.max(self.too_old(turn, shard, *origin, log));
             }
             if origin.node == self.me.node {
                 lacking = lacking.min(elsewhere.somewhere);
@@ -152,7 +152,7 @@ impl Replica {
     }
 
     /// Up to where a log's entries are so old that they are kept for nobody.
-    fn too_old(&self, turn: &Turn<'_>, shard: ShardId, (origin, log): (Origin, &LogState)) -> Seq {
+    fn too_old(&self, turn: &Turn<'_>, shard: ShardId, origin: Origin, log: &LogState) -> Seq {
         let young = turn.now.oldest_kept(self.retention.age);
         let is_old = |seq: Seq| {
             let entry = turn.load::<Entry>(Family::Log, &layout::entry(shard, origin, seq));
@@ -204,7 +204,7 @@ impl Replica {
             let before = std::mem::replace(&mut log.dropped, upto);
             log.bytes -= bytes;
             turn.move_log(shard, origin);
-            self.add_to_history(turn, (shard, origin), before, bytes);
+            self.add_to_history(turn, shard, origin, before, bytes);
         }
     }
 

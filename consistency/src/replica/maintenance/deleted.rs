@@ -81,7 +81,7 @@ impl Replica {
             let Some((shard, after)) = seen.or_else(|| self.next_deleted(turn)) else {
                 break;
             };
-            let (rows, last) = self.find_in(turn, (shard, after.clone()), &mut room)?;
+            let (rows, last) = self.find_in(turn, shard, after.clone(), &mut room)?;
             // Also a shard without rows takes a search of the store, and after a start all that were ever written are due.
             room = room.saturating_sub(COLLECT_ROW_BYTES);
             self.upkeep.collection.search.seen = last.map(|last| (shard, last));
@@ -123,7 +123,8 @@ impl Replica {
     fn find_in(
         &mut self,
         turn: &Turn<'_>,
-        (shard, after): (ShardId, Bytes),
+        shard: ShardId,
+        after: Bytes,
         room: &mut usize,
     ) -> Result<Looked, Damaged> {
         let mut rows = Vec::new();
@@ -138,7 +139,7 @@ impl Replica {
         }
         let before = turn.now.oldest_kept(self.retention.deleted);
         let mut first: Option<Hlc> = None;
-        let looked = look_at_rows(turn, (shard, &after), room, &mut |row, record| {
+        let looked = look_at_rows(turn, shard, &after, room, &mut |row, record| {
             if let Some(since) = record.ends() {
                 first = Some(first.map_or(since, |first| first.min(since)));
                 if since < before {
@@ -196,7 +197,8 @@ impl Replica {
 /// Shows a shard's rows behind `after` while there is room and `go_on` says so; the last one shown, or `None` at the end.
 fn look_at_rows(
     turn: &Turn<'_>,
-    (shard, after): (ShardId, &Bytes),
+    shard: ShardId,
+    after: &Bytes,
     room: &mut usize,
     go_on: &mut dyn FnMut(Row, Record) -> bool,
 ) -> Result<Option<Bytes>, Damaged> {
@@ -204,7 +206,7 @@ fn look_at_rows(
         return Ok(None);
     };
     let (mut last, mut failed) = (None, None);
-    turn.scan(Family::Data, (&from, &to), &mut |key, value| {
+    turn.scan(Family::Data, &from, &to, &mut |key, value| {
         if *room == 0 || last.as_ref().is_some_and(|(_, more)| !more) {
             return ControlFlow::Break(());
         }

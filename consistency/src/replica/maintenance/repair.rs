@@ -449,7 +449,7 @@ impl Replica {
                 if let Some(answer) = self.upkeep.repairs.answered.get_mut(&(with, number)) {
                     answer.patience.wait(now);
                     answer.sketch = Some(Sketch { rows, symbols });
-                    self.send_symbols(turn, (with, number), 0..REPAIR_SYMBOLS_FIRST);
+                    self.send_symbols(turn, with, number, 0..REPAIR_SYMBOLS_FIRST);
                 }
             }
             Job::Find { .. } if pass.led => {
@@ -508,7 +508,7 @@ impl Replica {
             |items: &[Item]| -> BTreeSet<u32> { items.iter().copied().map(hash_of).collect() };
         let (here, there) = (hashes(&differing.here), hashes(&differing.there));
         let rows = here.union(&there).count() as u64;
-        self.exchange(turn, number, rows, (Some(here), Some(there)));
+        self.exchange(turn, number, rows, Some(here), Some(there));
     }
 
     /// Too many differ to be told apart.
@@ -517,7 +517,7 @@ impl Replica {
         let rows = led
             .and_then(|led| led.ours.as_ref())
             .map_or(0, |it| it.rows);
-        self.exchange(turn, number, rows.max(1), (None, None));
+        self.exchange(turn, number, rows.max(1), None, None);
     }
 
     /// Sends rows `here`, and asks for those `there`: all where none are named.
@@ -526,7 +526,8 @@ impl Replica {
         turn: &mut Turn<'_>,
         number: u64,
         rows: u64,
-        (here, there): (Option<BTreeSet<u32>>, Option<BTreeSet<u32>>),
+        here: Option<BTreeSet<u32>>,
+        there: Option<BTreeSet<u32>>,
     ) {
         let Some(led) = self.upkeep.repairs.led.get_mut(&number) else {
             return;
@@ -598,7 +599,8 @@ impl Replica {
                     number,
                     secret: secret(key),
                 };
-                self.on_compare(turn, name, shards, applied, urgent);
+                let (first, last) = shards;
+                self.on_compare(turn, name, first, last, applied, urgent);
             }
             Repair::Later { number } => {
                 if self.led_with(from, number).is_some() {
@@ -620,16 +622,16 @@ impl Replica {
                 }
             }
             Repair::More { number, first, end } => {
-                self.send_symbols(turn, (from, number), first..end);
+                self.send_symbols(turn, from, number, first..end);
             }
-            Repair::Send { number, rows } => self.send_rows(turn, (from, number), rows),
-            Repair::Rows { number, rows, last } => self.on_rows(turn, (from, number), rows, last),
+            Repair::Send { number, rows } => self.send_rows(turn, from, number, rows),
+            Repair::Rows { number, rows, last } => self.on_rows(turn, from, number, rows, last),
             Repair::Fetch { rows } => self.on_fetch(turn, from, rows),
             Repair::Fetched {
                 rows,
                 ends,
                 retired,
-            } => self.on_fetched(turn, from, rows, (&ends, retired)),
+            } => self.on_fetched(turn, from, rows, &ends, retired),
         }
     }
 
@@ -637,7 +639,8 @@ impl Replica {
     fn on_rows(
         &mut self,
         turn: &mut Turn<'_>,
-        (from, number): (NodeId, u64),
+        from: NodeId,
+        number: u64,
         rows: Vec<Sent>,
         last: bool,
     ) {
@@ -660,7 +663,8 @@ impl Replica {
         &mut self,
         turn: &mut Turn<'_>,
         name: Name,
-        (first, last): (ShardId, ShardId),
+        first: ShardId,
+        last: ShardId,
         applied: Seq,
         urgent: bool,
     ) {
@@ -697,10 +701,11 @@ impl Replica {
     fn send_symbols(
         &mut self,
         turn: &mut Turn<'_>,
-        name: (NodeId, u64),
+        with: NodeId,
+        number: u64,
         range: std::ops::Range<u32>,
     ) {
-        let Some(answer) = self.upkeep.repairs.answered.get_mut(&name) else {
+        let Some(answer) = self.upkeep.repairs.answered.get_mut(&(with, number)) else {
             return;
         };
         let Some(sketch) = &answer.sketch else {
@@ -708,7 +713,6 @@ impl Replica {
         };
         answer.patience.wait(turn.now.monotonic);
         let (rows, symbols) = (sketch.rows, sketch.symbols.part(range));
-        let (with, number) = name;
         if !symbols.range().is_empty() {
             let answer = Repair::Symbols {
                 number,
@@ -720,8 +724,8 @@ impl Replica {
     }
 
     /// A peer asks for rows.
-    fn send_rows(&mut self, turn: &Turn<'_>, name: (NodeId, u64), rows: Option<Vec<u32>>) {
-        let answer = self.upkeep.repairs.answered.get_mut(&name);
+    fn send_rows(&mut self, turn: &Turn<'_>, with: NodeId, number: u64, rows: Option<Vec<u32>>) {
+        let answer = self.upkeep.repairs.answered.get_mut(&(with, number));
         if let Some(answer) = answer.filter(|answer| answer.sketch.is_some()) {
             answer.sketch = None;
             answer.patience = Patience::new(turn.now.monotonic);

@@ -212,7 +212,7 @@ impl Replica {
             true if due.is_empty() => {}
             true => self.propose_seal(turn, writer, &due),
             // It is back, and may not know.
-            false => self.refuse_seal(turn, (writer, writer), Ballot::ZERO, &due),
+            false => self.refuse_seal(turn, writer, writer, Ballot::ZERO, &due),
         }
     }
 
@@ -318,13 +318,14 @@ impl Replica {
         }
         self.give_up_rest(turn);
         let promised = self.fresh_seal(turn);
-        for log @ (shard, writer) in self.logs_with_seals() {
+        for (shard, writer) in self.logs_with_seals() {
             if !self.keeps_roster(shard) {
                 self.cut_logs(turn, writer, &Tail::of(shard));
             }
             self.keep_seal(
                 turn,
-                log,
+                shard,
+                writer,
                 Seal {
                     promised,
                     ..Seal::default()

@@ -211,7 +211,7 @@ impl Replica {
         if let Some(peer) = peer
             && let Some(left) = self.membership.fetches_mut().waiting.remove(&shard)
         {
-            self.fetch_page(turn, (shard, left), peer, Votes::Ballots);
+            self.fetch_page(turn, shard, left, peer, Votes::Ballots);
         }
     }
 
@@ -229,7 +229,8 @@ impl Replica {
     fn fetch_page(
         &mut self,
         turn: &mut Turn<'_>,
-        (shard, left): (ShardId, Left),
+        shard: ShardId,
+        left: Left,
         peer: NodeId,
         votes: Votes,
     ) {
@@ -319,7 +320,7 @@ impl Replica {
         if let Some(next) = page.next.filter(|_| taken.is_some()) {
             asked.left.insert(from, next);
         }
-        self.fetch_page(turn, (shard, asked.left), from, votes);
+        self.fetch_page(turn, shard, asked.left, from, votes);
     }
 
     fn on_last_page(&mut self, turn: &mut Turn<'_>, from: NodeId, page: Page) {
@@ -379,7 +380,7 @@ impl Replica {
             fetches.wait(shard, asked.left);
             match self.is_lost() {
                 true => self.show_if_fetched(turn, shard),
-                false => self.got_for_stage(turn, (shard, from), &asked.statements),
+                false => self.got_for_stage(turn, shard, from, &asked.statements),
             }
         }
         self.ask_next_holder(turn, shard);

@@ -229,7 +229,8 @@ impl Replica {
         turn: &Turn<'_>,
         from: NodeId,
         heartbeat: &Heartbeat,
-        (hlc, sent_at): (Hlc, Option<Duration>),
+        hlc: Hlc,
+        sent_at: Option<Duration>,
     ) {
         let over_gaps = self.rules.broken(Mutant::HeartbeatOverGap);
         let unknown = self.unknown_rosters(from, &heartbeat.accepted);

@@ -138,7 +138,7 @@ impl Replica {
         for (shard, held) in &read {
             for (region, nodes) in held.placement.writers().regions() {
                 let time = times.entry(*region).or_insert(Hlc(u64::MAX));
-                *time = self.resolved_in((*shard, held), nodes).min(*time);
+                *time = self.resolved_in(*shard, held, nodes).min(*time);
             }
         }
         let was_here = |node| read.iter().any(|it| self.may_have_written(it.1, node));
@@ -181,7 +181,7 @@ impl Replica {
     }
 
     /// Up to when all is applied that the writers of one region wrote to a shard.
-    fn resolved_in(&self, (shard, held): (ShardId, &Shard), writers: &[NodeId]) -> Hlc {
+    fn resolved_in(&self, shard: ShardId, held: &Shard, writers: &[NodeId]) -> Hlc {
         let open = writers.iter().filter(|it| !held.is_closed(**it));
         let closed = open.map(|it| self.closed_timestamp(shard, *it));
         let applied = |origin| held.logs.get(&origin).map_or(Hlc::ZERO, |it| it.hlc);

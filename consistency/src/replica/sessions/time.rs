@@ -138,7 +138,8 @@ impl Time {
         me: NodeId,
         topology: &Topology,
         rules: Rules,
-        (reserved, agreed): (Hlc, Hlc),
+        reserved: Hlc,
+        agreed: Hlc,
         now: Now,
     ) -> Time {
         let stored = |wall_ms| Reached::new(Now { wall_ms, ..now });

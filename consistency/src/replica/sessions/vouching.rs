@@ -55,7 +55,8 @@ impl Replica {
     /// The most that a majority's word for a writer is worth: `own` is this node's, and `of` makes it of what is known of a peer.
     fn vouched<T: Ord + Copy>(
         &self,
-        (shard, writer): (ShardId, NodeId),
+        shard: ShardId,
+        writer: NodeId,
         own: T,
         of: impl Fn(Known) -> Option<T>,
     ) -> Option<T> {
@@ -95,7 +96,7 @@ impl Replica {
 
     /// Up to which clock value a peer's writes to a shard are here on the word of others.
     pub(crate) fn vouched_timestamp(&self, shard: ShardId, writer: NodeId) -> Option<Hlc> {
-        self.vouched((shard, writer), Hlc(u64::MAX), |it| Some(it.hlc))
+        self.vouched(shard, writer, Hlc(u64::MAX), |it| Some(it.hlc))
     }
 
     /// The local time at which that was all of them.
@@ -105,7 +106,7 @@ impl Replica {
         shard: ShardId,
         writer: NodeId,
     ) -> Option<Duration> {
-        self.vouched((shard, writer), now, |it| it.fresh_at)
+        self.vouched(shard, writer, now, |it| it.fresh_at)
     }
 
     /// The same clock value for all shards that a peer writes.

@@ -41,7 +41,7 @@ impl Replica {
                 next,
             } => {
                 if self.may_vote(turn, from, &vote) {
-                    self.on_accept(turn, from, vote, (ballot, next), &value);
+                    self.on_accept(turn, from, vote, ballot, next, &value);
                 }
             }
             Message::Delegate(group) => {
@@ -306,7 +306,8 @@ impl Replica {
         turn: &mut Turn<'_>,
         from: NodeId,
         vote: Vote,
-        (ballot, next): (Ballot, Option<Ballot>),
+        ballot: Ballot,
+        next: Option<Ballot>,
         value: &Arc<StrongValue>,
     ) {
         if vote.round == 0 && self.rules.broken(Mutant::ViewJoinedAtCommit) {

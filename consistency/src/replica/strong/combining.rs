@@ -205,7 +205,7 @@ impl Replica {
         };
         let (there, far) = (peer.round_trip(), peer.region != self.me.region);
         let quorum = peer.quorum.unwrap_or_default();
-        let patience = self.owner_patience(now, (row, owner), bytes);
+        let patience = self.owner_patience(now, row, owner, bytes);
         let Some(group) = self.group_mut(row) else {
             return false;
         };
@@ -235,12 +235,7 @@ impl Replica {
     }
 
     /// How long an owner may take: there and back, the ballot under way and the next one.
-    fn owner_patience(
-        &self,
-        now: Duration,
-        (row, owner): (&Row, NodeId),
-        bytes: usize,
-    ) -> Duration {
+    fn owner_patience(&self, now: Duration, row: &Row, owner: NodeId, bytes: usize) -> Duration {
         let delegated = bytes < DELEGATE_BYTES_MAX / 2 && !self.ways(now, row.shard()).is_empty();
         let ballots = if delegated { 2 } else { 4 };
         let peer = self.peers.get(&owner);
@@ -268,7 +263,7 @@ impl Replica {
         let Some((batch, bytes)) = self.what_to_hand_over(turn, row, group) else {
             return false;
         };
-        let patience = self.owner_patience(now, (row, owner), bytes);
+        let patience = self.owner_patience(now, row, owner, bytes);
         self.set_timer(now + patience, Timer::Attempt(row.clone(), round));
         let away = self.strong.coordinators.get_mut(row).map(|it| &mut it.away);
         let group = away.and_then(|away| away.iter_mut().find(|it| it.round == round));

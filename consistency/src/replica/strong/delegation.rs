@@ -223,7 +223,7 @@ impl Replica {
             &group.errands,
             place,
         ) {
-            Err(nack) => self.refuse_delegate(turn, (group.vote, group.ballot), nack),
+            Err(nack) => self.refuse_delegate(turn, group.vote, group.ballot, nack),
             Ok(Taken::Promised(promises)) => {
                 self.store_promise(turn, &group.vote.row, group.ballot);
                 // The promise before this one may be used: should its store come back shorter, it must be noticed.
@@ -253,7 +253,7 @@ impl Replica {
     }
 
     /// Tells the proposer that a higher ballot is in the way.
-    fn refuse_delegate(&mut self, turn: &mut Turn<'_>, (vote, ballot): (Vote, Ballot), nack: Nack) {
+    fn refuse_delegate(&mut self, turn: &mut Turn<'_>, vote: Vote, ballot: Ballot, nack: Nack) {
         let refusal = Message::Nack {
             vote,
             ballot,
@@ -278,7 +278,7 @@ impl Replica {
         };
         match slot.accept(group.ballot, &group.executed.value, self.rules) {
             Ok(_) => self.pass_back(turn, from, slot, group),
-            Err(nack) => self.refuse_delegate(turn, (group.vote, group.ballot), nack),
+            Err(nack) => self.refuse_delegate(turn, group.vote, group.ballot, nack),
         }
     }
 
@@ -342,7 +342,7 @@ impl Replica {
             self.on_chosen(turn, row);
             return;
         }
-        self.accept_delegated(turn, row, (ballot, made.next), &value);
+        self.accept_delegated(turn, row, ballot, made.next, &value);
     }
 
     /// This node's own vote on what was made of its group; it counts in this step.
@@ -350,7 +350,8 @@ impl Replica {
         &mut self,
         turn: &mut Turn<'_>,
         row: &Row,
-        (ballot, next): (Ballot, Option<Ballot>),
+        ballot: Ballot,
+        next: Option<Ballot>,
         value: &Arc<StrongValue>,
     ) {
         let mut slot = match self.load_slot(turn, row) {

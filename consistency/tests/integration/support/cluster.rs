@@ -390,12 +390,12 @@ impl Cluster {
         if a != b && self.down.insert(pair(a, b)) {
             self.post.cuts.extend([(a, b), (b, a)]);
             self.post.break_inlet(self.now);
-            self.tell_ends((a, b), Event::LinkDown);
+            self.tell_ends(a, b, Event::LinkDown);
         }
     }
 
     /// Tells both ends of a link, if both have joined.
-    fn tell_ends(&mut self, (a, b): (NodeId, NodeId), event: fn(NodeId) -> Event) {
+    fn tell_ends(&mut self, a: NodeId, b: NodeId, event: fn(NodeId) -> Event) {
         if self.machines.contains_key(&a) && self.machines.contains_key(&b) {
             self.feed(a, event(b));
             self.feed(b, event(a));
@@ -406,7 +406,7 @@ impl Cluster {
     pub(crate) fn heal(&mut self) {
         self.post.cuts.clear();
         for (a, b) in std::mem::take(&mut self.down) {
-            self.tell_ends((a, b), Event::LinkUp);
+            self.tell_ends(a, b, Event::LinkUp);
         }
     }
 

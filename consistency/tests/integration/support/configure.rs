@@ -33,13 +33,13 @@ use hansa_consistency::key::{KeyspaceId, NodeId, RegionId};
 use hansa_consistency::topology::Topology;
 
 use super::cluster::{Cluster, topology};
-use super::words::{self, Words};
+use super::words::{self, ClusterSize, Words};
 
 /// For so long a node tries to have a proposal decided.
 const PROPOSED_FOR: Duration = Duration::from_secs(5);
 
 /// Runs one of them in a cluster of so many regions, and nodes in each.
-pub(crate) fn run(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) -> Vec<String> {
+pub(crate) fn run(cluster: &mut Cluster, size: ClusterSize, words: &Words<'_>) -> Vec<String> {
     words.allow(&[
         "keyspaces",
         "lose",
@@ -51,13 +51,18 @@ pub(crate) fn run(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) ->
         "replicas",
         "shards",
     ]);
-    let node = || words::node(words.at(1), shape.1);
+    let node = || words::node(words.at(1), size.per_region);
     match words.at(0) {
-        "configurations" => return shown(cluster, shape, version),
-        "stages" => return shown(cluster, shape, stage),
-        "absences" => return absences(cluster, node(), shape.1),
+        "configurations" => return shown(cluster, size, version),
+        "stages" => return shown(cluster, size, stage),
+        "absences" => return absences(cluster, node(), size.per_region),
         "found" => {
-            let topology = placed(&topology(shape.0, shape.1), shape, words.at(1), words);
+            let topology = placed(
+                &topology(size.regions, size.per_region),
+                size,
+                words.at(1),
+                words,
+            );
             let mut topology = Topology {
                 former: BTreeMap::new(),
                 ..topology
@@ -97,16 +102,16 @@ pub(crate) fn run(cluster: &mut Cluster, shape: (u8, u16), words: &Words<'_>) ->
             }
         }
         "levels" => propose(cluster, node(), Change::DefaultLevels("levels".into())),
-        _ => propose(cluster, node(), other_topology(cluster, shape, words)),
+        _ => propose(cluster, node(), other_topology(cluster, size, words)),
     }
     Vec::new()
 }
 
-fn shown(cluster: &Cluster, shape: (u8, u16), of: fn(&Cluster, NodeId) -> String) -> Vec<String> {
+fn shown(cluster: &Cluster, size: ClusterSize, of: fn(&Cluster, NodeId) -> String) -> Vec<String> {
     let shown = |node: &NodeId| {
         format!(
             "{}={}",
-            words::node_name(*node, shape.1),
+            words::node_name(*node, size.per_region),
             of(cluster, *node)
         )
     };
@@ -151,7 +156,7 @@ fn stage(cluster: &Cluster, node: NodeId) -> String {
 }
 
 /// The topology with these nodes, and each keyspace in all their regions.
-fn placed(before: &Topology, shape: (u8, u16), nodes: &str, words: &Words<'_>) -> Topology {
+fn placed(before: &Topology, size: ClusterSize, nodes: &str, words: &Words<'_>) -> Topology {
     let replicas = words
         .named("replicas")
         .map_or(1, |it| it.parse().expect("a number"));
@@ -159,8 +164,8 @@ fn placed(before: &Topology, shape: (u8, u16), nodes: &str, words: &Words<'_>) -
         regions: BTreeMap::new(),
         ..before.clone()
     };
-    for node in nodes.split(',').map(|it| words::node(it, shape.1)) {
-        let region = RegionId((node.0 / shape.1) as u8);
+    for node in nodes.split(',').map(|it| words::node(it, size.per_region)) {
+        let region = RegionId((node.0 / size.per_region) as u8);
         next.regions.entry(region).or_default().push(node);
     }
     for keyspace in &mut next.keyspaces {
@@ -185,15 +190,17 @@ fn placed(before: &Topology, shape: (u8, u16), nodes: &str, words: &Words<'_>) -
     next
 }
 
-fn other_topology(cluster: &Cluster, shape: (u8, u16), words: &Words<'_>) -> Change {
-    let node = words::node(words.at(1), shape.1);
+fn other_topology(cluster: &Cluster, size: ClusterSize, words: &Words<'_>) -> Change {
+    let node = words::node(words.at(1), size.per_region);
     let known = known(cluster, node).filter(|it| it.is_applied());
     let mut next = (**known.as_ref().map_or(&cluster.topology, |it| &it.topology)).clone();
     if words.at(0) == "move" {
-        next = placed(&next, shape, words.at(2), words);
+        next = placed(&next, size, words.at(2), words);
     }
     if let Some(count) = words.named("keyspaces") {
-        let all = topology(shape.0, shape.1).keyspaces.into_iter();
+        let all = topology(size.regions, size.per_region)
+            .keyspaces
+            .into_iter();
         let added = all.take(count.parse().expect("a number"));
         let homes = words.named("homes").filter(|_| words.at(0) == "propose");
         for mut keyspace in added.skip(next.keyspaces.len()) {
@@ -210,7 +217,11 @@ fn other_topology(cluster: &Cluster, shape: (u8, u16), words: &Words<'_>) -> Cha
     Change::Topology {
         topology: Arc::new(next),
         description: words::bytes(words.at(2)),
-        given_up: BTreeSet::from_iter(words.named("lose").map(|it| words::node(it, shape.1))),
+        given_up: BTreeSet::from_iter(
+            words
+                .named("lose")
+                .map(|it| words::node(it, size.per_region)),
+        ),
         max_rate: words.named("rate").map(|it| it.parse().expect("a number")),
     }
 }

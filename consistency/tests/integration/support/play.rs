@@ -83,7 +83,7 @@ use hansa_consistency::version::{Origin, ShardEpoch};
 use super::cluster::{Cluster, Outcome};
 use super::readers::{self, Readers};
 use super::render;
-use super::words::{self, Words};
+use super::words::{self, ClusterSize, Words};
 
 /// A request whose outcome was not shown yet.
 struct Open {
@@ -98,8 +98,7 @@ struct Open {
 /// A cluster, and what a script remembers.
 pub(crate) struct Play {
     pub(crate) cluster: Cluster,
-    /// Regions, and nodes in each.
-    shape: (u8, u16),
+    size: ClusterSize,
     rules: Rules,
     open: BTreeMap<OpId, Open>,
     sessions: BTreeMap<String, Context>,
@@ -115,13 +114,19 @@ pub(crate) struct Play {
 impl Play {
     /// A cluster of three regions of one node, under these rules.
     pub(crate) fn new(rules: Rules) -> Play {
-        Play::of((3, 1), rules)
+        Play::of(
+            ClusterSize {
+                regions: 3,
+                per_region: 1,
+            },
+            rules,
+        )
     }
 
-    fn of(shape: (u8, u16), rules: Rules) -> Play {
+    fn of(size: ClusterSize, rules: Rules) -> Play {
         Play {
-            cluster: Cluster::new(rules, shape.0, shape.1),
-            shape,
+            cluster: Cluster::new(rules, size.regions, size.per_region),
+            size,
             rules,
             open: BTreeMap::new(),
             sessions: BTreeMap::new(),
@@ -146,7 +151,7 @@ impl Play {
                 Vec::new()
             }
             "propose" | "levels" | "configurations" | "found" | "move" | "join" | "stages"
-            | "absences" | "until" => super::configure::run(&mut self.cluster, self.shape, &words),
+            | "absences" | "until" => super::configure::run(&mut self.cluster, self.size, &words),
             "tick" => self.tick(words::duration(words.at(1))),
             "cut" | "down" | "isolate" | "heal" => self.connect(&words),
             "hold" | "held" | "deliver" | "drop" | "repeat" | "release" => self.mail(&words),
@@ -189,7 +194,13 @@ impl Play {
         let saved = self.saved.take();
         *self = Play {
             saved,
-            ..Play::of((regions, nodes), self.rules)
+            ..Play::of(
+                ClusterSize {
+                    regions,
+                    per_region: nodes,
+                },
+                self.rules,
+            )
         };
         let number = |name| words.named(name).map(|it| it.parse().expect("a number"));
         if [
@@ -243,7 +254,7 @@ impl Play {
     }
 
     fn node(&self, word: &str) -> NodeId {
-        words::node(word, self.shape.1)
+        words::node(word, self.size.per_region)
     }
 
     // --- requests
@@ -448,8 +459,8 @@ impl Play {
         match (words.at(0), words.from(1)) {
             ("heal", []) => self.cluster.heal(),
             ("isolate", [word]) => {
-                let inside = words::nodes(word, self.shape);
-                let all = words::nodes("*", self.shape);
+                let inside = words::nodes(word, self.size);
+                let all = words::nodes("*", self.size);
                 for node in &inside {
                     for other in all.difference(&inside) {
                         self.cluster.disconnect(*node, *other);
@@ -458,8 +469,8 @@ impl Play {
             }
             ("down", [ends]) => {
                 let (a, b) = ends.split_once('-').expect("A-B");
-                for a in words::nodes(a, self.shape) {
-                    for b in words::nodes(b, self.shape) {
+                for a in words::nodes(a, self.size) {
+                    for b in words::nodes(b, self.size) {
                         self.cluster.disconnect(a, b);
                     }
                 }
@@ -474,8 +485,8 @@ impl Play {
     fn cut(&mut self, ends: &str) {
         let both = ends.contains('-');
         let (a, b) = ends.split_once(['-', '>']).expect("A-B or A>B");
-        for a in words::nodes(a, self.shape) {
-            for b in words::nodes(b, self.shape) {
+        for a in words::nodes(a, self.size) {
+            for b in words::nodes(b, self.size) {
                 if a == b {
                     continue;
                 }
@@ -490,7 +501,7 @@ impl Play {
     fn mail(&mut self, words: &Words<'_>) -> Vec<String> {
         words.allow(&[]);
         let now = self.cluster.now;
-        let pattern = || words::pattern(words.at(1), words.at(2), self.shape);
+        let pattern = || words::pattern(words.at(1), words.at(2), self.size);
         match words.at(0) {
             "hold" => self.cluster.post.hold(pattern()),
             "held" => return vec![self.held()],
@@ -513,7 +524,7 @@ impl Play {
     }
 
     fn held(&self) -> String {
-        let name = |node| words::node_name(node, self.shape.1);
+        let name = |node| words::node_name(node, self.size.per_region);
         let mail = self.cluster.post.held.iter().map(|mail| {
             let kind = mail.envelope.message.name();
             format!("{kind} {}>{}", name(mail.envelope.from), name(mail.to))
@@ -540,7 +551,7 @@ impl Play {
             "rewind" => machine.rewind(),
             "restore" => machine.restore(),
             "evict" => {
-                let region = words::nodes(words.at(2), self.shape);
+                let region = words::nodes(words.at(2), self.size);
                 let region = region.first().map(|node| self.cluster.region_of(*node));
                 let region = region.expect("a region");
                 self.cluster.feed(node, Event::Evict(region));
@@ -602,7 +613,7 @@ impl Play {
         let now = self.cluster.now_at(node);
         let repair = replica.expect("it is up").status(now).repair;
         let pair = |(with, pair): (&NodeId, &PairProgress)| {
-            let with = words::node_name(*with, self.shape.1);
+            let with = words::node_name(*with, self.size.per_region);
             let (compared, shards) = (pair.compared, pair.shards);
             let (differing, mended) = (pair.differing, pair.mended);
             format!(
@@ -657,7 +668,7 @@ impl Play {
     }
 
     fn conflicts(&self, node: NodeId) -> String {
-        let name = |node| words::node_name(node, self.shape.1);
+        let name = |node| words::node_name(node, self.size.per_region);
         let mut lines = Vec::new();
         let add = &mut |key: &[u8], record: Bytes| {
             if layout::conflict_number(key).is_some() {
@@ -690,7 +701,7 @@ impl Play {
         disk.scan(Family::Meta, layout::LOGS, end.as_deref(), count)
             .expect("whole");
         let named = logs.iter().map(|(node, logs)| {
-            let name = words::node_name(*node, self.shape.1);
+            let name = words::node_name(*node, self.size.per_region);
             format!("{name}={}", logs.len())
         });
         named.collect::<Vec<_>>().join(" ")
@@ -727,7 +738,7 @@ impl Play {
         let counts = counts.into_iter().filter(|(_, count)| *count > 0);
         let counts = counts.map(|(what, count)| format!(" {what}={count}"));
         let evicted = status.peers.iter().filter(|peer| peer.evicted);
-        let evicted = evicted.map(|peer| words::node_name(peer.node, self.shape.1));
+        let evicted = evicted.map(|peer| words::node_name(peer.node, self.size.per_region));
         let evicted: Vec<String> = evicted.collect();
         let evicted = match evicted.is_empty() {
             true => String::new(),
@@ -751,7 +762,7 @@ impl Play {
         let named = |nodes: &[NodeId]| {
             let names = nodes
                 .iter()
-                .map(|node| words::node_name(*node, self.shape.1));
+                .map(|node| words::node_name(*node, self.size.per_region));
             names.collect::<Vec<_>>().join(",")
         };
         match obstacle {

@@ -24,6 +24,13 @@ const KEYSPACES: [&str; 10] = [
     "bundles",
 ];
 
+/// The number of regions, and of nodes in each region.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClusterSize {
+    pub(crate) regions: u8,
+    pub(crate) per_region: u16,
+}
+
 /// The words of a line: plain ones in order, and `name=value` ones.
 pub(crate) struct Words<'a> {
     line: &'a str,
@@ -106,7 +113,11 @@ pub(crate) fn node_name(node: NodeId, per_region: u16) -> String {
 }
 
 /// One node, a region's nodes (`a` with three nodes each), or all (`*`).
-pub(crate) fn nodes(word: &str, (regions, per_region): (u8, u16)) -> BTreeSet<NodeId> {
+pub(crate) fn nodes(word: &str, size: ClusterSize) -> BTreeSet<NodeId> {
+    let ClusterSize {
+        regions,
+        per_region,
+    } = size;
     let region = |letter: u8| {
         let first = u16::from(letter - b'a') * per_region;
         (first..first + per_region).map(NodeId)
@@ -119,13 +130,13 @@ pub(crate) fn nodes(word: &str, (regions, per_region): (u8, u16)) -> BTreeSet<No
 }
 
 /// `append,accept a>b`: kinds (or `any`), then ends.
-pub(crate) fn pattern(kinds: &str, ends: &str, shape: (u8, u16)) -> Pattern {
+pub(crate) fn pattern(kinds: &str, ends: &str, size: ClusterSize) -> Pattern {
     let (from, to) = ends.split_once('>').expect("FROM>TO");
     let kinds = kinds.split(',').filter(|kind| *kind != "any");
     Pattern {
         kinds: kinds.map(str::to_owned).collect(),
-        from: nodes(from, shape),
-        to: nodes(to, shape),
+        from: nodes(from, size),
+        to: nodes(to, size),
     }
 }
 

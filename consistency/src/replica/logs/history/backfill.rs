@@ -45,7 +45,7 @@ impl Replica {
         let is_applied = |it: &&Prefix| it.seq <= held.applied(it.origin);
         for mut next in request.logs.iter().filter(is_applied).copied() {
             while room > 0
-                && let Some(run) = self.read_history_run(turn, (shard, next), request.since, room)
+                && let Some(run) = self.read_history_run(turn, shard, next, request.since, room)
             {
                 room = room.saturating_sub(run.bytes());
                 next.seq = run.begin.0;
@@ -60,7 +60,8 @@ impl Replica {
     fn read_history_run(
         &self,
         turn: &Turn<'_>,
-        (shard, newest): (ShardId, Prefix),
+        shard: ShardId,
+        newest: Prefix,
         since: Hlc,
         mut room: usize,
     ) -> Option<HistoryRun> {

@@ -93,7 +93,8 @@ impl Replica {
         &mut self,
         turn: &mut Turn<'_>,
         shard: ShardId,
-        (cluster, of_shard): (Hlc, Hlc),
+        cluster: Hlc,
+        of_shard: Hlc,
     ) {
         let current = &mut self.logs.history.horizons.current;
         current.cluster = current.cluster.min(cluster);

@@ -124,7 +124,8 @@ impl Replica {
         turn: &mut Turn<'_>,
         from: NodeId,
         rows: Vec<(Row, Bytes)>,
-        (ends, retired): (&[End], Hlc),
+        ends: &[End],
+        retired: Hlc,
     ) {
         let ends: BTreeMap<Origin, Seq> = ends.iter().map(|end| (end.origin, end.seq)).collect();
         for (row, record) in rows {
@@ -139,7 +140,7 @@ impl Replica {
             // Whole records of it may be in memory still.
             let whole = match self.record(turn, &row) {
                 Ok(mine) => Some(mine),
-                Err(_) => self.rebuilt(turn, &row, &record, (&ends, retired)),
+                Err(_) => self.rebuilt(turn, &row, &record, &ends, retired),
             };
             match whole {
                 Some(Some(record)) => turn.store(Family::Data, row.as_bytes().clone(), &record),
@@ -158,7 +159,8 @@ impl Replica {
         turn: &Turn<'_>,
         row: &Row,
         theirs: &Bytes,
-        (ends, their_retired): (&BTreeMap<Origin, Seq>, Hlc),
+        ends: &BTreeMap<Origin, Seq>,
+        their_retired: Hlc,
     ) -> Option<Option<Record>> {
         let (shard, held) = (row.shard(), self.shards.get(&row.shard())?);
         // A copy under way has brought more than the logs here tell, and does not pass the row again.

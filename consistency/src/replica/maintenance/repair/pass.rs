@@ -119,12 +119,12 @@ impl Pass {
         turn: &Turn<'_>,
         retired_in: &dyn Fn(ShardId) -> Hlc,
     ) -> Result<bool, Damaged> {
-        let mut room = (REPAIR_STEP_ROWS, REPAIR_STEP_BYTES);
+        let (mut rows, mut room) = (REPAIR_STEP_ROWS, REPAIR_STEP_BYTES);
         for _ in 0..REPAIR_STEP_SHARDS {
             let Some(shard) = self.shards.front().copied() else {
                 return Ok(true);
             };
-            if self.read(turn, (shard, retired_in(shard)), &mut room)? {
+            if self.read(turn, shard, retired_in(shard), &mut rows, &mut room)? {
                 return Ok(false);
             }
             self.shards.pop_front();
@@ -137,14 +137,16 @@ impl Pass {
     fn read(
         &mut self,
         turn: &Turn<'_>,
-        (shard, retired): (ShardId, Hlc),
-        (rows, room): &mut (usize, usize),
+        shard: ShardId,
+        retired: Hlc,
+        rows: &mut usize,
+        room: &mut usize,
     ) -> Result<bool, Damaged> {
         let Some((from, to)) = range_behind(shard, &self.after) else {
             return Ok(false);
         };
         let (mut more, mut failed) = (false, None);
-        let scanned = turn.scan(Family::Data, (&from, &to), &mut |key, value| {
+        let scanned = turn.scan(Family::Data, &from, &to, &mut |key, value| {
             if *rows == 0 || *room == 0 {
                 more = true;
                 return ControlFlow::Break(());

@@ -75,7 +75,7 @@ impl Replica {
             // nothing any more listens to everybody.
             let counts =
                 heartbeat.votes || self.is_lost() || self.rules.broken(Mutant::EvictionOfOldCopy);
-            if counts && self.believes(turn, from, (eviction, evictions)) {
+            if counts && self.believes(turn, from, eviction, evictions) {
                 self.learn_eviction(turn, eviction);
             }
             if !self.is_outdated(from) {
@@ -90,7 +90,8 @@ impl Replica {
         &mut self,
         turn: &mut Turn<'_>,
         from: NodeId,
-        (eviction, all): (Eviction, &[Eviction]),
+        eviction: Eviction,
+        all: &[Eviction],
     ) -> bool {
         let Eviction { region, at, .. } = eviction;
         if self.membership.evicted.known.has(&eviction) {

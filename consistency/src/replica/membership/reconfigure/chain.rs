@@ -398,7 +398,8 @@ impl Replica {
     fn on_chain_promised(
         &mut self,
         turn: &mut Turn<'_>,
-        (from, store): (NodeId, StoreName),
+        from: NodeId,
+        store: StoreName,
         ballot: Ballot,
         accepted: Option<(Ballot, Arc<Configuration>)>,
     ) {
@@ -491,16 +492,16 @@ impl Replica {
         match word {
             Chain::Chosen(chosen) => self.on_chosen_version(turn, from, &chosen),
             Chain::Prepare { version, ballot } => {
-                self.vote_on_version(turn, from, version, (ballot, None))
+                self.vote_on_version(turn, from, version, ballot, None)
             }
             Chain::Accept { ballot, next } => {
-                self.vote_on_version(turn, from, next.version, (ballot, Some(&next)));
+                self.vote_on_version(turn, from, next.version, ballot, Some(&next));
             }
             Chain::Promised {
                 ballot,
                 store,
                 accepted,
-            } => self.on_chain_promised(turn, (from, store), ballot, accepted),
+            } => self.on_chain_promised(turn, from, store, ballot, accepted),
             Chain::Accepted { ballot } => self.on_chain_accepted(turn, from, ballot),
             Chain::Refused { ballot } => {
                 if self
@@ -522,7 +523,8 @@ impl Replica {
         turn: &mut Turn<'_>,
         to: NodeId,
         version: u64,
-        (ballot, next): (Ballot, Option<&Arc<Configuration>>),
+        ballot: Ballot,
+        next: Option<&Arc<Configuration>>,
     ) {
         if version <= self.version() {
             return self.tell_configuration(turn, to);

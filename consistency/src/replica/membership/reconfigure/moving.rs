@@ -542,7 +542,7 @@ impl Replica {
                 returns |= self.placement_of(shard).holders().contains(self.me.node);
                 continue;
             };
-            let next = match delete_behind(turn, *of, (shard, &after), &mut room) {
+            let next = match delete_behind(turn, *of, shard, &after, &mut room) {
                 Ok(Some(last)) => (family, last),
                 Ok(None) => (family + 1, Bytes::new()),
                 Err(damage) if !damage.key.is_empty() => {

@@ -298,7 +298,7 @@ impl Replica {
             && let Some((shard, after)) = left.pop_first()
         {
             self.strong.forget_accepted(shard);
-            match delete_behind(turn, Family::Slot, (shard, &after), &mut room) {
+            match delete_behind(turn, Family::Slot, shard, &after, &mut room) {
                 Ok(last) => left.extend(last.map(|it| (shard, it))),
                 Err(damage) => {
                     left.insert(shard, after);

@@ -10,7 +10,7 @@ use crate::key::{NodeId, ShardId};
 use crate::limits::PULL_BYTES_MAX;
 use crate::message::{SealStep, Sealing, Tail};
 use crate::replica::Replica;
-use crate::replica::seals::{Seal, sealer};
+use crate::replica::seals::{Seal, SealAttemptId, sealer};
 use crate::replica::step::Turn;
 use crate::replica::stored::read_run;
 use crate::version::Ballot;
@@ -47,16 +47,22 @@ impl Replica {
         }
         let (mut promised, mut refused) = (Vec::new(), Vec::new());
         for shard in word.tails.iter().map(|it| it.shard) {
-            match self.promising((shard, writer), ballot) {
+            match self.promising(shard, writer, ballot) {
                 Some(seal) => {
-                    self.keep_seal(turn, (shard, writer), seal);
+                    self.keep_seal(turn, shard, writer, seal);
                     promised.push(self.tail_of(shard, writer));
                 }
                 None => refused.push(shard),
             }
         }
-        self.say_seal(turn, from, (writer, ballot), SealStep::Promised, promised);
-        self.refuse_seal(turn, (from, writer), ballot, &refused);
+        self.say_seal(
+            turn,
+            from,
+            SealAttemptId { writer, ballot },
+            SealStep::Promised,
+            promised,
+        );
+        self.refuse_seal(turn, from, writer, ballot, &refused);
     }
 
     /// The proposer lacks entries of what was promised to it.
@@ -75,7 +81,13 @@ impl Replica {
             .map(|it| (self.tail_of(it.shard, writer), it))
             .collect();
         let tails = self.with_entries(turn, asked);
-        self.say_seal(turn, from, (writer, ballot), SealStep::Promised, tails);
+        self.say_seal(
+            turn,
+            from,
+            SealAttemptId { writer, ballot },
+            SealStep::Promised,
+            tails,
+        );
     }
 
     /// Those tails that can be given entries behind what somebody holds of each, as many as one message has room for.
@@ -108,13 +120,14 @@ impl Replica {
     pub(super) fn take_tail(
         &mut self,
         turn: &mut Turn<'_>,
-        (writer, ballot): (NodeId, Ballot),
+        attempt: SealAttemptId,
         tail: &mut Tail,
     ) -> Option<bool> {
-        let (shard, log) = (tail.shard, (tail.shard, writer));
-        let seal = self.promising(log, ballot)?;
-        let seal = self.knowing(turn, log, seal, tail.term);
-        self.keep_seal(turn, log, seal);
+        let SealAttemptId { writer, ballot } = attempt;
+        let shard = tail.shard;
+        let seal = self.promising(shard, writer, ballot)?;
+        let seal = self.knowing(turn, shard, writer, seal, tail.term);
+        self.keep_seal(turn, shard, writer, seal);
         for mut run in std::mem::take(&mut tail.runs) {
             let wanted = tail
                 .end(run.origin)
@@ -146,7 +159,8 @@ impl Replica {
     }
 
     pub(super) fn on_seal_accept(&mut self, turn: &mut Turn<'_>, from: NodeId, word: Sealing) {
-        let attempt @ (writer, ballot) = (word.writer, word.ballot);
+        let (writer, ballot) = (word.writer, word.ballot);
+        let attempt = SealAttemptId::of(&word);
         let (mut accepted, mut lacking, mut refused) = (Vec::new(), Vec::new(), Vec::new());
         for mut tail in word.tails {
             let shard = tail.shard;
@@ -158,7 +172,8 @@ impl Replica {
                         self.cut_logs(turn, writer, &tail);
                         self.keep_seal(
                             turn,
-                            (shard, writer),
+                            shard,
+                            writer,
                             Seal {
                                 accepted: ballot,
                                 ..seal
@@ -173,7 +188,7 @@ impl Replica {
         }
         self.say_seal(turn, from, attempt, SealStep::Accepted, accepted);
         self.say_seal(turn, from, attempt, SealStep::Lacks, lacking);
-        self.refuse_seal(turn, (from, writer), ballot, &refused);
+        self.refuse_seal(turn, from, writer, ballot, &refused);
     }
 
     /// The logs are committed up to the ends. Who holds all of that vouches for the writer, unless the ballot is the writer's own.
@@ -181,16 +196,16 @@ impl Replica {
         let Sealing { writer, ballot, .. } = *word;
         let mut is_news = false;
         for tail in &word.tails {
-            let (shard, log) = (tail.shard, (tail.shard, writer));
-            let Some(seal) = self.promising(log, ballot) else {
+            let shard = tail.shard;
+            let Some(seal) = self.promising(shard, writer, ballot) else {
                 continue;
             };
-            let mut seal = self.knowing(turn, log, seal, ballot);
+            let mut seal = self.knowing(turn, shard, writer, seal, ballot);
             if self.apply_tail(turn, tail) && ballot.origin != sealer(writer) {
                 is_news |= seal.chosen_in.replace(self.moves().since).is_none();
                 self.note_assigned(shard);
             }
-            self.keep_seal(turn, log, seal);
+            self.keep_seal(turn, shard, writer, seal);
             self.progressed(turn, shard);
         }
         if is_news {

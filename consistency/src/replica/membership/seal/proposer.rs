@@ -13,7 +13,7 @@ use crate::message::{SealStep, Sealing, Tail};
 use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::membership::Membership;
-use crate::replica::seals::Seal;
+use crate::replica::seals::{Seal, SealAttemptId};
 use crate::replica::step::Turn;
 use crate::version::Ballot;
 
@@ -67,10 +67,10 @@ impl Membership {
 }
 
 impl Replica {
-    fn round(&mut self, (writer, ballot): (NodeId, Ballot), shard: ShardId) -> Option<&mut Round> {
-        let attempt = self.membership.sealer.attempts.get_mut(&writer);
+    fn round(&mut self, id: SealAttemptId, shard: ShardId) -> Option<&mut Round> {
+        let attempt = self.membership.sealer.attempts.get_mut(&id.writer);
         attempt
-            .filter(|it| it.ballot == ballot)?
+            .filter(|it| it.ballot == id.ballot)?
             .rounds
             .get_mut(&shard)
     }
@@ -107,7 +107,7 @@ impl Replica {
     fn say_all(
         &mut self,
         turn: &mut Turn<'_>,
-        attempt: (NodeId, Ballot),
+        attempt: SealAttemptId,
         step: SealStep,
         words: Words,
     ) {
@@ -122,11 +122,11 @@ impl Replica {
         let (me, ballot) = (self.me.node, self.fresh_seal(turn));
         let (mut words, mut rounds, mut own) = (Words::new(), BTreeMap::new(), Vec::new());
         for shard in shards.iter().copied() {
-            let Some(seal) = self.promising((shard, writer), ballot) else {
+            let Some(seal) = self.promising(shard, writer, ballot) else {
                 continue;
             };
             if writer == me {
-                self.keep_seal(turn, (shard, me), seal);
+                self.keep_seal(turn, shard, me, seal);
                 own.push(self.tail_of(shard, me));
             }
             let round = Round {
@@ -142,15 +142,16 @@ impl Replica {
             .sealer
             .attempts
             .insert(writer, Attempt { ballot, rounds });
-        self.say_all(turn, (writer, ballot), SealStep::Prepare, words);
-        self.say_seal(turn, me, (writer, ballot), SealStep::Promised, own);
+        let attempt = SealAttemptId { writer, ballot };
+        self.say_all(turn, attempt, SealStep::Prepare, words);
+        self.say_seal(turn, me, attempt, SealStep::Promised, own);
         let is_enough = |it: &&ShardId| writer != me && self.is_covered(writer, **it, true);
         let alone = shards
             .iter()
             .filter(is_enough)
             .map(|it| Tail::of(*it))
             .collect();
-        self.say_seal(turn, me, (writer, ballot), SealStep::Prepare, alone);
+        self.say_seal(turn, me, attempt, SealStep::Prepare, alone);
     }
 
     /// Whether those that have promised, with this node if it is `assumed` to, have told all that may be committed.
@@ -173,7 +174,7 @@ impl Replica {
     }
 
     pub(super) fn on_seal_promised(&mut self, turn: &mut Turn<'_>, from: NodeId, word: Sealing) {
-        let attempt @ (writer, _) = (word.writer, word.ballot);
+        let (attempt, writer) = (SealAttemptId::of(&word), word.writer);
         let (me, any_ballot) = (self.me.node, self.rules.broken(Mutant::Longest));
         let (mut own, mut known) = (Vec::new(), Vec::new());
         for tail in word.tails {
@@ -209,11 +210,11 @@ impl Replica {
     fn holds_tail(
         &mut self,
         turn: &mut Turn<'_>,
-        attempt: (NodeId, Ballot),
+        attempt: SealAttemptId,
         tail: &mut Tail,
     ) -> Option<bool> {
         let (me, shard) = (self.me.node, tail.shard);
-        if attempt.0 != me || self.is_lost() {
+        if attempt.writer != me || self.is_lost() {
             return self.take_tail(turn, attempt, tail);
         }
         let is_longer = |(origin, end): &(_, _)| {
@@ -228,7 +229,7 @@ impl Replica {
     }
 
     /// The ends are known in these shards: everybody is asked to accept them, once the entries are here.
-    fn ask_for_ends(&mut self, turn: &mut Turn<'_>, attempt: (NodeId, Ballot), shards: &[ShardId]) {
+    fn ask_for_ends(&mut self, turn: &mut Turn<'_>, attempt: SealAttemptId, shards: &[ShardId]) {
         let (mut asks, mut lacks, mut asked) = (Words::new(), Words::new(), Vec::new());
         for shard in shards.iter().copied() {
             let Some(round) = self.round(attempt, shard) else {
@@ -238,7 +239,7 @@ impl Replica {
             let others: Vec<NodeId> = round.promised.keys().copied().collect();
             let phase = match self.holds_tail(turn, attempt, &mut tail) {
                 Some(true) => {
-                    self.address(&mut asks, attempt.0, &tail);
+                    self.address(&mut asks, attempt.writer, &tail);
                     asked.push(shard);
                     Phase::Acceptances(BTreeSet::new())
                 }
@@ -249,7 +250,7 @@ impl Replica {
                     Phase::Entries
                 }
                 None => {
-                    self.give_up_round(turn, attempt.0, shard);
+                    self.give_up_round(turn, attempt.writer, shard);
                     continue;
                 }
             };
@@ -264,7 +265,7 @@ impl Replica {
 
     /// A replica lacks entries of what it is to accept.
     pub(super) fn ask_with_entries(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Sealing) {
-        let (attempt, mut asked) = ((word.writer, word.ballot), Vec::new());
+        let (attempt, mut asked) = (SealAttemptId::of(word), Vec::new());
         for theirs in &word.tails {
             let is_held = self.seal_of(theirs.shard, word.writer).promised == word.ballot;
             let round = self.round(attempt, theirs.shard).filter(|_| is_held);
@@ -276,7 +277,7 @@ impl Replica {
     }
 
     pub(super) fn on_seal_accepted(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Sealing) {
-        let attempt = (word.writer, word.ballot);
+        let attempt = SealAttemptId::of(word);
         let shards: Vec<ShardId> = word.tails.iter().map(|it| it.shard).collect();
         for shard in &shards {
             if let Some(Phase::Acceptances(accepted)) =
@@ -289,12 +290,8 @@ impl Replica {
     }
 
     /// Tells everybody of the ends that a majority has accepted. The writer begins its term behind them.
-    fn choose(
-        &mut self,
-        turn: &mut Turn<'_>,
-        attempt @ (writer, ballot): (NodeId, Ballot),
-        shards: &[ShardId],
-    ) {
+    fn choose(&mut self, turn: &mut Turn<'_>, attempt: SealAttemptId, shards: &[ShardId]) {
+        let SealAttemptId { writer, ballot } = attempt;
         let (is_own, early) = (writer == self.me.node, self.rules.broken(Mutant::SaysEarly));
         let (mut words, mut chosen) = (Words::new(), Vec::new());
         for shard in shards.iter().copied() {
@@ -332,7 +329,7 @@ impl Replica {
                 term: ballot,
                 chosen_in: Some(self.moves().since),
             };
-            self.keep_seal(turn, (tail.shard, me), seal);
+            self.keep_seal(turn, tail.shard, me, seal);
             for (origin, end) in &tail.ends {
                 self.commit_own(turn, tail.shard, *origin, *end);
             }
@@ -355,14 +352,15 @@ impl Replica {
         let (me, writer) = (self.me.node, word.writer);
         let mut terms = BTreeMap::<Ballot, Vec<Tail>>::new();
         for Tail { shard, ballot, .. } in &word.tails {
-            if *ballot > word.ballot && self.round((writer, word.ballot), *shard).is_some() {
+            if *ballot > word.ballot && self.round(SealAttemptId::of(word), *shard).is_some() {
                 self.give_up_round(turn, writer, *shard);
             }
             let seal = self.seal_of(*shard, writer);
             if writer == me && *ballot > seal.promised {
                 self.keep_seal(
                     turn,
-                    (*shard, me),
+                    *shard,
+                    me,
                     Seal {
                         promised: *ballot,
                         ..seal
@@ -373,7 +371,16 @@ impl Replica {
             }
         }
         for (term, tails) in terms {
-            self.say_seal(turn, from, (me, term), SealStep::Chosen, tails);
+            self.say_seal(
+                turn,
+                from,
+                SealAttemptId {
+                    writer: me,
+                    ballot: term,
+                },
+                SealStep::Chosen,
+                tails,
+            );
         }
         if writer == me {
             self.look_after_writer(turn, me);

@@ -73,7 +73,7 @@ impl Replica {
             if let Some((row, layout::ACCEPTED)) = layout::slot_row(key) {
                 let Accepted { ballot, value } =
                     Accepted::from_record(record).map_err(|e| damaged(Family::Slot, &e))?;
-                let vote = self.voted(turn, (row, ballot, value), fetch.votes);
+                let vote = self.voted(turn, row, ballot, value, fetch.votes);
                 page.votes.push(vote);
             }
         }
@@ -93,7 +93,7 @@ impl Replica {
                 page.logs = applied.map(|it| (it.origin, it.seq)).collect();
             }
             Need::Votes(rejoin) => {
-                page.remains = Some(Box::new(self.remains_of(turn, (shard, to), rejoin)?));
+                page.remains = Some(Box::new(self.remains_of(turn, shard, to, rejoin)?));
             }
         }
         Ok(())
@@ -102,7 +102,8 @@ impl Replica {
     fn remains_of(
         &mut self,
         turn: &mut Turn<'_>,
-        (shard, node): (ShardId, NodeId),
+        shard: ShardId,
+        node: NodeId,
         rejoin: &Rejoin,
     ) -> Result<Remains, Damaged> {
         if self.is_near(node) && self.committers(shard).is_some() {
@@ -110,7 +111,7 @@ impl Replica {
             self.membership.abandon_seals(shard);
         }
         let set = self.own_set(shard).filter(|it| it.has(node)).cloned();
-        let (logs, tails) = self.logs_of(turn, (shard, node), &rejoin.logs)?;
+        let (logs, tails) = self.logs_of(turn, shard, node, &rejoin.logs)?;
         let peer = self.peers.get(&node);
         Ok(Remains {
             logs,
@@ -127,7 +128,8 @@ impl Replica {
     fn logs_of(
         &self,
         turn: &Turn<'_>,
-        (shard, node): (ShardId, NodeId),
+        shard: ShardId,
+        node: NodeId,
         theirs: &[Prefix],
     ) -> Result<(Vec<Prefix>, Vec<Run>), Damaged> {
         let (near, mut room) = (

@@ -173,7 +173,8 @@ impl Replica {
             let bytes = page.runs.iter().map(HistoryRun::bytes).sum();
             self.membership.note_copied(turn.now.monotonic, bytes, rate);
         }
-        self.inherit_horizons(turn, shard, page.horizons);
+        let (cluster, of_shard) = page.horizons;
+        self.inherit_horizons(turn, shard, cluster, of_shard);
         self.extend_history(turn, shard, page.runs);
         match self.missing_history(turn.now, shard).is_empty() {
             true => self.membership.moving.history.finish(shard),

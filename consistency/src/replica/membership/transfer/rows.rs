@@ -67,7 +67,7 @@ fn holds_none(turn: &Turn<'_>, page: &Snapshot) -> bool {
         return false;
     };
     let mut is_empty = true;
-    let scanned = turn.scan(Family::Data, (first.as_bytes(), &behind), &mut |_, _| {
+    let scanned = turn.scan(Family::Data, first.as_bytes(), &behind, &mut |_, _| {
         is_empty = false;
         ControlFlow::Break(())
     });
@@ -86,7 +86,8 @@ impl Replica {
         turn: &mut Turn<'_>,
         from: NodeId,
         shard: ShardId,
-        (have, retired): (&[Prefix], Option<Hlc>),
+        have: &[Prefix],
+        retired: Option<Hlc>,
         after: Option<Bytes>,
     ) {
         let Some(held) = self.shards.get(&shard) else {
@@ -107,7 +108,7 @@ impl Replica {
             (Ok((runs, _)), Some(after)) if runs.iter().any(|it| it.entries.is_empty()) => {
                 self.send_page_of_rows(turn, from, shard, after)
             }
-            (Ok(found), _) => self.send_entries(turn, from, shard, found),
+            (Ok((runs, more)), _) => self.send_entries(turn, from, shard, runs, more),
         }
     }
 
@@ -315,7 +316,7 @@ impl Replica {
                 .div_ceil(TRANSFER_ROW_BYTES)
                 .max(1);
         let (mut forgotten, mut looked_at, mut is_unfinished) = (Vec::new(), None, false);
-        let scanned = turn.scan(Family::Data, (&from, &to), &mut |key, value| {
+        let scanned = turn.scan(Family::Data, &from, &to, &mut |key, value| {
             if room == 0 {
                 is_unfinished = true;
                 return ControlFlow::Break(());
@@ -382,7 +383,7 @@ impl Replica {
                 log.applied = *seq;
                 log.logged = log.logged.max(*seq);
                 log.hlc = log.hlc.max(*hlc);
-                self.begin_history(turn, (shard, *origin), (*seq, *hlc));
+                self.begin_history(turn, shard, *origin, (*seq, *hlc));
                 self.membership.moving.history.reset(shard);
                 self.drop_entries(turn, shard, *origin, *seq);
                 self.acknowledge(turn, shard, *origin);

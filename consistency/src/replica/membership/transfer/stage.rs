@@ -162,7 +162,8 @@ impl Replica {
     pub(super) fn got_for_stage(
         &mut self,
         turn: &mut Turn<'_>,
-        (shard, from): (ShardId, NodeId),
+        shard: ShardId,
+        from: NodeId,
         statements: &[Statement],
     ) {
         if !self.rules.broken(Mutant::AbsentNeverClosed) {

@@ -120,7 +120,9 @@ impl Replica {
     pub(super) fn voted(
         &self,
         turn: &Turn<'_>,
-        (row, ballot, mut value): (Row, Ballot, Arc<StrongValue>),
+        row: Row,
+        ballot: Ballot,
+        mut value: Arc<StrongValue>,
         asked: Votes,
     ) -> Voted {
         let is_in_row = asked == Votes::BareValues

@@ -36,7 +36,8 @@ impl Clocks {
                 NodeId(node),
                 &topology,
                 Rules::default(),
-                (Hlc::ZERO, Hlc::ZERO),
+                Hlc::ZERO,
+                Hlc::ZERO,
                 now,
             )
         };
