@@ -202,7 +202,7 @@ pub enum ChangesError {
 }
 
 /// One read at work.
-struct Reading<'a> {
+struct ChangeReader<'a> {
     store: &'a dyn Reader,
     resolved: &'a Resolved,
     filter: &'a Filter,
@@ -235,7 +235,7 @@ pub fn read(
     room: usize,
 ) -> Result<Page, ChangesError> {
     let from = cursor.within(resolved);
-    let mut reading = Reading {
+    let mut reading = ChangeReader {
         store,
         resolved,
         filter,
@@ -268,10 +268,10 @@ pub fn read(
     })
 }
 
-impl Reading<'_> {
+impl ChangeReader<'_> {
     /// Tells the entries up to the resolved times and to `cut`; the clock value behind which there was no room for them, if so.
     fn tell_entries(&mut self, cut: Option<Hlc>) -> Result<Option<Hlc>, ChangesError> {
-        let mut entries = logs::Merged::open(self)?;
+        let mut entries = logs::MergedLogs::open(self)?;
         let mut last = None;
         while let Some(hlc) = entries
             .next_clock()

@@ -104,7 +104,7 @@ const HEAD: usize = 4;
 const END: [u8; 2] = [0, 1];
 
 /// The stored parts of a row's name: partition key and sort key, as escaped, and the element.
-type Pieces<'a> = (&'a [u8], &'a [u8], Option<&'a [u8]>);
+type RowNameParts<'a> = (&'a [u8], &'a [u8], Option<&'a [u8]>);
 
 impl Row {
     /// Before all rows, and none itself.
@@ -203,7 +203,7 @@ impl Row {
 
     /// Partition key and sort key, both as escaped, and the element. Copies nothing: every name that comes in
     /// from a peer or the store is looked at this way.
-    fn split(&self) -> Option<Pieces<'_>> {
+    fn split(&self) -> Option<RowNameParts<'_>> {
         let (partition, rest) = escaped(self.0.get(HEAD..)?)?;
         let (sort, rest) = escaped(rest)?;
         let element = match rest.split_first() {

@@ -71,7 +71,7 @@ use crate::request::{Reason, Refusal};
 use crate::topology::Topology;
 use crate::version::{Ballot, Origin};
 
-pub(crate) use logs::history::{Place, history_begin, log_ends};
+pub(crate) use logs::history::{LogPosition, history_begin, log_ends};
 pub use logs::truncation::Retention;
 pub use maintenance::repair::{PairProgress, RepairProgress};
 pub use membership::reconfigure::moving::MoveStatus;
@@ -134,7 +134,7 @@ enum Timer {
     /// Peers have said what they saw of this node's earlier starts, and what time it is, or had the time to.
     Answered,
     /// Time for housekeeping.
-    Upkeep,
+    Maintenance,
     /// Time to look at some deleted rows.
     Collect,
     Deadline(JobId),
@@ -160,17 +160,17 @@ enum Timer {
 
 /// What stays the same over a replica's life.
 #[derive(Clone, Debug)]
-struct Me {
+struct LocalNode {
     node: NodeId,
     region: RegionId,
     incarnation: u32,
     start: u64,
 }
 
-impl Me {
-    fn opened(node: NodeId, topology: &Topology, opened: Opened) -> Result<Me, OpenError> {
+impl LocalNode {
+    fn opened(node: NodeId, topology: &Topology, opened: Opened) -> Result<LocalNode, OpenError> {
         let region = topology.region_of(node);
-        Ok(Me {
+        Ok(LocalNode {
             node,
             region: region.ok_or(OpenError::UnknownNode(node))?,
             incarnation: opened.incarnation,
@@ -182,7 +182,7 @@ impl Me {
 /// The replica of one node.
 #[derive(Debug)]
 pub struct Replica {
-    me: Me,
+    me: LocalNode,
     /// That of the configuration, where there is one.
     topology: Arc<Topology>,
     rules: Rules,
@@ -203,12 +203,12 @@ pub struct Replica {
     damage: Option<Damaged>,
 
     // The state of each folder. Its fields are private to that folder.
-    strong: strong::Strong,
-    eventual: eventual::Eventual,
+    strong: strong::StrongState,
+    eventual: eventual::EventualState,
     logs: logs::Logs,
     sessions: sessions::Sessions,
     membership: membership::Membership,
-    upkeep: maintenance::Upkeep,
+    maintenance: maintenance::Maintenance,
 }
 
 impl Replica {
@@ -224,15 +224,18 @@ impl Replica {
         reader: &dyn Reader,
     ) -> Result<Replica, OpenError> {
         let (configuration, topology) = configured::load(reader, config.topology)?;
-        let (me, rules) = (Me::opened(config.node, &topology, opened)?, config.rules);
-        let mut stored = start::Stored::load(&me, &topology, configuration.as_ref(), reader)?;
+        let (me, rules) = (
+            LocalNode::opened(config.node, &topology, opened)?,
+            config.rules,
+        );
+        let mut stored = start::StoredState::load(&me, &topology, configuration.as_ref(), reader)?;
         let clocks = moving::established(&topology, configuration.as_ref());
         let first_number = first_number(opened.start);
         let replica = Replica {
             time: time::Time::new(me.node, clocks, rules, stored.clock, stored.agreed, now),
             clock: stored.resumed_clock(rules),
-            strong: strong::Strong::default(),
-            eventual: eventual::Eventual::new(stored.clock),
+            strong: strong::StrongState::default(),
+            eventual: eventual::EventualState::new(stored.clock),
             logs: logs::Logs::open(reader)?,
             sessions: sessions::Sessions::new(first_number),
             membership: membership::Membership::open(
@@ -242,7 +245,7 @@ impl Replica {
                 rules,
                 reader,
             )?,
-            upkeep: maintenance::Upkeep::open(reader),
+            maintenance: maintenance::Maintenance::open(reader),
             me,
             topology,
             rules,

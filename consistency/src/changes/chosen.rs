@@ -1,7 +1,7 @@
 //! Level strong: the versions that entries carry as chosen. Whoever answers a strong operation logs its value so, unless its region knows
 //! it. The entries of two regions may come in either order: a version is left out where the reader has passed a newer one.
 
-use super::Reading;
+use super::ChangeReader;
 use crate::clock::Hlc;
 use crate::key::RegionId;
 use crate::mutants::{Mutant, Rules};
@@ -23,7 +23,7 @@ pub(super) fn outdoes(told: Stamp, logged: Hlc, version: &Stamp, rules: Rules) -
     }
 }
 
-impl Reading<'_> {
+impl ChangeReader<'_> {
     /// Tells one change of an entry, if it is chosen and news.
     pub(super) fn tell_chosen(&mut self, change: &Change, region: RegionId, hlc: Hlc) {
         let (row, rules) = (&change.row, self.resolved.rules);

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::{ChangesError, Cursor, Kind, Reading, RowChange, decode};
+use super::{ChangeReader, ChangesError, Cursor, Kind, RowChange, decode};
 use crate::clock::Hlc;
 use crate::key::Row;
 use crate::limits::ENDS_MAX;
@@ -117,7 +117,7 @@ impl Ends {
     }
 }
 
-impl Reading<'_> {
+impl ChangeReader<'_> {
     /// The clock value behind which there is no room for ends, if so.
     pub(super) fn cut_for_ends(&self, ends: &Ends) -> Result<Option<Hlc>, ChangesError> {
         let (since, forgotten) = (self.from.times.newest(), self.resolved.forgotten);

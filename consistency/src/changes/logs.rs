@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::ops::ControlFlow;
 
-use super::{ChangesError, Reading, decode};
+use super::{ChangeReader, ChangesError, decode};
 use crate::clock::Hlc;
 use crate::key::{RegionId, ShardId};
 use crate::layout;
@@ -12,29 +12,29 @@ use crate::limits::CHANGES_READ_AHEAD_BYTES;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Entry;
-use crate::replica::{Place, history_begin, log_ends};
+use crate::replica::{LogPosition, history_begin, log_ends};
 use crate::version::{Origin, Seq};
 
 /// One log, read from some entry on.
-pub(super) struct Log {
+pub(super) struct LogReader {
     pub(super) shard: ShardId,
     origin: Origin,
     pub(super) region: RegionId,
     /// Its last applied entry.
-    pub(super) end: Place,
+    pub(super) end: LogPosition,
     /// The first entry that was not read from the store.
     next: Seq,
     /// Those that were, with their sizes.
     ahead: VecDeque<(Entry, usize)>,
 }
 
-impl Reading<'_> {
+impl ChangeReader<'_> {
     /// The logs of the shards that are followed.
-    pub(super) fn logs(&self) -> Result<Vec<Log>, Damaged> {
+    pub(super) fn logs(&self) -> Result<Vec<LogReader>, Damaged> {
         let ends = log_ends(self.store, self.resolved.keyspace)?.into_iter();
         let followed = ends.filter(|it| self.filter.shards.binary_search(&it.0).is_ok());
-        let log = |(shard, origin, end): (ShardId, Origin, Place)| {
-            Some(Log {
+        let log = |(shard, origin, end): (ShardId, Origin, LogPosition)| {
+            Some(LogReader {
                 shard,
                 origin,
                 region: self.resolved.topology.region_of(origin.node)?,
@@ -47,7 +47,7 @@ impl Reading<'_> {
     }
 }
 
-impl Log {
+impl LogReader {
     /// Goes to the first entry above a clock value. Where history does not reach so far it goes to the first that there is, and returns
     /// the clock value from which on none is missing.
     pub(super) fn enter(&mut self, store: &dyn Reader, above: Hlc) -> Result<Option<Hlc>, Damaged> {
@@ -111,16 +111,16 @@ impl Log {
 }
 
 /// The entries above a cursor and up to the resolved times.
-pub(super) struct Merged {
+pub(super) struct MergedLogs {
     /// Each with the resolved time of its region.
-    logs: Vec<(Log, Hlc)>,
+    logs: Vec<(LogReader, Hlc)>,
     /// The next entry of each log that has one: its rank, its writer, and the log's place in `logs`.
     order: BinaryHeap<Reverse<(Hlc, Origin, usize)>>,
     by_clock: bool,
 }
 
-impl Merged {
-    pub(super) fn open(reading: &Reading<'_>) -> Result<Merged, ChangesError> {
+impl MergedLogs {
+    pub(super) fn open(reading: &ChangeReader<'_>) -> Result<MergedLogs, ChangesError> {
         let (store, rules) = (reading.store, reading.resolved.rules);
         let (mut logs, mut oldest) = (Vec::new(), None);
         for mut log in reading.logs()? {
@@ -134,7 +134,7 @@ impl Merged {
         if let Some(oldest) = oldest.filter(|_| !rules.broken(Mutant::HoleSkipped)) {
             return Err(ChangesError::TooOld { oldest });
         }
-        let mut merged = Merged {
+        let mut merged = MergedLogs {
             logs,
             order: BinaryHeap::new(),
             by_clock: !rules.broken(Mutant::ToldLogByLog),

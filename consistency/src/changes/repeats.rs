@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::chosen::{chosen, outdoes};
-use super::{ChangesError, Reading};
+use super::{ChangeReader, ChangesError};
 use crate::clock::Hlc;
 use crate::key::{Row, ShardId};
 use crate::mutants::Mutant;
@@ -15,9 +15,9 @@ use crate::record::Change;
 use crate::version::Stamp;
 
 /// Versions of the rows of one shard, with their places among the changes.
-type Versions = BTreeMap<Row, Vec<(Stamp, usize)>>;
+type RowVersions = BTreeMap<Row, Vec<(Stamp, usize)>>;
 
-impl Reading<'_> {
+impl ChangeReader<'_> {
     /// Whether an entry up to the cursor may carry a version. None does below the version's own clock: who logs a value has taken over
     /// the clock of who made it.
     pub(super) fn may_be_told(&self, version: &Stamp) -> bool {
@@ -39,7 +39,7 @@ impl Reading<'_> {
 
     /// Takes out the doubtful versions that entries up to the cursor carry.
     pub(super) fn leave_out_repeats(&mut self) -> Result<(), ChangesError> {
-        let mut shards: BTreeMap<ShardId, Versions> = BTreeMap::new();
+        let mut shards: BTreeMap<ShardId, RowVersions> = BTreeMap::new();
         for (place, stamp) in std::mem::take(&mut self.doubtful) {
             let row = self.changes[place].row.clone();
             let versions = shards.entry(row.shard()).or_default();

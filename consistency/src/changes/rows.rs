@@ -5,12 +5,12 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::{Kind, Reading, decode};
+use super::{ChangeReader, Kind, decode};
 use crate::key::{Row, prefix_end};
 use crate::port::{Damaged, Family};
 use crate::record::Record;
 
-impl Reading<'_> {
+impl ChangeReader<'_> {
     /// Tells rows from the cursor's place on while there is room, one at least; the next place, or `None` at the end.
     pub(super) fn tell_rows(&mut self) -> Result<Option<Bytes>, Damaged> {
         let (store, place) = (self.store, self.from.place.clone().unwrap_or_default());

@@ -7,7 +7,7 @@ use crate::key::{KeyspaceId, Row};
 use crate::request::{Answer, Command, Reply};
 use crate::roster::Decree;
 
-type Each<'a> = dyn FnMut(KeyspaceId) + 'a;
+type KeyspaceVisitor<'a> = dyn FnMut(KeyspaceId) + 'a;
 
 impl Message {
     /// Names each keyspace, perhaps several times, of which the message holds or asks for values or names of rows.
@@ -71,13 +71,13 @@ impl Message {
     }
 }
 
-fn of_rows<'a>(rows: impl IntoIterator<Item = &'a Row>, each: &mut Each<'_>) {
+fn of_rows<'a>(rows: impl IntoIterator<Item = &'a Row>, each: &mut KeyspaceVisitor<'_>) {
     for row in rows {
         each(row.shard().keyspace);
     }
 }
 
-fn of_repair(repair: &Repair, each: &mut Each<'_>) {
+fn of_repair(repair: &Repair, each: &mut KeyspaceVisitor<'_>) {
     match repair {
         Repair::Rows { rows, .. } => of_rows(rows.iter().map(|(row, _)| row), each),
         Repair::Fetch { rows } => of_rows(rows, each),
@@ -90,7 +90,7 @@ fn of_repair(repair: &Repair, each: &mut Each<'_>) {
     }
 }
 
-fn of_decree(decree: &Decree, each: &mut Each<'_>) {
+fn of_decree(decree: &Decree, each: &mut KeyspaceVisitor<'_>) {
     match decree {
         Decree::Tails { tails } => tails.iter().for_each(|it| each(it.shard.keyspace)),
         Decree::Prepare { .. }
@@ -104,7 +104,7 @@ fn of_decree(decree: &Decree, each: &mut Each<'_>) {
     }
 }
 
-fn of_command(command: &Command, each: &mut Each<'_>) {
+fn of_command(command: &Command, each: &mut KeyspaceVisitor<'_>) {
     of_rows(command.row(), each);
     if let Command::Scan(scan) = command {
         each(scan.keyspace);

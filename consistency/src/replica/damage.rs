@@ -17,7 +17,7 @@ impl Replica {
         };
         let message = format!("{damage}; try another node ({help})");
         match damage.family {
-            Family::Data => self.upkeep.remember_damaged(&damage.key),
+            Family::Data => self.maintenance.remember_damaged(&damage.key),
             _ => self.membership.lose_vote(turn),
         }
         self.damage = Some(damage);

@@ -17,8 +17,8 @@ use crate::layout;
 use crate::message::{Envelope, Message};
 use crate::port::{Damaged, Family, Reader};
 
-use super::internal_events::News;
-use super::sessions::time::Told;
+use super::internal_events::InternalEvent;
+use super::sessions::time::HeartbeatTime;
 use super::step::Turn;
 use super::{Replica, Timer};
 
@@ -63,7 +63,7 @@ impl Replica {
                 self.adopt_epoch(&mut turn, shard, epoch);
             }
         }
-        self.take_up_news(&mut turn);
+        self.process_internal_events(&mut turn);
         self.finish_turn(turn, effects);
     }
 
@@ -77,7 +77,7 @@ impl Replica {
         {
             let trip = peer.trip_of(heartbeat.echo, now.monotonic);
             // Versions that do not tell their clocks stamp what they say with them.
-            let told = Told {
+            let told = HeartbeatTime {
                 clock_ms: heartbeat.clock_ms.unwrap_or(envelope.hlc.ms()),
                 agreed_ms: heartbeat.agreed_ms,
             };
@@ -233,7 +233,7 @@ impl Replica {
                     self.vote_if_vouched_for(turn);
                     self.serve_held_back(turn);
                 }
-                Timer::Upkeep => self.on_upkeep_timer(turn),
+                Timer::Maintenance => self.on_maintenance_timer(turn),
                 Timer::Collect => self.on_collect_timer(turn),
                 Timer::Deadline(id) => self.on_deadline(turn, id),
                 Timer::Forward(id) => self.on_forward_timer(turn, id),
@@ -246,11 +246,11 @@ impl Replica {
                 Timer::Repair => self.on_repair_timer(turn),
                 Timer::Slots(from) => self.look_at_slots(turn, &from),
             }
-            self.take_up_news(turn);
+            self.process_internal_events(turn);
         }
     }
 
-    fn on_upkeep_timer(&mut self, turn: &mut Turn<'_>) {
+    fn on_maintenance_timer(&mut self, turn: &mut Turn<'_>) {
         self.ask_overdue(turn);
         self.come_back(turn);
         self.recover_some(turn);
@@ -260,37 +260,37 @@ impl Replica {
         self.shorten_history(turn);
         self.look_after_repairs(turn);
         self.look_after_chain(turn);
-        self.schedule_upkeep(turn);
+        self.schedule_maintenance(turn);
     }
 
     /// Does what follows from the news that wings have left, and from what that brings about.
-    fn take_up_news(&mut self, turn: &mut Turn<'_>) {
-        while let Some(news) = turn.next_news() {
-            match news {
-                News::VoteLost => {
+    fn process_internal_events(&mut self, turn: &mut Turn<'_>) {
+        while let Some(event) = turn.next_internal_event() {
+            match event {
+                InternalEvent::VoteLost => {
                     self.set_timer(turn.now.monotonic, Timer::Answered);
                     self.begin_stage(turn);
                     self.refuse_unreachable(turn);
                 }
-                News::Fetched(from, shard) => {
+                InternalEvent::Fetched(from, shard) => {
                     self.end_needless_copy(turn, shard);
                     self.on_pulled_whole(turn, from, shard);
                 }
-                News::StillCopied(shard) => self.end_needless_copy(turn, shard),
-                News::Committed(shard) => self.wake_sessions(turn, shard),
-                News::Progressed(shard) => {
+                InternalEvent::StillCopied(shard) => self.end_needless_copy(turn, shard),
+                InternalEvent::Committed(shard) => self.wake_sessions(turn, shard),
+                InternalEvent::Progressed(shard) => {
                     self.wake_sessions(turn, shard);
                     self.serve_takers(turn, Some(shard));
                 }
-                News::ClosedFurther => self.wake_all_sessions(turn),
-                News::Ready(id) => self.serve(turn, id),
-                News::Configured => {
+                InternalEvent::ClosedFurther => self.wake_all_sessions(turn),
+                InternalEvent::Ready(id) => self.serve(turn, id),
+                InternalEvent::Configured => {
                     for envelope in self.membership.take_early() {
                         self.on_received(turn, envelope);
-                        self.take_up_news(turn);
+                        self.process_internal_events(turn);
                     }
                 }
-                News::HeartbeatDue(node) => self.send_heartbeat(turn, node),
+                InternalEvent::HeartbeatDue(node) => self.send_heartbeat(turn, node),
             }
         }
     }

@@ -24,25 +24,25 @@ use super::pending::JobId;
 
 /// What is remembered of local writes beside their entries.
 #[derive(Debug)]
-pub(super) struct Eventual {
+pub(super) struct EventualState {
     /// Writes that wait for other nodes' shares of a quota.
-    takers: escrow::Takers,
-    recent: retries::Recent,
-    spreading: spreading::Spreading,
+    takers: escrow::ShareWaiters,
+    recent: retries::RecentRequests,
+    spreading: spreading::QuotaSpreading,
 }
 
-impl Eventual {
+impl EventualState {
     /// At a start: requests issued before this clock value may have been taken and forgotten.
-    pub(super) fn new(clock: Hlc) -> Eventual {
-        Eventual {
-            takers: escrow::Takers::new(),
-            recent: retries::Recent::new(clock),
-            spreading: spreading::Spreading::default(),
+    pub(super) fn new(clock: Hlc) -> EventualState {
+        EventualState {
+            takers: escrow::ShareWaiters::new(),
+            recent: retries::RecentRequests::new(clock),
+            spreading: spreading::QuotaSpreading::default(),
         }
     }
 
     /// The requests that were taken, to be told what became of some.
-    pub(super) fn recent_mut(&mut self) -> &mut retries::Recent {
+    pub(super) fn recent_mut(&mut self) -> &mut retries::RecentRequests {
         &mut self.recent
     }
 

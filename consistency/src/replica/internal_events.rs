@@ -7,7 +7,7 @@ use super::pending::JobId;
 
 /// Each is taken up once, however often it was told, and in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum News {
+pub(crate) enum InternalEvent {
     /// This node has lost data, and votes no more.
     VoteLost,
     /// A peer has sent all that it holds of a shard.

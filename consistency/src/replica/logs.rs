@@ -36,7 +36,7 @@ use super::stored::read_meta;
 pub(super) struct Logs {
     origins: origin::Origins,
     uncommitted: Uncommitted,
-    weight: truncation::Weight,
+    weight: truncation::LogUsage,
     history: history::History,
     relays_shunned_until: Duration,
 }

@@ -25,16 +25,16 @@ use super::{Replica, Standing, Timer};
 
 /// How far housekeeping has come.
 #[derive(Debug)]
-pub(super) struct Upkeep {
+pub(super) struct Maintenance {
     repairs: repair::Repairs,
     /// Deleted rows that are being forgotten.
     collection: tombstones::Collection,
     conflicts: conflicts::ConflictLog,
 }
 
-impl Upkeep {
-    pub(super) fn open(reader: &dyn Reader) -> Upkeep {
-        Upkeep {
+impl Maintenance {
+    pub(super) fn open(reader: &dyn Reader) -> Maintenance {
+        Maintenance {
             repairs: repair::Repairs::default(),
             collection: tombstones::Collection::default(),
             conflicts: conflicts::ConflictLog::load(reader),
@@ -54,12 +54,12 @@ impl Upkeep {
 
 impl Replica {
     /// Sets the timer for the next time.
-    pub(crate) fn schedule_upkeep(&mut self, turn: &Turn<'_>) {
+    pub(crate) fn schedule_maintenance(&mut self, turn: &Turn<'_>) {
         let pause = match self.membership.standing() {
             Standing::Lost => UPKEEP_LOST_MS,
             Standing::Asking { .. } | Standing::Voting => UPKEEP_MS,
         };
         let at = turn.now.monotonic + Duration::from_millis(pause);
-        self.set_timer(at, Timer::Upkeep);
+        self.set_timer(at, Timer::Maintenance);
     }
 }

@@ -39,13 +39,13 @@ pub(super) struct Membership {
     configuration: Option<Arc<Configuration>>,
     /// The newest format that every node was heard to read.
     format: u64,
-    deciding: chain::Deciding,
+    deciding: chain::ConfigurationConsensus,
     sealer: seal::Sealer,
     /// Messages under a later configuration.
     early: Vec<Envelope>,
-    moving: moving::Moving,
+    moving: moving::MigrationState,
     transfers: transfer::stage::Transfers,
-    silence: absence::Silence,
+    silence: absence::UnresponsivePeers,
     standing: Standing,
     /// The store sequence at open, or at the open of the first start before that peers did not answer either:
     /// peers that saw more know that the store lost something.
@@ -56,19 +56,19 @@ pub(super) struct Membership {
     opened_sure: bool,
     opened_newest: Hlc,
     /// Requests that wait until it is known whether the own log may be gone on with.
-    held_back: start::HeldBack,
+    held_back: start::DeferredRequests,
     /// How far it has come back, if it has lost data.
-    loss: Option<lost::Loss>,
-    unrecoverable: lost::unrecoverable::Unrecoverable,
-    evicted: stores::Evicted,
-    hearsay: format1::evictions::Hearsay,
+    loss: Option<lost::LossRecovery>,
+    unrecoverable: lost::unrecoverable::UnrecoverableShards,
+    evicted: stores::EvictionState,
+    hearsay: format1::evictions::ReportedEvictions,
     rosters: format1::rosters::Rosters,
 }
 
 impl Membership {
     /// At a start. It takes its part out of what was stored.
     pub(super) fn open(
-        stored: &mut start::Stored,
+        stored: &mut start::StoredState,
         configuration: Option<Arc<Configuration>>,
         opened: Opened,
         rules: Rules,
@@ -78,21 +78,21 @@ impl Membership {
             configuration,
             format: 0,
             sealer: seal::Sealer::default(),
-            deciding: chain::Deciding::load(reader)?,
+            deciding: chain::ConfigurationConsensus::load(reader)?,
             early: Vec::new(),
             moving: std::mem::take(&mut stored.moving),
             transfers: transfer::stage::Transfers::default(),
-            silence: absence::Silence::default(),
+            silence: absence::UnresponsivePeers::default(),
             standing: Standing::opened(stored.lost_since(opened), rules),
             opened_sequence: stored.sequence.min(stored.sure.sequence),
             seen_by_peers: 0,
-            opened_sure: stored.sure == start::Sure::ALL,
+            opened_sure: stored.sure == start::VerifiedPrefix::ALL,
             opened_newest: stored.newest.min(stored.sure.newest),
-            held_back: start::HeldBack::default(),
+            held_back: start::DeferredRequests::default(),
             loss: None,
-            unrecoverable: lost::unrecoverable::Unrecoverable::load(reader)?,
-            evicted: stores::Evicted::default(),
-            hearsay: format1::evictions::Hearsay::default(),
+            unrecoverable: lost::unrecoverable::UnrecoverableShards::load(reader)?,
+            evicted: stores::EvictionState::default(),
+            hearsay: format1::evictions::ReportedEvictions::default(),
             rosters: format1::rosters::Rosters::default(),
         })
     }
@@ -111,11 +111,11 @@ impl Membership {
         &self.rosters
     }
 
-    pub(super) fn moving(&self) -> &moving::Moving {
+    pub(super) fn moving(&self) -> &moving::MigrationState {
         &self.moving
     }
 
-    pub(super) fn deciding(&self) -> &chain::Deciding {
+    pub(super) fn deciding(&self) -> &chain::ConfigurationConsensus {
         &self.deciding
     }
 
@@ -124,7 +124,7 @@ impl Membership {
         self.deciding.forget_acceptance(of);
     }
 
-    pub(super) fn evicted(&self) -> &stores::Evicted {
+    pub(super) fn evicted(&self) -> &stores::EvictionState {
         &self.evicted
     }
 

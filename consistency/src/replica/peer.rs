@@ -16,7 +16,7 @@ use crate::message::{Echo, Place, Seen};
 use crate::roster::Version;
 use crate::version::{Origin, Seq};
 
-use super::tally::{Mark, since};
+use super::tally::{StatementCursor, since};
 use super::trips::Trips;
 
 /// Forwarded requests whose numbers are remembered, so that a repeated message is not served twice.
@@ -30,7 +30,7 @@ const PINGS_KEPT: usize = 256;
 
 /// Up to when a peer's writes are known here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Known {
+pub(crate) struct PeerClosedTimestamp {
     /// Everything it wrote with a clock up to this is applied.
     pub(crate) hlc: Hlc,
     /// Everything it had at this local time is applied; `None` before the first echo.
@@ -39,28 +39,28 @@ pub(crate) struct Known {
 
 /// A shard in which entries the peer stated are still missing here.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Behind {
+pub(crate) struct LaggingShard {
     pub(crate) stated: BTreeMap<Origin, Seq>,
     /// The roster of its region without which that is not to be believed.
     pub(crate) roster: Version,
     /// What was known before those were stated.
-    pub(crate) known: Known,
+    pub(crate) known: PeerClosedTimestamp,
 }
 
 /// What a peer knows of our own logs, as its echoes prove.
 #[derive(Clone, Copy, Debug)]
-struct StatedTo {
+struct StatementProgress {
     /// Everything before this place.
-    upto: Mark,
+    upto: StatementCursor,
     /// Heartbeats from this one on brought it up to that place, if they stated a part only.
-    part: Option<(u64, Mark)>,
+    part: Option<(u64, StatementCursor)>,
     /// The newest heartbeat that stated a part only.
     newest_part: u64,
 }
 
-impl Default for StatedTo {
-    fn default() -> StatedTo {
-        StatedTo {
+impl Default for StatementProgress {
+    fn default() -> StatementProgress {
+        StatementProgress {
             upto: since(0),
             part: None,
             newest_part: 0,
@@ -68,16 +68,16 @@ impl Default for StatedTo {
     }
 }
 
-impl StatedTo {
+impl StatementProgress {
     /// It may know nothing. An echo that is under way may still be of a heartbeat that stated a part.
     fn forget(&mut self) {
-        *self = StatedTo {
+        *self = StatementProgress {
             newest_part: self.newest_part,
-            ..StatedTo::default()
+            ..StatementProgress::default()
         };
     }
 
-    fn sent_part(&mut self, ping: u64, next: Mark) {
+    fn sent_part(&mut self, ping: u64, next: StatementCursor) {
         self.newest_part = ping;
         // Until one of them is echoed they all begin at the same place, and none ends before the first did.
         self.part.get_or_insert((ping, next));
@@ -95,7 +95,7 @@ impl StatedTo {
 
 /// What a pull is for; each purpose has its own allowance.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Purpose {
+pub(crate) enum PullPurpose {
     /// To catch up.
     Repair,
     /// A session waits.
@@ -109,7 +109,7 @@ struct Pull {
     number: u64,
     /// Since when its answer is waited for: when it was asked for, or when one that was asked for before it was answered.
     since: Duration,
-    purpose: Purpose,
+    purpose: PullPurpose,
 }
 
 /// One peer.
@@ -163,7 +163,7 @@ pub(crate) struct Peer {
     /// Our newest heartbeat it echoed in its present start.
     pub(crate) echoed: u64,
     /// Which of our own logs it knows.
-    stated: StatedTo,
+    stated: StatementProgress,
     /// Whether it understands heartbeats that state a part of the logs.
     pub(crate) takes_more: bool,
     /// Our newest heartbeat sent to it.
@@ -180,8 +180,8 @@ pub(crate) struct Peer {
     followed: u64,
     /// Those taken behind a gap, with what they complete: pushes that came over different neighbours pass each other.
     early: BTreeMap<u64, Hlc>,
-    pub(crate) known: Known,
-    pub(crate) behind: BTreeMap<ShardId, Behind>,
+    pub(crate) known: PeerClosedTimestamp,
+    pub(crate) behind: BTreeMap<ShardId, LaggingShard>,
     /// Delegations in a row on whose way it was and that were not answered in time.
     pub(crate) missed: u8,
     /// Until when no group is delegated to it.
@@ -237,7 +237,7 @@ impl Peer {
             last_ping: None,
             pings: VecDeque::new(),
             echoed: 0,
-            stated: StatedTo::default(),
+            stated: StatementProgress::default(),
             takes_more: false,
             pinged: 0,
             heartbeat_at: Duration::ZERO,
@@ -248,7 +248,7 @@ impl Peer {
             whole: false,
             followed: 0,
             early: BTreeMap::new(),
-            known: Known::default(),
+            known: PeerClosedTimestamp::default(),
             behind: BTreeMap::new(),
             missed: 0,
             shunned_until: Duration::ZERO,
@@ -380,7 +380,7 @@ impl Peer {
     }
 
     /// Up to when the peer's writes to a shard are known here.
-    pub(crate) fn known(&self, shard: ShardId) -> Known {
+    pub(crate) fn known(&self, shard: ShardId) -> PeerClosedTimestamp {
         match self.behind.get(&shard) {
             Some(behind) => behind.known,
             None => self.known,
@@ -388,8 +388,12 @@ impl Peer {
     }
 
     /// What it stated of a shard and is missing here; `before` was known when it did.
-    pub(crate) fn behind_in(&mut self, shard: ShardId, before: Known) -> &mut Behind {
-        self.behind.entry(shard).or_insert_with(|| Behind {
+    pub(crate) fn behind_in(
+        &mut self,
+        shard: ShardId,
+        before: PeerClosedTimestamp,
+    ) -> &mut LaggingShard {
+        self.behind.entry(shard).or_insert_with(|| LaggingShard {
             stated: BTreeMap::new(),
             roster: 0,
             known: before,
@@ -405,7 +409,7 @@ impl Peer {
     /// Its writes to every shard are known up to this and no further, until its next heartbeat.
     pub(crate) fn know_only(&mut self, hlc: Hlc) {
         let fresh_at = None;
-        (self.known, self.whole) = (Known { hlc, fresh_at }, false);
+        (self.known, self.whole) = (PeerClosedTimestamp { hlc, fresh_at }, false);
         for behind in self.behind.values_mut() {
             behind.known = self.known;
         }
@@ -415,7 +419,7 @@ impl Peer {
     pub(crate) fn know_at_most(&mut self, hlc: Hlc) {
         let behind = self.behind.values_mut().map(|it| &mut it.known);
         for known in behind.chain([&mut self.known]).filter(|it| it.hlc > hlc) {
-            *known = Known {
+            *known = PeerClosedTimestamp {
                 hlc,
                 fresh_at: None,
             };
@@ -430,7 +434,7 @@ impl Peer {
     }
 
     /// From where on our logs are to be stated to it.
-    pub(crate) fn stated(&self) -> Mark {
+    pub(crate) fn stated(&self) -> StatementCursor {
         self.stated.upto
     }
 
@@ -441,7 +445,7 @@ impl Peer {
     }
 
     /// Remembers a heartbeat as sent, and where the next one has to go on if this one does not state all our logs.
-    pub(crate) fn sent_ping(&mut self, ping: u64, goes_on: Option<Mark>, now: Duration) {
+    pub(crate) fn sent_ping(&mut self, ping: u64, goes_on: Option<StatementCursor>, now: Duration) {
         self.pinged = ping;
         if let Some(next) = goes_on {
             self.stated.sent_part(ping, next);
@@ -565,14 +569,14 @@ impl Peer {
     /// before it is asked again.
     pub(crate) fn repairing(&self, now: Duration) -> impl Iterator<Item = ShardId> {
         let pulls = self.pulls.iter().filter(move |(_, pull)| {
-            pull.purpose == Purpose::Repair && now < pull.since + PULL_PATIENCE / 2
+            pull.purpose == PullPurpose::Repair && now < pull.since + PULL_PATIENCE / 2
         });
         pulls.map(|(shard, _)| *shard)
     }
 
     /// The shard with the largest lag that is not one of these, if one more pull may be under way.
     pub(crate) fn next_lag(&mut self, now: Duration, but: &BTreeSet<ShardId>) -> Option<ShardId> {
-        if !self.may_pull(now, Purpose::Repair) {
+        if !self.may_pull(now, PullPurpose::Repair) {
             return None;
         }
         let lags = self.lags.iter().filter(|(shard, _)| !but.contains(shard));
@@ -582,19 +586,24 @@ impl Peer {
         Some(shard)
     }
 
-    fn may_pull(&mut self, now: Duration, purpose: Purpose) -> bool {
+    fn may_pull(&mut self, now: Duration, purpose: PullPurpose) -> bool {
         self.pulls
             .retain(|_, pull| now < pull.since + PULL_PATIENCE);
         let same = self.pulls.values().filter(|it| it.purpose == purpose);
         let same = same.count();
         same < match purpose {
-            Purpose::Repair => PULLS_PER_PEER_MAX,
-            Purpose::Session => SESSION_PULLS_PER_PEER_MAX,
+            PullPurpose::Repair => PULLS_PER_PEER_MAX,
+            PullPurpose::Session => SESSION_PULLS_PER_PEER_MAX,
         }
     }
 
     /// Counts a pull as under way; `false` when it must not begin now, or has begun.
-    pub(crate) fn begin_pull(&mut self, shard: ShardId, now: Duration, purpose: Purpose) -> bool {
+    pub(crate) fn begin_pull(
+        &mut self,
+        shard: ShardId,
+        now: Duration,
+        purpose: PullPurpose,
+    ) -> bool {
         if !self.may_pull(now, purpose) || self.pulls.contains_key(&shard) {
             return false;
         }
@@ -610,7 +619,7 @@ impl Peer {
 
     /// A pull was answered: what it was for. Answers come in the order of the questions, so that those to what was asked for
     /// later are still on their way, however long this one took.
-    pub(crate) fn end_pull(&mut self, shard: ShardId, now: Duration) -> Option<Purpose> {
+    pub(crate) fn end_pull(&mut self, shard: ShardId, now: Duration) -> Option<PullPurpose> {
         let ended = self.pulls.remove(&shard)?;
         for pull in self.pulls.values_mut() {
             if pull.number > ended.number {
@@ -671,7 +680,7 @@ mod tests {
             let keyspace = KeyspaceId(0);
             (0, ShardId { keyspace, index })
         };
-        let mut stated = StatedTo::default();
+        let mut stated = StatementProgress::default();
         stated.sent_part(4, mark(7));
         stated.sent_part(5, mark(8));
         stated.echoed(3);

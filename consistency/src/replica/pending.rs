@@ -20,7 +20,7 @@ pub(crate) struct JobId(pub(super) u64);
 
 /// Who waits for the outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Asker {
+pub(crate) enum Requester {
     /// A client of this node.
     Client(OpId),
     /// A peer that forwarded the request, under its number for it.
@@ -31,7 +31,7 @@ pub(crate) enum Asker {
 
 /// How far a request came: decides what a passed deadline means.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Stage {
+pub(crate) enum JobStage {
     /// Nothing of it left this replica or was written.
     Clean,
     /// It waits for its session's causes.
@@ -46,9 +46,9 @@ pub(crate) type Jobs = BTreeMap<JobId, Box<Job>>;
 /// An open request.
 #[derive(Clone, Debug)]
 pub(crate) struct Job {
-    pub(crate) asker: Asker,
+    pub(crate) asker: Requester,
     pub(crate) request: Request,
-    pub(crate) stage: Stage,
+    pub(crate) stage: JobStage,
     /// Round trips between regions paid so far.
     pub(crate) round_trips: u8,
     /// Whether it may still be forwarded.
@@ -63,19 +63,19 @@ pub(crate) struct Job {
 
 impl Replica {
     /// Opens a job and sets its deadline.
-    pub(crate) fn open_job(&mut self, asker: Asker, mut request: Request) -> JobId {
+    pub(crate) fn open_job(&mut self, asker: Requester, mut request: Request) -> JobId {
         self.next_job += 1;
         let id = JobId(self.next_job);
         self.set_timer(request.deadline, Timer::Deadline(id));
-        let may_forward = matches!(asker, Asker::Client(_));
-        if let Asker::Client(op) = asker {
+        let may_forward = matches!(asker, Requester::Client(_));
+        if let Requester::Client(op) = asker {
             self.clients.insert(op, id);
         }
         let job = Job {
             token_stage: request.context.set_stage(0),
             asker,
             request,
-            stage: Stage::Clean,
+            stage: JobStage::Clean,
             round_trips: 0,
             may_forward,
             entry: None,
@@ -97,12 +97,12 @@ impl Replica {
         };
         self.forget_lost_causes(&job.request, &mut result);
         let unknown = |refusal: &Refusal| refusal.reason == Reason::UnknownOutcome;
-        if job.asker != Asker::Recovery && result.as_ref().is_err_and(unknown) {
+        if job.asker != Requester::Recovery && result.as_ref().is_err_and(unknown) {
             turn.note(Note::OutcomeUnknown);
         }
         match job.asker {
-            Asker::Recovery => {}
-            Asker::Client(op) => {
+            Requester::Recovery => {}
+            Requester::Client(op) => {
                 self.clients.remove(&op);
                 self.name_stage(&job, &mut result);
                 let local_read = job.request.command.is_read()
@@ -111,7 +111,7 @@ impl Replica {
                 // what was never begun tells of nothing that could be lost.
                 let waits = match &result {
                     Ok(_) => !local_read || turn.showed_own(),
-                    Err(_) => job.stage == Stage::Begun,
+                    Err(_) => job.stage == JobStage::Begun,
                 };
                 turn.say(Effect::Reply {
                     id: op,
@@ -119,7 +119,7 @@ impl Replica {
                     waits,
                 });
             }
-            Asker::Peer(node, id) => self.send(turn, node, Message::Forwarded { id, result }),
+            Requester::Peer(node, id) => self.send(turn, node, Message::Forwarded { id, result }),
         }
     }
 
@@ -169,7 +169,7 @@ impl Replica {
     /// Marks a job as possibly applied.
     pub(crate) fn begun(&mut self, id: JobId) {
         if let Some(job) = self.jobs.get_mut(&id) {
-            job.stage = Stage::Begun;
+            job.stage = JobStage::Begun;
         }
     }
 
@@ -186,16 +186,16 @@ impl Replica {
                 "this node could not confirm before the deadline that its data is within the staleness bound; allow more \
                  staleness, or read at another level",
             ),
-            Stage::Session => Refusal::not_applied(
+            JobStage::Session => Refusal::not_applied(
                 Reason::SessionUnavailable,
                 "writes that this session has seen did not reach this node before the deadline; retry, or send the \
                  request to the region that the session last used",
             ),
-            Stage::Clean => Refusal::not_applied(
+            JobStage::Clean => Refusal::not_applied(
                 Reason::DeadlineExceeded,
                 "the deadline passed before anything was written; it is safe to retry",
             ),
-            Stage::Begun => Refusal {
+            JobStage::Begun => Refusal {
                 applied: match unharmed {
                     true => Applied::No,
                     false => Applied::Maybe,

@@ -59,7 +59,7 @@ impl Reader for Disk {
 }
 
 /// Three regions with as many nodes each as asked for; node 0 is the replica under test.
-struct Bench {
+struct Fixture {
     replica: Replica,
     disk: Disk,
     now: Now,
@@ -105,7 +105,7 @@ fn opened(topology: Arc<Topology>, start: u64, lost: bool, now: Now, disk: &Disk
     let mut replica = Replica::open(config, opened, start, now, disk).unwrap();
     // It would wait for that before it writes.
     for peer in replica.peers.keys() {
-        let told = time::Told {
+        let told = time::HeartbeatTime {
             clock_ms: now.wall_ms,
             agreed_ms: 0,
         };
@@ -114,12 +114,12 @@ fn opened(topology: Arc<Topology>, start: u64, lost: bool, now: Now, disk: &Disk
     replica
 }
 
-impl Bench {
-    fn new(nodes: u16, replicas: u16, shards: u16) -> Bench {
-        Bench::of(nodes, topology(nodes, replicas, shards))
+impl Fixture {
+    fn new(nodes: u16, replicas: u16, shards: u16) -> Fixture {
+        Fixture::of(nodes, topology(nodes, replicas, shards))
     }
 
-    fn of(nodes: u16, topology: Topology) -> Bench {
+    fn of(nodes: u16, topology: Topology) -> Fixture {
         let disk = Disk::default();
         let now = Now {
             monotonic: Duration::from_secs(10),
@@ -127,7 +127,7 @@ impl Bench {
         };
         let topology = Arc::new(topology);
         let replica = opened(topology, 1, false, now, &disk);
-        let mut bench = Bench {
+        let mut bench = Fixture {
             replica,
             disk,
             now,
@@ -409,7 +409,7 @@ fn ahead(rows: &[Row], node: u16) -> Message {
 
 #[test]
 fn every_shard_has_its_turn_in_an_exchange() {
-    let mut bench = Bench::new(1, 1, 1500);
+    let mut bench = Fixture::new(1, 1, 1500);
     let written = rows(1500, 1200);
     for row in &written {
         bench.put(row, 1);
@@ -431,7 +431,7 @@ fn every_shard_has_its_turn_in_an_exchange() {
 
 #[test]
 fn catching_up_goes_on_when_an_answer_comes() {
-    let mut bench = Bench::new(1, 1, 64);
+    let mut bench = Fixture::new(1, 1, 64);
     let behind = rows(64, 40);
     bench.receive(1, ahead(&behind, 1));
     let mut asked = bench.pulls_to(1);
@@ -448,7 +448,7 @@ fn catching_up_goes_on_when_an_answer_comes() {
 
 #[test]
 fn a_session_asks_at_once_though_much_is_being_pulled() {
-    let mut bench = Bench::new(1, 1, 64);
+    let mut bench = Fixture::new(1, 1, 64);
     let rows = rows(64, 41);
     bench.receive(1, ahead(&rows[..40], 1));
     bench.sent.clear();
@@ -459,7 +459,7 @@ fn a_session_asks_at_once_though_much_is_being_pulled() {
 
 #[test]
 fn what_one_peer_is_asked_for_another_is_asked_for_only_afterwards() {
-    let mut bench = Bench::new(3, 3, 2);
+    let mut bench = Fixture::new(3, 3, 2);
     let rows = rows(2, 2);
     bench.receive(1, ahead(&rows, 1));
     assert_eq!(bench.pulls_to(1).len(), 2);
@@ -478,7 +478,7 @@ fn what_one_peer_is_asked_for_another_is_asked_for_only_afterwards() {
 
 #[test]
 fn a_peer_that_answers_one_after_the_other_keeps_its_turn() {
-    let mut bench = Bench::new(3, 3, 3);
+    let mut bench = Fixture::new(3, 3, 3);
     let rows = rows(3, 3);
     bench.receive(1, ahead(&rows, 1));
     let asked = bench.pulls_to(1);
@@ -494,7 +494,7 @@ fn a_peer_that_answers_one_after_the_other_keeps_its_turn() {
 
 #[test]
 fn more_is_pulled_only_after_progress() {
-    let mut bench = Bench::new(1, 1, 1);
+    let mut bench = Fixture::new(1, 1, 1);
     let row = row(1, 0);
     bench.receive(1, ahead(std::slice::from_ref(&row), 1));
     assert_eq!(bench.pulls_to(1).len(), 1);
@@ -506,7 +506,7 @@ fn more_is_pulled_only_after_progress() {
 
 #[test]
 fn what_was_pulled_has_its_closed_timestamp_behind_it() {
-    let mut bench = Bench::new(1, 1, 1);
+    let mut bench = Fixture::new(1, 1, 1);
     let row = row(1, 0);
     bench.put(&row, 1);
     bench.wait(100);
@@ -528,7 +528,7 @@ fn what_was_pulled_has_its_closed_timestamp_behind_it() {
 
 #[test]
 fn a_pulled_run_applies_no_further_than_it_reaches() {
-    let mut bench = Bench::new(3, 3, 1);
+    let mut bench = Fixture::new(3, 3, 1);
     let row = row(1, 0);
     let append = Append {
         shard: row.shard(),
@@ -550,7 +550,7 @@ fn a_pulled_run_applies_no_further_than_it_reaches() {
 
 #[test]
 fn a_statement_counts_only_when_the_entries_it_speaks_of_are_here() {
-    let mut bench = Bench::new(1, 1, 1);
+    let mut bench = Fixture::new(1, 1, 1);
     let row = row(1, 0);
     let hlc = Hlc::from_ms(WALL_MS - 1000);
     let stated = |ends, runs| Message::Entries {
@@ -574,7 +574,7 @@ fn a_statement_counts_only_when_the_entries_it_speaks_of_are_here() {
 
 #[test]
 fn a_store_that_came_back_shorter_takes_back_nothing_that_was_stated() {
-    let mut bench = Bench::new(1, 1, 1);
+    let mut bench = Fixture::new(1, 1, 1);
     let shard = row(1, 0).shard();
     for (lost, seq) in [(false, 5), (true, 0)] {
         let Message::Heartbeat(mut heartbeat) = bench.heartbeat(1, lost) else {
@@ -590,9 +590,9 @@ fn a_store_that_came_back_shorter_takes_back_nothing_that_was_stated() {
 
 #[test]
 fn a_write_nobody_waits_for_any_more_leaves_nothing_behind() {
-    let mut bench = Bench::new(1, 1, 1);
+    let mut bench = Fixture::new(1, 1, 1);
     let row = row(1, 0);
-    let put = |bench: &mut Bench| {
+    let put = |bench: &mut Fixture| {
         let command = Command::Put(row.clone(), Bytes::from_static(b"x"));
         bench.ask(command, Level::Eventual, Context::new(), 2)
     };
@@ -607,7 +607,7 @@ fn a_write_nobody_waits_for_any_more_leaves_nothing_behind() {
 
 #[test]
 fn neighbours_get_each_entry_once_in_bounded_pieces() {
-    let mut bench = Bench::new(3, 3, 1);
+    let mut bench = Fixture::new(3, 3, 1);
     bench.confirm_store(1);
     let row = row(1, 0);
     for _ in 0..100 {
@@ -638,7 +638,7 @@ fn neighbours_get_each_entry_once_in_bounded_pieces() {
 
 #[test]
 fn a_gap_at_a_neighbour_is_filled_from_where_it_begins() {
-    let mut bench = Bench::new(3, 3, 1);
+    let mut bench = Fixture::new(3, 3, 1);
     bench.confirm_store(1);
     let row = row(1, 0);
     for _ in 0..3 {
@@ -660,7 +660,7 @@ fn a_gap_at_a_neighbour_is_filled_from_where_it_begins() {
 
 #[test]
 fn own_entries_that_others_hold_as_committed_wait_no_longer() {
-    let mut bench = Bench::new(3, 3, 1);
+    let mut bench = Fixture::new(3, 3, 1);
     let row = row(1, 0);
     let id = bench.put(&row, 1);
     let (shard, origin) = (row.shard(), bench.own_origin());
@@ -678,7 +678,7 @@ fn own_entries_that_others_hold_as_committed_wait_no_longer() {
 
 #[test]
 fn what_a_push_leaves_out_it_does_not_claim() {
-    let mut bench = Bench::new(3, 3, 1);
+    let mut bench = Fixture::new(3, 3, 1);
     let row = row(1, 0);
     for _ in 0..100 {
         bench.put(&row, 70_000);
@@ -705,7 +705,7 @@ fn what_a_push_leaves_out_it_does_not_claim() {
 
 #[test]
 fn a_region_without_its_majority_refuses_before_its_memory_is_full() {
-    let mut bench = Bench::new(3, 3, 1);
+    let mut bench = Fixture::new(3, 3, 1);
     let row = row(1, 0);
     let refused = (0..100).find_map(|_| {
         let id = bench.put(&row, 1 << 20);
@@ -727,7 +727,7 @@ fn a_region_without_its_majority_refuses_before_its_memory_is_full() {
 
 #[test]
 fn a_peer_that_lost_its_disk_has_acknowledged_nothing() {
-    let mut bench = Bench::new(1, 1, 1);
+    let mut bench = Fixture::new(1, 1, 1);
     let row = row(1, 0);
     bench.put(&row, 1);
     let (shard, origin, seq) = (row.shard(), bench.own_origin(), 1);
@@ -749,7 +749,7 @@ fn a_peer_that_lost_its_disk_has_acknowledged_nothing() {
 
 #[test]
 fn what_is_finished_leaves_no_timer() {
-    let mut bench = Bench::new(1, 1, 1);
+    let mut bench = Fixture::new(1, 1, 1);
     for _ in 0..100 {
         bench.put(&row(1, 0), 1);
     }
@@ -770,7 +770,7 @@ fn what_is_finished_leaves_no_timer() {
         [
             Timer::Collect,
             Timer::Heartbeat,
-            Timer::Upkeep,
+            Timer::Maintenance,
             Timer::Answered
         ]
     );
@@ -778,7 +778,7 @@ fn what_is_finished_leaves_no_timer() {
 
 #[test]
 fn an_expired_session_makes_nobody_hurry() {
-    let mut bench = Bench::new(1, 1, 1);
+    let mut bench = Fixture::new(1, 1, 1);
     let seen = Context::of(RegionId(1), Hlc::from_ms(bench.now.wall_ms));
     let id = bench.ask(Command::Get(row(1, 0)), Level::Session, seen, 0);
     bench.wait(6000);
@@ -787,7 +787,7 @@ fn an_expired_session_makes_nobody_hurry() {
 }
 
 /// A forwarded session read and its number.
-fn forwarded_read(bench: &mut Bench, row: &Row) -> (OpId, u16, u64) {
+fn forwarded_read(bench: &mut Fixture, row: &Row) -> (OpId, u16, u64) {
     bench.greet();
     let seen = Context::of(RegionId(1), Hlc::from_ms(bench.now.wall_ms));
     let id = bench.ask(Command::Get(row.clone()), Level::Session, seen, 0);
@@ -811,7 +811,7 @@ fn refused(number: u64) -> Message {
 
 #[test]
 fn only_who_was_asked_may_answer() {
-    let mut bench = Bench::new(1, 1, 1);
+    let mut bench = Fixture::new(1, 1, 1);
     let (id, to, number) = forwarded_read(&mut bench, &row(1, 0));
     assert_eq!(to, 1);
     bench.receive(2, refused(number));
@@ -822,7 +822,7 @@ fn only_who_was_asked_may_answer() {
 
 #[test]
 fn a_read_comes_back_when_whom_it_was_forwarded_to_is_gone() {
-    let mut bench = Bench::new(2, 2, 1);
+    let mut bench = Fixture::new(2, 2, 1);
     let (id, to, number) = forwarded_read(&mut bench, &row(1, 0));
     bench.feed(Event::LinkDown(NodeId(to)));
     bench.wait(1000);
@@ -837,7 +837,7 @@ fn a_read_comes_back_when_whom_it_was_forwarded_to_is_gone() {
 
 #[test]
 fn a_request_is_forwarded_to_a_holder_that_lost_nothing() {
-    let mut bench = Bench::new(3, 1, 64);
+    let mut bench = Fixture::new(3, 1, 64);
     let (foreign, holders) = (0..)
         .map(|number| row(64, number))
         .find_map(|row| {
@@ -862,7 +862,7 @@ fn a_request_is_forwarded_to_a_holder_that_lost_nothing() {
 
 #[test]
 fn a_session_read_is_forwarded_to_a_node_that_holds_its_shard() {
-    let mut bench = Bench::new(3, 1, 64);
+    let mut bench = Fixture::new(3, 1, 64);
     let row = (0..)
         .map(|number| row(64, number))
         .find(|row| {
@@ -881,7 +881,7 @@ fn a_session_read_is_forwarded_to_a_node_that_holds_its_shard() {
 
 #[test]
 fn a_restart_claims_no_more_than_is_applied_in_every_shard() {
-    let mut bench = Bench::new(1, 1, 2);
+    let mut bench = Fixture::new(1, 1, 2);
     let rows = rows(2, 2);
     let (first, second) = (rows[0].shard(), rows[1].shard());
     let quiet = bench.heartbeat(1, false);

@@ -83,7 +83,7 @@ impl Replica {
     pub(crate) fn keep_loser(&mut self, turn: &mut Turn<'_>, row: &Row, a: &State, b: &State) {
         let found = self.clock.moment(turn.now);
         if let Some(conflict) = Conflict::between(row, a, b, found) {
-            self.upkeep.keep_conflict(turn, &conflict, [a, b]);
+            self.maintenance.keep_conflict(turn, &conflict, [a, b]);
         }
     }
 
@@ -93,7 +93,7 @@ impl Replica {
             && held.deleted.is_none_or(|first| since < first)
         {
             let before = held.deleted.replace(since);
-            self.upkeep.note_deleted(shard, before, since);
+            self.maintenance.note_deleted(shard, before, since);
         }
     }
 

@@ -38,7 +38,7 @@ pub(super) struct Sessions {
     /// The former peers that a rollback has separated from this node. They are kept until the next move.
     rolled_back_peers: BTreeMap<NodeId, Peer>,
     closed_timestamps: heartbeat::ClosedTimestamps,
-    vouched: vouching::Vouched,
+    vouched: vouching::VouchedTimestamps,
     /// Whether anybody waits for changes here.
     listens: bool,
     next_ping: u64,

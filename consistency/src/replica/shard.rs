@@ -21,10 +21,10 @@ use crate::request::{Refusal, Reply};
 use crate::roster::{Member, Roster, Version};
 use crate::version::{Dot, Origin, Seq, ShardEpoch};
 
-use super::peer::Behind;
+use super::peer::LaggingShard;
 use super::pending::JobId;
 use super::seals::Seals;
-use super::tally::Count;
+use super::tally::ShardTotals;
 
 /// How far one origin's log of a shard is held here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -63,7 +63,7 @@ pub(crate) struct LogStates(pub(super) Vec<(u16, LogState)>);
 
 /// A local reply that waits until an own entry is durable in enough places.
 #[derive(Clone, Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct PendingReply {
     pub(crate) job: JobId,
     /// Further regions wanted.
     pub(crate) ack_regions: u8,
@@ -72,7 +72,7 @@ pub(crate) struct Waiting {
 
 /// How far an own log was pushed to a replica of the region.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Pushed {
+pub(crate) struct PushProgress {
     /// Everything up to here was sent.
     pub(crate) upto: Seq,
     /// Since when no acknowledgement of what is under way brought news.
@@ -170,13 +170,13 @@ pub(crate) struct Shard {
     /// How far each replica holds each log durably, as far as it said so.
     pub(crate) acknowledged: BTreeMap<(Origin, NodeId), Seq>,
     /// How far each own log was pushed to each replica of the region.
-    pub(crate) pushed: BTreeMap<(Origin, NodeId), Pushed>,
+    pub(crate) pushed: BTreeMap<(Origin, NodeId), PushProgress>,
     /// Replies waiting for an own entry.
-    pub(crate) waiting: BTreeMap<(Origin, Seq), Vec<Waiting>>,
+    pub(crate) waiting: BTreeMap<(Origin, Seq), Vec<PendingReply>>,
     /// The number of the newest heartbeat made before an own entry was assigned: see heartbeat.rs.
     pub(crate) changed_at: u64,
     /// What it counts for in the sums over all shards.
-    pub(crate) count: Count,
+    pub(crate) count: ShardTotals,
     /// How far its rows are here, while they are copied.
     pub(crate) copy: Option<RowCopy>,
     /// Closed timestamps learned from relays, per node.
@@ -206,7 +206,7 @@ impl Shard {
             pushed: BTreeMap::new(),
             waiting: BTreeMap::new(),
             changed_at: 0,
-            count: Count::default(),
+            count: ShardTotals::default(),
             copy: None,
             relayed: BTreeMap::new(),
             seals: Seals::default(),
@@ -296,7 +296,7 @@ impl Shard {
     }
 
     /// Whether everything is here that a node stated.
-    pub(crate) fn reaches(&self, node: NodeId, behind: &Behind) -> bool {
+    pub(crate) fn reaches(&self, node: NodeId, behind: &LaggingShard) -> bool {
         let known = self.knows_roster(node, behind.roster);
         let mut stated = behind.stated.iter();
         known && stated.all(|(origin, seq)| self.has(*origin, *seq))

@@ -171,7 +171,7 @@ impl Replica {
             may_configure: self.may_configure(),
             deciders_missed: self.deciders_missed(monotonic),
             moves: self.move_status(),
-            conflicts: self.upkeep.conflicts_found(),
+            conflicts: self.maintenance.conflicts_found(),
             damage: self.damage.as_ref().map(ToString::to_string),
             repair: self.repair_progress(monotonic),
             history: self.history_reach(now),

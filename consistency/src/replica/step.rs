@@ -15,7 +15,7 @@ use crate::key::ShardId;
 use crate::port::{Damaged, Family, Reader, Write};
 use crate::version::Origin;
 
-use super::internal_events::News;
+use super::internal_events::InternalEvent;
 
 /// The working area of one step. Writes come before everything that is said.
 pub(crate) struct Turn<'a> {
@@ -31,7 +31,7 @@ pub(crate) struct Turn<'a> {
     /// Whether a vote that this step writes was counted in it.
     counted: bool,
     said: Vec<Effect>,
-    news: BTreeSet<News>,
+    internal_events: BTreeSet<InternalEvent>,
 }
 
 impl<'a> Turn<'a> {
@@ -44,7 +44,7 @@ impl<'a> Turn<'a> {
             showed_own: Cell::new(false),
             counted: false,
             said: Vec::new(),
-            news: BTreeSet::new(),
+            internal_events: BTreeSet::new(),
         }
     }
 
@@ -164,13 +164,13 @@ impl<'a> Turn<'a> {
     }
 
     /// Leaves news for the wings above.
-    pub(crate) fn tell(&mut self, news: News) {
-        self.news.insert(news);
+    pub(crate) fn emit(&mut self, event: InternalEvent) {
+        self.internal_events.insert(event);
     }
 
     /// The next news to be taken up.
-    pub(crate) fn next_news(&mut self) -> Option<News> {
-        self.news.pop_first()
+    pub(crate) fn next_internal_event(&mut self) -> Option<InternalEvent> {
+        self.internal_events.pop_first()
     }
 
     /// Counts a rare path.
@@ -210,11 +210,11 @@ impl<'a> Turn<'a> {
 }
 
 /// The writes of a step that a scan has not passed yet.
-type Rest<'a> = Peekable<Range<'a, (Family, Bytes), Option<Bytes>>>;
+type UnscannedWrites<'a> = Peekable<Range<'a, (Family, Bytes), Option<Bytes>>>;
 
 /// Visits what `rest` has below `end`, everything when `None`.
 fn visit_below(
-    rest: &mut Rest<'_>,
+    rest: &mut UnscannedWrites<'_>,
     end: Option<&[u8]>,
     visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
 ) -> ControlFlow<()> {

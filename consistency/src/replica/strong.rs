@@ -31,7 +31,7 @@ use crate::version::Ballot;
 
 /// The strong operations under way at this node, and what makes the next ones fast.
 #[derive(Debug, Default)]
-pub(super) struct Strong {
+pub(super) struct StrongState {
     coordinators: BTreeMap<Row, group::Coordinator>,
     /// Whose ballots win contended rows.
     owners: combining::Owners,
@@ -45,7 +45,7 @@ pub(super) struct Strong {
     unwritten: BTreeMap<Row, Ballot>,
 }
 
-impl Strong {
+impl StrongState {
     /// The rows of which a write or a read is under way, some of them twice.
     pub(super) fn rows(&self) -> impl Iterator<Item = &Row> {
         let reads = self.reads.values().map(read::StrongRead::row);

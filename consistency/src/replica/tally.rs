@@ -19,13 +19,13 @@ use super::step::Turn;
 
 /// A place in the order in which own logs are stated to peers: by the number of the newest heartbeat made before an entry was
 /// last assigned in the shard, then by shard.
-pub(crate) type Mark = (u64, ShardId);
+pub(crate) type StatementCursor = (u64, ShardId);
 
 /// What one heartbeat states of own logs: the last seq assigned in each, and where the next heartbeat goes on if there are more.
-pub(crate) type Stated = (Vec<(ShardId, Origin, Seq)>, Option<Mark>);
+pub(crate) type StatedLogs = (Vec<(ShardId, Origin, Seq)>, Option<StatementCursor>);
 
 /// Before every shard that changed since the heartbeat with this number was made.
-pub(crate) fn since(ping: u64) -> Mark {
+pub(crate) fn since(ping: u64) -> StatementCursor {
     let first = ShardId {
         keyspace: KeyspaceId(0),
         index: 0,
@@ -35,7 +35,7 @@ pub(crate) fn since(ping: u64) -> Mark {
 
 /// What a shard counts for in the sums over all shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Count {
+pub(crate) struct ShardTotals {
     /// The sum of the digests of its logs' applied ends.
     digest: u64,
     applied: Seq,
@@ -49,7 +49,7 @@ pub(crate) struct Tally {
     /// Entries that are applied, in all shards.
     applied: Seq,
     /// The shards with logs of this node, in the order in which they are stated to peers.
-    stated: BTreeSet<Mark>,
+    stated: BTreeSet<StatementCursor>,
     /// The shards whose logs hold entries, or whose rows are being copied: those to look after.
     held: BTreeSet<ShardId>,
     /// One shard of each set of voters: many have the same.
@@ -101,7 +101,7 @@ impl Replica {
         tally.held.retain(|shard| shards.contains_key(shard));
         tally.stated.retain(|(_, shard)| shards.contains_key(shard));
         for (shard, held) in shards.iter_mut().filter(|(_, held)| !held.logs.is_empty()) {
-            held.count = Count::default();
+            held.count = ShardTotals::default();
             tally.moved.insert(*shard);
         }
         for shard in changed {
@@ -159,7 +159,7 @@ impl Replica {
     }
 
     /// States the own logs of the shards shared with a peer, from this place on, about `most` of them.
-    pub(crate) fn assigned(&self, to: NodeId, from: Mark, most: usize) -> Stated {
+    pub(crate) fn assigned(&self, to: NodeId, from: StatementCursor, most: usize) -> StatedLogs {
         let mut assigned = Vec::new();
         let is_change = self.peers.get(&to).is_some_and(|it| it.echoed != 0);
         for (changed_at, shard) in self.tally.stated.range(from..) {
@@ -258,8 +258,8 @@ fn vouching(held: &Shard, me: NodeId, is_change: bool) -> impl Iterator<Item = (
     vouched.chain(is_unnamed.then_some((sealer(me), 0)))
 }
 
-fn count(shard: ShardId, held: &Shard, rules: Rules) -> Count {
-    let mut count = Count::default();
+fn count(shard: ShardId, held: &Shard, rules: Rules) -> ShardTotals {
+    let mut count = ShardTotals::default();
     for (origin, log) in held.logs.iter().filter(|(_, log)| log.applied > 0) {
         let end = match rules.broken(Mutant::DigestWithoutEnds) {
             true => 0,

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use super::item::{Item, Places};
+use super::item::{Item, SymbolIndexes};
 use super::symbols::{Symbol, Symbols};
 use crate::limits::SKETCH_SYMBOLS_MAX;
 
@@ -41,11 +41,11 @@ pub enum Undecodable {
 
 /// An item that was found, and taken out of all symbols so far.
 #[derive(Clone, Debug)]
-struct Found {
+struct DecodedItem {
     item: Item,
     /// 1 when it is there, 255 when it is here.
     count: u8,
-    places: Places,
+    places: SymbolIndexes,
 }
 
 /// The difference of two sets, while its symbols come in.
@@ -63,7 +63,7 @@ pub struct Difference {
     /// Those that may be single and are to be looked at, each once.
     candidates: Vec<u32>,
     is_candidate: Vec<bool>,
-    found: Vec<Found>,
+    found: Vec<DecodedItem>,
     /// For each found item the next symbol that it will be in.
     coming: BinaryHeap<Reverse<(u32, u32)>>,
 }
@@ -161,7 +161,7 @@ impl Difference {
         }
         self.coming
             .push(Reverse((places.at, self.found.len() as u32)));
-        self.found.push(Found {
+        self.found.push(DecodedItem {
             item,
             count,
             places,
@@ -194,7 +194,7 @@ mod tests {
     #[test]
     fn memory_is_bounded_as_the_limits_say() {
         let symbol = size_of::<Symbol>() + size_of::<bool>() + size_of::<u32>();
-        let item = size_of::<Found>() + size_of::<Reverse<(u32, u32)>>();
+        let item = size_of::<DecodedItem>() + size_of::<Reverse<(u32, u32)>>();
         let bytes = SKETCH_SYMBOLS_MAX as usize * (symbol + 2 * item);
         assert!(bytes <= 40_000_000, "{bytes}");
     }

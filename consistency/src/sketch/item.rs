@@ -141,8 +141,8 @@ impl Item {
     }
 
     /// The symbols it is in.
-    pub(super) fn places(self) -> Places {
-        Places {
+    pub(super) fn places(self) -> SymbolIndexes {
+        SymbolIndexes {
             at: 0,
             state: self.folded(),
         }
@@ -178,14 +178,14 @@ impl Encode for Item {
 /// the same places, and the square roots or powers that the paper draws with are floating point, whose last bit is a matter of
 /// the machine's library.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Places {
+pub(super) struct SymbolIndexes {
     /// The present one.
     pub(super) at: u32,
     /// Of the random numbers, which are those of SplitMix64 (Steele, Lea, Flood 2014).
     state: u64,
 }
 
-impl Places {
+impl SymbolIndexes {
     /// Goes on to the next one. Only from places that a stream can have, so far below 2^31.
     pub(super) fn advance(&mut self) {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);

@@ -19,7 +19,7 @@ use crate::limits::{SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
 use super::{Actor, State, get_clock, put_clock, raise};
 
 /// The name of a value: its writer, and the number of the write.
-pub(super) type Name = (Actor, u64);
+pub(super) type SiblingId = (Actor, u64);
 
 /// What a reader has seen of a row: each writer's highest number. An opaque context for clients: part of the etag of a read.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -28,7 +28,7 @@ pub struct Seen(VClock<Actor>);
 /// The values of a `multi` row.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Siblings {
-    values: BTreeMap<Name, Bytes>,
+    values: BTreeMap<SiblingId, Bytes>,
     /// The highest replaced number of each writer.
     replaced: VClock<Actor>,
 }
@@ -68,7 +68,7 @@ impl Seen {
 
 impl Siblings {
     /// What a write merges in: `None` deletes.
-    pub fn written(name: Name, value: Option<Bytes>, seen: &Seen) -> Siblings {
+    pub fn written(name: SiblingId, value: Option<Bytes>, seen: &Seen) -> Siblings {
         let mut change = Siblings {
             values: BTreeMap::new(),
             replaced: seen.0.clone(),
@@ -85,7 +85,7 @@ impl Siblings {
     /// [`Unwritable`]; a write that leaves less than there was is always taken, so that who reads can mend the row.
     pub fn change(
         before: Option<&State>,
-        name: Name,
+        name: SiblingId,
         value: Option<Bytes>,
         seen: &Seen,
     ) -> Result<State, Unwritable> {
@@ -168,7 +168,7 @@ impl Siblings {
     }
 
     /// The same value under another name: its entry went to another log before anybody had applied it.
-    pub(crate) fn rename(&mut self, from: Name, to: Name) {
+    pub(crate) fn rename(&mut self, from: SiblingId, to: SiblingId) {
         if let Some(value) = self.values.remove(&from) {
             self.values.insert(to, value);
         }
@@ -233,7 +233,7 @@ impl Encode for Siblings {
         Ok(Siblings {
             replaced: get_clock(input)?,
             values: input
-                .list::<(Name, Bytes)>("siblings")?
+                .list::<(SiblingId, Bytes)>("siblings")?
                 .into_iter()
                 .collect(),
         })

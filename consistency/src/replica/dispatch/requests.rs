@@ -6,14 +6,14 @@ use crate::limits::OPEN_REQUESTS_MAX;
 use crate::request::{Command, Level, Reason, Refusal, Request};
 
 use crate::replica::eventual::atomic;
-use crate::replica::pending::{Asker, JobId};
+use crate::replica::pending::{JobId, Requester};
 use crate::replica::replies::from_the_future;
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Timer, admission};
 
 impl Replica {
     pub(super) fn on_request(&mut self, turn: &mut Turn<'_>, id: OpId, request: Request) {
-        let job = self.open_job(Asker::Client(id), request);
+        let job = self.open_job(Requester::Client(id), request);
         if self.jobs.len() > OPEN_REQUESTS_MAX {
             self.refuse(
                 turn,

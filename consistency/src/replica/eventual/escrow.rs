@@ -25,18 +25,18 @@ use crate::topology::ValueType;
 use crate::value::{Overflow, Quota, State};
 use crate::version::{Ballot, Origin};
 
-use crate::replica::internal_events::News;
+use crate::replica::internal_events::InternalEvent;
 use crate::replica::pending::JobId;
 use crate::replica::replies::overflow;
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Standing};
 
 /// Writes that wait for other nodes' shares.
-pub(crate) type Takers = BTreeMap<JobId, Taker>;
+pub(crate) type ShareWaiters = BTreeMap<JobId, ShareWaiter>;
 
 /// One of them.
 #[derive(Clone, Debug)]
-pub(crate) struct Taker {
+pub(crate) struct ShareWaiter {
     /// What it takes, and of which quota.
     wanted: (Row, u64),
     asked_at: Duration,
@@ -210,7 +210,7 @@ impl Replica {
             let row = row.clone();
             self.send(turn, node, Message::AskShare { row, amount });
         }
-        let taker = Taker {
+        let taker = ShareWaiter {
             wanted: (row, amount),
             asked_at: turn.now.monotonic,
         };
@@ -257,7 +257,7 @@ impl Replica {
         }
         for id in ready {
             self.eventual.takers.remove(&id);
-            turn.tell(News::Ready(id));
+            turn.emit(InternalEvent::Ready(id));
         }
     }
 }

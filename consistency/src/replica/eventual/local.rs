@@ -24,7 +24,7 @@ use crate::replica::Replica;
 use crate::replica::admission::ttl_of;
 use crate::replica::pending::JobId;
 use crate::replica::replies::{answer_at, found, overflow};
-use crate::replica::shard::Waiting;
+use crate::replica::shard::PendingReply;
 use crate::replica::step::{Turn, damaged};
 
 impl Replica {
@@ -237,7 +237,7 @@ impl Replica {
             },
         };
         self.begun(id);
-        let waiting = Waiting {
+        let waiting = PendingReply {
             job: id,
             ack_regions: request.ack_regions,
             result: Ok(reply),

@@ -15,7 +15,7 @@ use crate::version::Dot;
 use crate::replica::Replica;
 use crate::replica::pending::JobId;
 use crate::replica::replies::{OTHER_LEVEL, unknown};
-use crate::replica::shard::Waiting;
+use crate::replica::shard::PendingReply;
 use crate::replica::step::Turn;
 
 /// Answers that are remembered, at most: of each (session, row) the latest.
@@ -30,7 +30,7 @@ const ELSEWHERE_MAX: usize = 65_536;
 
 /// A map that forgets what was put in longest ago when it is full.
 #[derive(Clone, Debug)]
-struct Latest<K, V> {
+struct BoundedMap<K, V> {
     known: BTreeMap<K, (u64, V)>,
     /// When each was put in, counted.
     order: BTreeMap<u64, K>,
@@ -38,9 +38,9 @@ struct Latest<K, V> {
     max: usize,
 }
 
-impl<K: Ord + Clone, V> Latest<K, V> {
-    fn new(max: usize) -> Latest<K, V> {
-        Latest {
+impl<K: Ord + Clone, V> BoundedMap<K, V> {
+    fn new(max: usize) -> BoundedMap<K, V> {
+        BoundedMap {
             known: BTreeMap::new(),
             order: BTreeMap::new(),
             puts: 0,
@@ -78,13 +78,13 @@ impl<K: Ord + Clone, V> Latest<K, V> {
 ///
 /// A restart forgets them; one from before is answered `UNKNOWN_OUTCOME`, never executed again.
 #[derive(Clone, Debug)]
-pub(crate) struct Recent {
+pub(crate) struct RecentRequests {
     /// The latest request of each (session, row) that this start took.
-    answers: Latest<(u64, Row), Taken>,
+    answers: BoundedMap<(u64, Row), AcceptedRequest>,
     /// Of those that are forgotten, the highest number of each session, and the newest clock value that any of them named.
-    passed: Latest<u64, (u32, Hlc)>,
+    passed: BoundedMap<u64, (u32, Hlc)>,
     /// Sessions and numbers of requests that came with the entries of other nodes.
-    elsewhere: Latest<(u64, u32), ()>,
+    elsewhere: BoundedMap<(u64, u32), ()>,
     /// A request issued before this may have been taken and forgotten.
     watermark: Hlc,
     /// The same as long as it is not known that the store lost nothing.
@@ -95,14 +95,14 @@ pub(crate) struct Recent {
 
 /// A request that was taken: the entry it became, and what it is told when that is durable.
 #[derive(Clone, Debug)]
-struct Taken {
+struct AcceptedRequest {
     id: RequestId,
     /// The entry it became and what it is told; `None` when another node was asked to take it.
     here: Option<(Dot, Answer, Context)>,
 }
 
 /// What is known of a request's past.
-enum Past {
+enum RetryStatus {
     /// It was not taken before.
     New,
     /// This start took it: the entry, and what it is told.
@@ -113,12 +113,12 @@ enum Past {
     Unclear(&'static str),
 }
 
-impl Recent {
-    pub(crate) fn new(watermark: Hlc) -> Recent {
-        Recent {
-            answers: Latest::new(ANSWERS_MAX),
-            passed: Latest::new(SESSIONS_MAX),
-            elsewhere: Latest::new(ELSEWHERE_MAX),
+impl RecentRequests {
+    pub(crate) fn new(watermark: Hlc) -> RecentRequests {
+        RecentRequests {
+            answers: BoundedMap::new(ANSWERS_MAX),
+            passed: BoundedMap::new(SESSIONS_MAX),
+            elsewhere: BoundedMap::new(ELSEWHERE_MAX),
             watermark,
             watermark_in_doubt: watermark,
             has_joined: false,
@@ -154,19 +154,19 @@ impl Recent {
         context: Context,
     ) {
         let here = Some((dot, answer, context));
-        self.remember(row, Taken { id, here });
+        self.remember(row, AcceptedRequest { id, here });
     }
 
     /// A request was handed to another node, which may have taken it.
     pub(crate) fn remember_elsewhere(&mut self, row: Row, id: RequestId) {
-        self.remember(row, Taken { id, here: None });
+        self.remember(row, AcceptedRequest { id, here: None });
     }
 
     /// The node that was asked to take it surely did not. Its record stood for the earlier requests of its session, too, which stay
     /// remembered as possibly taken.
     pub(crate) fn forget_elsewhere(&mut self, row: &Row, id: RequestId, rules: Rules) {
         let key = (id.session, row.clone());
-        let elsewhere = |taken: &&Taken| taken.id.seq == id.seq && taken.here.is_none();
+        let elsewhere = |taken: &&AcceptedRequest| taken.id.seq == id.seq && taken.here.is_none();
         let Some(id) = self.answers.get(&key).filter(elsewhere).map(|it| it.id) else {
             return;
         };
@@ -198,7 +198,7 @@ impl Recent {
         self.elsewhere.insert((id.session, id.seq), ());
     }
 
-    fn remember(&mut self, row: Row, mut taken: Taken) {
+    fn remember(&mut self, row: Row, mut taken: AcceptedRequest) {
         let key = (taken.id.session, row);
         if let Some(before) = self.answers.get(&key) {
             // When it is forgotten, what stands for it must cover all of them.
@@ -225,17 +225,17 @@ impl Recent {
     }
 
     /// What became of a request, as far as memory goes. One that was issued before `watermark` may be forgotten.
-    fn past(&self, id: RequestId, row: &Row, watermark: Hlc) -> Past {
+    fn past(&self, id: RequestId, row: &Row, watermark: Hlc) -> RetryStatus {
         match self.answers.get(&(id.session, row.clone())) {
             Some(taken) if taken.id.seq == id.seq => match taken.here.clone() {
-                Some((dot, answer, context)) => Past::Here(dot, answer, context),
-                None => Past::Unclear(
+                Some((dot, answer, context)) => RetryStatus::Here(dot, answer, context),
+                None => RetryStatus::Unclear(
                     "an earlier attempt of this request was forwarded to another node, and only that node knows the \
                      outcome; read the key to check whether the write was applied",
                 ),
             },
-            Some(taken) if taken.id.seq > id.seq => Past::Overtaken,
-            _ if self.elsewhere.get(&(id.session, id.seq)).is_some() => Past::Unclear(
+            Some(taken) if taken.id.seq > id.seq => RetryStatus::Overtaken,
+            _ if self.elsewhere.get(&(id.session, id.seq)).is_some() => RetryStatus::Unclear(
                 "another node accepted an earlier attempt of this request; read the key to check whether \
                     the write was applied",
             ),
@@ -245,12 +245,12 @@ impl Recent {
                 .is_some_and(|(seq, _)| *seq >= id.seq)
                 || id.issued < watermark =>
             {
-                Past::Unclear(
+                RetryStatus::Unclear(
                     "the request id is older than this node's deduplication history, so the write may already have been \
                      applied; read the key to check. For a new request, set `issued` to the latest server clock",
                 )
             }
-            _ => Past::New,
+            _ => RetryStatus::New,
         }
     }
 }
@@ -280,10 +280,12 @@ impl Replica {
             .recent
             .past(name, row, self.recall_watermark(request))
         {
-            Past::Here(..) if has_left && !self.rules.broken(Mutant::LeaverDisowns) => TAKEN_HERE,
-            Past::New | Past::Here(..) => return false,
-            Past::Overtaken => OVERTAKEN,
-            Past::Unclear(why) => why,
+            RetryStatus::Here(..) if has_left && !self.rules.broken(Mutant::LeaverDisowns) => {
+                TAKEN_HERE
+            }
+            RetryStatus::New | RetryStatus::Here(..) => return false,
+            RetryStatus::Overtaken => OVERTAKEN,
+            RetryStatus::Unclear(why) => why,
         };
         self.finish(turn, id, Err(unknown(why)));
         true
@@ -307,9 +309,9 @@ impl Replica {
             .recent
             .past(id, row, self.recall_watermark(request))
         {
-            Past::New | Past::Overtaken => {}
-            Past::Here(..) => return Err(unknown(TAKEN_HERE)),
-            Past::Unclear(why) => return Err(unknown(why)),
+            RetryStatus::New | RetryStatus::Overtaken => {}
+            RetryStatus::Here(..) => return Err(unknown(TAKEN_HERE)),
+            RetryStatus::Unclear(why) => return Err(unknown(why)),
         }
         self.eventual.recent.remember_elsewhere(row.clone(), id);
         let issued = self.clock.read(turn.now);
@@ -331,7 +333,7 @@ impl Replica {
             return Ok(false);
         };
         self.begun(id);
-        let waiting = Waiting {
+        let waiting = PendingReply {
             job: id,
             ack_regions: request.ack_regions,
             result: Ok(known),
@@ -362,10 +364,10 @@ impl Replica {
             .recent
             .past(id, row, self.recall_watermark(request))
         {
-            Past::New => Ok(None),
-            Past::Overtaken => Err(unknown(OVERTAKEN)),
-            Past::Unclear(why) => Err(unknown(why)),
-            Past::Here(dot, answer, context) => {
+            RetryStatus::New => Ok(None),
+            RetryStatus::Overtaken => Err(unknown(OVERTAKEN)),
+            RetryStatus::Unclear(why) => Err(unknown(why)),
+            RetryStatus::Here(dot, answer, context) => {
                 turn.note(Note::RequestRecalled);
                 let context = match self.rules.broken(Mutant::RepeatNotInToken) {
                     true => Context::new(),

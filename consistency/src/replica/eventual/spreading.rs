@@ -29,13 +29,13 @@ use crate::topology::ValueType;
 use crate::value::{Quota, State};
 
 use crate::replica::Replica;
-use crate::replica::eventual::Eventual;
+use crate::replica::eventual::EventualState;
 use crate::replica::step::Turn;
 use crate::replica::stored::range_behind;
 
 /// The quota rows that this node still has to check. A restart scans all rows, so none of this is stored.
 #[derive(Debug, Default)]
-pub(super) struct Spreading {
+pub(super) struct QuotaSpreading {
     /// Rows, each with the time at which it is checked.
     queue: BTreeMap<Row, Duration>,
     /// The shard that is being scanned, and the last key that was read in it.
@@ -48,14 +48,14 @@ pub(super) struct Spreading {
     stage: u64,
 }
 
-impl Spreading {
+impl QuotaSpreading {
     fn enqueue(&mut self, row: Row, now: Duration) {
         let due = now + Duration::from_millis(SPREAD_DELAY_MS);
         self.queue.entry(row).or_insert(due);
     }
 }
 
-impl Eventual {
+impl EventualState {
     /// Schedules a check of a row that has changed, if the row is a quota.
     pub(crate) fn note_row_changed(&mut self, row: &Row, record: &Record, now: Duration) {
         let spreading = &mut self.spreading;

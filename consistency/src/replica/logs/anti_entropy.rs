@@ -25,8 +25,8 @@ use crate::port::Damaged;
 use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
-use crate::replica::internal_events::News;
-use crate::replica::peer::{Behind, Purpose};
+use crate::replica::internal_events::InternalEvent;
+use crate::replica::peer::{LaggingShard, PullPurpose};
 use crate::replica::step::Turn;
 use crate::replica::stored::read_run;
 use crate::replica::tally::group_of;
@@ -143,7 +143,7 @@ impl Replica {
         while let Some(peer) = self.peers.get_mut(&from)
             && let Some(shard) = peer.next_lag(now, &asked)
         {
-            self.pull(turn, from, shard, Purpose::Repair);
+            self.pull(turn, from, shard, PullPurpose::Repair);
         }
     }
 
@@ -185,7 +185,7 @@ impl Replica {
         turn: &mut Turn<'_>,
         from: NodeId,
         shard: ShardId,
-        purpose: Purpose,
+        purpose: PullPurpose,
     ) {
         if self.copies_too_fast(turn.now.monotonic, shard) {
             return;
@@ -247,7 +247,7 @@ impl Replica {
         // Whoever pulled the end has its closed timestamp right behind it: the link keeps the order.
         let now = turn.now.monotonic;
         if !more && !self.peers.get(&from).is_none_or(|p| p.just_sent(now)) {
-            turn.tell(News::HeartbeatDue(from));
+            turn.emit(InternalEvent::HeartbeatDue(from));
         }
     }
 
@@ -300,10 +300,10 @@ impl Replica {
         self.progressed(turn, shard);
         // Entries that can not be taken would be sent again and again: the next exchange tries again.
         if more && self.applied_in(shard) > before {
-            self.pull(turn, from, shard, pull.unwrap_or(Purpose::Repair));
+            self.pull(turn, from, shard, pull.unwrap_or(PullPurpose::Repair));
         } else if whole && pull.is_some() {
             // An answer that was asked for in this start, and no gap before what it brought.
-            turn.tell(News::Fetched(from, shard));
+            turn.emit(InternalEvent::Fetched(from, shard));
         }
         self.catch_up(turn, from, None);
         if !more {
@@ -356,7 +356,7 @@ impl Replica {
                 peer.behind.remove(&shard);
             }
         }
-        turn.tell(News::Progressed(shard));
+        turn.emit(InternalEvent::Progressed(shard));
     }
 
     /// A node's logs ended before what it had stated of them: what is not missing any more is not waited for.
@@ -365,7 +365,7 @@ impl Replica {
             return;
         };
         let shards = &self.shards;
-        let missing = |shard: &ShardId, behind: &mut Behind| {
+        let missing = |shard: &ShardId, behind: &mut LaggingShard| {
             let held = shards.get(shard);
             held.is_some_and(|held| !held.reaches(node, behind))
         };

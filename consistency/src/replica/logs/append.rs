@@ -24,9 +24,9 @@ use crate::record::Entry;
 use crate::request::{Level, Reason, Refusal};
 use crate::version::{Dot, Origin, Seq};
 
-use crate::replica::internal_events::News;
+use crate::replica::internal_events::InternalEvent;
 use crate::replica::pending::Jobs;
-use crate::replica::shard::{Pushed, Shard, Waiting};
+use crate::replica::shard::{PendingReply, PushProgress, Shard};
 use crate::replica::step::{Turn, damaged};
 use crate::replica::{Replica, Standing};
 
@@ -40,7 +40,7 @@ impl Replica {
         turn: &mut Turn<'_>,
         shard: ShardId,
         entry: Entry,
-        waiting: Vec<Waiting>,
+        waiting: Vec<PendingReply>,
     ) {
         if self.logs_nothing(shard) {
             self.refuse_given_up(turn, waiting);
@@ -95,7 +95,7 @@ impl Replica {
     pub(crate) fn refuse_given_up(
         &mut self,
         turn: &mut Turn<'_>,
-        waiting: impl IntoIterator<Item = Waiting>,
+        waiting: impl IntoIterator<Item = PendingReply>,
     ) {
         for waiting in waiting {
             let refusal = Refusal::maybe_applied(Reason::AwaitingReadmission, GIVEN_UP);
@@ -109,7 +109,7 @@ impl Replica {
         turn: &mut Turn<'_>,
         shard: ShardId,
         dot: Dot,
-        waiting: Waiting,
+        waiting: PendingReply,
     ) {
         let Some(held) = self.shards.get_mut(&shard) else {
             return;
@@ -205,7 +205,7 @@ impl Replica {
         let Some(held) = self.shards.get_mut(&shard) else {
             return;
         };
-        let overdue = |p: &Pushed| turn.now.monotonic >= p.waits_since + patience;
+        let overdue = |p: &PushProgress| turn.now.monotonic >= p.waits_since + patience;
         let again = held.pushed.get(&(origin, node)).is_some_and(overdue);
         if again {
             held.pushed.remove(&(origin, node));
@@ -246,7 +246,7 @@ impl Replica {
         self.apply_up_to(turn, shard, origin, upto, &mut entries);
         self.ship(turn, shard, origin, first, records);
         self.release(turn, shard, origin, first..=upto);
-        turn.tell(News::Committed(shard));
+        turn.emit(InternalEvent::Committed(shard));
     }
 
     /// Own entries up to `upto` count as uncommitted no longer, and are not shipped: they are void, or have come back from a peer. No
@@ -312,13 +312,13 @@ impl Replica {
             let Some(waiting) = held.waiting.get_mut(&(origin, seq)) else {
                 continue;
             };
-            let enough = |w: &Waiting| regions.len() > usize::from(w.ack_regions);
+            let enough = |w: &PendingReply| regions.len() > usize::from(w.ack_regions);
             let (done, rest) = std::mem::take(waiting).into_iter().partition(enough);
             *waiting = rest;
             if waiting.is_empty() {
                 held.waiting.remove(&(origin, seq));
             }
-            let done: Vec<Waiting> = done;
+            let done: Vec<PendingReply> = done;
             ready.extend(done.into_iter().map(|w| (w, regions.clone())));
         }
         for (mut waiting, regions) in ready {
@@ -389,7 +389,7 @@ impl Replica {
             && let Some(peer) = self.peers.get_mut(&from)
             && peer.follow(place, over_gaps)
         {
-            turn.tell(News::ClosedFurther);
+            turn.emit(InternalEvent::ClosedFurther);
         }
     }
 
@@ -563,7 +563,7 @@ pub(crate) fn first_piece(entries: impl Iterator<Item = Bytes>) -> Vec<Bytes> {
 }
 
 /// Lets a reply wait for an own entry, if anybody waits for the reply.
-fn wait_for(jobs: &mut Jobs, held: &mut Shard, dot: Dot, waiting: Waiting) {
+fn wait_for(jobs: &mut Jobs, held: &mut Shard, dot: Dot, waiting: PendingReply) {
     if let Some(job) = jobs.get_mut(&waiting.job) {
         job.entry = Some(dot);
         let name = (dot.origin, dot.seq);

@@ -35,25 +35,25 @@ use crate::replica::step::Turn;
 use crate::replica::stored::{read_meta, read_named};
 
 /// A place in a log, and a clock value that no entry up to there exceeds.
-pub(crate) type Place = (Seq, Hlc);
+pub(crate) type LogPosition = (Seq, Hlc);
 
 /// How far a log had come when a segment was closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Mark {
+struct SegmentMark {
     closed: Hlc,
-    end: Place,
+    end: LogPosition,
     /// Of the entries since the mark before.
     bytes: u64,
 }
 
 /// The history of one log.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-struct Kept {
-    begin: Place,
-    marks: Vec<Mark>,
+struct LogHistory {
+    begin: LogPosition,
+    marks: Vec<SegmentMark>,
 }
 
-impl Kept {
+impl LogHistory {
     /// Up to where closed segments reach.
     fn marked(&self) -> Seq {
         self.marks.last().map_or(self.begin.0, |it| it.end.0)
@@ -62,7 +62,7 @@ impl Kept {
 
 /// That of each log of a shard, as it is stored.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-struct ShardHistory(BTreeMap<Origin, Kept>);
+struct ShardHistory(BTreeMap<Origin, LogHistory>);
 
 /// The segments of one keyspace.
 #[derive(Debug, Default)]
@@ -91,7 +91,7 @@ impl Segments {
     }
 
     /// Subtracts the size of a log's history.
-    fn subtract(&mut self, log: (ShardId, Origin), kept: &Kept) {
+    fn subtract(&mut self, log: (ShardId, Origin), kept: &LogHistory) {
         self.open_bytes -= self.open.remove(&log).unwrap_or(0);
         for mark in &kept.marks {
             if let Ok(index) = self.closed.binary_search_by_key(&mark.closed, |it| it.0) {
@@ -125,13 +125,13 @@ pub(crate) struct History {
 
 impl History {
     /// The history of a log, to be changed.
-    fn change(&mut self, shard: ShardId, origin: Origin) -> &mut Kept {
+    fn change(&mut self, shard: ShardId, origin: Origin) -> &mut LogHistory {
         self.unstored.insert(shard);
         let logs = &mut self.shards.entry(shard).or_default().0;
         logs.entry(origin).or_default()
     }
 
-    fn of(&self, shard: ShardId, origin: Origin) -> Option<&Kept> {
+    fn of(&self, shard: ShardId, origin: Origin) -> Option<&LogHistory> {
         self.shards.get(&shard)?.0.get(&origin)
     }
 
@@ -249,11 +249,12 @@ impl Replica {
         turn: &mut Turn<'_>,
         shard: ShardId,
         origin: Origin,
-        begin: Place,
+        begin: LogPosition,
     ) {
         if self.keeps_history() && !self.rules.broken(Mutant::CopyKeepsHistory) {
             let (history, marks) = (&mut self.logs.history, Vec::new());
-            let before = std::mem::replace(history.change(shard, origin), Kept { begin, marks });
+            let before =
+                std::mem::replace(history.change(shard, origin), LogHistory { begin, marks });
             if let Some(segments) = history.keyspaces.get_mut(&shard.keyspace) {
                 segments.subtract((shard, origin), &before);
             }
@@ -329,11 +330,11 @@ impl Replica {
         segments.closed.push_back((closed, bytes));
         for ((shard, origin), bytes) in std::mem::take(&mut segments.open) {
             let log = self.shards.get(&shard).and_then(|it| it.logs.get(&origin));
-            let marked = history.of(shard, origin).map_or(0, Kept::marked);
+            let marked = history.of(shard, origin).map_or(0, LogHistory::marked);
             if let Some(log) = log.filter(|it| it.dropped > marked) {
                 let end = (log.dropped, log.hlc);
                 let marks = &mut history.change(shard, origin).marks;
-                marks.push(Mark { closed, end, bytes });
+                marks.push(SegmentMark { closed, end, bytes });
             }
         }
     }
@@ -369,7 +370,7 @@ impl Replica {
 pub(crate) fn log_ends(
     reader: &dyn Reader,
     keyspace: KeyspaceId,
-) -> Result<Vec<(ShardId, Origin, Place)>, Damaged> {
+) -> Result<Vec<(ShardId, Origin, LogPosition)>, Damaged> {
     let mut ends = Vec::new();
     let start = [layout::LOGS, &keyspace.0.to_be_bytes()].concat();
     read_named::<LogStates>(reader, &start, |key, states| {
@@ -387,19 +388,19 @@ pub(crate) fn history_begin(
     reader: &dyn Reader,
     shard: ShardId,
     origin: Origin,
-) -> Result<Place, Damaged> {
+) -> Result<LogPosition, Damaged> {
     let logs: ShardHistory = read_meta(reader, &layout::history(shard))?.unwrap_or_default();
     Ok(logs.0.get(&origin).map(|it| it.begin).unwrap_or_default())
 }
 
-impl Encode for Mark {
+impl Encode for SegmentMark {
     fn encode(&self, out: &mut Encoder) {
         out.put(&self.closed);
         out.put(&self.end);
         out.number(self.bytes);
     }
-    fn decode(input: &mut Decoder) -> Decoded<Mark> {
-        Ok(Mark {
+    fn decode(input: &mut Decoder) -> Decoded<SegmentMark> {
+        Ok(SegmentMark {
             closed: input.get()?,
             end: input.get()?,
             bytes: input.number("bytes")?,
@@ -420,11 +421,11 @@ impl Encode for ShardHistory {
         while !input.is_empty() {
             let (origin, begin) = (input.get()?, input.get()?);
             let marks = input.list("marks")?;
-            logs.insert(origin, Kept { begin, marks });
+            logs.insert(origin, LogHistory { begin, marks });
         }
         Ok(ShardHistory(logs))
     }
 }
 
 #[cfg(test)]
-crate::codec::round_trip::round_trip_tests!(Mark, ShardHistory);
+crate::codec::round_trip::round_trip_tests!(SegmentMark, ShardHistory);

@@ -20,7 +20,7 @@ use crate::record::Entry;
 use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
-use crate::replica::internal_events::News;
+use crate::replica::internal_events::InternalEvent;
 use crate::replica::shard::{LogState, Shard};
 use crate::replica::step::Turn;
 
@@ -66,7 +66,7 @@ impl Default for Retention {
 
 /// How large the logs are: weighed once in a while, when all of them have been looked at.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Weight {
+pub(crate) struct LogUsage {
     /// All together are larger than they may be.
     too_large: bool,
     /// The own ones are, as far as nobody else has them.
@@ -76,7 +76,7 @@ pub(crate) struct Weight {
 }
 
 /// Up to where other replicas hold a log, as far as they said so.
-struct Elsewhere {
+struct ReplicatedPositions {
     /// All of them.
     everywhere: Seq,
     /// At least one of them.
@@ -98,7 +98,7 @@ impl Replica {
         self.logs.weight.looked_at = shards.last().copied();
         for shard in shards {
             if self.shards.get(&shard).is_some_and(|it| it.copy.is_some()) {
-                turn.tell(News::StillCopied(shard));
+                turn.emit(InternalEvent::StillCopied(shard));
             }
             for (origin, upto) in self.dispensable(turn, shard) {
                 self.drop_entries(turn, shard, origin, upto);
@@ -108,7 +108,7 @@ impl Replica {
     }
 
     /// Weighs what all logs hold.
-    fn weigh_logs(&self) -> Weight {
+    fn weigh_logs(&self) -> LogUsage {
         let (mut all, mut alone) = (0, 0);
         let held = self.tally.held_in(..).filter_map(|it| self.shards.get(&it));
         for held in held {
@@ -120,7 +120,7 @@ impl Replica {
                 }
             }
         }
-        Weight {
+        LogUsage {
             too_large: all > self.retention.bytes,
             backlog_full: alone >= self.retention.bytes,
             looked_at: None,
@@ -177,14 +177,14 @@ impl Replica {
         old
     }
 
-    fn elsewhere(&self, held: &Shard, origin: Origin) -> Elsewhere {
+    fn elsewhere(&self, held: &Shard, origin: Origin) -> ReplicatedPositions {
         // What one held before it lost its disk was forgotten when that was heard.
         let holds = |node| held.acknowledged.get(&(origin, node)).copied().unwrap_or(0);
         // Who has to begin anew gets rows in any case.
         let lacks = |node: &NodeId| *node != self.me.node && !self.is_outdated(*node);
         let others = || held.holders().nodes().filter(lacks);
         // Alone nobody lacks anything.
-        Elsewhere {
+        ReplicatedPositions {
             everywhere: others().map(holds).min().unwrap_or(Seq::MAX),
             somewhere: others().map(holds).max().unwrap_or(Seq::MAX),
         }

@@ -23,7 +23,7 @@ use crate::value::State;
 use crate::version::{Stamp, Tag};
 
 use crate::replica::Replica;
-use crate::replica::maintenance::Upkeep;
+use crate::replica::maintenance::Maintenance;
 use crate::replica::step::Turn;
 
 /// Conflicts that one step examines for departed keyspaces, and about how many bytes it reads. Both keep the step short.
@@ -34,7 +34,7 @@ const SWEPT_BYTES_AT_ONCE: u64 = 1 << 20;
 #[derive(Clone, Debug)]
 pub(crate) struct ConflictLog {
     /// What is stored.
-    extent: Extent,
+    extent: ConflictLogExtent,
     /// The oldest was not found before this.
     oldest: Hlc,
     /// Conflicts found since the start.
@@ -48,7 +48,7 @@ pub(crate) struct ConflictLog {
 
 /// From where to where it goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct Extent {
+struct ConflictLogExtent {
     /// The number of the oldest conflict, or of one before it that is gone.
     first: u64,
     /// The number that the next one gets.
@@ -57,7 +57,7 @@ struct Extent {
     bytes: u64,
 }
 
-impl Upkeep {
+impl Maintenance {
     /// Keeps a conflict that was found between two states.
     pub(crate) fn keep_conflict(
         &mut self,
@@ -72,9 +72,9 @@ impl Upkeep {
 impl Replica {
     /// Drops what the conflict log need not keep any more.
     pub(crate) fn shorten_conflict_log(&mut self, turn: &mut Turn<'_>) {
-        self.upkeep.conflicts.shorten(turn);
+        self.maintenance.conflicts.shorten(turn);
         let departed = self.departed_keyspaces();
-        self.upkeep.conflicts.sweep(turn, departed);
+        self.maintenance.conflicts.sweep(turn, departed);
     }
 
     /// The keyspaces that are not placed in this region, and of which this node holds no shard. A removed node keeps all its records.
@@ -99,7 +99,10 @@ impl ConflictLog {
     /// Takes up what an earlier start left. One that can not be read begins anew: nothing rests on it.
     pub(crate) fn load(reader: &dyn Reader) -> ConflictLog {
         let stored = reader.get(Family::Ledger, layout::CONFLICT_LOG);
-        let extent = stored.ok().flatten().map(|it| Extent::from_record(&it));
+        let extent = stored
+            .ok()
+            .flatten()
+            .map(|it| ConflictLogExtent::from_record(&it));
         ConflictLog {
             extent: extent.and_then(Result::ok).unwrap_or_default(),
             oldest: Hlc::ZERO,
@@ -151,7 +154,7 @@ impl ConflictLog {
         let young = |found: Hlc| found.plus_ms(CONFLICT_LOG_AGE_MS) > now;
         let before = self.extent;
         for _ in 0..CONFLICT_LOG_DROPPED_AT_ONCE {
-            let Extent { first, next, bytes } = self.extent;
+            let ConflictLogExtent { first, next, bytes } = self.extent;
             let too_large = bytes > self.bytes_max;
             if first == next || (!too_large && young(self.oldest)) {
                 break;
@@ -241,14 +244,14 @@ fn read(turn: &Turn<'_>, number: u64) -> Option<(Conflict, u64)> {
     Some((conflict, record.len() as u64))
 }
 
-impl Encode for Extent {
+impl Encode for ConflictLogExtent {
     fn encode(&self, out: &mut Encoder) {
         out.number(self.first);
         out.number(self.next);
         out.number(self.bytes);
     }
-    fn decode(input: &mut Decoder) -> Decoded<Extent> {
-        Ok(Extent {
+    fn decode(input: &mut Decoder) -> Decoded<ConflictLogExtent> {
+        Ok(ConflictLogExtent {
             first: input.number("first conflict")?,
             next: input.number("next conflict")?,
             bytes: input.number("bytes of conflicts")?,
@@ -257,7 +260,7 @@ impl Encode for Extent {
 }
 
 #[cfg(test)]
-crate::codec::round_trip::round_trip_tests!(Extent);
+crate::codec::round_trip::round_trip_tests!(ConflictLogExtent);
 
 #[cfg(test)]
 mod tests {
@@ -271,9 +274,9 @@ mod tests {
     use crate::version::{Dot, Origin};
 
     /// An empty store.
-    struct Empty;
+    struct EmptyStore;
 
-    impl Reader for Empty {
+    impl Reader for EmptyStore {
         fn get(&self, _: Family, _: &[u8]) -> Result<Option<Bytes>, Damaged> {
             Ok(None)
         }
@@ -323,9 +326,9 @@ mod tests {
 
     #[test]
     fn the_oldest_go_when_there_are_too_many() {
-        let mut conflicts = ConflictLog::load(&Empty);
+        let mut conflicts = ConflictLog::load(&EmptyStore);
         conflicts.bytes_max = 10_000;
-        let mut turn = Turn::new(at(1000), &Empty);
+        let mut turn = Turn::new(at(1000), &EmptyStore);
         for key in 0..50 {
             meet(&mut conflicts, &mut turn, key, 900);
             assert!(conflicts.extent.bytes <= 10_000);
@@ -340,8 +343,8 @@ mod tests {
 
     #[test]
     fn conflicts_of_a_departed_keyspace_are_dropped() {
-        let mut conflicts = ConflictLog::load(&Empty);
-        let mut turn = Turn::new(at(1000), &Empty);
+        let mut conflicts = ConflictLog::load(&EmptyStore);
+        let mut turn = Turn::new(at(1000), &EmptyStore);
         meet(&mut conflicts, &mut turn, 1, 10);
         meet(&mut conflicts, &mut turn, 2, 10);
         conflicts.sweep(&mut turn, [KeyspaceId(1)].into());
@@ -352,8 +355,8 @@ mod tests {
 
     #[test]
     fn the_oldest_go_when_they_are_too_old() {
-        let mut conflicts = ConflictLog::load(&Empty);
-        let mut turn = Turn::new(at(1000), &Empty);
+        let mut conflicts = ConflictLog::load(&EmptyStore);
+        let mut turn = Turn::new(at(1000), &EmptyStore);
         meet(&mut conflicts, &mut turn, 1, 10);
         turn.now = at(1000 + CONFLICT_LOG_AGE_MS / 2);
         meet(&mut conflicts, &mut turn, 2, 10);

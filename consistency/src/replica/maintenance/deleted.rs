@@ -17,13 +17,13 @@ use crate::port::{Damaged, Family};
 use crate::record::Record;
 
 use crate::replica::Replica;
-use crate::replica::maintenance::Upkeep;
+use crate::replica::maintenance::Maintenance;
 use crate::replica::step::{Turn, damaged};
 use crate::replica::stored::range_behind;
 
 /// Where a replica looks for deleted rows.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Search {
+pub(crate) struct TombstoneSearch {
     /// Shards with rows that are deleted or end by themselves, by the moment since which the first of them may hold nothing.
     deleted: BTreeSet<(Hlc, ShardId)>,
     /// The last of those that was looked at.
@@ -36,15 +36,15 @@ pub(crate) struct Search {
     pub(crate) helped: bool,
 }
 
-pub(crate) type Rows = Vec<(Row, Record)>;
+pub(crate) type DeletedRows = Vec<(Row, Record)>;
 
 /// Deleted rows of a shard.
-type Deleted = (ShardId, Rows);
+type DeletedInShard = (ShardId, DeletedRows);
 
 /// Deleted rows among those looked at, and the last of these; `None` at the end.
-type Looked = (Rows, Option<Bytes>);
+type DeletedRowsPage = (DeletedRows, Option<Bytes>);
 
-impl Upkeep {
+impl Maintenance {
     /// The first deletion in a shard is an earlier one than `before`.
     pub(crate) fn note_deleted(&mut self, shard: ShardId, before: Option<Hlc>, since: Hlc) {
         let deleted = &mut self.collection.search.deleted;
@@ -58,12 +58,12 @@ impl Upkeep {
 impl Replica {
     /// Goes back to the rows found last, if they can be forgotten now.
     pub(crate) fn look_again(&mut self) {
-        let Search {
+        let TombstoneSearch {
             seen,
             batch: (batch, tries),
             helped,
             ..
-        } = &mut self.upkeep.collection.search;
+        } = &mut self.maintenance.collection.search;
         *tries = match std::mem::take(helped) && *tries < COLLECT_TRIES_MAX {
             true => *tries + 1,
             false => 0,
@@ -74,19 +74,22 @@ impl Replica {
     }
 
     /// Looks at the next rows of the shards that have deleted ones, until some were deleted long enough ago.
-    pub(crate) fn find_tombstones(&mut self, turn: &Turn<'_>) -> Result<Option<Deleted>, Damaged> {
+    pub(crate) fn find_tombstones(
+        &mut self,
+        turn: &Turn<'_>,
+    ) -> Result<Option<DeletedInShard>, Damaged> {
         let mut room = COLLECT_BYTES_SEEN;
         while room > 0 {
-            let seen = self.upkeep.collection.search.seen.take();
+            let seen = self.maintenance.collection.search.seen.take();
             let Some((shard, after)) = seen.or_else(|| self.next_deleted(turn)) else {
                 break;
             };
             let (rows, last) = self.find_in(turn, shard, after.clone(), &mut room)?;
             // Also a shard without rows takes a search of the store, and after a start all that were ever written are due.
             room = room.saturating_sub(COLLECT_ROW_BYTES);
-            self.upkeep.collection.search.seen = last.map(|last| (shard, last));
+            self.maintenance.collection.search.seen = last.map(|last| (shard, last));
             if !rows.is_empty() {
-                self.upkeep.collection.search.batch.0 = Some((shard, after));
+                self.maintenance.collection.search.batch.0 = Some((shard, after));
                 return Ok(Some((shard, rows)));
             }
         }
@@ -98,20 +101,20 @@ impl Replica {
         let before = turn.now.oldest_kept(self.retention.deleted);
         for _ in 0..COLLECT_SHARDS_LOOKED {
             let behind = self
-                .upkeep
+                .maintenance
                 .collection
                 .search
                 .passed
                 .map_or(Bound::Unbounded, Bound::Excluded);
             let mut deleted = self
-                .upkeep
+                .maintenance
                 .collection
                 .search
                 .deleted
                 .range((behind, Bound::Unbounded));
             let next = deleted.next().filter(|(since, _)| *since < before);
-            self.upkeep.collection.search.passed = next.copied();
-            let (_, shard) = self.upkeep.collection.search.passed?;
+            self.maintenance.collection.search.passed = next.copied();
+            let (_, shard) = self.maintenance.collection.search.passed?;
             if self.may_collect(turn, shard) && self.leads(turn, shard) {
                 return Some((shard, Bytes::new()));
             }
@@ -126,7 +129,7 @@ impl Replica {
         shard: ShardId,
         after: Bytes,
         room: &mut usize,
-    ) -> Result<Looked, Damaged> {
+    ) -> Result<DeletedRowsPage, Damaged> {
         let mut rows = Vec::new();
         if !self.may_collect(turn, shard) {
             // Somebody went away. The rest of the shard is for another time.
@@ -174,7 +177,7 @@ impl Replica {
     pub(crate) fn forget_deleted(&mut self, shard: ShardId) {
         let held = self.shards.get_mut(&shard);
         if let Some(since) = held.and_then(|held| held.deleted.take()) {
-            self.upkeep
+            self.maintenance
                 .collection
                 .search
                 .deleted

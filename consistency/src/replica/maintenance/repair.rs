@@ -25,7 +25,7 @@ use crate::limits::{
 use crate::message::{Message, Repair, secret};
 use crate::mutants::Mutant;
 use crate::record::Record;
-use crate::replica::maintenance::Upkeep;
+use crate::replica::maintenance::Maintenance;
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Timer};
 use crate::sketch::{Difference, Differing, Item, Symbols, Undecodable, guess};
@@ -36,7 +36,7 @@ mod pass;
 mod progress;
 
 use damaged::DamagedRows;
-use pass::{Job, Name, Pass, Sent, hash_of};
+use pass::{ComparisonId, Pass, PassTask, SentRow, hash_of};
 pub use progress::{PairProgress, RepairProgress};
 
 /// What a replica compares, and how far it is.
@@ -51,9 +51,9 @@ pub(crate) struct Repairs {
     /// When the last comparison of everything ended.
     ended_at: Option<Duration>,
     /// Comparisons that this replica leads, by number.
-    led: BTreeMap<u64, Led>,
+    led: BTreeMap<u64, LeaderComparison>,
     /// Those in which it takes part, by who leads them and number.
-    answered: BTreeMap<(NodeId, u64), Answer>,
+    answered: BTreeMap<(NodeId, u64), FollowerComparison>,
     /// Rows to be read, in turns.
     passes: VecDeque<Pass>,
     /// Whether the timer for the next step is set.
@@ -69,12 +69,12 @@ struct Sweep {
     whole: bool,
     /// Whether somebody waits for it.
     urgent: bool,
-    left: VecDeque<Left>,
+    left: VecDeque<PendingComparison>,
 }
 
 /// Shards that are still to be compared.
 #[derive(Debug)]
-struct Left {
+struct PendingComparison {
     with: NodeId,
     shards: Vec<ShardId>,
     /// Whether what differs is made equal; else it is only counted.
@@ -94,15 +94,15 @@ struct Sketch {
 
 /// When who is silent is given up.
 #[derive(Clone, Copy, Debug)]
-struct Patience {
+struct ComparisonTimeout {
     begun: Duration,
     /// Not while rows are read here.
     until: Option<Duration>,
 }
 
-impl Patience {
-    fn new(now: Duration) -> Patience {
-        Patience {
+impl ComparisonTimeout {
+    fn new(now: Duration) -> ComparisonTimeout {
+        ComparisonTimeout {
             begun: now,
             until: None,
         }
@@ -121,12 +121,12 @@ impl Patience {
 
 /// A comparison that this replica leads.
 #[derive(Debug)]
-struct Led {
-    name: Name,
+struct LeaderComparison {
+    name: ComparisonId,
     shards: Vec<ShardId>,
     mend: bool,
     tries: u8,
-    patience: Patience,
+    patience: ComparisonTimeout,
     ours: Option<Sketch>,
     /// What came while the own rows were still being read.
     theirs: Option<Sketch>,
@@ -140,16 +140,16 @@ struct Led {
 
 /// A comparison that another replica leads.
 #[derive(Debug)]
-struct Answer {
-    name: Name,
+struct FollowerComparison {
+    name: ComparisonId,
     shards: Vec<ShardId>,
     urgent: bool,
-    patience: Patience,
+    patience: ComparisonTimeout,
     /// Once all rows were read, until they are to be sent.
     sketch: Option<Sketch>,
 }
 
-impl Upkeep {
+impl Maintenance {
     /// Remembers a damaged row, so that it is fetched from a peer.
     pub(crate) fn remember_damaged(&mut self, key: &Bytes) {
         if let Some(row) = Row::from_bytes(key.clone()) {
@@ -175,10 +175,10 @@ impl Replica {
             .collect();
         let mut left = VecDeque::new();
         for (node, shared) in with {
-            let pair = self.upkeep.repairs.pairs.entry(node).or_default();
+            let pair = self.maintenance.repairs.pairs.entry(node).or_default();
             pair.begin_sweep(shared.len());
             let together = self.together(&shared).into_iter();
-            left.extend(together.map(|shards| Left {
+            left.extend(together.map(|shards| PendingComparison {
                 with: node,
                 shards,
                 mend,
@@ -186,7 +186,7 @@ impl Replica {
                 at: now,
             }));
         }
-        let repairs = &mut self.upkeep.repairs;
+        let repairs = &mut self.maintenance.repairs;
         repairs.led.clear();
         repairs.passes.retain(|pass| !pass.led);
         repairs.next_at = Some(now + Duration::from_millis(REPAIR_PAUSE_MS));
@@ -200,12 +200,12 @@ impl Replica {
 
     /// A row came that can not be taken as it was read: its shard is compared again soon.
     fn compare_again(&mut self, now: Duration, with: NodeId, shard: ShardId) {
-        let sweep = self.upkeep.repairs.sweep.get_or_insert_with(|| Sweep {
+        let sweep = self.maintenance.repairs.sweep.get_or_insert_with(|| Sweep {
             whole: false,
             urgent: false,
             left: VecDeque::new(),
         });
-        let again = Left {
+        let again = PendingComparison {
             with,
             shards: vec![shard],
             mend: true,
@@ -213,7 +213,8 @@ impl Replica {
             at: now + Duration::from_millis(REPAIR_AGAIN_MS),
         };
         // Once for all rows that came so, and not behind all other shards, which may take hours.
-        let same = |it: &Left| (it.with, &it.shards, it.mend) == (with, &again.shards, true);
+        let same =
+            |it: &PendingComparison| (it.with, &it.shards, it.mend) == (with, &again.shards, true);
         sweep.left.retain(|it| !same(it));
         sweep.left.push_front(again);
     }
@@ -239,18 +240,25 @@ impl Replica {
     /// Once in a while: begins what is due, and gives up who is silent.
     pub(crate) fn look_after_repairs(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        let silent = |(number, led): (&u64, &Led)| led.patience.is_over(now).then_some(*number);
-        let silent: Vec<u64> = self.upkeep.repairs.led.iter().filter_map(silent).collect();
+        let silent =
+            |(number, led): (&u64, &LeaderComparison)| led.patience.is_over(now).then_some(*number);
+        let silent: Vec<u64> = self
+            .maintenance
+            .repairs
+            .led
+            .iter()
+            .filter_map(silent)
+            .collect();
         for number in silent {
             self.give_up(now, number);
         }
-        self.upkeep
+        self.maintenance
             .repairs
             .answered
             .retain(|_, answer| !answer.patience.is_over(now));
         let pause = Duration::from_millis(REPAIR_PAUSE_MS);
-        let due = *self.upkeep.repairs.next_at.get_or_insert(now + pause);
-        if due <= now && self.upkeep.repairs.sweep.is_none() {
+        let due = *self.maintenance.repairs.next_at.get_or_insert(now + pause);
+        if due <= now && self.maintenance.repairs.sweep.is_none() {
             self.begin_sweep(now, true, false);
         }
         self.fetch_damaged(turn);
@@ -260,18 +268,18 @@ impl Replica {
     /// Begins comparisons, as many as may be under way.
     fn lead_some(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        while self.upkeep.repairs.led.len() < REPAIRS_AT_ONCE
-            && let Some(sweep) = &mut self.upkeep.repairs.sweep
+        while self.maintenance.repairs.led.len() < REPAIRS_AT_ONCE
+            && let Some(sweep) = &mut self.maintenance.repairs.sweep
         {
             let urgent = sweep.urgent;
             let due = sweep.left.iter().position(|left| left.at <= now);
             let Some(left) = due.and_then(|due| sweep.left.remove(due)) else {
-                if self.upkeep.repairs.led.is_empty() && sweep.left.is_empty() {
+                if self.maintenance.repairs.led.is_empty() && sweep.left.is_empty() {
                     let whole = sweep.whole;
-                    self.upkeep.repairs.sweep = None;
+                    self.maintenance.repairs.sweep = None;
                     if whole {
-                        self.upkeep.repairs.ended_at = Some(now);
-                        self.upkeep.repairs.next_at =
+                        self.maintenance.repairs.ended_at = Some(now);
+                        self.maintenance.repairs.next_at =
                             Some(now + Duration::from_millis(REPAIR_PAUSE_MS));
                     }
                 }
@@ -283,7 +291,7 @@ impl Replica {
                 self.put_off(now, left);
                 continue;
             }
-            let Left {
+            let PendingComparison {
                 with,
                 shards,
                 mend,
@@ -294,7 +302,7 @@ impl Replica {
                 continue;
             };
             let (number, key) = (self.free_number(with), self.random.next());
-            let name = Name {
+            let name = ComparisonId {
                 with,
                 number,
                 secret: secret(key),
@@ -306,13 +314,13 @@ impl Replica {
                 applied: self.applied_in_all(&shards),
                 urgent,
             };
-            let pass = Pass::led(name, &shards, Job::sketch(), urgent);
-            let led = Led {
+            let pass = Pass::led(name, &shards, PassTask::sketch(), urgent);
+            let led = LeaderComparison {
                 name,
                 shards,
                 mend,
                 tries,
-                patience: Patience::new(now),
+                patience: ComparisonTimeout::new(now),
                 ours: None,
                 theirs: None,
                 difference: Difference::new(),
@@ -320,7 +328,7 @@ impl Replica {
                 sending: false,
                 getting: false,
             };
-            self.upkeep.repairs.led.insert(number, led);
+            self.maintenance.repairs.led.insert(number, led);
             self.read_rows(turn, pass);
             self.say_repair(turn, with, ask);
         }
@@ -331,7 +339,7 @@ impl Replica {
         let odd = u64::from(self.me.node > with);
         loop {
             let number = (self.random.next() >> (u64::BITS - 14)) & !1 | odd;
-            if !self.upkeep.repairs.led.contains_key(&number) {
+            if !self.maintenance.repairs.led.contains_key(&number) {
                 return number;
             }
         }
@@ -347,10 +355,10 @@ impl Replica {
     }
 
     /// A comparison that can not be made now has its turn again later.
-    fn put_off(&mut self, now: Duration, left: Left) {
-        let sweep = self.upkeep.repairs.sweep.as_mut();
+    fn put_off(&mut self, now: Duration, left: PendingComparison) {
+        let sweep = self.maintenance.repairs.sweep.as_mut();
         if let Some(sweep) = sweep.filter(|_| left.tries < REPAIR_TRIES_MAX) {
-            sweep.left.push_back(Left {
+            sweep.left.push_back(PendingComparison {
                 tries: left.tries + 1,
                 at: now + Duration::from_millis(REPAIR_AGAIN_MS),
                 ..left
@@ -360,10 +368,10 @@ impl Replica {
 
     /// The same of one that has begun.
     fn give_up(&mut self, now: Duration, number: u64) {
-        if let Some(led) = self.upkeep.repairs.led.remove(&number) {
-            let passes = &mut self.upkeep.repairs.passes;
+        if let Some(led) = self.maintenance.repairs.led.remove(&number) {
+            let passes = &mut self.maintenance.repairs.passes;
             passes.retain(|pass| !(pass.led && pass.name.number == number));
-            let left = Left {
+            let left = PendingComparison {
                 with: led.name.with,
                 shards: led.shards,
                 mend: led.mend,
@@ -379,35 +387,41 @@ impl Replica {
 impl Replica {
     /// Rows have to be read, a few at a time.
     fn read_rows(&mut self, turn: &Turn<'_>, pass: Pass) {
-        self.upkeep.repairs.passes.push_back(pass);
+        self.maintenance.repairs.passes.push_back(pass);
         self.set_repair_timer(turn);
     }
 
     fn set_repair_timer(&mut self, turn: &Turn<'_>) {
-        if self.upkeep.repairs.passes.is_empty() || self.upkeep.repairs.stepping {
+        if self.maintenance.repairs.passes.is_empty() || self.maintenance.repairs.stepping {
             return;
         }
-        let pause = match self.upkeep.repairs.passes.iter().any(|pass| pass.urgent) {
+        let pause = match self
+            .maintenance
+            .repairs
+            .passes
+            .iter()
+            .any(|pass| pass.urgent)
+        {
             true => REPAIR_STEP_URGENT_MS,
             false => REPAIR_STEP_MS,
         };
-        self.upkeep.repairs.stepping = true;
+        self.maintenance.repairs.stepping = true;
         let at = turn.now.monotonic + Duration::from_millis(pause);
         self.set_timer(at, Timer::Repair);
     }
 
     /// Time to read some more rows.
     pub(crate) fn on_repair_timer(&mut self, turn: &mut Turn<'_>) {
-        self.upkeep.repairs.stepping = false;
-        if let Some(mut pass) = self.upkeep.repairs.passes.pop_front() {
+        self.maintenance.repairs.stepping = false;
+        if let Some(mut pass) = self.maintenance.repairs.passes.pop_front() {
             match pass.step(turn, &|shard| self.retired_in(shard)) {
                 Ok(done) => self.after_step(turn, pass, done),
                 Err(damage) => {
                     match damage.key.is_empty() {
-                        false => self.upkeep.repairs.passes.push_back(pass),
+                        false => self.maintenance.repairs.passes.push_back(pass),
                         true if pass.led => self.give_up(turn.now.monotonic, pass.name.number),
                         true => {
-                            self.upkeep
+                            self.maintenance
                                 .repairs
                                 .answered
                                 .remove(&(pass.name.with, pass.name.number));
@@ -421,9 +435,14 @@ impl Replica {
     }
 
     fn after_step(&mut self, turn: &mut Turn<'_>, mut pass: Pass, done: bool) {
-        let Name { with, number, .. } = pass.name;
+        let ComparisonId { with, number, .. } = pass.name;
         if let Some(rows) = pass.take_found(done) {
-            let led = self.upkeep.repairs.led.get(&number).filter(|_| pass.led);
+            let led = self
+                .maintenance
+                .repairs
+                .led
+                .get(&number)
+                .filter(|_| pass.led);
             let told = led.is_none_or(|led| led.mend);
             if pass.led {
                 self.name_rows(with, &rows);
@@ -434,33 +453,33 @@ impl Replica {
             }
         }
         if !done {
-            return self.upkeep.repairs.passes.push_back(pass);
+            return self.maintenance.repairs.passes.push_back(pass);
         }
         let now = turn.now.monotonic;
         match pass.job {
-            Job::Sketch { rows, symbols } if pass.led => {
-                if let Some(led) = self.upkeep.repairs.led.get_mut(&number) {
+            PassTask::Sketch { rows, symbols } if pass.led => {
+                if let Some(led) = self.maintenance.repairs.led.get_mut(&number) {
                     led.patience.wait(now);
                     led.ours = Some(Sketch { rows, symbols });
                     self.look_closer(turn, number);
                 }
             }
-            Job::Sketch { rows, symbols } => {
-                if let Some(answer) = self.upkeep.repairs.answered.get_mut(&(with, number)) {
+            PassTask::Sketch { rows, symbols } => {
+                if let Some(answer) = self.maintenance.repairs.answered.get_mut(&(with, number)) {
                     answer.patience.wait(now);
                     answer.sketch = Some(Sketch { rows, symbols });
                     self.send_symbols(turn, with, number, 0..REPAIR_SYMBOLS_FIRST);
                 }
             }
-            Job::Find { .. } if pass.led => {
-                if let Some(led) = self.upkeep.repairs.led.get_mut(&number) {
+            PassTask::Find { .. } if pass.led => {
+                if let Some(led) = self.maintenance.repairs.led.get_mut(&number) {
                     led.sending = false;
                     led.patience.wait(now);
                 }
                 self.end_if_equal(turn, number);
             }
-            Job::Find { .. } => {
-                self.upkeep.repairs.answered.remove(&(with, number));
+            PassTask::Find { .. } => {
+                self.maintenance.repairs.answered.remove(&(with, number));
             }
         }
     }
@@ -470,7 +489,7 @@ impl Replica {
 impl Replica {
     /// Takes in the other one's symbols, once there are own ones.
     fn look_closer(&mut self, turn: &mut Turn<'_>, number: u64) {
-        let Some(led) = self.upkeep.repairs.led.get_mut(&number) else {
+        let Some(led) = self.maintenance.repairs.led.get_mut(&number) else {
             return;
         };
         let Some(ours) = &led.ours else {
@@ -513,7 +532,7 @@ impl Replica {
 
     /// Too many differ to be told apart.
     fn exchange_all(&mut self, turn: &mut Turn<'_>, number: u64) {
-        let led = self.upkeep.repairs.led.get(&number);
+        let led = self.maintenance.repairs.led.get(&number);
         let rows = led
             .and_then(|led| led.ours.as_ref())
             .map_or(0, |it| it.rows);
@@ -529,7 +548,7 @@ impl Replica {
         here: Option<BTreeSet<u32>>,
         there: Option<BTreeSet<u32>>,
     ) {
-        let Some(led) = self.upkeep.repairs.led.get_mut(&number) else {
+        let Some(led) = self.maintenance.repairs.led.get_mut(&number) else {
             return;
         };
         let (name, shards) = (led.name, led.shards.clone());
@@ -539,16 +558,16 @@ impl Replica {
         led.getting = some(&there);
         (led.ours, led.difference) = (None, Difference::new());
         let (sending, getting) = (led.sending, led.getting);
-        let pair = self.upkeep.repairs.pairs.entry(with).or_default();
+        let pair = self.maintenance.repairs.pairs.entry(with).or_default();
         pair.compared(shards.len(), rows);
         if sending {
             let urgent = self
-                .upkeep
+                .maintenance
                 .repairs
                 .sweep
                 .as_ref()
                 .is_some_and(|it| it.urgent);
-            let pass = Pass::led(name, &shards, Job::find(here), urgent);
+            let pass = Pass::led(name, &shards, PassTask::find(here), urgent);
             self.read_rows(turn, pass);
         }
         if getting {
@@ -560,9 +579,9 @@ impl Replica {
 
     /// Everything was sent and came.
     fn end_if_equal(&mut self, turn: &mut Turn<'_>, number: u64) {
-        let led = self.upkeep.repairs.led.get(&number);
+        let led = self.maintenance.repairs.led.get(&number);
         if led.is_some_and(|led| led.ours.is_none() && !led.sending && !led.getting) {
-            self.upkeep.repairs.led.remove(&number);
+            self.maintenance.repairs.led.remove(&number);
             self.lead_some(turn);
         }
     }
@@ -571,20 +590,20 @@ impl Replica {
 /// A comparison goes on.
 impl Replica {
     fn say_repair(&mut self, turn: &mut Turn<'_>, to: NodeId, what: Repair) {
-        let pair = self.upkeep.repairs.pairs.entry(to).or_default();
+        let pair = self.maintenance.repairs.pairs.entry(to).or_default();
         pair.bytes += what.to_record().len() as u64;
         self.send(turn, to, Message::Repair(what));
     }
 
     /// The comparison with a peer that this replica leads under a number.
-    fn led_with(&mut self, with: NodeId, number: u64) -> Option<&mut Led> {
-        let led = self.upkeep.repairs.led.get_mut(&number);
+    fn led_with(&mut self, with: NodeId, number: u64) -> Option<&mut LeaderComparison> {
+        let led = self.maintenance.repairs.led.get_mut(&number);
         led.filter(|led| led.name.with == with)
     }
 
     /// A peer says something about rows that differ.
     pub(crate) fn on_repair(&mut self, turn: &mut Turn<'_>, from: NodeId, what: Repair) {
-        let pair = self.upkeep.repairs.pairs.entry(from).or_default();
+        let pair = self.maintenance.repairs.pairs.entry(from).or_default();
         pair.bytes += what.to_record().len() as u64;
         match what {
             Repair::Compare {
@@ -594,7 +613,7 @@ impl Replica {
                 applied,
                 urgent,
             } => {
-                let name = Name {
+                let name = ComparisonId {
                     with: from,
                     number,
                     secret: secret(key),
@@ -641,7 +660,7 @@ impl Replica {
         turn: &mut Turn<'_>,
         from: NodeId,
         number: u64,
-        rows: Vec<Sent>,
+        rows: Vec<SentRow>,
         last: bool,
     ) {
         let now = turn.now.monotonic;
@@ -662,39 +681,42 @@ impl Replica {
     fn on_compare(
         &mut self,
         turn: &mut Turn<'_>,
-        name: Name,
+        name: ComparisonId,
         first: ShardId,
         last: ShardId,
         applied: Seq,
         urgent: bool,
     ) {
-        let Name { with, number, .. } = name;
+        let ComparisonId { with, number, .. } = name;
         let shared = self.peers.get(&with).map_or(&[][..], |peer| &peer.shared);
         let within = shared
             .iter()
             .filter(|shard| (first..=last).contains(*shard));
         let shards: Vec<ShardId> = within.copied().collect();
         let near = self.applied_in_all(&shards).abs_diff(applied) <= REPAIR_LAG_MAX;
-        let room = self.upkeep.repairs.answered.len() < REPAIRS_ANSWERED_MAX;
+        let room = self.maintenance.repairs.answered.len() < REPAIRS_ANSWERED_MAX;
         if !(near && room && self.may_compare(&shards)) {
             return self.say_repair(turn, with, Repair::Later { number });
         }
-        if let Some(before) = self.upkeep.repairs.answered.remove(&(with, number)) {
+        if let Some(before) = self.maintenance.repairs.answered.remove(&(with, number)) {
             // Said twice, or by another start of its leader.
-            self.upkeep
+            self.maintenance
                 .repairs
                 .passes
                 .retain(|it| it.led || it.name != before.name);
         }
-        let pass = Pass::answered(name, &shards, Job::sketch(), urgent);
-        let answer = Answer {
+        let pass = Pass::answered(name, &shards, PassTask::sketch(), urgent);
+        let answer = FollowerComparison {
             name,
             shards,
             urgent,
-            patience: Patience::new(turn.now.monotonic),
+            patience: ComparisonTimeout::new(turn.now.monotonic),
             sketch: None,
         };
-        self.upkeep.repairs.answered.insert((with, number), answer);
+        self.maintenance
+            .repairs
+            .answered
+            .insert((with, number), answer);
         self.read_rows(turn, pass);
     }
 
@@ -705,7 +727,7 @@ impl Replica {
         number: u64,
         range: std::ops::Range<u32>,
     ) {
-        let Some(answer) = self.upkeep.repairs.answered.get_mut(&(with, number)) else {
+        let Some(answer) = self.maintenance.repairs.answered.get_mut(&(with, number)) else {
             return;
         };
         let Some(sketch) = &answer.sketch else {
@@ -725,17 +747,22 @@ impl Replica {
 
     /// A peer asks for rows.
     fn send_rows(&mut self, turn: &Turn<'_>, with: NodeId, number: u64, rows: Option<Vec<u32>>) {
-        let answer = self.upkeep.repairs.answered.get_mut(&(with, number));
+        let answer = self.maintenance.repairs.answered.get_mut(&(with, number));
         if let Some(answer) = answer.filter(|answer| answer.sketch.is_some()) {
             answer.sketch = None;
-            answer.patience = Patience::new(turn.now.monotonic);
-            let pass = Pass::answered(answer.name, &answer.shards, Job::find(rows), answer.urgent);
+            answer.patience = ComparisonTimeout::new(turn.now.monotonic);
+            let pass = Pass::answered(
+                answer.name,
+                &answer.shards,
+                PassTask::find(rows),
+                answer.urgent,
+            );
             self.read_rows(turn, pass);
         }
     }
 
     /// Joins a row that differs at a peer.
-    fn mend_row(&mut self, turn: &mut Turn<'_>, from: NodeId, (row, (retired, record)): Sent) {
+    fn mend_row(&mut self, turn: &mut Turn<'_>, from: NodeId, (row, (retired, record)): SentRow) {
         let Ok(record) = Record::from_record(&record) else {
             // A newer format, or damage on the way.
             turn.note(Note::DamageMet);
@@ -774,13 +801,18 @@ impl Replica {
     }
 
     /// Remembers some rows that differ.
-    fn name_rows(&mut self, with: NodeId, rows: &[Sent]) {
-        let pair = self.upkeep.repairs.pairs.entry(with).or_default();
+    fn name_rows(&mut self, with: NodeId, rows: &[SentRow]) {
+        let pair = self.maintenance.repairs.pairs.entry(with).or_default();
         rows.iter().for_each(|(row, _)| pair.name(row));
     }
 
     fn count_mended(&mut self, turn: &mut Turn<'_>, with: NodeId) {
         turn.note(Note::RowMended);
-        self.upkeep.repairs.pairs.entry(with).or_default().mended += 1;
+        self.maintenance
+            .repairs
+            .pairs
+            .entry(with)
+            .or_default()
+            .mended += 1;
     }
 }

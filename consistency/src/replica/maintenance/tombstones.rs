@@ -44,7 +44,7 @@ use crate::tombstone::{Collect, Collected, Finding, Step, Tombstone};
 use crate::value::State;
 use crate::version::{Ballot, Origin, Seq};
 
-use crate::replica::maintenance::deleted::{Rows, Search};
+use crate::replica::maintenance::deleted::{DeletedRows, TombstoneSearch};
 use crate::replica::shard::{Shard, Watermarks};
 use crate::replica::step::Turn;
 use crate::replica::stored::read_named;
@@ -55,12 +55,12 @@ use crate::replica::{Replica, Timer};
 pub(crate) struct Collection {
     /// When its timer is set for.
     due: Duration,
-    pub(crate) search: Search,
-    round: Option<Round>,
+    pub(crate) search: TombstoneSearch,
+    round: Option<CollectionRound>,
 }
 
 #[derive(Clone, Debug)]
-struct Round {
+struct CollectionRound {
     ask: Collect,
     /// Who has not answered this step.
     awaited: BTreeSet<NodeId>,
@@ -80,7 +80,7 @@ impl Collection {
     }
 }
 
-impl Round {
+impl CollectionRound {
     fn learn_logged(&mut self, logged: &[(Origin, Seq)]) {
         for (origin, seq) in logged {
             let known = self.logged.entry(*origin).or_default();
@@ -102,8 +102,8 @@ impl Replica {
     pub(crate) fn on_collect_timer(&mut self, turn: &mut Turn<'_>) {
         self.collect_some(turn);
         let pause = match (
-            &self.upkeep.collection.round,
-            &self.upkeep.collection.search.seen,
+            &self.maintenance.collection.round,
+            &self.maintenance.collection.search.seen,
         ) {
             (None, Some(_)) => COLLECT_STEP_MS,
             _ => COLLECT_LOOK_MS,
@@ -113,7 +113,7 @@ impl Replica {
 
     /// Sets the timer for the next look.
     pub(crate) fn schedule_collection(&mut self, at: Duration) {
-        let before = std::mem::replace(&mut self.upkeep.collection.due, at);
+        let before = std::mem::replace(&mut self.maintenance.collection.due, at);
         self.timers.remove(&(before, Timer::Collect));
         self.set_timer(at, Timer::Collect);
     }
@@ -121,11 +121,11 @@ impl Replica {
     fn collect_some(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         if !self.votes() {
-            self.upkeep.collection.round = None;
+            self.maintenance.collection.round = None;
             return;
         }
-        match &self.upkeep.collection.round {
-            Some(round) if now >= round.until => self.upkeep.collection.round = None,
+        match &self.maintenance.collection.round {
+            Some(round) if now >= round.until => self.maintenance.collection.round = None,
             Some(round) if now >= round.again_at => return self.ask_to_collect(turn),
             Some(_) => return,
             None => {}
@@ -143,7 +143,7 @@ impl Replica {
         }
     }
 
-    fn begin_collection(&mut self, turn: &mut Turn<'_>, shard: ShardId, rows: Rows) {
+    fn begin_collection(&mut self, turn: &mut Turn<'_>, shard: ShardId, rows: DeletedRows) {
         let mut tombstones = Vec::new();
         let mut promised = Ballot::ZERO;
         let mut unsettled = Vec::new();
@@ -169,7 +169,7 @@ impl Replica {
             return;
         }
         let now = turn.now.monotonic;
-        let mut round = Round {
+        let mut round = CollectionRound {
             awaited: self.others_of(shard),
             same: vec![true; tombstones.len()],
             logged: BTreeMap::new(),
@@ -188,7 +188,7 @@ impl Replica {
             },
         };
         round.learn_logged(&self.logged_in(shard));
-        self.upkeep.collection.round = Some(round);
+        self.maintenance.collection.round = Some(round);
         self.ask_to_collect(turn);
     }
 
@@ -230,7 +230,7 @@ impl Replica {
                 .record(turn, &row)
                 .is_ok_and(|it| it.is_none_or(retired));
             if !is_told && !self.strong.coordinates(&row) && self.serves(row.shard()) {
-                self.upkeep.collection.search.helped = true;
+                self.maintenance.collection.search.helped = true;
                 self.propose_row(turn, row);
             }
         }
@@ -239,7 +239,7 @@ impl Replica {
     /// Asks whoever has not answered this step; goes on when nobody is left.
     fn ask_to_collect(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        let Some(round) = &mut self.upkeep.collection.round else {
+        let Some(round) = &mut self.maintenance.collection.round else {
             return;
         };
         round.again_at = now + Duration::from_millis(COLLECT_AGAIN_MS);
@@ -254,7 +254,7 @@ impl Replica {
 
     /// A replica answers a step.
     pub(crate) fn on_collected(&mut self, turn: &mut Turn<'_>, from: NodeId, answer: Collected) {
-        let Some(round) = &mut self.upkeep.collection.round else {
+        let Some(round) = &mut self.maintenance.collection.round else {
             return;
         };
         let asked = (round.ask.shard, round.ask.round, round.ask.step);
@@ -302,7 +302,7 @@ impl Replica {
             slot.is_ok_and(|slot| slot.accepted > asked.accepted) && !duels
         };
         let (moved, same): (Vec<_>, Vec<_>) = asked.into_iter().partition(has_moved);
-        self.upkeep.collection.search.helped |= !moved.is_empty();
+        self.maintenance.collection.search.helped |= !moved.is_empty();
         self.absorb_deletions(turn, same.into_iter().map(|it| it.row).collect());
     }
 
@@ -327,13 +327,13 @@ impl Replica {
             value,
             next: None,
         };
-        self.upkeep.collection.search.helped = true;
+        self.maintenance.collection.search.helped = true;
         self.send(turn, to, accept);
     }
 
     /// Everybody has answered.
     fn next_step(&mut self, turn: &mut Turn<'_>) {
-        let Some(mut round) = self.upkeep.collection.round.take() else {
+        let Some(mut round) = self.maintenance.collection.round.take() else {
             return;
         };
         let shard = round.ask.shard;
@@ -350,13 +350,13 @@ impl Replica {
             round.ask.logged = std::mem::take(&mut round.logged).into_iter().collect();
             round.awaited = self.others_of(shard);
             if round.ask.step == Step::Retire && !round.awaited.is_empty() {
-                self.upkeep.collection.round = Some(round);
+                self.maintenance.collection.round = Some(round);
                 return self.ask_to_collect(turn);
             }
         }
         if !self.has_all(&round.ask) {
             // Only this replica is missing something.
-            self.upkeep.collection.round = Some(round);
+            self.maintenance.collection.round = Some(round);
             return;
         }
         let Some(findings) = self.inspect_all(turn, &round.ask) else {

@@ -43,7 +43,7 @@ use crate::version::Ballot;
 #[derive(Debug, Default)]
 pub(crate) struct Sealer {
     /// By writer.
-    attempts: BTreeMap<NodeId, proposer::Attempt>,
+    attempts: BTreeMap<NodeId, proposer::SealAttempt>,
     /// Nothing is begun about a writer before.
     pauses: BTreeMap<NodeId, Duration>,
     /// Writers about which there was nothing to do, and whether they were taken for dead then.

@@ -33,7 +33,7 @@ use crate::message::{Fetch, HISTORY_ROUND, Message, Need, Page, Statement, Trans
 use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::membership::Membership;
-use crate::replica::peer::Purpose;
+use crate::replica::peer::PullPurpose;
 use crate::replica::step::Turn;
 use crate::version::{Origin, Seq};
 
@@ -41,35 +41,35 @@ use crate::version::{Origin, Seq};
 #[derive(Debug, Default)]
 pub(crate) struct Fetches {
     /// Shards that wait for their turn.
-    waiting: BTreeMap<ShardId, Left>,
+    waiting: BTreeMap<ShardId, RemainingSources>,
     /// Those of which a holder is being asked.
-    asking: BTreeMap<ShardId, Asked>,
+    asking: BTreeMap<ShardId, PendingFetch>,
 }
 
 /// The holders of a shard from which something may be missing, each with the storage key up to which its votes are here.
-type Left = BTreeMap<NodeId, Bytes>;
+type RemainingSources = BTreeMap<NodeId, Bytes>;
 
 /// The question that is under way.
 #[derive(Debug)]
-struct Asked {
-    left: Left,
+struct PendingFetch {
+    left: RemainingSources,
     peer: NodeId,
     round: u64,
     votes: Votes,
     again_at: Duration,
     /// From its last page: how far it holds the logs, and up to when it has retired rows.
-    holds: Option<Holds>,
+    holds: Option<HeldPositions>,
     /// What it told when it was asked before. That is enough as long as it still holds it: a first copy that goes slower than clients
     /// write would never reach the newest.
-    held_before: Option<Holds>,
+    held_before: Option<HeldPositions>,
     /// From its last page: the closed timestamps of absent nodes, which count when their entries are here.
     statements: Vec<Statement>,
 }
 
-type Holds = (Vec<(Origin, Seq)>, Hlc);
+type HeldPositions = (Vec<(Origin, Seq)>, Hlc);
 
 /// What a peer has told both times.
-fn least_of((logs, retired): Holds, before: Option<&Holds>) -> Holds {
+fn least_of((logs, retired): HeldPositions, before: Option<&HeldPositions>) -> HeldPositions {
     let Some((earlier, retired_before)) = before else {
         return (logs, retired);
     };
@@ -89,7 +89,7 @@ impl Fetches {
         self.wait(shard, left.collect());
     }
 
-    fn wait(&mut self, shard: ShardId, left: Left) {
+    fn wait(&mut self, shard: ShardId, left: RemainingSources) {
         match left.is_empty() {
             true => self.waiting.remove(&shard),
             false => self.waiting.insert(shard, left),
@@ -176,7 +176,7 @@ impl Replica {
     fn begin_transfers(&mut self, turn: &mut Turn<'_>) {
         let fetches = self.membership.fetches();
         let room = TRANSFER_SHARDS_MAX.saturating_sub(fetches.asking.len());
-        let answers = |(shard, left): &(&ShardId, &Left)| {
+        let answers = |(shard, left): &(&ShardId, &RemainingSources)| {
             self.next_holder(turn.now.monotonic, **shard, left)
                 .is_some()
         };
@@ -187,7 +187,12 @@ impl Replica {
     }
 
     /// The nearest of these that answers, and one that has all rows before one that may not.
-    fn next_holder(&self, now: Duration, shard: ShardId, left: &Left) -> Option<NodeId> {
+    fn next_holder(
+        &self,
+        now: Duration,
+        shard: ShardId,
+        left: &RemainingSources,
+    ) -> Option<NodeId> {
         let placement = &self.shards.get(&shard)?.placement;
         let rank = |node: &NodeId| {
             let peer = self.peers.get(node)?;
@@ -230,11 +235,11 @@ impl Replica {
         &mut self,
         turn: &mut Turn<'_>,
         shard: ShardId,
-        left: Left,
+        left: RemainingSources,
         peer: NodeId,
         votes: Votes,
     ) {
-        let asked = Asked {
+        let asked = PendingFetch {
             left,
             peer,
             round: self.fresh_round(),
@@ -250,7 +255,7 @@ impl Replica {
         self.fetch(turn, shard, asked);
     }
 
-    fn fetch(&mut self, turn: &mut Turn<'_>, shard: ShardId, mut asked: Asked) {
+    fn fetch(&mut self, turn: &mut Turn<'_>, shard: ShardId, mut asked: PendingFetch) {
         let fetch = Fetch {
             shard,
             round: asked.round,
@@ -342,7 +347,7 @@ impl Replica {
         };
         if !is_whole {
             asked.again_at = turn.now.monotonic + Duration::from_millis(OWN_LOGS_AGAIN_MS);
-            return self.pull(turn, from, shard, Purpose::Repair);
+            return self.pull(turn, from, shard, PullPurpose::Repair);
         }
         let holds = least_of((page.logs, page.retired), asked.held_before.as_ref());
         (asked.holds, asked.statements) = (Some(holds), page.statements);

@@ -3,7 +3,7 @@
 use super::*;
 use crate::limits::OPEN_REQUESTS_MAX;
 use crate::record::RequestId;
-use crate::replica::pending::Asker;
+use crate::replica::pending::Requester;
 use crate::request::{Applied, Reason};
 
 fn put_request() -> Request {
@@ -13,10 +13,10 @@ fn put_request() -> Request {
 
 #[test]
 fn forwarded_requests_count_against_the_limit_of_open_requests() {
-    let mut bench = Bench::new(1, 1, 1);
+    let mut bench = Fixture::new(1, 1, 1);
     let request = put_request();
     for _ in 0..OPEN_REQUESTS_MAX {
-        bench.replica.open_job(Asker::Recovery, request.clone());
+        bench.replica.open_job(Requester::Recovery, request.clone());
     }
     let (id, start) = (1, bench.replica.me.start);
     bench.receive(1, Message::Forward { id, start, request });
@@ -30,7 +30,7 @@ fn forwarded_requests_count_against_the_limit_of_open_requests() {
 
 #[test]
 fn forwarding_sends_a_retry_to_its_first_node_during_that_nodes_shutdown() {
-    let mut bench = Bench::new(1, 1, 1);
+    let mut bench = Fixture::new(1, 1, 1);
     bench.greet();
     bench.replica.peers.get_mut(&NodeId(1)).unwrap().is_stopping = true;
     let request = Request {

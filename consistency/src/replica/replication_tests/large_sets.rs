@@ -8,7 +8,7 @@ fn element(number: usize) -> Row {
 }
 
 /// Bytes by what they are for, of one request.
-fn cost(bench: &mut Bench, command: Command) -> BTreeMap<&'static str, usize> {
+fn cost(bench: &mut Fixture, command: Command) -> BTreeMap<&'static str, usize> {
     bench.written.clear();
     bench.sent.clear();
     let id = bench.ask(command, Level::Eventual, Context::new(), 0);
@@ -30,7 +30,7 @@ fn cost(bench: &mut Bench, command: Command) -> BTreeMap<&'static str, usize> {
 fn a_change_of_a_large_set_costs_as_much_as_one_of_a_small_one() {
     let mut topology = topology(1, 1, 1);
     topology.keyspaces[0].value_type = ValueType::Set;
-    let mut bench = Bench::of(1, topology);
+    let mut bench = Fixture::of(1, topology);
     bench.greet();
     let mut costs = Vec::new();
     let mut size = 0;

@@ -20,9 +20,9 @@ use crate::message::{Echo, Heartbeat, Message};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 
-use crate::replica::peer::{Known, Peer};
+use crate::replica::peer::{Peer, PeerClosedTimestamp};
 use crate::replica::step::{Turn, damaged};
-use crate::replica::tally::{Stated, since};
+use crate::replica::tally::{StatedLogs, since};
 use crate::replica::{Replica, Timer};
 
 /// Up to when the peers' writes were known here when that was written down last.
@@ -189,9 +189,9 @@ impl Replica {
     }
 
     /// What the next heartbeat states of this node's logs, relative to which one, and where the one behind it goes on.
-    fn statement_to(&self, to: NodeId) -> (u64, Stated) {
+    fn statement_to(&self, to: NodeId) -> (u64, StatedLogs) {
         let Some(peer) = self.peers.get(&to) else {
-            return (0, Stated::default());
+            return (0, StatedLogs::default());
         };
         let from = match self.rules.broken(Mutant::HeartbeatSinceSent) {
             true => since(peer.pinged),
@@ -201,7 +201,7 @@ impl Replica {
         match (part, peer.last_ping) {
             (part, _) if part.1.is_none() || peer.takes_more => (peer.echoed, part),
             // Whether it knows of parts is not known yet: this one states nothing, and nobody believes it.
-            (_, None) => (u64::MAX, Stated::default()),
+            (_, None) => (u64::MAX, StatedLogs::default()),
             // It is of version 0.1.0, which does not.
             (_, Some(_)) => (peer.echoed, self.assigned(to, from, usize::MAX)),
         }
@@ -273,7 +273,7 @@ impl Replica {
         // Who does not vote may have lost entries of its own: what it states is not all it wrote.
         let trusted = heartbeat.votes || self.rules.broken(Mutant::TrustsWhoeverStarts);
         if trusted && (!heartbeat.more || self.rules.broken(Mutant::PartBelieved)) {
-            peer.known = Known {
+            peer.known = PeerClosedTimestamp {
                 hlc: before.hlc.max(hlc),
                 fresh_at: before.fresh_at.max(sent_at),
             };

@@ -45,17 +45,17 @@ const ROUNDED: Offset = 2;
 
 /// What a clock shows, as far as its words tell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Reading {
+struct ClockReading {
     least: Offset,
     most: Offset,
     /// When the last word came.
     at: Duration,
 }
 
-impl Reading {
+impl ClockReading {
     /// What both say together. If they contradict each other the clock was set in between, and the newer one counts.
-    fn then(self, newer: Reading) -> Reading {
-        let both = Reading {
+    fn then(self, newer: ClockReading) -> ClockReading {
+        let both = ClockReading {
             least: self.least.max(newer.least),
             most: self.most.min(newer.most),
             at: newer.at,
@@ -69,7 +69,7 @@ impl Reading {
 
 /// What the clocks of a majority of regions show, whatever this node's does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Others {
+struct MajorityClocks {
     /// They show at least this.
     least: Offset,
     /// They show no more than this, if their words took no time.
@@ -80,14 +80,14 @@ struct Others {
 
 /// A time that was reached at some moment, and goes on from there a little slower than a clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Reached {
+struct ReachedTime {
     offset: Offset,
     at: Duration,
 }
 
-impl Reached {
-    fn new(now: Now) -> Reached {
-        Reached {
+impl ReachedTime {
+    fn new(now: Now) -> ReachedTime {
+        ReachedTime {
             offset: offset(now),
             at: now.monotonic,
         }
@@ -100,7 +100,7 @@ impl Reached {
 
 /// What a heartbeat tells of the time, milliseconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Told {
+pub(crate) struct HeartbeatTime {
     /// What its sender's own clock shows.
     pub(crate) clock_ms: u64,
     /// The agreed time; 0 from who knows none.
@@ -114,8 +114,8 @@ pub(crate) struct Time {
     rules: Rules,
     /// The nodes of each region.
     regions: Vec<Vec<NodeId>>,
-    heard: BTreeMap<NodeId, Reading>,
-    others: Option<Others>,
+    heard: BTreeMap<NodeId, ClockReading>,
+    others: Option<MajorityClocks>,
     /// Whether a majority was heard since the start, this node counted in.
     has_company: bool,
     opened: Duration,
@@ -125,9 +125,9 @@ pub(crate) struct Time {
     shown: Offset,
     looked_at: Duration,
     /// What was gone by when the clock last was believed and not behind that.
-    reached: Reached,
+    reached: ReachedTime,
     /// The latest that a majority has shown.
-    agreed: Reached,
+    agreed: ReachedTime,
     /// The latest that may be the present, as far as this node knows.
     present: Offset,
 }
@@ -142,7 +142,7 @@ impl Time {
         agreed: Hlc,
         now: Now,
     ) -> Time {
-        let stored = |wall_ms| Reached::new(Now { wall_ms, ..now });
+        let stored = |wall_ms| ReachedTime::new(Now { wall_ms, ..now });
         // What was reserved had not come yet.
         let reached = stored(reserved.ms().saturating_sub(CLOCK_RESERVE_MS));
         let forgets = rules.broken(Mutant::AgreedTimeForgotten);
@@ -177,10 +177,16 @@ impl Time {
     }
 
     /// A peer tells the time at which its word left, at most `trip` ago. True when it completes the first majority.
-    pub(crate) fn hear(&mut self, peer: NodeId, told: Told, trip: Duration, now: Now) -> bool {
+    pub(crate) fn hear(
+        &mut self,
+        peer: NodeId,
+        told: HeartbeatTime,
+        trip: Duration,
+        now: Now,
+    ) -> bool {
         let offset_of = |wall_ms| offset(Now { wall_ms, ..now });
         let least = offset_of(told.clock_ms);
-        let newer = Reading {
+        let newer = ClockReading {
             least,
             most: least.saturating_add(millis(trip) + 1),
             at: now.monotonic,
@@ -189,11 +195,11 @@ impl Time {
         *known = known.then(newer);
         self.look(now);
         self.agree(peer, offset_of(told.agreed_ms) - ROUNDED, now.monotonic);
-        let of = |value: fn(&Reading) -> Offset| {
+        let of = |value: fn(&ClockReading) -> Offset| {
             self.of_majority(|node| self.heard.get(&node).map(value))
         };
         let others = || {
-            Some(Others {
+            Some(MajorityClocks {
                 least: of(|clock| clock.least)?,
                 soonest: -of(|clock| -clock.least)?,
                 most: -of(|clock| -clock.most)?,
@@ -238,7 +244,7 @@ impl Time {
         if let Some(offset) = shown.max(of_peer)
             && (offset > self.agreed.slowed(now) || set_back)
         {
-            self.agreed = Reached { offset, at: now };
+            self.agreed = ReachedTime { offset, at: now };
         }
     }
 
@@ -279,7 +285,7 @@ impl Time {
             gone = self.reached.slowed(now).max(agreed);
         } else if own == self.shown || gone < own {
             let offset = own.min(gone);
-            self.reached = Reached { offset, at: now };
+            self.reached = ReachedTime { offset, at: now };
         }
         self.present = gone.max(self.reached.offset);
         if !self.rules.broken(Mutant::OwnClockRules) {
@@ -302,8 +308,8 @@ impl Time {
     }
 
     /// What others are told.
-    pub(crate) fn told(&self, now: Duration) -> Told {
-        Told {
+    pub(crate) fn told(&self, now: Duration) -> HeartbeatTime {
+        HeartbeatTime {
             clock_ms: at(now, self.own(now)).wall_ms,
             agreed_ms: at(now, self.agreed.slowed(now)).wall_ms,
         }
@@ -323,7 +329,7 @@ impl Time {
     /// How far this node's wall clock surely is ahead of those of a majority, milliseconds, negative when it is behind.
     /// `None` where there is no majority without this node, unless it goes by another time than its clock's.
     pub(crate) fn off_ms(&self) -> Option<i64> {
-        let Some(Others { least, most, .. }) = self.others else {
+        let Some(MajorityClocks { least, most, .. }) = self.others else {
             let off = self.shown - self.present;
             return (self.has_company && off.abs() > APART_MAX).then_some(off);
         };

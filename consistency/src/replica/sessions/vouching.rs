@@ -15,7 +15,7 @@ use crate::message::Heartbeat;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::replica::Replica;
-use crate::replica::peer::Known;
+use crate::replica::peer::PeerClosedTimestamp;
 use crate::replica::seals::sealer;
 use crate::replica::step::Turn;
 use crate::replica::stored::read_meta;
@@ -58,7 +58,7 @@ impl Replica {
         shard: ShardId,
         writer: NodeId,
         own: T,
-        of: impl Fn(Known) -> Option<T>,
+        of: impl Fn(PeerClosedTimestamp) -> Option<T>,
     ) -> Option<T> {
         let held = self
             .shards
@@ -130,14 +130,14 @@ impl Replica {
         });
         let writers: BTreeMap<NodeId, Hlc> = each.collect();
         if writers != before.writers || (of != before.of && !writers.is_empty()) {
-            self.sessions.vouched = Vouched { of, writers };
+            self.sessions.vouched = VouchedTimestamps { of, writers };
             turn.store(Family::Meta, layout::VOUCHED.into(), &self.sessions.vouched);
         }
     }
 
     /// Takes them up, if the same shards are held, and nothing was lost.
     pub(super) fn restore_vouched(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
-        let stored: Vouched = read_meta(reader, layout::VOUCHED)?.unwrap_or_default();
+        let stored: VouchedTimestamps = read_meta(reader, layout::VOUCHED)?.unwrap_or_default();
         if stored.of == self.shards_held() && !self.is_lost() {
             for held in self.shards.values_mut() {
                 let writes = |it: &(&NodeId, &Hlc)| held.placement.writers().contains(*it.0);
@@ -156,13 +156,13 @@ impl Replica {
 
 /// The closed timestamps that were vouched for in all shards.
 #[derive(Debug, Default)]
-pub(super) struct Vouched {
+pub(super) struct VouchedTimestamps {
     /// Which shards those were: the stage of a move, and the number of keyspaces.
     of: (u64, u64),
     writers: BTreeMap<NodeId, Hlc>,
 }
 
-impl Encode for Vouched {
+impl Encode for VouchedTimestamps {
     fn encode(&self, out: &mut Encoder) {
         out.put(&self.of);
         out.list(
@@ -171,9 +171,9 @@ impl Encode for Vouched {
                 .map(|(node, hlc)| (u64::from(node.0), *hlc)),
         );
     }
-    fn decode(input: &mut Decoder) -> Decoded<Vouched> {
+    fn decode(input: &mut Decoder) -> Decoded<VouchedTimestamps> {
         let node = |number| u16::try_from(number).ok().map(NodeId);
-        Ok(Vouched {
+        Ok(VouchedTimestamps {
             of: input.get()?,
             writers: BTreeMap::from_iter(input.map("vouched writers", node)?),
         })
@@ -181,4 +181,4 @@ impl Encode for Vouched {
 }
 
 #[cfg(test)]
-crate::codec::round_trip::round_trip_tests!(Vouched);
+crate::codec::round_trip::round_trip_tests!(VouchedTimestamps);

@@ -18,9 +18,9 @@ use crate::request::{Applied, Command, Level, Reason, Refusal, Reply, Request};
 use crate::session::Context;
 use crate::version::Origin;
 
-use crate::replica::internal_events::News;
-use crate::replica::peer::Purpose;
-use crate::replica::pending::{Asker, Job, JobId, Stage};
+use crate::replica::internal_events::InternalEvent;
+use crate::replica::peer::PullPurpose;
+use crate::replica::pending::{Job, JobId, JobStage, Requester};
 use crate::replica::replies::{OTHER_LEVEL, unknown};
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Standing, Timer};
@@ -195,7 +195,7 @@ impl Replica {
         let Some(job) = self
             .jobs
             .get(&id)
-            .filter(|it| matches!(it.asker, Asker::Client(_)))
+            .filter(|it| matches!(it.asker, Requester::Client(_)))
         else {
             return true;
         };
@@ -217,11 +217,15 @@ impl Replica {
             );
             return false;
         }
-        if let Some(job) = self.jobs.get_mut(&id).filter(|it| it.stage != Stage::Begun) {
+        if let Some(job) = self
+            .jobs
+            .get_mut(&id)
+            .filter(|it| it.stage != JobStage::Begun)
+        {
             job.stage = if is_early {
-                Stage::Session
+                JobStage::Session
             } else {
-                Stage::Clean
+                JobStage::Clean
             };
         }
         if is_early {
@@ -267,7 +271,7 @@ impl Replica {
         let Some(job) = self.jobs.get_mut(&id) else {
             return;
         };
-        job.stage = Stage::Session;
+        job.stage = JobStage::Session;
         let (context, may_forward) = (job.request.context.clone(), job.may_forward);
         let held_to_token = job.request.level == Level::Session;
         let missing = self.missing(shard, &context);
@@ -294,7 +298,7 @@ impl Replica {
         let nodes: Vec<NodeId> = held.placement.writers().nodes().collect();
         for node in nodes {
             if self.peers.get(&node).is_some_and(|p| p.reachable(now)) {
-                self.pull(turn, node, shard, Purpose::Session);
+                self.pull(turn, node, shard, PullPurpose::Session);
                 if !self.peers.get(&node).is_some_and(|p| p.just_sent(now)) {
                     self.send_heartbeat(turn, node);
                 }
@@ -383,9 +387,9 @@ impl Replica {
             if self.covers_for(turn.now.monotonic, id, shard) {
                 self.sessions.forwarded.remove(&id);
                 if let Some(job) = self.jobs.get_mut(&id) {
-                    job.stage = Stage::Clean;
+                    job.stage = JobStage::Clean;
                 }
-                turn.tell(News::Ready(id));
+                turn.emit(InternalEvent::Ready(id));
             } else {
                 self.sessions.waiting.entry(shard).or_default().insert(id);
             }
@@ -412,7 +416,7 @@ impl Replica {
     /// A session request has waited long enough here.
     pub(crate) fn on_forward_timer(&mut self, turn: &mut Turn<'_>, id: JobId) {
         let waits =
-            |j: &&Job| j.stage == Stage::Session && !self.sessions.forwarded.contains_key(&id);
+            |j: &&Job| j.stage == JobStage::Session && !self.sessions.forwarded.contains_key(&id);
         let Some(job) = self.jobs.get(&id).map(Box::as_ref).filter(waits) else {
             return;
         };
@@ -498,7 +502,7 @@ impl Replica {
             .get_mut(&id)
             .filter(|_| !request.command.is_read())
         {
-            job.stage = Stage::Begun;
+            job.stage = JobStage::Begun;
         }
         self.sessions.forwarded.insert(id, to);
         let start = self.peers.get(&to).map_or(0, |peer| peer.start);
@@ -525,9 +529,9 @@ impl Replica {
         for id in back {
             self.sessions.forwarded.remove(&id);
             if let Some(job) = self.jobs.get_mut(&id) {
-                job.stage = Stage::Clean;
+                job.stage = JobStage::Clean;
             }
-            turn.tell(News::Ready(id));
+            turn.emit(InternalEvent::Ready(id));
         }
     }
 
@@ -551,10 +555,10 @@ impl Replica {
         let refusal = self
             .shutdown_refusal(&request)
             .or_else(|| is_full.then(|| Refusal::not_applied(Reason::Overloaded, OVERLOADED)));
-        let id = self.open_job(Asker::Peer(from, number), request);
+        let id = self.open_job(Requester::Peer(from, number), request);
         match refusal {
             Some(refusal) => self.finish(turn, id, Err(refusal)),
-            None => turn.tell(News::Ready(id)),
+            None => turn.emit(InternalEvent::Ready(id)),
         }
     }
 
@@ -598,9 +602,9 @@ impl Replica {
             || (result.as_ref().is_err_and(is_not_there) && self.has_moved_on(id, from))
         {
             if let Some(job) = self.jobs.get_mut(&id) {
-                job.stage = Stage::Clean;
+                job.stage = JobStage::Clean;
             }
-            return turn.tell(News::Ready(id));
+            return turn.emit(InternalEvent::Ready(id));
         }
         let far = self
             .peers

@@ -22,9 +22,9 @@ use crate::version::Ballot;
 use crate::replica::Replica;
 use crate::replica::pending::JobId;
 use crate::replica::replies::{answer_at, bundle_full, overflow, raise, unwritable};
-use crate::replica::shard::{Shard, Waiting};
+use crate::replica::shard::{PendingReply, Shard};
 use crate::replica::step::Turn;
-use crate::replica::strong::group::{Group, Proposal};
+use crate::replica::strong::group::{Group, GroupProposal};
 
 impl Replica {
     /// What each operation of a chosen group is told.
@@ -33,7 +33,7 @@ impl Replica {
         turn: &Turn<'_>,
         row: &Row,
         group: &Group,
-        proposal: &Proposal,
+        proposal: &GroupProposal,
     ) -> Vec<(JobId, Result<Reply, Refusal>)> {
         let hlc = self.reply_hlc(turn);
         let mut results = Vec::new();
@@ -139,7 +139,7 @@ impl Replica {
             .into_iter()
             .map(|(job, mut result)| {
                 raise(&mut result, self.me.region, named);
-                Waiting {
+                PendingReply {
                     job,
                     ack_regions: 0,
                     result,
@@ -162,7 +162,11 @@ pub(crate) fn condition_failed(etag: Bytes, context: Context) -> Refusal {
     }
 }
 
-fn answer(outcome: &Outcome, proposal: &Proposal, context: &Context) -> Result<Answer, Refusal> {
+fn answer(
+    outcome: &Outcome,
+    proposal: &GroupProposal,
+    context: &Context,
+) -> Result<Answer, Refusal> {
     match outcome {
         Outcome::Read => answer_at(proposal.value.state.as_ref(), proposal.moment),
         Outcome::Done { etag, total } => Ok(Answer::Written {

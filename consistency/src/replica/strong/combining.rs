@@ -32,12 +32,12 @@ use crate::version::Ballot;
 use crate::replica::step::Turn;
 use crate::replica::strong::acceptor::unreported;
 use crate::replica::strong::delegation::bytes_of;
-use crate::replica::strong::group::{Coordinator, Group, Phase, Proposal};
+use crate::replica::strong::group::{Coordinator, Group, GroupPhase, GroupProposal};
 use crate::replica::{Replica, Timer};
 
 /// A group that another coordinator handed over.
 #[derive(Clone, Debug)]
-pub(crate) struct Handed {
+pub(crate) struct ForwardedGroup {
     pub(crate) from: NodeId,
     /// Its conversation about it: the newest, should it have asked again.
     vote: Vote,
@@ -146,7 +146,7 @@ impl Replica {
         if let Some(group) = &mut coordinator.group {
             handed.append(&mut group.handed);
         }
-        for Handed { from, vote, .. } in handed {
+        for ForwardedGroup { from, vote, .. } in handed {
             let ballot = Ballot::ZERO;
             let message = Message::Nack {
                 vote,
@@ -210,7 +210,7 @@ impl Replica {
             return false;
         };
         group.combiners.push(owner);
-        group.phase = Phase::Combine(owner);
+        group.phase = GroupPhase::Combine(owner);
         group.round_trips = group.round_trips.saturating_add(u8::from(far));
         self.fix_group(row);
         let round = self.next_round_within(turn, row, patience);
@@ -252,7 +252,7 @@ impl Replica {
         let Some(group) = away.and_then(|away| away.iter().find(|it| it.round == round)) else {
             return false;
         };
-        let Phase::Combine(owner) = group.phase else {
+        let GroupPhase::Combine(owner) = group.phase else {
             return false;
         };
         let asked = group.combiners.iter().filter(|it| **it == owner).count();
@@ -317,7 +317,7 @@ impl Replica {
         }
         let row = vote.row.clone();
         let coordinator = self.strong.coordinators.entry(row.clone()).or_default();
-        let handed = Handed {
+        let handed = ForwardedGroup {
             from,
             vote,
             batch,
@@ -348,7 +348,7 @@ impl Replica {
         turn: &mut Turn<'_>,
         row: &Row,
         group: &Group,
-        proposal: &Proposal,
+        proposal: &GroupProposal,
     ) {
         if group.handed.is_empty() {
             return;
@@ -417,7 +417,7 @@ impl Replica {
             return;
         };
         let asked = |group: &Group| {
-            let to = matches!(group.phase, Phase::Combine(owner) if owner == from);
+            let to = matches!(group.phase, GroupPhase::Combine(owner) if owner == from);
             let all = executed.outcomes.len() == group.operations.len();
             to && all && group.round == vote.round
         };
@@ -425,7 +425,7 @@ impl Replica {
             return;
         };
         group.round_trips = group.round_trips.saturating_add(round_trips);
-        group.phase = Phase::Accept(Proposal {
+        group.phase = GroupPhase::Accept(GroupProposal {
             ballot,
             value: executed.value,
             outcomes: executed.outcomes,
@@ -466,7 +466,7 @@ impl Replica {
             return;
         };
         let handed = |group: &&Group| match group.phase {
-            Phase::Combine(owner) => from.is_none_or(|node| node == owner),
+            GroupPhase::Combine(owner) => from.is_none_or(|node| node == owner),
             _ => false,
         };
         let away = coordinator.away.iter().filter(handed);
@@ -491,7 +491,7 @@ impl Replica {
         }
         let group = self.group(row).cloned();
         if let Some(group) = group
-            && let Phase::Accept(proposal) = &group.phase
+            && let GroupPhase::Accept(proposal) = &group.phase
         {
             self.answer_handed(turn, row, &group, proposal);
         }

@@ -34,11 +34,11 @@ use crate::topology::{Topology, ValueType};
 use crate::version::Ballot;
 
 use crate::replica::admission::ttl_of;
-use crate::replica::pending::{JobId, Stage};
+use crate::replica::pending::{JobId, JobStage};
 use crate::replica::step::Turn;
 use crate::replica::strong::answer::condition_failed;
-use crate::replica::strong::group::{Coordinator, Group, Phase, Proposal};
-use crate::replica::strong::kept::Opening;
+use crate::replica::strong::group::{Coordinator, Group, GroupPhase, GroupProposal};
+use crate::replica::strong::kept::ProposalStart;
 use crate::replica::strong::reach::{REGION_GONE, UNREACHABLE};
 use crate::replica::{Replica, Timer};
 
@@ -150,7 +150,7 @@ impl Replica {
             refused: false,
             round: 0,
             round_trips: 0,
-            phase: Phase::Paused,
+            phase: GroupPhase::Paused,
         });
         self.begin_attempt(turn, row);
     }
@@ -238,7 +238,7 @@ impl Replica {
         let ballot = self.fresh_ballot(turn);
         let round = self.next_round_for(turn, row);
         if let Some(group) = self.group_mut(row) {
-            group.phase = Phase::Prepare(Attempt::new(ballot));
+            group.phase = GroupPhase::Prepare(Attempt::new(ballot));
             group.round_trips = group.round_trips.saturating_add(1);
         }
         let vote = self.vote(row, round);
@@ -369,7 +369,7 @@ impl Replica {
         let Some(group) = self.group_mut(&row) else {
             return;
         };
-        let Phase::Prepare(attempt) = &mut group.phase else {
+        let GroupPhase::Prepare(attempt) = &mut group.phase else {
             return;
         };
         if attempt.ballot != ballot {
@@ -378,7 +378,7 @@ impl Replica {
         let Some(base) = attempt.promise(from, promise, &voters, rules) else {
             return;
         };
-        let opening = Opening {
+        let opening = ProposalStart {
             ballot,
             // Right behind it: who came by since then is not in its way.
             next: ballot.following(),
@@ -392,13 +392,13 @@ impl Replica {
         &mut self,
         turn: &mut Turn<'_>,
         row: &Row,
-        opening: Opening,
+        opening: ProposalStart,
         mut base: crate::register::Base,
     ) {
         if !self.may_propose(turn, row) {
             return;
         }
-        let Opening { ballot, next, path } = opening;
+        let ProposalStart { ballot, next, path } = opening;
         let blind = path == Path::Repeated && self.rules.broken(Mutant::KeptWithoutView);
         if !blind && let Err(damage) = self.absorb_own(turn, row, &mut base) {
             self.refuse_damaged(turn, row, damage);
@@ -428,7 +428,7 @@ impl Replica {
         let failed = outcomes
             .iter()
             .all(|o| matches!(o, Outcome::ConditionFailed { .. }));
-        group.phase = Phase::Accept(Proposal {
+        group.phase = GroupPhase::Accept(GroupProposal {
             ballot,
             value: value.clone(),
             outcomes,
@@ -576,7 +576,7 @@ impl Replica {
         let Some(group) = self.group_mut(row) else {
             return;
         };
-        let Phase::Accept(proposal) = &mut group.phase else {
+        let GroupPhase::Accept(proposal) = &mut group.phase else {
             return;
         };
         if proposal.ballot != ballot || !proposal.votes.count(from) {
@@ -615,7 +615,7 @@ impl Replica {
     /// A group that is chosen: logs the value, answers when the entry is durable.
     pub(crate) fn conclude(&mut self, turn: &mut Turn<'_>, row: &Row, group: &Group) {
         self.strong.proposals.remove(&group.round);
-        if let Phase::Accept(proposal) = &group.phase {
+        if let GroupPhase::Accept(proposal) = &group.phase {
             let results = self.results(turn, row, group, proposal);
             if !group.jobs.is_empty() {
                 self.answer_with_entry(turn, row, proposal.ballot, &proposal.value, results);
@@ -662,7 +662,7 @@ impl Replica {
             self.begin_attempt(turn, row);
             return;
         }
-        group.phase = Phase::Paused;
+        group.phase = GroupPhase::Paused;
         self.strong.proposals.remove(&group.round);
         let doublings = coordinator.attempts.min(4);
         coordinator.attempts += 1;
@@ -676,7 +676,7 @@ impl Replica {
     pub(crate) fn on_retry_timer(&mut self, turn: &mut Turn<'_>, row: &Row) {
         let paused = self
             .group_mut(row)
-            .is_some_and(|group| matches!(group.phase, Phase::Paused));
+            .is_some_and(|group| matches!(group.phase, GroupPhase::Paused));
         match paused {
             true => self.begin_attempt(turn, row),
             false => self.next_group(turn, row),
@@ -690,7 +690,7 @@ impl Replica {
         }
         if self.strong.proposals.contains_key(&round) {
             self.miss_delegates(turn, row);
-            let accepting = |group: &Group| matches!(group.phase, Phase::Accept(_));
+            let accepting = |group: &Group| matches!(group.phase, GroupPhase::Accept(_));
             if self.group(row).is_some_and(accepting) {
                 self.shun_relays(turn);
             }
@@ -733,7 +733,7 @@ impl Replica {
     /// Whether a strong operation was proposed and may take effect.
     pub(crate) fn may_be_applied(&self, id: JobId) -> bool {
         let job = self.jobs.get(&id);
-        job.is_some_and(|job| job.stage == Stage::Begun && !job.request.command.is_read())
+        job.is_some_and(|job| job.stage == JobStage::Begun && !job.request.command.is_read())
     }
 }
 

@@ -31,11 +31,11 @@ use crate::version::Ballot;
 use crate::replica::Replica;
 use crate::replica::step::Turn;
 use crate::replica::strong::acceptor::promise_of;
-use crate::replica::strong::group::{Phase, Proposal};
+use crate::replica::strong::group::{GroupPhase, GroupProposal};
 
 /// A way to a quorum of this region and another one.
 #[derive(Clone, Debug)]
-pub(crate) struct Way {
+pub(crate) struct DelegationRoute {
     /// The other region.
     pub(crate) region: RegionId,
     /// Who comes after this node.
@@ -46,7 +46,7 @@ pub(crate) struct Way {
 impl Replica {
     /// The ways to a quorum that answers, nearest region first. None while this node may not vote, and none where more
     /// than two regions are needed.
-    pub(crate) fn ways(&self, now: Duration, shard: ShardId) -> Vec<Way> {
+    pub(crate) fn ways(&self, now: Duration, shard: ShardId) -> Vec<DelegationRoute> {
         let Some(held) = self.shards.get(&shard).filter(|_| self.may_delegate()) else {
             return Vec::new();
         };
@@ -64,7 +64,7 @@ impl Replica {
             far.sort_by_key(|node| is_old(node) != blind);
             far.last().filter(|node| is_old(node) || blind)?;
             let trips = far.iter().filter_map(|node| self.peers.get(node));
-            let way = Way {
+            let way = DelegationRoute {
                 region: *region,
                 round_trip: trips.map(|peer| peer.round_trip()).max()?,
                 nodes: [&beside[..], &far].concat(),
@@ -72,7 +72,7 @@ impl Replica {
             let is_on_it = |node| node == me || way.nodes.contains(&node);
             voters.reached(is_on_it).then_some(way)
         };
-        let mut ways: Vec<Way> = others.filter_map(way).collect();
+        let mut ways: Vec<DelegationRoute> = others.filter_map(way).collect();
         ways.sort_by_key(|way| (way.round_trip, way.region));
         ways
     }
@@ -119,7 +119,7 @@ impl Replica {
             return false;
         };
         group.delegates.push(way.region);
-        group.phase = Phase::Delegate(ballot, way.clone());
+        group.phase = GroupPhase::Delegate(ballot, way.clone());
         group.round_trips = group.round_trips.saturating_add(1);
         self.fix_group(row);
         let further = (way.nodes.len() - 1) as u32 * Duration::from_millis(DELEGATE_STEP_MS);
@@ -320,7 +320,7 @@ impl Replica {
         let shared = group.operations.len() > 1;
         let (absorbed, recalled) = (made.executed.absorbed, made.executed.recalled);
         let value = made.executed.value.clone();
-        group.phase = Phase::Accept(Proposal {
+        group.phase = GroupPhase::Accept(GroupProposal {
             ballot,
             value: made.executed.value,
             outcomes: made.executed.outcomes,
@@ -385,7 +385,7 @@ impl Replica {
     /// A row's group, if it was delegated, did not come back in time: somebody on its way does not answer.
     pub(crate) fn miss_delegates(&mut self, turn: &mut Turn<'_>, row: &Row) {
         let now = turn.now.monotonic;
-        let Some(Phase::Delegate(_, way)) = self.group(row).map(|group| &group.phase) else {
+        let Some(GroupPhase::Delegate(_, way)) = self.group(row).map(|group| &group.phase) else {
             return;
         };
         for node in way.nodes.clone() {

@@ -13,15 +13,15 @@ use crate::request::Path;
 use crate::version::Ballot;
 
 use crate::replica::pending::JobId;
-use crate::replica::strong::combining::Handed;
-use crate::replica::strong::delegation::Way;
+use crate::replica::strong::combining::ForwardedGroup;
+use crate::replica::strong::delegation::DelegationRoute;
 
 /// What runs and waits on one row.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Coordinator {
     pub(crate) queue: VecDeque<JobId>,
     /// Groups of other coordinators, for the next ballot.
-    pub(crate) handed: Vec<Handed>,
+    pub(crate) handed: Vec<ForwardedGroup>,
     /// The group that is proposed here.
     pub(crate) group: Option<Group>,
     /// Groups that another coordinator was handed.
@@ -47,7 +47,7 @@ pub(crate) struct Group {
     /// Whether it was proposed: from then on its operations are fixed.
     pub(crate) proposed: bool,
     /// Groups of other coordinators that go out under the same ballot.
-    pub(crate) handed: Vec<Handed>,
+    pub(crate) handed: Vec<ForwardedGroup>,
     /// The regions it was delegated to; to none twice.
     pub(crate) delegates: Vec<RegionId>,
     /// Who was asked to combine it, once for each time.
@@ -56,22 +56,22 @@ pub(crate) struct Group {
     pub(crate) refused: bool,
     pub(crate) round: u64,
     pub(crate) round_trips: u8,
-    pub(crate) phase: Phase,
+    pub(crate) phase: GroupPhase,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Phase {
+pub(crate) enum GroupPhase {
     /// The group went this way under this ballot.
-    Delegate(Ballot, Way),
+    Delegate(Ballot, DelegationRoute),
     /// This coordinator was handed the group, to combine it into its next ballot.
     Combine(NodeId),
     Prepare(Attempt),
-    Accept(Proposal),
+    Accept(GroupProposal),
     Paused,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Proposal {
+pub(crate) struct GroupProposal {
     pub(crate) ballot: Ballot,
     pub(crate) value: Arc<StrongValue>,
     pub(crate) outcomes: Vec<Outcome>,
@@ -127,9 +127,9 @@ impl Coordinator {
 
 impl Group {
     /// Takes what was handed over, before a new ballot; what its proposers gave up meanwhile is dropped.
-    pub(crate) fn take_handed(&mut self, handed: &mut Vec<Handed>) {
+    pub(crate) fn take_handed(&mut self, handed: &mut Vec<ForwardedGroup>) {
         for mut new in handed.drain(..) {
-            let given_up = |it: &Handed| {
+            let given_up = |it: &ForwardedGroup| {
                 it.batch.proposer == new.batch.proposer && it.batch.group < new.batch.oldest
             };
             self.handed.retain(|it| !given_up(it));
@@ -141,9 +141,9 @@ impl Group {
     }
 
     /// The same group of the same coordinator, if it goes out with this one.
-    pub(crate) fn known(&mut self, handed: &Handed) -> Option<&mut Handed> {
+    pub(crate) fn known(&mut self, handed: &ForwardedGroup) -> Option<&mut ForwardedGroup> {
         let number = handed.batch.group;
-        let same = |it: &&mut Handed| it.from == handed.from && it.batch.group == number;
+        let same = |it: &&mut ForwardedGroup| it.from == handed.from && it.batch.group == number;
         self.handed.iter_mut().find(same)
     }
 
@@ -155,7 +155,7 @@ impl Group {
     /// The ballot under which it is delegated.
     pub(crate) fn delegated_under(&self) -> Option<Ballot> {
         match self.phase {
-            Phase::Delegate(ballot, _) => Some(ballot),
+            GroupPhase::Delegate(ballot, _) => Some(ballot),
             _ => None,
         }
     }

@@ -22,7 +22,7 @@ use crate::request::Path;
 use crate::version::Ballot;
 
 use crate::replica::step::Turn;
-use crate::replica::strong::group::{Group, Phase};
+use crate::replica::strong::group::{Group, GroupPhase};
 use crate::replica::{Replica, Timer};
 
 /// The ballots kept, by row, in two generations: when the younger one is full, the older one is forgotten.
@@ -59,7 +59,7 @@ impl KeptBallots {
 }
 
 /// What the proposal of a group begins with.
-pub(crate) struct Opening {
+pub(crate) struct ProposalStart {
     pub(crate) ballot: Ballot,
     /// The ballot to be promised along with it.
     pub(crate) next: Ballot,
@@ -69,7 +69,7 @@ pub(crate) struct Opening {
 impl Replica {
     /// A group of this coordinator is chosen: keeps the ballot that its quorum promised along with it.
     pub(crate) fn keep_ballot(&mut self, now: Duration, row: &Row, group: &Group) {
-        let Phase::Accept(proposal) = &group.phase else {
+        let GroupPhase::Accept(proposal) = &group.phase else {
             return;
         };
         let voters = self.shards.get(&row.shard()).map(|held| held.voters());
@@ -87,7 +87,7 @@ impl Replica {
             // A step writes one accepted value of a row, and this one's counts. So every vote that counts is written, and
             // who watches what is written (the simulator) sees them all.
             if let Some(group) = self.group_mut(row) {
-                group.phase = Phase::Paused;
+                group.phase = GroupPhase::Paused;
             }
             self.set_timer(turn.now.monotonic, Timer::Retry(row.clone()));
             return true;
@@ -96,7 +96,7 @@ impl Replica {
             return false;
         };
         turn.note(Note::BallotKept);
-        let opening = Opening {
+        let opening = ProposalStart {
             ballot,
             next: self.fresh_ballot(turn),
             path: Path::Repeated,

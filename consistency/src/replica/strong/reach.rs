@@ -11,7 +11,7 @@ use crate::port::Damaged;
 use crate::quorum::majority_time;
 use crate::request::{Applied, Reason, Refusal};
 
-use crate::replica::pending::{Asker, JobId};
+use crate::replica::pending::{JobId, Requester};
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Standing};
 
@@ -140,7 +140,7 @@ impl Replica {
                 continue;
             };
             // No client waits for a recovery.
-            if job.asker != Asker::Recovery {
+            if job.asker != Requester::Recovery {
                 turn.note(Note::QuorumLost);
             }
             let shard = job.request.command.shard();

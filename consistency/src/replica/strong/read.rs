@@ -33,7 +33,7 @@ pub(crate) struct StrongRead {
     had: (Ballot, Option<Arc<StrongValue>>),
     reading: Reading,
     /// The unproven value that is being sent again.
-    helped: Option<Helped>,
+    helped: Option<WriteBack>,
     round_trips: u8,
     /// Rounds before this one.
     attempts: u32,
@@ -42,7 +42,7 @@ pub(crate) struct StrongRead {
 }
 
 #[derive(Clone, Debug)]
-struct Helped {
+struct WriteBack {
     ballot: Ballot,
     value: Arc<StrongValue>,
     votes: Tally,
@@ -161,7 +161,7 @@ impl Replica {
             voters.reached(|node| votes.has(node) || voters.region_of(node) == Some(own))
         });
         read.round_trips += u8::from(!near);
-        read.helped = Some(Helped {
+        read.helped = Some(WriteBack {
             ballot,
             value: value.clone(),
             votes: votes.clone(),

@@ -24,7 +24,7 @@ use crate::register::acceptor::Accepted;
 use crate::request::{Command, Level, Request};
 use crate::version::Ballot;
 
-use crate::replica::pending::{Asker, JobId};
+use crate::replica::pending::{JobId, Requester};
 use crate::replica::shard::Shard;
 use crate::replica::step::{Turn, damaged};
 use crate::replica::{Replica, Timer};
@@ -178,6 +178,6 @@ impl Replica {
     fn open_own_read(&mut self, turn: &Turn<'_>, row: &Row) -> JobId {
         let deadline = turn.now.monotonic + Duration::from_millis(DEADLINE_DEFAULT_MS);
         let request = Request::new(Command::Get(row.clone()), Level::Strong, deadline);
-        self.open_job(Asker::Recovery, request)
+        self.open_job(Requester::Recovery, request)
     }
 }

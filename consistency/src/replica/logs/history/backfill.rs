@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 
-use super::{History, Mark};
+use super::{History, SegmentMark};
 use crate::clock::{Hlc, Now};
 use crate::codec::Encode;
 use crate::key::ShardId;
@@ -161,7 +161,7 @@ impl History {
         if let Some(closed) = closed {
             match kept.marks.first_mut().filter(|it| it.closed == closed) {
                 Some(mark) => mark.bytes += bytes,
-                None => kept.marks.insert(0, Mark { closed, end, bytes }),
+                None => kept.marks.insert(0, SegmentMark { closed, end, bytes }),
             }
         }
         let segments = self.keyspaces.entry(shard.keyspace).or_default();

@@ -47,17 +47,19 @@ impl Replica {
     /// Asks for damaged rows, another peer each time.
     pub(super) fn fetch_damaged(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        if self.upkeep.repairs.damaged.rows.is_empty() || now < self.upkeep.repairs.damaged.ask_at {
+        if self.maintenance.repairs.damaged.rows.is_empty()
+            || now < self.maintenance.repairs.damaged.ask_at
+        {
             return;
         }
-        self.upkeep.repairs.damaged.ask_at = now + Duration::from_millis(DAMAGED_ROWS_MS);
+        self.maintenance.repairs.damaged.ask_at = now + Duration::from_millis(DAMAGED_ROWS_MS);
         // Nobody would answer for a row of a shard that has left.
         let stays = self.rules.broken(Mutant::DamageOutlivesShard);
-        let damaged = &mut self.upkeep.repairs.damaged.rows;
+        let damaged = &mut self.maintenance.repairs.damaged.rows;
         damaged.retain(|row, _| self.shards.contains_key(&row.shard()) || stays);
         let mut asks: BTreeMap<(NodeId, ShardId), Vec<Row>> = BTreeMap::new();
         let mut rows: Vec<(usize, Row)> = Vec::new();
-        let damaged = self.upkeep.repairs.damaged.rows.iter();
+        let damaged = self.maintenance.repairs.damaged.rows.iter();
         rows.extend(damaged.map(|(row, asked)| (*asked, row.clone())));
         rows.sort_unstable();
         for (asked, row) in rows.into_iter().take(DAMAGED_ROWS_ASKED) {
@@ -68,7 +70,7 @@ impl Replica {
             };
             let peers: Vec<NodeId> = self.peers.iter().filter_map(holds).collect();
             if let Some(node) = asked.checked_rem(peers.len()).map(|at| peers[at]) {
-                self.upkeep
+                self.maintenance
                     .repairs
                     .damaged
                     .rows
@@ -129,7 +131,7 @@ impl Replica {
     ) {
         let ends: BTreeMap<Origin, Seq> = ends.iter().map(|end| (end.origin, end.seq)).collect();
         for (row, record) in rows {
-            if !self.upkeep.repairs.damaged.rows.contains_key(&row) {
+            if !self.maintenance.repairs.damaged.rows.contains_key(&row) {
                 continue;
             }
             let held = self.shards.get(&row.shard());
@@ -148,7 +150,7 @@ impl Replica {
                 // Another peer is asked next.
                 None => continue,
             }
-            self.upkeep.repairs.damaged.rows.remove(&row);
+            self.maintenance.repairs.damaged.rows.remove(&row);
             self.count_mended(turn, from);
         }
     }

@@ -17,7 +17,7 @@ use crate::sketch::{Item, Secret, Symbols};
 
 /// Which comparison.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Name {
+pub(super) struct ComparisonId {
     /// With whom.
     pub(super) with: NodeId,
     /// The leader's number for it.
@@ -27,7 +27,7 @@ pub(super) struct Name {
 }
 
 /// A row as it is sent: up to when its sender had retired rows of the shard when it read this one, and its record as stored.
-pub(super) type Sent = (Row, (Hlc, Bytes));
+pub(super) type SentRow = (Row, (Hlc, Bytes));
 
 /// By what rows are asked for.
 pub(super) fn hash_of(item: Item) -> u32 {
@@ -36,7 +36,7 @@ pub(super) fn hash_of(item: Item) -> u32 {
 
 /// What rows are read for.
 #[derive(Debug)]
-pub(super) enum Job {
+pub(super) enum PassTask {
     /// To make a sketch of them.
     Sketch {
         /// How many there are.
@@ -49,20 +49,20 @@ pub(super) enum Job {
         /// The hashes.
         wanted: Option<BTreeSet<u32>>,
         /// What is found and not sent yet.
-        found: Vec<Sent>,
+        found: Vec<SentRow>,
     },
 }
 
-impl Job {
-    pub(super) fn sketch() -> Job {
-        Job::Sketch {
+impl PassTask {
+    pub(super) fn sketch() -> PassTask {
+        PassTask::Sketch {
             rows: 0,
             symbols: Symbols::new(0..REPAIR_SYMBOLS_MAX),
         }
     }
 
-    pub(super) fn find(wanted: Option<impl IntoIterator<Item = u32>>) -> Job {
-        Job::Find {
+    pub(super) fn find(wanted: Option<impl IntoIterator<Item = u32>>) -> PassTask {
+        PassTask::Find {
             wanted: wanted.map(|wanted| wanted.into_iter().collect()),
             found: Vec::new(),
         }
@@ -76,13 +76,13 @@ impl Job {
 #[derive(Debug)]
 pub(super) struct Pass {
     /// The comparison.
-    pub(super) name: Name,
+    pub(super) name: ComparisonId,
     /// Whether this replica leads it.
     pub(super) led: bool,
     /// Whether somebody waits for its outcome.
     pub(super) urgent: bool,
     /// What it is for.
-    pub(super) job: Job,
+    pub(super) job: PassTask,
     /// Those that were not read to their end.
     shards: VecDeque<ShardId>,
     /// The key of the last row that was read of the first one.
@@ -91,7 +91,7 @@ pub(super) struct Pass {
 
 impl Pass {
     /// For a comparison that this replica leads.
-    pub(super) fn led(name: Name, shards: &[ShardId], job: Job, urgent: bool) -> Pass {
+    pub(super) fn led(name: ComparisonId, shards: &[ShardId], job: PassTask, urgent: bool) -> Pass {
         Pass {
             led: true,
             ..Pass::answered(name, shards, job, urgent)
@@ -99,7 +99,12 @@ impl Pass {
     }
 
     /// For one that another replica leads.
-    pub(super) fn answered(name: Name, shards: &[ShardId], job: Job, urgent: bool) -> Pass {
+    pub(super) fn answered(
+        name: ComparisonId,
+        shards: &[ShardId],
+        job: PassTask,
+        urgent: bool,
+    ) -> Pass {
         Pass {
             name,
             led: false,
@@ -181,11 +186,11 @@ impl Pass {
         };
         let item = self.name.secret.row(key).item(&compared);
         match &mut self.job {
-            Job::Sketch { rows, symbols } => {
+            PassTask::Sketch { rows, symbols } => {
                 *rows += 1;
                 symbols.add(item);
             }
-            Job::Find { wanted, found } => {
+            PassTask::Find { wanted, found } => {
                 if wanted.as_ref().is_none_or(|it| it.contains(&hash_of(item))) {
                     let row = Row::from_bytes(key.clone());
                     let row =
@@ -198,8 +203,8 @@ impl Pass {
     }
 
     /// What was found, once it is worth a message or `last`.
-    pub(super) fn take_found(&mut self, last: bool) -> Option<Vec<Sent>> {
-        let Job::Find { found, .. } = &mut self.job else {
+    pub(super) fn take_found(&mut self, last: bool) -> Option<Vec<SentRow>> {
+        let PassTask::Find { found, .. } = &mut self.job else {
             return None;
         };
         let bytes: usize = found.iter().map(|(_, (_, record))| record.len()).sum();

@@ -63,7 +63,7 @@ pub struct RepairProgress {
 
 impl Replica {
     pub(crate) fn repair_progress(&self, now: Duration) -> RepairProgress {
-        let repairs = &self.upkeep.repairs;
+        let repairs = &self.maintenance.repairs;
         RepairProgress {
             begun: repairs.begun,
             running: repairs.sweep.is_some(),

@@ -16,14 +16,14 @@ use crate::quorum::majority;
 use crate::roster::{Acceptor, Decree, Ends, ReplicaSet, Roster, Tail, Version, longest};
 use crate::version::{Ballot, Origin, Seq};
 
-use super::rosters::Neighbours;
+use super::rosters::RosterState;
 use crate::replica::step::Turn;
 use crate::replica::stored::read_run;
 use crate::replica::{Replica, Standing};
 
 /// What a proposer wants of the next roster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Want {
+enum RosterChange {
     /// Another replica's logs end.
     Close(NodeId),
     /// Its own term ends, if it has not, and it begins a new one.
@@ -36,10 +36,10 @@ enum Want {
 
 /// A proposal under way.
 #[derive(Clone, Debug)]
-pub(crate) struct Proposal {
+pub(crate) struct RosterProposal {
     ballot: Ballot,
     since: Duration,
-    want: Want,
+    want: RosterChange,
     /// Who promised, and what each had accepted.
     promised: BTreeMap<NodeId, Option<(Ballot, Arc<Roster>)>>,
     /// How far the logs that are to end are held among them.
@@ -53,7 +53,7 @@ pub(crate) struct Proposal {
 
 /// A roster that this node will accept when it holds the entries up to its ends.
 #[derive(Clone, Debug)]
-pub(crate) struct Waits {
+pub(crate) struct DeferredAccept {
     from: NodeId,
     ballot: Ballot,
     roster: Arc<Roster>,
@@ -82,7 +82,7 @@ impl Replica {
     }
 
     /// What this node is to propose of the next roster now.
-    fn due(&self, now: Duration, set: &ReplicaSet) -> Option<Want> {
+    fn due(&self, now: Duration, set: &ReplicaSet) -> Option<RosterChange> {
         let kept = self.membership.rosters.kept.get(set)?;
         let attempt = Duration::from_millis(SEAL_ATTEMPT_MS);
         let busy = kept
@@ -100,10 +100,10 @@ impl Replica {
         let patience = Duration::from_millis(SEAL_TURN_MS) * turn_of;
         if kept.acceptor.unresolved().is_some() {
             let since = kept.accepted_at.0;
-            return (now >= since + attempt + patience).then_some(Want::Recover);
+            return (now >= since + attempt + patience).then_some(RosterChange::Recover);
         }
         if self.may_configure() {
-            return Some(Want::Last);
+            return Some(RosterChange::Last);
         }
         // Its own promise refuses it, too, should its proposal have come to nothing.
         let refused = |term| kept.acceptor.refuses(me, term);
@@ -113,7 +113,7 @@ impl Replica {
             let is_in_doubt = matches!(self.membership.standing, Standing::Asking { .. })
                 && now < self.membership.held_back.until
                 && !self.rules.broken(Mutant::LetInInDoubt);
-            return (!is_in_doubt).then_some(Want::Begin);
+            return (!is_in_doubt).then_some(RosterChange::Begin);
         }
         let late = now.saturating_sub(patience);
         let gone = |node: &&NodeId| gone(node) && self.is_gone(late, **node);
@@ -121,7 +121,7 @@ impl Replica {
         set.nodes
             .iter()
             .find(|node| gone(node) && closable(node))
-            .map(|node| Want::Close(*node))
+            .map(|node| RosterChange::Close(*node))
     }
 
     fn may_close(&self, roster: &Roster, node: NodeId) -> bool {
@@ -129,13 +129,13 @@ impl Replica {
         roster.may_close(node) || broken
     }
 
-    fn propose_roster(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet, want: Want) {
+    fn propose_roster(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet, want: RosterChange) {
         let ballot = self.fresh_ballot(turn);
         let me = self.me.node;
         let Some(kept) = self.membership.rosters.kept.get_mut(set) else {
             return;
         };
-        kept.proposal = Some(Proposal {
+        kept.proposal = Some(RosterProposal {
             ballot,
             since: turn.now.monotonic,
             want,
@@ -161,12 +161,12 @@ impl Replica {
         };
         let (ballot, known) = (proposal.ballot, kept.known.clone());
         let closing = match proposal.want {
-            Want::Close(node) => Some(node),
-            Want::Begin => known.term(me).map(|_| me),
-            Want::Last | Want::Recover => None,
+            RosterChange::Close(node) => Some(node),
+            RosterChange::Begin => known.term(me).map(|_| me),
+            RosterChange::Last | RosterChange::Recover => None,
         };
         let prepare = match proposal.want {
-            Want::Last => Decree::Last { ballot, known },
+            RosterChange::Last => Decree::Last { ballot, known },
             _ => Decree::Prepare {
                 ballot,
                 known,
@@ -204,7 +204,7 @@ impl Replica {
             Decree::Accept { ballot, roster } => {
                 self.on_roster_accept(
                     turn,
-                    Waits {
+                    DeferredAccept {
                         from,
                         ballot,
                         roster,
@@ -233,8 +233,8 @@ impl Replica {
     }
 
     /// The proposal that an answer names.
-    fn proposing(&mut self, ballot: Ballot) -> Option<(ReplicaSet, &mut Neighbours)> {
-        let named = |kept: &Neighbours| kept.proposal.as_ref().is_some_and(|p| p.ballot == ballot);
+    fn proposing(&mut self, ballot: Ballot) -> Option<(ReplicaSet, &mut RosterState)> {
+        let named = |kept: &RosterState| kept.proposal.as_ref().is_some_and(|p| p.ballot == ballot);
         let mut kept = self.membership.rosters.kept.iter_mut();
         let (set, kept) = kept.find(|(_, kept)| named(kept))?;
         Some((set.clone(), kept))
@@ -376,8 +376,8 @@ impl Replica {
         proposal.promised.insert(from, accepted);
         proposal.held = longest(std::mem::take(&mut proposal.held).into_iter().chain(held));
         let closing = match proposal.want {
-            Want::Close(node) => Some(node),
-            Want::Begin | Want::Last | Want::Recover => None,
+            RosterChange::Close(node) => Some(node),
+            RosterChange::Begin | RosterChange::Last | RosterChange::Recover => None,
         };
         let promised = proposal.promised.keys();
         let counted = promised.filter(|node| Some(**node) != closing).count();
@@ -420,13 +420,18 @@ impl Replica {
     }
 
     /// The roster that a proposer wants; `None` when that is not to be had.
-    fn wanted(&self, set: &ReplicaSet, known: &Roster, proposal: &Proposal) -> Option<Roster> {
+    fn wanted(
+        &self,
+        set: &ReplicaSet,
+        known: &Roster,
+        proposal: &RosterProposal,
+    ) -> Option<Roster> {
         let me = self.me.node;
         let of = match proposal.want {
-            Want::Recover => return None,
-            Want::Last => return Some(known.last(&proposal.held)),
-            Want::Begin => me,
-            Want::Close(node) => node,
+            RosterChange::Recover => return None,
+            RosterChange::Last => return Some(known.last(&proposal.held)),
+            RosterChange::Begin => me,
+            RosterChange::Close(node) => node,
         };
         let same = |((_, origin), _): &(&(ShardId, Origin), &Seq)| origin.node == of;
         let held = proposal.held.iter().filter(same);
@@ -436,7 +441,7 @@ impl Replica {
                 *end = self.held_to(*shard, *origin);
             }
         }
-        if proposal.want != Want::Begin {
+        if proposal.want != RosterChange::Begin {
             return self.may_close(known, of).then(|| known.closing(of, ends));
         }
         // Who begins again names the logs that nobody heard of: some were told that they are not empty.
@@ -496,7 +501,7 @@ impl Replica {
         }
     }
 
-    fn on_roster_accept(&mut self, turn: &mut Turn<'_>, asked: Waits) {
+    fn on_roster_accept(&mut self, turn: &mut Turn<'_>, asked: DeferredAccept) {
         let set = asked.roster.set();
         if !self.votes() {
             return;

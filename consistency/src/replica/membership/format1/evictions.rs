@@ -17,7 +17,7 @@ use crate::replica::step::Turn;
 
 /// What peers have told.
 #[derive(Debug, Default)]
-pub(crate) struct Hearsay {
+pub(crate) struct ReportedEvictions {
     /// Which eviction of this node's own region each of them knows.
     mine: BTreeMap<NodeId, Hlc>,
     /// Who says evictions that are not believed here.

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::decrees::{Proposal, Waits};
+use super::decrees::{DeferredAccept, RosterProposal};
 use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, RegionId, ShardId};
@@ -27,7 +27,7 @@ use crate::version::{Origin, Seq};
 
 /// What is kept of the replicas that hold the same shards in one region.
 #[derive(Clone, Debug)]
-pub(crate) struct Neighbours {
+pub(crate) struct RosterState {
     /// The newest roster known to be chosen.
     pub(crate) known: Arc<Roster>,
     /// The number of the newest heartbeat made before that was known.
@@ -36,18 +36,18 @@ pub(crate) struct Neighbours {
     pub(crate) acceptor: Acceptor,
     /// When it accepted a roster that it does not know to be chosen, and how far its clock was.
     pub(crate) accepted_at: (Duration, Hlc),
-    pub(crate) proposal: Option<Proposal>,
+    pub(crate) proposal: Option<RosterProposal>,
     /// A roster to be accepted once the entries up to its ends are here.
-    pub(crate) waits: Option<Waits>,
+    pub(crate) waits: Option<DeferredAccept>,
     /// Somebody refuses this node's entries: its term is over, or will be.
     pub(crate) refused: bool,
     /// Nothing is proposed before.
     pub(crate) pause_until: Duration,
 }
 
-impl Neighbours {
-    fn first(set: &ReplicaSet) -> Neighbours {
-        Neighbours {
+impl RosterState {
+    fn first(set: &ReplicaSet) -> RosterState {
+        RosterState {
             known: Arc::new(Roster::first(set.nodes.clone())),
             changed_at: 0,
             acceptor: Acceptor::default(),
@@ -63,15 +63,15 @@ impl Neighbours {
 /// All of them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rosters {
-    pub(crate) kept: BTreeMap<ReplicaSet, Neighbours>,
+    pub(crate) kept: BTreeMap<ReplicaSet, RosterState>,
 }
 
 impl Rosters {
     /// What is kept of a set, from now on.
-    fn keep(&mut self, set: &ReplicaSet) -> &mut Neighbours {
+    fn keep(&mut self, set: &ReplicaSet) -> &mut RosterState {
         self.kept
             .entry(set.clone())
-            .or_insert_with_key(Neighbours::first)
+            .or_insert_with_key(RosterState::first)
     }
 
     /// The newest roster of a set that is known to be chosen.
@@ -163,7 +163,7 @@ impl Replica {
     }
 
     /// What is kept of it; `None` where there are too few to close one.
-    pub(crate) fn neighbours_of(&self, shard: ShardId) -> Option<&Neighbours> {
+    pub(crate) fn neighbours_of(&self, shard: ShardId) -> Option<&RosterState> {
         self.membership.rosters.kept.get(self.own_set(shard)?)
     }
 
@@ -203,7 +203,7 @@ impl Replica {
     /// Whether this node has promised to refuse the entries of a log.
     pub(crate) fn is_fenced(&self, shard: ShardId, origin: Origin) -> bool {
         let log = self.shards.get(&shard).and_then(|it| it.logs.get(&origin));
-        let refuses = |kept: &Neighbours| {
+        let refuses = |kept: &RosterState| {
             kept.acceptor
                 .refuses(origin.node, log.map_or(0, |it| it.term))
         };
@@ -271,7 +271,7 @@ impl Replica {
     /// Rosters to be told since a heartbeat.
     pub(crate) fn rosters_since(&self, since: u64) -> Vec<Arc<Roster>> {
         let kept = self.membership.rosters.kept.values();
-        let news = |kept: &&Neighbours| since == 0 || kept.changed_at >= since;
+        let news = |kept: &&RosterState| since == 0 || kept.changed_at >= since;
         let changed = kept.filter(|kept| kept.known.is_decided()).filter(news);
         changed.map(|kept| kept.known.clone()).collect()
     }
@@ -279,7 +279,7 @@ impl Replica {
     /// Rosters that this node accepted and does not know to be chosen, each by a shard that the peer holds too.
     pub(crate) fn accepted_rosters(&self, to: NodeId) -> Vec<(ShardId, Version)> {
         let shared = self.peers.get(&to).map_or(&[][..], |peer| &peer.shared);
-        let open = |(set, kept): (&ReplicaSet, &Neighbours)| {
+        let open = |(set, kept): (&ReplicaSet, &RosterState)| {
             let version = kept.acceptor.unresolved()?;
             let has = |held: &Shard| held.placement.sets().any(|it| it == set);
             let shard = shared
@@ -320,7 +320,7 @@ impl Replica {
     /// A roster is chosen: closed replicas count no more, and their logs end where it says.
     pub(crate) fn learn_roster(&mut self, turn: &mut Turn<'_>, roster: &Arc<Roster>) {
         let set = roster.set();
-        let is_known = |it: &Neighbours| roster.version() <= it.known.version();
+        let is_known = |it: &RosterState| roster.version() <= it.known.version();
         if !roster.is_decided() || self.membership.rosters.kept.get(&set).is_some_and(is_known) {
             return;
         }
@@ -496,7 +496,7 @@ impl Replica {
 
     /// The rosters of regions whose sets have changed go with all their ends, unless they tell of a loss.
     pub(crate) fn forget_former_sets(&mut self, turn: &mut Turn<'_>) {
-        let is_over = |(set, kept): &(&ReplicaSet, &Neighbours)| {
+        let is_over = |(set, kept): &(&ReplicaSet, &RosterState)| {
             let has_changed = |region| self.moves().generations_of(region)[0] > 0;
             self.region_of_set(set).is_some_and(has_changed) && kept.known.gaps().is_empty()
         };

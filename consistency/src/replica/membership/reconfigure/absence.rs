@@ -17,7 +17,7 @@ use crate::replica::step::Turn;
 
 /// The peers that do not answer during a move.
 #[derive(Debug, Default)]
-pub(crate) struct Silence {
+pub(crate) struct UnresponsivePeers {
     nodes: BTreeSet<NodeId>,
     /// When it is looked at whether the move can do without just these.
     until: Duration,
@@ -41,7 +41,7 @@ impl Replica {
         let is_due =
             lasts && !nodes.is_subset(&moves.absences.absent) && !moves.does_without(self.me.node);
         let proposed = is_due.then(|| self.moves_without(&nodes));
-        self.membership.silence = Silence {
+        self.membership.silence = UnresponsivePeers {
             nodes,
             until: now + Duration::from_millis(ABSENT_AFTER_MS),
             proposed: proposed.flatten(),

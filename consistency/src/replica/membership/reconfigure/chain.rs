@@ -31,11 +31,11 @@ use crate::replica::{Replica, Timer};
 
 /// This node's part in deciding the next version.
 #[derive(Debug, Default)]
-pub(crate) struct Deciding {
-    votes: Votes,
+pub(crate) struct ConfigurationConsensus {
+    votes: ConfigurationVotes,
     /// What somebody has asked this node for.
     proposal: Option<Proposal>,
-    attempt: Option<Attempt>,
+    attempt: Option<ConfigurationAttempt>,
     /// No attempt begins before.
     next_at: Duration,
     /// Since when a version is due that nobody has asked for.
@@ -44,7 +44,7 @@ pub(crate) struct Deciding {
 
 /// What is stored of it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-struct Votes {
+struct ConfigurationVotes {
     /// 0 until it needs a name.
     store: StoreName,
     acceptor: Acceptor<Configuration>,
@@ -53,7 +53,7 @@ struct Votes {
 }
 
 #[derive(Debug)]
-struct Attempt {
+struct ConfigurationAttempt {
     ballot: Ballot,
     /// Whether it is to name this node's store.
     names_store: bool,
@@ -65,11 +65,11 @@ struct Attempt {
     asked: Option<(Arc<Configuration>, BTreeSet<NodeId>)>,
 }
 
-impl Deciding {
-    pub(crate) fn load(reader: &dyn Reader) -> Result<Deciding, Damaged> {
-        Ok(Deciding {
+impl ConfigurationConsensus {
+    pub(crate) fn load(reader: &dyn Reader) -> Result<ConfigurationConsensus, Damaged> {
+        Ok(ConfigurationConsensus {
             votes: read_meta(reader, layout::CHAIN)?.unwrap_or_default(),
-            ..Deciding::default()
+            ..ConfigurationConsensus::default()
         })
     }
 
@@ -82,9 +82,9 @@ impl Deciding {
     pub(crate) fn begin_next(&mut self, turn: &mut Turn<'_>) {
         (self.proposal, self.attempt, self.next_at) = (None, None, Duration::ZERO);
         self.due_since = None;
-        let votes = Votes {
+        let votes = ConfigurationVotes {
             store: self.votes.store,
-            ..Votes::default()
+            ..ConfigurationVotes::default()
         };
         self.keep(turn, votes);
     }
@@ -92,7 +92,7 @@ impl Deciding {
     /// The store may have lost votes: it counts no more under its name.
     pub(crate) fn forget_votes(&mut self, turn: &mut Turn<'_>) {
         self.attempt = None;
-        self.keep(turn, Votes::default());
+        self.keep(turn, ConfigurationVotes::default());
     }
 
     /// A decider has started anew, perhaps on an empty disk. It may then help to choose another version, unaware of what it had accepted.
@@ -112,7 +112,7 @@ impl Deciding {
         self.next_at = Duration::ZERO;
     }
 
-    fn keep(&mut self, turn: &mut Turn<'_>, votes: Votes) {
+    fn keep(&mut self, turn: &mut Turn<'_>, votes: ConfigurationVotes) {
         if votes != self.votes {
             self.votes = votes;
             turn.store(Family::Meta, layout::CHAIN.into(), &self.votes);
@@ -120,7 +120,7 @@ impl Deciding {
     }
 }
 
-impl Encode for Votes {
+impl Encode for ConfigurationVotes {
     fn encode(&self, out: &mut Encoder) {
         out.number(self.store);
         out.put(&self.acceptor.promised);
@@ -128,8 +128,8 @@ impl Encode for Votes {
         out.option(self.acceptor.value.as_ref());
         out.bool(self.are_taken_over);
     }
-    fn decode(input: &mut Decoder) -> Decoded<Votes> {
-        Ok(Votes {
+    fn decode(input: &mut Decoder) -> Decoded<ConfigurationVotes> {
+        Ok(ConfigurationVotes {
             store: input.number("store")?,
             acceptor: Acceptor {
                 promised: input.get()?,
@@ -300,7 +300,7 @@ impl Replica {
             self.name_store(turn);
         }
         let (ballot, version) = (self.fresh_ballot(turn), self.version() + 1);
-        self.membership.deciding.attempt = Some(Attempt {
+        self.membership.deciding.attempt = Some(ConfigurationAttempt {
             ballot,
             names_store,
             promised: BTreeMap::new(),
@@ -352,7 +352,7 @@ impl Replica {
 
     /// A store that is not named counts from the moment in which the promises of an attempt cover the deciders: whatever an earlier store
     /// has helped to choose is among what they tell, and nothing that it has promised comes to anything later.
-    fn take_over_votes(&mut self, turn: &mut Turn<'_>, attempt: &mut Attempt) {
+    fn take_over_votes(&mut self, turn: &mut Turn<'_>, attempt: &mut ConfigurationAttempt) {
         let is_covered = self
             .deciders()
             .covers(|it| attempt.promised.contains_key(&it))
@@ -365,7 +365,7 @@ impl Replica {
             .newest
             .take_if(|_| self.rules.broken(Mutant::DeciderTakesNothing));
         let newest = attempt.newest.clone();
-        let votes = Votes {
+        let votes = ConfigurationVotes {
             store: self.membership.deciding.votes.store,
             acceptor: Acceptor {
                 promised: attempt.ballot,
@@ -382,7 +382,7 @@ impl Replica {
 
     /// Where a quorum of deciders has lost its disks: whether all the others have promised, and no node has a later version. What the lost
     /// ones had chosen alone then is gone with them, and nobody has acted on it.
-    fn nobody_knows_more(&self, now: Duration, attempt: &Attempt) -> bool {
+    fn nobody_knows_more(&self, now: Duration, attempt: &ConfigurationAttempt) -> bool {
         let deciders = self.deciders();
         self.peers.iter().all(|(node, peer)| {
             let is_heard =
@@ -403,7 +403,7 @@ impl Replica {
         ballot: Ballot,
         accepted: Option<(Ballot, Arc<Configuration>)>,
     ) {
-        let waits = |it: &mut Attempt| it.ballot == ballot && it.asked.is_none();
+        let waits = |it: &mut ConfigurationAttempt| it.ballot == ballot && it.asked.is_none();
         let Some(mut attempt) = self.membership.deciding.attempt.take_if(waits) else {
             return;
         };
@@ -429,7 +429,7 @@ impl Replica {
     }
 
     /// The version that this node wants, where none was accepted. One that was left at this node alone is decided all the same.
-    fn wanted_version(&self, attempt: &Attempt) -> Option<Arc<Configuration>> {
+    fn wanted_version(&self, attempt: &ConfigurationAttempt) -> Option<Arc<Configuration>> {
         let (known, deciding) = (self.configuration(), &self.membership.deciding);
         let mut next = match (&deciding.proposal, known) {
             (_, Some(known)) if attempt.names_store => (**known).clone(),
@@ -469,7 +469,7 @@ impl Replica {
 
     fn on_chain_accepted(&mut self, turn: &mut Turn<'_>, from: NodeId, ballot: Ballot) {
         let attempt = self.membership.deciding.attempt.as_mut();
-        let Some(Attempt {
+        let Some(ConfigurationAttempt {
             asked: Some((next, accepted)),
             ..
         }) = attempt.filter(|it| it.ballot == ballot)
@@ -598,9 +598,9 @@ impl Replica {
     /// The name of this store, which gets one if it has none.
     pub(crate) fn name_store(&mut self, turn: &mut Turn<'_>) -> StoreName {
         if self.membership.deciding.votes.store == 0 {
-            let votes = Votes {
+            let votes = ConfigurationVotes {
                 store: self.random.next().max(1),
-                ..Votes::default()
+                ..ConfigurationVotes::default()
             };
             self.membership.deciding.keep(turn, votes);
         }
@@ -609,4 +609,4 @@ impl Replica {
 }
 
 #[cfg(test)]
-crate::codec::round_trip::round_trip_tests!(Votes);
+crate::codec::round_trip::round_trip_tests!(ConfigurationVotes);

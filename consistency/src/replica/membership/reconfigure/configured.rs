@@ -22,8 +22,8 @@ use crate::port::{Damaged, Family, Reader};
 use crate::topology::Topology;
 
 use crate::replica::Replica;
-use crate::replica::internal_events::News;
-use crate::replica::membership::reconfigure::absence::Silence;
+use crate::replica::internal_events::InternalEvent;
+use crate::replica::membership::reconfigure::absence::UnresponsivePeers;
 use crate::replica::seals::sealer;
 use crate::replica::step::Turn;
 use crate::replica::stored::read_meta;
@@ -180,7 +180,7 @@ impl Replica {
         let known = self.membership.configuration.replace(chosen.clone());
         self.follow_gaps(known.as_deref(), chosen);
         self.membership.deciding.begin_next(turn);
-        self.membership.silence = Silence::default();
+        self.membership.silence = UnresponsivePeers::default();
         let before = self.topology.clone();
         if chosen.is_applied() {
             self.topology = chosen.topology.clone();
@@ -208,7 +208,7 @@ impl Replica {
             self.place_shards(turn);
         }
         self.follow_evictions(turn, &chosen.evictions);
-        turn.tell(News::Configured);
+        turn.emit(InternalEvent::Configured);
     }
 
     /// The numbers that belonged to removed nodes in the topology `before`, and belong to new peers now.

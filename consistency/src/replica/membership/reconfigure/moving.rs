@@ -34,7 +34,7 @@ const FAMILIES: [Family; 3] = [Family::Data, Family::Slot, Family::Log];
 
 /// What this node has done of moves.
 #[derive(Debug, Default)]
-pub(crate) struct Moving {
+pub(crate) struct MigrationState {
     /// The newest stage that this store has done.
     done: u64,
     /// Shards whose records are being deleted, each with the family and the key that this has come to. None is held before that ends.
@@ -61,11 +61,11 @@ pub struct MoveStatus {
     pub is_removed: bool,
 }
 
-impl Moving {
-    pub(crate) fn load(reader: &dyn Reader) -> Result<Moving, Damaged> {
-        let mut moving = Moving {
+impl MigrationState {
+    pub(crate) fn load(reader: &dyn Reader) -> Result<MigrationState, Damaged> {
+        let mut moving = MigrationState {
             done: read_meta(reader, layout::STAGE)?.unwrap_or(0),
-            ..Moving::default()
+            ..MigrationState::default()
         };
         read_named::<u64>(reader, layout::LEAVING, |key, _| {
             let shard = layout::leaving_of(key);
@@ -297,7 +297,7 @@ impl Replica {
         self.follow_committers(turn);
         self.vote_if_vouched_for(turn);
         self.membership.ask_anew_after_loss();
-        self.upkeep.abandon_collection();
+        self.maintenance.abandon_collection();
         self.begin_stage(turn);
         self.restart_strong(turn);
         self.wake_all_sessions(turn);

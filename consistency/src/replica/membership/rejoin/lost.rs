@@ -43,17 +43,17 @@ use crate::version::{Ballot, Origin, ShardEpoch};
 
 /// How far it has come. Nothing of it is kept over a restart.
 #[derive(Debug, Default)]
-pub(crate) struct Loss {
+pub(crate) struct LossRecovery {
     /// The shards that are not shown yet.
     hidden: BTreeSet<ShardId>,
     /// The last heartbeat before the loss was known here. Later ones tell of it.
     last_ping_before: u64,
-    part: Part,
+    part: RecoveryPhase,
     pub(in crate::replica::membership) fetches: Fetches,
 }
 
 #[derive(Debug, Default)]
-enum Part {
+enum RecoveryPhase {
     /// Nobody is asked yet, by the roles that replicas have now.
     #[default]
     Unplanned,
@@ -63,14 +63,14 @@ enum Part {
     Clock(Hlc),
     /// What the store remembers of votes is dropped, up to these keys: it may be of rows that the others have forgotten since.
     Slots(Hlc, BTreeMap<ShardId, Bytes>),
-    Votes(TakingOver),
+    Votes(VoteRecovery),
 }
 
 #[derive(Debug)]
-struct TakingOver {
-    /// That of [`Part::Clock`].
+struct VoteRecovery {
+    /// That of [`RecoveryPhase::Clock`].
     lost_before: Hlc,
-    shards: BTreeMap<ShardId, Told>,
+    shards: BTreeMap<ShardId, ShardReport>,
     /// What was accepted of a log under a lower ballot is forgotten.
     blank_below: Ballot,
     /// Once all have told.
@@ -79,7 +79,7 @@ struct TakingOver {
 
 /// What voters have told of one shard.
 #[derive(Debug, Default)]
-struct Told {
+struct ShardReport {
     /// The epoch in which this node is to vote.
     epoch: ShardEpoch,
     /// Everything that this node wrote to the shard up to this is held by somebody.
@@ -97,10 +97,10 @@ impl Membership {
         last_ping_before: u64,
     ) {
         self.lose_vote(turn);
-        self.loss.get_or_insert_with(|| Loss {
+        self.loss.get_or_insert_with(|| LossRecovery {
             hidden: shards.copied().collect(),
             last_ping_before,
-            ..Loss::default()
+            ..LossRecovery::default()
         });
     }
 
@@ -111,9 +111,9 @@ impl Membership {
         }
     }
 
-    fn votes_taken(&self) -> Option<&TakingOver> {
+    fn votes_taken(&self) -> Option<&VoteRecovery> {
         match &self.loss.as_ref()?.part {
-            Part::Votes(votes) => Some(votes),
+            RecoveryPhase::Votes(votes) => Some(votes),
             _ => None,
         }
     }
@@ -128,9 +128,9 @@ impl Membership {
         self.votes_taken().is_some_and(|it| it.gap.is_some())
     }
 
-    fn taking_over(&mut self) -> Option<&mut TakingOver> {
+    fn taking_over(&mut self) -> Option<&mut VoteRecovery> {
         match &mut self.loss.as_mut()?.part {
-            Part::Votes(votes) => Some(votes),
+            RecoveryPhase::Votes(votes) => Some(votes),
             _ => None,
         }
     }
@@ -238,12 +238,12 @@ impl Replica {
             return;
         };
         let hidden: Vec<ShardId> = loss.hidden.iter().copied().collect();
-        if matches!(loss.part, Part::Unplanned) {
+        if matches!(loss.part, RecoveryPhase::Unplanned) {
             let mut fetches = Fetches::default();
             for shard in &hidden {
                 fetches.want(*shard, self.other_readers(*shard));
             }
-            self.begin_part(Part::Rows, fetches);
+            self.begin_part(RecoveryPhase::Rows, fetches);
         }
         for shard in &hidden {
             self.show_if_fetched(turn, *shard);
@@ -253,7 +253,7 @@ impl Replica {
         }
     }
 
-    fn begin_part(&mut self, part: Part, fetches: Fetches) {
+    fn begin_part(&mut self, part: RecoveryPhase, fetches: Fetches) {
         if let Some(loss) = &mut self.membership.loss {
             (loss.part, loss.fetches) = (part, fetches);
         }
@@ -264,14 +264,15 @@ impl Replica {
             return;
         };
         let wall = Hlc::from_ms(turn.now.wall_ms);
-        if matches!(loss.part, Part::Rows) {
-            loss.part = Part::Clock(wall.plus_ms(CLOCK_AHEAD_MAX_MS + 1).max(self.clock.last()));
+        if matches!(loss.part, RecoveryPhase::Rows) {
+            loss.part =
+                RecoveryPhase::Clock(wall.plus_ms(CLOCK_AHEAD_MAX_MS + 1).max(self.clock.last()));
         }
-        if let Part::Clock(lost_before) = loss.part
+        if let RecoveryPhase::Clock(lost_before) = loss.part
             && self.clock.last().max(wall) > lost_before
         {
             let all = self.shards.keys().map(|it| (*it, Bytes::new()));
-            loss.part = Part::Slots(lost_before, all.collect());
+            loss.part = RecoveryPhase::Slots(lost_before, all.collect());
         }
         if let Some(lost_before) = self.drop_own_slots(turn) {
             self.plan_votes(turn, lost_before);
@@ -288,9 +289,10 @@ impl Replica {
         }
     }
 
-    /// Goes on with [`Part::Slots`], and returns its moment when all are gone.
+    /// Goes on with [`RecoveryPhase::Slots`], and returns its moment when all are gone.
     fn drop_own_slots(&mut self, turn: &mut Turn<'_>) -> Option<Hlc> {
-        let Part::Slots(lost_before, left) = &mut self.membership.loss.as_mut()?.part else {
+        let RecoveryPhase::Slots(lost_before, left) = &mut self.membership.loss.as_mut()?.part
+        else {
             return None;
         };
         let mut room = SLOTS_DROPPED_AT_ONCE;
@@ -328,15 +330,18 @@ impl Replica {
         let (mut fetches, mut shards) = (Fetches::default(), BTreeMap::new());
         for shard in self.shards.keys().copied() {
             fetches.want(shard, self.other_holders(shard));
-            shards.entry(shard).or_insert_with(Told::default).epoch = epoch;
+            shards
+                .entry(shard)
+                .or_insert_with(ShardReport::default)
+                .epoch = epoch;
         }
-        let votes = TakingOver {
+        let votes = VoteRecovery {
             lost_before,
             shards,
             blank_below: self.forget_seals(turn),
             gap: None,
         };
-        self.begin_part(Part::Votes(votes), fetches);
+        self.begin_part(RecoveryPhase::Votes(votes), fetches);
     }
 
     /// What a question about a shard is for, if data was lost.
@@ -345,7 +350,7 @@ impl Replica {
         turn: &Turn<'_>,
         shard: ShardId,
     ) -> Option<Need> {
-        let Part::Votes(votes) = &self.membership.loss.as_ref()?.part else {
+        let RecoveryPhase::Votes(votes) = &self.membership.loss.as_ref()?.part else {
             return Some(Need::Rows);
         };
         let logs = self.shards.get(&shard)?.logs.iter();
@@ -381,7 +386,7 @@ impl Replica {
         };
         let holders = self.other_holders(page.shard);
         if let Some(loss) = &mut self.membership.loss
-            && let Part::Votes(votes) = &mut loss.part
+            && let RecoveryPhase::Votes(votes) = &mut loss.part
         {
             votes.shards.entry(page.shard).or_default().epoch = epoch;
             loss.fetches.want(page.shard, holders);

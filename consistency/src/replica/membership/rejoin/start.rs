@@ -16,7 +16,7 @@
 //! fresh origin: every replica keeps the end of each log it ever saw.
 //!
 //! A start that ends before the answers are in leaves the question to the next one: it is still
-//! about the store as the first of them found it ([`Sure`]), however much was written since.
+//! about the store as the first of them found it ([`VerifiedPrefix`]), however much was written since.
 //! What they wrote meanwhile is not known to peers by sequence, so no vote rests on it.
 //!
 //! All this rests on numbers that tell any two starts apart, also two starts on the same copy
@@ -43,15 +43,17 @@ use crate::request::{Level, Request};
 use crate::topology::Topology;
 use crate::version::ShardEpoch;
 
-use crate::replica::internal_events::News;
+use crate::replica::internal_events::InternalEvent;
 use crate::replica::membership::Membership;
-use crate::replica::membership::reconfigure::moving::{Moving, moves_of, peers_of, placed_at};
+use crate::replica::membership::reconfigure::moving::{
+    MigrationState, moves_of, peers_of, placed_at,
+};
 use crate::replica::peer::Peer;
 use crate::replica::pending::JobId;
 use crate::replica::shard::{LogStates, Shard};
 use crate::replica::step::Turn;
 use crate::replica::stored::{read_meta, read_named};
-use crate::replica::{Me, Opened, Replica, Timer};
+use crate::replica::{LocalNode, Opened, Replica, Timer};
 
 /// Whether this node may vote.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -90,28 +92,28 @@ impl Standing {
 
 /// Up to where the store is known to have lost nothing; what lies behind was written before peers answered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Sure {
+pub(crate) struct VerifiedPrefix {
     /// Store sequences up to this.
     pub(crate) sequence: u64,
     /// Own entries with a clock up to this.
     pub(crate) newest: Hlc,
 }
 
-impl Sure {
+impl VerifiedPrefix {
     /// Peers answered, and the store goes on from there.
-    pub(crate) const ALL: Sure = Sure {
+    pub(crate) const ALL: VerifiedPrefix = VerifiedPrefix {
         sequence: u64::MAX,
         newest: Hlc(u64::MAX),
     };
 }
 
-impl Encode for Sure {
+impl Encode for VerifiedPrefix {
     fn encode(&self, out: &mut Encoder) {
         out.number(self.sequence);
         out.number(self.newest.0);
     }
-    fn decode(input: &mut Decoder) -> Decoded<Sure> {
-        Ok(Sure {
+    fn decode(input: &mut Decoder) -> Decoded<VerifiedPrefix> {
+        Ok(VerifiedPrefix {
             sequence: input.number("sure sequence")?,
             newest: Hlc(input.number("sure clock")?),
         })
@@ -120,29 +122,29 @@ impl Encode for Sure {
 
 /// Requests that wait for what peers say, and until when those do at the latest that may log something.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct HeldBack {
+pub(crate) struct DeferredRequests {
     pub(crate) jobs: BTreeSet<JobId>,
     pub(crate) until: Duration,
 }
 
 /// What a store says at open.
-pub(crate) struct Stored {
+pub(crate) struct StoredState {
     pub(crate) clock: Hlc,
     /// The time that a majority had shown when that was reserved.
     pub(crate) agreed: Hlc,
     /// The clock of the newest own entry, in whatever shard.
     pub(crate) newest: Hlc,
     pub(crate) sequence: u64,
-    pub(crate) sure: Sure,
+    pub(crate) sure: VerifiedPrefix,
     pub(crate) lost: bool,
     /// Of which incarnation the store was when it was readmitted.
     pub(crate) readmitted: Option<u64>,
     pub(crate) shards: BTreeMap<ShardId, Shard>,
     pub(crate) peers: BTreeMap<NodeId, Peer>,
-    pub(crate) moving: Moving,
+    pub(crate) moving: MigrationState,
 }
 
-impl Stored {
+impl StoredState {
     /// Whether data was lost since this node was readmitted: whoever opened the store remembers that some was, not what
     /// became of it.
     pub(crate) fn lost_since(&self, opened: Opened) -> bool {
@@ -159,13 +161,13 @@ impl Stored {
     }
 
     pub(crate) fn load(
-        me: &Me,
+        me: &LocalNode,
         topology: &Topology,
         configuration: Option<&Arc<Configuration>>,
         reader: &dyn Reader,
-    ) -> Result<Stored, Damaged> {
+    ) -> Result<StoredState, Damaged> {
         let moves = moves_of(configuration);
-        let moving = Moving::load(reader)?;
+        let moving = MigrationState::load(reader)?;
         let placed = placed_at(me.node, topology, moves).into_iter();
         let placed = placed.filter(|(shard, _)| !moving.is_deleting(*shard));
         let mut shards: BTreeMap<_, _> =
@@ -210,12 +212,12 @@ impl Stored {
                 peer.seen_sequence = seen.sequence;
             }
         })?;
-        Ok(Stored {
+        Ok(StoredState {
             clock: read_meta(reader, layout::CLOCK)?.unwrap_or(Hlc::ZERO),
             agreed: read_meta(reader, layout::AGREED)?.unwrap_or(Hlc::ZERO),
             newest,
             sequence: read_meta(reader, layout::SEQUENCE)?.unwrap_or(0),
-            sure: read_meta(reader, layout::SURE)?.unwrap_or(Sure::ALL),
+            sure: read_meta(reader, layout::SURE)?.unwrap_or(VerifiedPrefix::ALL),
             lost: reader.get(Family::Meta, layout::LOST)?.is_some(),
             readmitted: read_meta(reader, layout::READMITTED)?,
             shards,
@@ -247,7 +249,7 @@ impl Membership {
         if self.standing != Standing::Lost {
             self.standing = Standing::Lost;
             self.store_loss(turn);
-            turn.tell(News::VoteLost);
+            turn.emit(InternalEvent::VoteLost);
         }
     }
 
@@ -272,7 +274,7 @@ impl Replica {
             self.membership.held_back.until =
                 turn.now.monotonic + Duration::from_millis(START_ANSWERED_MS);
             self.set_timer(self.membership.held_back.until, Timer::Answered);
-            let sure = Sure {
+            let sure = VerifiedPrefix {
                 sequence: self.sure_sequence(),
                 newest: self.membership.opened_newest,
             };
@@ -281,7 +283,7 @@ impl Replica {
         self.tell_dispensable(turn);
         self.vote_if_vouched_for(turn);
         self.schedule_heartbeats(turn);
-        self.schedule_upkeep(turn);
+        self.schedule_maintenance(turn);
         self.schedule_collection(turn.now.monotonic);
         self.set_timer(turn.now.monotonic, Timer::Slots(Bytes::new()));
         self.begin_looking(turn);
@@ -441,7 +443,7 @@ impl Replica {
 
     pub(crate) fn serve_held_back(&mut self, turn: &mut Turn<'_>) {
         for id in std::mem::take(&mut self.membership.held_back.jobs) {
-            turn.tell(News::Ready(id));
+            turn.emit(InternalEvent::Ready(id));
         }
     }
 
@@ -487,7 +489,11 @@ impl Replica {
         self.state_all_again();
         self.membership.standing = Standing::Voting;
         self.set_timer(turn.now.monotonic, Timer::Answered);
-        turn.store(Family::Meta, layout::SURE.to_vec().into(), &Sure::ALL);
+        turn.store(
+            Family::Meta,
+            layout::SURE.to_vec().into(),
+            &VerifiedPrefix::ALL,
+        );
         turn.note(Note::VotesAgain);
         self.commit_what_waited(turn);
         self.tell_votes(turn);
@@ -517,7 +523,7 @@ impl Replica {
 }
 
 #[cfg(test)]
-crate::codec::round_trip::round_trip_tests!(Sure);
+crate::codec::round_trip::round_trip_tests!(VerifiedPrefix);
 
 #[cfg(test)]
 mod tests {

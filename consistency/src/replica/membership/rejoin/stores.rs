@@ -42,7 +42,7 @@ const MERGED: u64 = 2;
 
 /// What clients wrote late in the store before this one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Late {
+enum LateWrites {
     /// There was none.
     #[default]
     Nothing,
@@ -53,12 +53,12 @@ enum Late {
 
 /// What is known of evicted regions.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Evicted {
+pub(crate) struct EvictionState {
     /// What the configuration says, and what is still to be proposed for it. It outlives the store.
     pub(in crate::replica::membership) known: Evictions,
     /// Whether this store began after an eviction, in the place of a whole one: it has forgotten nothing that its region counts on.
     pub(crate) remembers: bool,
-    late: Late,
+    late: LateWrites,
 }
 
 /// The records of family `meta` with which a node's new store begins after an eviction. Those of the old one are the rosters
@@ -104,8 +104,8 @@ impl Replica {
         evictions.remembers = reader.get(Family::Meta, layout::REMEMBERS)?.is_some();
         if let Some(late) = reader.get(Family::Meta, layout::LATE)? {
             evictions.late = match late == MERGED.to_record() {
-                true => Late::Merged,
-                false => Late::Awaited,
+                true => LateWrites::Merged,
+                false => LateWrites::Awaited,
             };
         }
         read_named::<Eviction>(reader, layout::EVICTED, |_, eviction| {
@@ -129,7 +129,7 @@ impl Replica {
         let own = Renewed {
             node: self.me.node,
             at: self.renewed(self.me.node),
-            merged: self.membership.evicted.late == Late::Merged,
+            merged: self.membership.evicted.late == LateWrites::Merged,
         };
         renewed.extend((own.at > Hlc::ZERO).then_some(own));
         (evicted, renewed)

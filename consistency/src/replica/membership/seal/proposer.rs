@@ -18,24 +18,24 @@ use crate::replica::step::Turn;
 use crate::version::Ballot;
 
 #[derive(Debug)]
-pub(super) struct Attempt {
+pub(super) struct SealAttempt {
     ballot: Ballot,
     /// Those that are not chosen or refused yet.
-    rounds: BTreeMap<ShardId, Round>,
+    rounds: BTreeMap<ShardId, SealRound>,
 }
 
 /// How far it has come in one shard.
 #[derive(Debug)]
-struct Round {
+struct SealRound {
     /// Who has promised, and whether it is blank.
     promised: BTreeMap<NodeId, bool>,
     /// What counts of what they hold.
     tail: Tail,
-    phase: Phase,
+    phase: SealPhase,
 }
 
 #[derive(PartialEq, Eq, Debug)]
-enum Phase {
+enum SealPhase {
     Promises,
     /// The ends are known, and the entries up to them are fetched.
     Entries,
@@ -44,9 +44,9 @@ enum Phase {
 }
 
 /// What is to be said to whom.
-type Words = BTreeMap<NodeId, Vec<Tail>>;
+type TailsByNode = BTreeMap<NodeId, Vec<Tail>>;
 
-impl Round {
+impl SealRound {
     fn hear(&mut self, from: NodeId, tail: &Tail, any_ballot: bool) {
         self.promised.insert(from, tail.is_blank);
         if tail.ballot == self.tail.ballot || any_ballot {
@@ -67,7 +67,7 @@ impl Membership {
 }
 
 impl Replica {
-    fn round(&mut self, id: SealAttemptId, shard: ShardId) -> Option<&mut Round> {
+    fn round(&mut self, id: SealAttemptId, shard: ShardId) -> Option<&mut SealRound> {
         let attempt = self.membership.sealer.attempts.get_mut(&id.writer);
         attempt
             .filter(|it| it.ballot == id.ballot)?
@@ -82,7 +82,7 @@ impl Replica {
         writer: NodeId,
         shard: ShardId,
         pause: Duration,
-    ) -> Option<Round> {
+    ) -> Option<SealRound> {
         let sealer = &mut self.membership.sealer;
         let rounds = &mut sealer.attempts.get_mut(&writer)?.rounds;
         let round = rounds.remove(&shard)?;
@@ -94,7 +94,7 @@ impl Replica {
     }
 
     /// Adds a tail for each replica that commits in its shard, but for the writer.
-    fn address(&self, words: &mut Words, writer: NodeId, tail: &Tail) {
+    fn address(&self, words: &mut TailsByNode, writer: NodeId, tail: &Tail) {
         let all = self
             .committers(tail.shard)
             .into_iter()
@@ -109,7 +109,7 @@ impl Replica {
         turn: &mut Turn<'_>,
         attempt: SealAttemptId,
         step: SealStep,
-        words: Words,
+        words: TailsByNode,
     ) {
         for (node, tails) in words {
             self.say_seal(turn, node, attempt, step, tails);
@@ -120,7 +120,7 @@ impl Replica {
     /// nothing from then on.
     pub(super) fn propose_seal(&mut self, turn: &mut Turn<'_>, writer: NodeId, shards: &[ShardId]) {
         let (me, ballot) = (self.me.node, self.fresh_seal(turn));
-        let (mut words, mut rounds, mut own) = (Words::new(), BTreeMap::new(), Vec::new());
+        let (mut words, mut rounds, mut own) = (TailsByNode::new(), BTreeMap::new(), Vec::new());
         for shard in shards.iter().copied() {
             let Some(seal) = self.promising(shard, writer, ballot) else {
                 continue;
@@ -129,10 +129,10 @@ impl Replica {
                 self.keep_seal(turn, shard, me, seal);
                 own.push(self.tail_of(shard, me));
             }
-            let round = Round {
+            let round = SealRound {
                 promised: BTreeMap::new(),
                 tail: Tail::of(shard),
-                phase: Phase::Promises,
+                phase: SealPhase::Promises,
             };
             self.address(&mut words, writer, &round.tail);
             rounds.insert(shard, round);
@@ -141,7 +141,7 @@ impl Replica {
         self.membership
             .sealer
             .attempts
-            .insert(writer, Attempt { ballot, rounds });
+            .insert(writer, SealAttempt { ballot, rounds });
         let attempt = SealAttemptId { writer, ballot };
         self.say_all(turn, attempt, SealStep::Prepare, words);
         self.say_seal(turn, me, attempt, SealStep::Promised, own);
@@ -182,13 +182,13 @@ impl Replica {
             let Some(round) = self.round(attempt, shard) else {
                 continue;
             };
-            if round.phase == Phase::Entries
+            if round.phase == SealPhase::Entries
                 && tail.ballot == round.tail.ballot
                 && !tail.runs.is_empty()
             {
                 round.tail.runs = tail.runs;
                 known.push(shard);
-            } else if round.phase == Phase::Promises {
+            } else if round.phase == SealPhase::Promises {
                 round.hear(from, &tail, any_ballot);
                 let has_promised = round.promised.contains_key(&me);
                 if self.is_covered(writer, shard, false) {
@@ -230,7 +230,7 @@ impl Replica {
 
     /// The ends are known in these shards: everybody is asked to accept them, once the entries are here.
     fn ask_for_ends(&mut self, turn: &mut Turn<'_>, attempt: SealAttemptId, shards: &[ShardId]) {
-        let (mut asks, mut lacks, mut asked) = (Words::new(), Words::new(), Vec::new());
+        let (mut asks, mut lacks, mut asked) = (TailsByNode::new(), TailsByNode::new(), Vec::new());
         for shard in shards.iter().copied() {
             let Some(round) = self.round(attempt, shard) else {
                 continue;
@@ -241,13 +241,13 @@ impl Replica {
                 Some(true) => {
                     self.address(&mut asks, attempt.writer, &tail);
                     asked.push(shard);
-                    Phase::Acceptances(BTreeSet::new())
+                    SealPhase::Acceptances(BTreeSet::new())
                 }
                 Some(false) => {
                     for node in others.into_iter().filter(|it| *it != self.me.node) {
                         lacks.entry(node).or_default().push(self.held_of(&tail));
                     }
-                    Phase::Entries
+                    SealPhase::Entries
                 }
                 None => {
                     self.give_up_round(turn, attempt.writer, shard);
@@ -269,7 +269,7 @@ impl Replica {
         for theirs in &word.tails {
             let is_held = self.seal_of(theirs.shard, word.writer).promised == word.ballot;
             let round = self.round(attempt, theirs.shard).filter(|_| is_held);
-            let round = round.filter(|it| matches!(it.phase, Phase::Acceptances(_)));
+            let round = round.filter(|it| matches!(it.phase, SealPhase::Acceptances(_)));
             asked.extend(round.map(|it| (it.tail.clone(), theirs)));
         }
         let tails = self.with_entries(turn, asked);
@@ -280,7 +280,7 @@ impl Replica {
         let attempt = SealAttemptId::of(word);
         let shards: Vec<ShardId> = word.tails.iter().map(|it| it.shard).collect();
         for shard in &shards {
-            if let Some(Phase::Acceptances(accepted)) =
+            if let Some(SealPhase::Acceptances(accepted)) =
                 self.round(attempt, *shard).map(|it| &mut it.phase)
             {
                 accepted.insert(from);
@@ -293,16 +293,18 @@ impl Replica {
     fn choose(&mut self, turn: &mut Turn<'_>, attempt: SealAttemptId, shards: &[ShardId]) {
         let SealAttemptId { writer, ballot } = attempt;
         let (is_own, early) = (writer == self.me.node, self.rules.broken(Mutant::SaysEarly));
-        let (mut words, mut chosen) = (Words::new(), Vec::new());
+        let (mut words, mut chosen) = (TailsByNode::new(), Vec::new());
         for shard in shards.iter().copied() {
             let committers = self.committers(shard).cloned();
             let may_accept = !is_own || self.seal_of(shard, writer).promised == ballot;
             let is_chosen = match self.round(attempt, shard).map(|it| &it.phase) {
-                Some(Phase::Acceptances(accepted)) if may_accept => committers.is_some_and(|it| {
-                    it.reached(|node| {
-                        accepted.contains(&node) || (is_own && node == writer) || early
+                Some(SealPhase::Acceptances(accepted)) if may_accept => {
+                    committers.is_some_and(|it| {
+                        it.reached(|node| {
+                            accepted.contains(&node) || (is_own && node == writer) || early
+                        })
                     })
-                }),
+                }
                 _ => false,
             };
             if is_chosen && let Some(round) = self.end_round(turn, writer, shard, Duration::ZERO) {

@@ -7,16 +7,20 @@ use crate::mutants::Mutant;
 use crate::record::Entry;
 use crate::replica::Replica;
 use crate::replica::replies::raise;
-use crate::replica::shard::Waiting;
+use crate::replica::shard::PendingReply;
 use crate::replica::step::Turn;
 use crate::version::{Dot, Origin, Seq};
 
 /// Such an entry, its old place, and who waits for it.
-pub(crate) type Rest = (ShardId, Dot, Entry, Vec<Waiting>);
+pub(crate) type UncommittedEntry = (ShardId, Dot, Entry, Vec<PendingReply>);
 
 impl Replica {
     /// Takes out of all own logs of a shard what is not committed.
-    pub(crate) fn take_all_rest(&mut self, turn: &mut Turn<'_>, shard: ShardId) -> Vec<Rest> {
+    pub(crate) fn take_all_rest(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+    ) -> Vec<UncommittedEntry> {
         let mut rest = Vec::new();
         for origin in self.logs.origins().to_vec() {
             rest.extend(self.take_rest(turn, shard, origin));
@@ -32,7 +36,7 @@ impl Replica {
     }
 
     /// Appends such entries: same states, new clock values, so that nobody believes to have had them.
-    pub(crate) fn publish_again(&mut self, turn: &mut Turn<'_>, mut rest: Vec<Rest>) {
+    pub(crate) fn publish_again(&mut self, turn: &mut Turn<'_>, mut rest: Vec<UncommittedEntry>) {
         if self.rules.broken(Mutant::RestDropped) {
             return;
         }
@@ -71,7 +75,12 @@ impl Replica {
     }
 
     /// Takes out of one of them what lies behind its end, with who waits for it.
-    fn take_rest(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin) -> Vec<Rest> {
+    fn take_rest(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        origin: Origin,
+    ) -> Vec<UncommittedEntry> {
         let mut rest = Vec::new();
         for (seq, entry) in self.drop_uncommitted(shard, origin, Seq::MAX) {
             let held = self.shards.get_mut(&shard);

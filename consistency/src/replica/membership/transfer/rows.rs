@@ -33,7 +33,7 @@ use crate::record::Record;
 use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
-use crate::replica::peer::Purpose;
+use crate::replica::peer::PullPurpose;
 use crate::replica::shard::{LogState, RowCopy, Shard};
 use crate::replica::step::Turn;
 use crate::replica::stored::{range_behind, read_named, read_page};
@@ -180,7 +180,7 @@ impl Replica {
             .get_mut(&from)
             .and_then(|peer| peer.end_pull(shard, turn.now.monotonic));
         // One that was given up, since it took so long, is as good.
-        let purpose = asked.unwrap_or(Purpose::Repair);
+        let purpose = asked.unwrap_or(PullPurpose::Repair);
         let rows = page.rows.iter();
         let bytes = rows.map(|(row, record)| row.as_bytes().len() + record.len());
         self.note_copied(turn.now.monotonic, shard, bytes.sum());

@@ -31,11 +31,11 @@ pub(crate) struct Transfers {
     /// Shards of which all that one holder had is here. The rest is what clients wrote meanwhile, and comes as fast as it can.
     copied: BTreeSet<ShardId>,
     /// Shards of which this node may have missed entries while it was absent, with the holders of which any one has them.
-    missed: BTreeMap<ShardId, Missed>,
+    missed: BTreeMap<ShardId, MissedSources>,
 }
 
 #[derive(Debug)]
-struct Missed {
+struct MissedSources {
     holders: BTreeSet<NodeId>,
     /// Those of them of which the stage itself wants nothing.
     spare: BTreeSet<NodeId>,
@@ -92,7 +92,7 @@ impl Replica {
             due.fetches.want(shard, asked.union(&holders).copied());
             if !holders.is_empty() {
                 let spare = &holders - &asked;
-                due.missed.insert(shard, Missed { holders, spare });
+                due.missed.insert(shard, MissedSources { holders, spare });
             }
         }
         due

@@ -58,10 +58,11 @@ impl Clocks {
                 time.go_by(now(node)).0.wall_ms as i64 - now(node).wall_ms as i64 + wrong(node)
             };
             gone = self.nodes.iter_mut().enumerate().map(step).collect();
-            let told: Vec<Told> = self.nodes.iter().map(|time| time.told(monotonic)).collect();
+            let told: Vec<HeartbeatTime> =
+                self.nodes.iter().map(|time| time.told(monotonic)).collect();
             for (node, time) in self.nodes.iter_mut().enumerate() {
                 for (peer, told) in told.iter().enumerate().filter(|(peer, _)| *peer != node) {
-                    let told = Told {
+                    let told = HeartbeatTime {
                         clock_ms: told.clock_ms - 50,
                         agreed_ms: told.agreed_ms.saturating_sub(50),
                     };

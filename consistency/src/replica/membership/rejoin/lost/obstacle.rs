@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::Part;
+use super::RecoveryPhase;
 use crate::configuration::Configuration;
 use crate::key::NodeId;
 use crate::mutants::Mutant;
@@ -110,7 +110,7 @@ impl Replica {
     fn has_all_of(&self, node: NodeId, peer: &Peer) -> bool {
         self.membership.loss.as_ref().is_some_and(|loss| {
             let has = |shard: &_| !loss.fetches.awaits(*shard, node);
-            matches!(loss.part, Part::Votes(_)) && peer.shared.iter().all(has)
+            matches!(loss.part, RecoveryPhase::Votes(_)) && peer.shared.iter().all(has)
         })
     }
 

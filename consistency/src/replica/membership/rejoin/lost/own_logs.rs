@@ -1,13 +1,13 @@
 //! With its votes a node that has lost data gets back its own logs, as far as anybody holds them. They end there, and it begins new ones.
 
-use super::Part;
+use super::RecoveryPhase;
 use crate::effect::Note;
 use crate::key::ShardId;
 use crate::layout;
 use crate::message::{Prefix, Remains};
 use crate::mutants::Mutant;
 use crate::port::Family;
-use crate::replica::membership::rejoin::start::Sure;
+use crate::replica::membership::rejoin::start::VerifiedPrefix;
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Standing};
 use crate::version::Origin;
@@ -58,7 +58,8 @@ impl Replica {
             self.meet_damage(turn, damage);
             return;
         }
-        let Some(Part::Votes(votes)) = self.membership.loss.take().map(|it| it.part) else {
+        let Some(RecoveryPhase::Votes(votes)) = self.membership.loss.take().map(|it| it.part)
+        else {
             return;
         };
         if !self.rules.broken(Mutant::ReadmittedInOldEpoch) {
@@ -78,7 +79,7 @@ impl Replica {
         self.membership.standing = Standing::Voting;
         self.store_all_seen(turn);
         self.store_readmitted(turn);
-        turn.store(Family::Meta, layout::SURE.into(), &Sure::ALL);
+        turn.store(Family::Meta, layout::SURE.into(), &VerifiedPrefix::ALL);
         turn.note(Note::Readmitted);
         self.refuse_oneself(turn);
         if let Some(gap) = gap.filter(|_| self.configuration().is_none()) {

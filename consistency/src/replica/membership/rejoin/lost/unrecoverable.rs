@@ -27,15 +27,15 @@ pub const KEYSPACE_LOST: &str = "the keyspace lost data that no other node can r
 
 /// The recorded shards, each with whether any data of its keyspace survived.
 #[derive(Debug, Default)]
-pub(crate) struct Unrecoverable(BTreeMap<ShardId, bool>);
+pub(crate) struct UnrecoverableShards(BTreeMap<ShardId, bool>);
 
-impl Unrecoverable {
-    pub(crate) fn load(reader: &dyn Reader) -> Result<Unrecoverable, Damaged> {
+impl UnrecoverableShards {
+    pub(crate) fn load(reader: &dyn Reader) -> Result<UnrecoverableShards, Damaged> {
         let mut shards = BTreeMap::new();
         read_named::<u64>(reader, layout::UNRECOVERABLE, |key, has_data| {
             shards.extend(layout::unrecoverable_of(key).map(|shard| (shard, has_data != 0)));
         })?;
-        Ok(Unrecoverable(shards))
+        Ok(UnrecoverableShards(shards))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Late writes: what clients wrote to an outdated store, and nobody else got. Who runs the node merges them into the new one, row by
 //! row (`eventual/merge`).
 
-use super::{Late, MERGED};
+use super::{LateWrites, MERGED};
 use crate::configuration::Stage;
 use crate::eviction::Eviction;
 use crate::key::{NodeId, ShardId};
@@ -17,7 +17,7 @@ use crate::version::{Dot, Tag};
 impl Replica {
     /// Whether something may be missing here that this node had acknowledged before its region was evicted.
     pub(crate) fn awaits_late_writes(&self) -> bool {
-        self.membership.evicted.late == Late::Awaited
+        self.membership.evicted.late == LateWrites::Awaited
     }
 
     /// Whether the first stage of a move waits for late writes to be merged in. Later this node may have left the cluster, and
@@ -31,7 +31,7 @@ impl Replica {
     /// What clients had written in an outdated store is merged in.
     pub(crate) fn on_late_merged(&mut self, turn: &mut Turn<'_>) {
         if self.awaits_late_writes() {
-            self.membership.evicted.late = Late::Merged;
+            self.membership.evicted.late = LateWrites::Merged;
             turn.store(Family::Meta, layout::LATE.into(), &MERGED);
         }
     }
