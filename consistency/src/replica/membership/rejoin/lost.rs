@@ -1,4 +1,5 @@
-//! How a node comes back that has lost data: by two [transfers](crate::replica::membership::transfer) of all its shards, first of rows, then of votes.
+//! How a node comes back that has lost data: by two [transfers](crate::replica::membership::transfer) of all its shards, first of rows, then
+//! of votes.
 //!
 //! It shows a shard when it has what a peer that votes holds of it, or, where nobody votes, what every other replica holds: before that,
 //! `nothing` would be said of rows that are there everywhere else.
