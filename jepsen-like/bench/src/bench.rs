@@ -144,10 +144,13 @@ impl Run {
     }
 
     fn of(
-        (target, series): (Database, &str),
-        (setup, load): (&Setup, &Load),
+        target: Database,
+        series: &str,
+        setup: &Setup,
+        load: &Load,
         measured: &Measured,
-        (sync_p50, usage): (Duration, Vec<Usage>),
+        sync_p50: Duration,
+        usage: Vec<Usage>,
     ) -> Run {
         let ms = |time: Duration| time.as_secs_f64() * 1000.0;
         let mut all = Tally::default();
@@ -257,9 +260,16 @@ impl Bench {
         }
         let usage = self.peer.usage().await;
         let after = machine::sync_p50(self.folder.path())?;
-        let seen = (sync.max(after), usage);
-        let what = (self.database, series);
-        Ok(Run::of(what, (&self.setup, load), &measured, seen))
+        let sync_p50 = sync.max(after);
+        Ok(Run::of(
+            self.database,
+            series,
+            &self.setup,
+            load,
+            &measured,
+            sync_p50,
+            usage,
+        ))
     }
 
     /// Ends the cluster.

@@ -125,7 +125,7 @@ pub async fn run<T: Target>(
             deck.draw();
             let load = course.pace.load(course.begun.elapsed());
             let number = course.number();
-            let mut round = match round::play(options, number, (&cell, load), &mut target).await {
+            let mut round = match round::play(options, number, &cell, load, &mut target).await {
                 Ok(round) => round,
                 Err(error) => {
                     target.stop().await;

@@ -15,7 +15,7 @@ use hansa_jepsen_cluster::target::hansa::HansaTarget;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::bars::Bar;
+use super::bars::{Bar, Threshold};
 use super::document::{Facts, VERSION};
 use super::figures::median;
 use super::machine;
@@ -150,7 +150,7 @@ pub async fn grow_old(setup: &Setup, facts: Facts, age: Age) -> Result<Document>
         let name = format!("{what} of an old cluster");
         Bar::new(
             name,
-            (true, TIMES_MAX, "times a new one's"),
+            Threshold::at_most(TIMES_MAX, "times a new one's"),
             Some(measured),
             None,
         )

@@ -119,19 +119,46 @@ pub struct Bar {
     pub verdict: Verdict,
 }
 
+/// The limit that a measurement must meet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Threshold {
+    /// Whether `bound` is a maximum; otherwise it is a minimum.
+    pub(super) at_most: bool,
+    pub(super) bound: f64,
+    pub(super) unit: &'static str,
+}
+
+impl Threshold {
+    pub(super) fn at_most(bound: f64, unit: &'static str) -> Threshold {
+        Threshold {
+            at_most: true,
+            bound,
+            unit,
+        }
+    }
+
+    pub(super) fn at_least(bound: f64, unit: &'static str) -> Threshold {
+        Threshold {
+            at_most: false,
+            bound,
+            unit,
+        }
+    }
+}
+
 impl Bar {
     pub(super) fn new(
         name: String,
-        (at_most, bound, unit): (bool, f64, &'static str),
+        threshold: Threshold,
         measured: Option<f64>,
         sync_ms: Option<f64>,
     ) -> Bar {
         Bar {
-            verdict: verdict((at_most, bound, unit), measured, sync_ms),
+            verdict: verdict(threshold, measured, sync_ms),
             name,
-            at_most,
-            bound,
-            unit,
+            at_most: threshold.at_most,
+            bound: threshold.bound,
+            unit: threshold.unit,
             measured,
         }
     }
@@ -156,11 +183,7 @@ impl Bar {
 }
 
 /// What came of a bar. The sync is that of its run; `None` where there was none.
-fn verdict(
-    (at_most, bound, unit): (bool, f64, &str),
-    measured: Option<f64>,
-    sync_ms: Option<f64>,
-) -> Verdict {
+fn verdict(threshold: Threshold, measured: Option<f64>, sync_ms: Option<f64>) -> Verdict {
     let Some(measured) = measured else {
         return match sync_ms {
             Some(_) => Verdict::Missed { by: None },
@@ -169,6 +192,11 @@ fn verdict(
             },
         };
     };
+    let Threshold {
+        at_most,
+        bound,
+        unit,
+    } = threshold;
     let spare = match at_most {
         true => bound - measured,
         false => measured - bound,
@@ -204,7 +232,7 @@ pub struct Pace {
 }
 
 impl Pace {
-    fn load(self, (kind, level): (Kind, Level), clients: Vec<usize>, keys: u64) -> Load {
+    fn load(self, kind: Kind, level: Level, clients: Vec<usize>, keys: u64) -> Load {
         Load {
             clients,
             rate: None,
@@ -226,7 +254,7 @@ impl Pace {
             name,
             load: Load {
                 share,
-                ..self.load((kind, Level::Strong), vec![CLIENTS; regions], KEYS)
+                ..self.load(kind, Level::Strong, vec![CLIENTS; regions], KEYS)
             },
         };
         vec![
@@ -237,20 +265,21 @@ impl Pace {
             strong(CAS_ELSEWHERE, Kind::Cas, Share::Elsewhere),
             Series {
                 name: CONTENDED,
-                load: self.load((Kind::Put, Level::Strong), vec![1; regions], 1),
+                load: self.load(Kind::Put, Level::Strong, vec![1; regions], 1),
             },
         ]
     }
 
     /// The load under which a region is lost.
     fn losing(self, regions: usize) -> Load {
-        self.load((Kind::Put, Level::Strong), vec![1; regions], KEYS)
+        self.load(Kind::Put, Level::Strong, vec![1; regions], KEYS)
     }
 
     /// The load behind the memory of many keys: the keys are written, then read in every region.
     fn long(self, regions: usize) -> Series {
         let all = self.load(
-            (Kind::Get, Level::Eventual),
+            Kind::Get,
+            Level::Eventual,
             vec![MEMORY_CLIENTS; regions],
             MEMORY_KEYS,
         );
@@ -266,11 +295,7 @@ impl Pace {
     fn near(self, regions: usize) -> Vec<Series> {
         let local = |name, kind, clients| Series {
             name,
-            load: self.load(
-                (kind, Level::Eventual),
-                spread(clients, regions),
-                LOCAL_KEYS,
-            ),
+            load: self.load(kind, Level::Eventual, spread(clients, regions), LOCAL_KEYS),
         };
         vec![
             local(LOCAL_GET_1, Kind::Get, 1),
@@ -322,19 +347,20 @@ pub async fn run(
         let bench = Bench::start(*database, setup, generator).await?;
         let loses = regions >= LOSING_FROM && *database != Database::Redis;
         let losing = loses.then(|| pace.losing(regions));
-        let plan = (pace.far(regions), losing);
-        measured.on(bench, plan, &mut told).await?;
+        measured
+            .on(bench, pace.far(regions), losing, &mut told)
+            .await?;
     }
     for database in &order {
         let bench = Bench::start(*database, &near, generator).await?;
         measured
-            .on(bench, (pace.near(regions), None), &mut told)
+            .on(bench, pace.near(regions), None, &mut told)
             .await?;
     }
     if long {
         let bench = Bench::start(Database::Hansa, &near, generator).await?;
         measured
-            .on(bench, (vec![pace.long(regions)], None), &mut told)
+            .on(bench, vec![pace.long(regions)], None, &mut told)
             .await?;
     }
     measured.bars = judge(setup, &measured.runs);
@@ -347,10 +373,11 @@ impl Measured {
     async fn on(
         &mut self,
         mut bench: Bench,
-        plan: (Vec<Series>, Option<Load>),
+        series: Vec<Series>,
+        losing: Option<Load>,
         told: &mut impl FnMut(&str, Database),
     ) -> Result<()> {
-        let done = self.all_of(&mut bench, plan, told).await;
+        let done = self.all_of(&mut bench, series, losing, told).await;
         let stopped = bench.stop().await;
         // The first error is the one to tell.
         done.and(stopped)
@@ -359,7 +386,8 @@ impl Measured {
     async fn all_of(
         &mut self,
         bench: &mut Bench,
-        (series, losing): (Vec<Series>, Option<Load>),
+        series: Vec<Series>,
+        losing: Option<Load>,
         told: &mut impl FnMut(&str, Database),
     ) -> Result<()> {
         for series in &series {
@@ -408,36 +436,41 @@ pub fn judge(setup: &Setup, runs: &[Run]) -> Vec<Bar> {
     let ratio = puts(Database::Hansa).zip(puts(Database::Etcd));
     let ratio = ratio.map(|(ours, theirs)| ours / theirs.max(1e-9));
     let local = [
-        (LOCAL_GET_1, "p50", (true, LOCAL_GET_MS, MS), local_get),
+        (
+            LOCAL_GET_1,
+            "p50",
+            Threshold::at_most(LOCAL_GET_MS, MS),
+            local_get,
+        ),
         (
             LOCAL_GET_64,
             "server CPU",
-            (true, LOCAL_GET_CPU_US, "us/op"),
+            Threshold::at_most(LOCAL_GET_CPU_US, "us/op"),
             cpu(LOCAL_GET_64),
         ),
         (
             LOCAL_PUT_256,
             "throughput",
-            (false, LOCAL_PUTS, "/s"),
+            Threshold::at_least(LOCAL_PUTS, "/s"),
             puts(Database::Hansa),
         ),
         (
             LOCAL_PUT_256,
             "server CPU",
-            (true, LOCAL_PUT_CPU_US, "us/op"),
+            Threshold::at_most(LOCAL_PUT_CPU_US, "us/op"),
             cpu(LOCAL_PUT_256),
         ),
         (
             LOCAL_PUT_256,
             "throughput for each put of etcd (--target hansa,etcd)",
-            (false, PUTS_PER_ETCD, TIMES),
+            Threshold::at_least(PUTS_PER_ETCD, TIMES),
             ratio,
         ),
     ];
     for (series, what, bound, measured) in local {
         let name = format!("{series}: {what}");
         // What compares needs both runs.
-        let sync = sync(series).filter(|_| bound.2 != TIMES || measured.is_some());
+        let sync = sync(series).filter(|_| bound.unit != TIMES || measured.is_some());
         bars.push(Bar::new(name, bound, measured, sync));
     }
     bars.extend(hansa(MEMORY).into_iter().flat_map(keeping_bars));
@@ -450,7 +483,7 @@ pub fn judge(setup: &Setup, runs: &[Run]) -> Vec<Bar> {
     let name = "all series: operations that failed".to_owned();
     bars.push(Bar::new(
         name,
-        (true, 0.0, "ops"),
+        Threshold::at_most(0.0, "ops"),
         Some(failed as f64),
         None,
     ));
@@ -466,7 +499,7 @@ fn keeping_bars(run: &Run) -> [Bar; 2] {
         let most = nodes.iter().max().map(|bytes| *bytes as f64 / 1e6);
         let name = format!("{MEMORY}: {what} of a node");
         // How fast the disk is has no part in it.
-        let mut bar = Bar::new(name, (true, bound, "MB"), most, None);
+        let mut bar = Bar::new(name, Threshold::at_most(bound, "MB"), most, None);
         if read < all {
             bar.verdict = Verdict::Undecided {
                 why: format!("only {read} of {all} reads succeeded in time"),
@@ -500,7 +533,7 @@ fn far_bars<'a>(setup: &Setup, hansa: impl Fn(&'static str) -> Option<&'a Run>) 
             let p50 = run.and_then(|run| run.row(kind, &region_name)?.p50_ms);
             bars.push(Bar::new(
                 format!("{series}: p50 in {region_name}"),
-                (true, limit * trips + over, MS),
+                Threshold::at_most(limit * trips + over, MS),
                 p50,
                 run.map(|run| run.sync_p50_ms),
             ));
@@ -513,7 +546,7 @@ fn far_bars<'a>(setup: &Setup, hansa: impl Fn(&'static str) -> Option<&'a Run>) 
         let spreads = spreads.filter_map(|row| Some(row.p99_ms? - row.p50_ms?));
         bars.push(Bar::new(
             format!("{series}: p99 - p50, the worst region"),
-            (true, SPREAD_MS, MS),
+            Threshold::at_most(SPREAD_MS, MS),
             spreads.reduce(f64::max),
             run.map(|run| run.sync_p50_ms),
         ));
@@ -582,7 +615,8 @@ mod tests {
 
     #[test]
     fn a_slow_disk_excuses_what_is_missed_and_says_so() {
-        let latency = |measured, sync| verdict((true, 95.0, MS), Some(measured), Some(sync));
+        let latency =
+            |measured, sync| verdict(Threshold::at_most(95.0, MS), Some(measured), Some(sync));
         let slow = latency(99.0, 2.0);
         let Verdict::Undecided { why } = slow else {
             panic!("{slow:?}");
@@ -595,7 +629,11 @@ mod tests {
             (false, 90_000),
             "no disk explains that"
         );
-        let puts = verdict((false, 20_000.0, "/s"), Some(9_000.0), Some(2.0));
+        let puts = verdict(
+            Threshold::at_least(20_000.0, "/s"),
+            Some(9_000.0),
+            Some(2.0),
+        );
         assert!(matches!(puts, Verdict::Undecided { .. }), "{puts:?}");
     }
 

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use hansa_jepsen_cluster::target::Target as _;
 use serde::Serialize;
 
-use super::bars::Bar;
+use super::bars::{Bar, Threshold};
 use super::document::{Facts, VERSION};
 use super::gaps::Fault;
 use super::keys::Place;
@@ -93,10 +93,13 @@ impl Bench {
         self.peer.lose(CUT, Fault::BlackHoled).await?;
         let measured = load::measure(load, &self.connections, &self.generator, || (0.0, 0.0));
         let run = Run::of(
-            (self.database, "cut"),
-            (&self.setup, load),
+            self.database,
+            "cut",
+            &self.setup,
+            load,
             &measured.await?,
-            (std::time::Duration::ZERO, self.peer.usage().await),
+            std::time::Duration::ZERO,
+            self.peer.usage().await,
         );
         let before = self.peer.crossed(CUT).await?;
         let healed = Instant::now();
@@ -133,7 +136,7 @@ impl Bench {
             disk_bytes: run.disk_bytes,
             bars: vec![Bar::new(
                 name,
-                (true, TIMES_MAX, "times"),
+                Threshold::at_most(TIMES_MAX, "times"),
                 Some(times),
                 None,
             )],

@@ -93,7 +93,8 @@ impl Tally {
     pub(super) fn note(
         &mut self,
         what: (Kind, Level),
-        (from, to): (Instant, Instant),
+        from: Instant,
+        to: Instant,
         outcome: Result<(), String>,
         window: Window,
     ) {
@@ -134,7 +135,7 @@ impl Tally {
                 // What is local pays no link.
                 Level::Eventual | Level::Session => Duration::ZERO,
             });
-            Row::of(*what, cell, (region, limit, seconds))
+            Row::of(*what, cell, region, limit, seconds)
         };
         self.cells.iter().map(row).collect()
     }
@@ -180,7 +181,9 @@ impl Row {
     fn of(
         (operation, level): (Kind, Level),
         cell: &Cell,
-        (region, limit, seconds): (&str, Option<Duration>, f64),
+        region: &str,
+        limit: Option<Duration>,
+        seconds: f64,
     ) -> Row {
         let ms = |us: u64| us as f64 / 1000.0;
         let at = |quantile: f64| {
@@ -254,13 +257,13 @@ mod tests {
         let mut whole = Tally::default();
         for took in 1..=1000 {
             let from = window.begin;
-            let times = (from, from + ms(took));
+            let to = from + ms(took);
             let outcome = || match took % 100 {
                 0 => Err("TIMEOUT".to_owned()),
                 _ => Ok(()),
             };
-            parts[usize::from(took % 3 == 0)].note(WHAT, times, outcome(), window);
-            whole.note(WHAT, times, outcome(), window);
+            parts[usize::from(took % 3 == 0)].note(WHAT, from, to, outcome(), window);
+            whole.note(WHAT, from, to, outcome(), window);
         }
         let mut merged = Tally::default();
         parts.iter().for_each(|part| merged.add(part));
@@ -300,14 +303,9 @@ mod tests {
         let window = window();
         let mut tally = Tally::default();
         let early = window.begin.checked_sub(ms(5)).unwrap();
-        tally.note(WHAT, (early, window.begin + ms(1)), Ok(()), window);
-        tally.note(
-            WHAT,
-            (window.end - ms(1), window.end + ms(1)),
-            Ok(()),
-            window,
-        );
-        tally.note(WHAT, (window.end, window.end + ms(1)), Ok(()), window);
+        tally.note(WHAT, early, window.begin + ms(1), Ok(()), window);
+        tally.note(WHAT, window.end - ms(1), window.end + ms(1), Ok(()), window);
+        tally.note(WHAT, window.end, window.end + ms(1), Ok(()), window);
         let row = tally.rows("all", None, 10.0).remove(0);
         assert_eq!(row.count, 1, "due inside");
         assert_eq!(tally.ended(), 1, "ended inside");
@@ -320,8 +318,13 @@ mod tests {
         let window = window();
         let mut tally = Tally::default();
         for reason in 0..100 {
-            let times = (window.begin, window.begin);
-            tally.note(WHAT, times, Err(format!("R{reason}")), window);
+            tally.note(
+                WHAT,
+                window.begin,
+                window.begin,
+                Err(format!("R{reason}")),
+                window,
+            );
         }
         let row = tally.rows("us", Some(ms(90)), 1.0).remove(0);
         assert_eq!(row.reasons.len(), REASONS_MAX + 1);

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use super::bars::{Bar, MS};
+use super::bars::{Bar, MS, Threshold};
 use super::load::{self, Load};
 use super::machine;
 use super::mix::Kind;
@@ -123,7 +123,7 @@ pub fn bars(losses: &[Loss]) -> Vec<Bar> {
                         fault.name(),
                         operation.name()
                     ),
-                    (true, GAP_MS, MS),
+                    Threshold::at_most(GAP_MS, MS),
                     loss.and_then(|it| it.longest_ms(operation, written_there)),
                     loss.map(|it| it.sync_p50_ms),
                 ));
@@ -208,7 +208,7 @@ impl Bench {
         let ended = ended.lock().unwrap_or_else(PoisonError::into_inner);
         let spec = self.setup.spec();
         let gaps = left
-            .flat_map(|region| gaps_of(&ended, (region, &spec.region_name(region)), (begun, over)));
+            .flat_map(|region| gaps_of(&ended, region, &spec.region_name(region), (begun, over)));
         Ok(Loss {
             target: self.database,
             fault,
@@ -227,7 +227,7 @@ impl Bench {
             let took = self.generator.spawn(async move {
                 let begun = Instant::now();
                 for key in 0..PROBES {
-                    let asked = load.asked((Kind::Put, Level::Strong), key, 0);
+                    let asked = load.asked(Kind::Put, Level::Strong, key, 0);
                     node.client().ask(&asked).await?;
                 }
                 Ok::<Duration, String>(begun.elapsed())
@@ -268,7 +268,7 @@ impl Asking {
             written_there = !written_there;
             for operation in [Kind::Get, Kind::Put] {
                 let key = self.key(written_there, &mut random);
-                let asked = self.load.asked((operation, Level::Strong), key, 0);
+                let asked = self.load.asked(operation, Level::Strong, key, 0);
                 let mut client = self.connection.client();
                 let (ended, region) = (self.ended.clone(), self.region);
                 under_way.spawn(async move {
@@ -303,7 +303,7 @@ impl Asking {
 }
 
 /// The gaps of both operations in one region, for all keys and for those of the lost region.
-fn gaps_of(ended: &[Ended], (region, name): (usize, &str), span: (Instant, Instant)) -> Vec<Gap> {
+fn gaps_of(ended: &[Ended], region: usize, name: &str, span: (Instant, Instant)) -> Vec<Gap> {
     let mut out = Vec::new();
     for operation in [Kind::Get, Kind::Put] {
         for written_there in [false, true] {
@@ -454,7 +454,7 @@ mod tests {
         };
         let mut ended: Vec<Ended> = (0..100).map(|at| one(false, at * 10, true)).collect();
         ended.extend([one(true, 600, true), one(true, 700, false)]);
-        let gaps = gaps_of(&ended, (1, "eu"), span);
+        let gaps = gaps_of(&ended, 1, "eu", span);
         let of = |written_there| {
             let mut gaps = gaps.iter().filter(|it| it.operation == Kind::Get);
             gaps.find(|it| it.written_there == written_there).unwrap()
@@ -466,11 +466,7 @@ mod tests {
             (1, 1, 101)
         );
         assert_eq!(of(true).slowest_ms, Some(600.0));
-        assert!(
-            gaps_of(&ended, (2, "ap"), span)
-                .iter()
-                .all(|it| it.done == 0)
-        );
+        assert!(gaps_of(&ended, 2, "ap", span).iter().all(|it| it.done == 0));
     }
 
     #[test]

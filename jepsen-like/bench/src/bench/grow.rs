@@ -24,7 +24,7 @@ use hansa_jepsen_cluster::cluster::Spec;
 use hansa_jepsen_cluster::target::Target as _;
 use hansa_jepsen_cluster::target::hansa::HansaTarget;
 
-use super::bars::Bar;
+use super::bars::{Bar, Threshold};
 use super::document::{Facts, VERSION};
 use super::figures::median;
 use super::peer::Setup;
@@ -96,7 +96,10 @@ pub async fn grow(setup: &Setup, facts: Facts, grow: Grow) -> Result<Document> {
     let (before, during) = (steady.before, steady.during);
     let bar = |name: &str, bound, measured| Bar::new(name.to_owned(), bound, Some(measured), None);
     let times = |of: fn(&Writes) -> f64| of(&during) / of(&before);
-    let (at_most, at_least) = (|it| (true, it, "times"), |it| (false, it, "times"));
+    let (at_most, at_least) = (
+        |it| Threshold::at_most(it, "times"),
+        |it| Threshold::at_least(it, "times"),
+    );
     let speeds = copies.iter().map(|it| it.backup_seconds / it.copy_seconds);
     let bars = vec![
         bar("p99 in moves", at_most(3.0), times(|it| it.p99_ms)),
@@ -104,7 +107,7 @@ pub async fn grow(setup: &Setup, facts: Facts, grow: Grow) -> Result<Document> {
         bar("rate in moves", at_least(0.9), times(|it| it.per_second)),
         bar(
             "failed in moves",
-            (true, 0.0, "writes"),
+            Threshold::at_most(0.0, "writes"),
             during.failed as f64,
         ),
         bar(

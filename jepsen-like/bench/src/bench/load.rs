@@ -123,7 +123,7 @@ impl Load {
     }
 
     /// One operation on a key.
-    pub(super) fn asked(&self, (kind, level): (Kind, Level), key: u64, rows: u32) -> Asked {
+    pub(super) fn asked(&self, kind: Kind, level: Level, key: u64, rows: u32) -> Asked {
         Asked {
             kind,
             level,
@@ -206,7 +206,7 @@ impl Shared {
             _ => keys.draw(random),
         };
         let rows = random.between(1, keys::ROWS) as u32;
-        Some(load.asked((kind, level), key, rows))
+        Some(load.asked(kind, level, key, rows))
     }
 
     fn note(&self, region: usize, asked: &Asked, from: Instant, outcome: Result<(), String>) {
@@ -216,7 +216,7 @@ impl Shared {
         let tally = self.tallies[region].lock();
         let mut tally = tally.unwrap_or_else(PoisonError::into_inner);
         let what = (asked.kind, asked.level);
-        tally.note(what, (from, Instant::now()), outcome, self.window);
+        tally.note(what, from, Instant::now(), outcome, self.window);
     }
 }
 
@@ -304,8 +304,7 @@ pub(super) async fn fill_again(
             let next = Arc::new(AtomicU64::new(0));
             for writer in 0..WRITERS {
                 let asker = nodes[writer % nodes.len()].client();
-                let keys = (next.clone(), round);
-                let work = write_all(asker, load.clone(), (region, kind), keys);
+                let work = write_all(asker, load.clone(), region, kind, next.clone(), round);
                 writers.push(generator.spawn(work));
             }
         }
@@ -320,8 +319,10 @@ pub(super) async fn fill_again(
 async fn write_all(
     mut asker: Asker,
     load: Arc<Load>,
-    (region, kind): (usize, Kind),
-    (next, round): (Arc<AtomicU64>, u64),
+    region: usize,
+    kind: Kind,
+    next: Arc<AtomicU64>,
+    round: u64,
 ) -> Result<()> {
     loop {
         let key = next.fetch_add(1, Ordering::Relaxed);
@@ -331,7 +332,7 @@ async fn write_all(
         if load.writer(key) != region {
             continue;
         }
-        let mut asked = load.asked((kind, load.first_level()), key, 0);
+        let mut asked = load.asked(kind, load.first_level(), key, 0);
         if round > 0 {
             asked.value = keys::value(key + round * KEYS_MAX, load.value_bytes);
         }
@@ -368,7 +369,7 @@ pub(super) async fn measure(
         let mut waiting = None;
         if let Some(rate) = load.rate.filter(|_| count > 0) {
             let schedule = Schedule::new(rate * count as f64 / all as f64, !seed);
-            let (dispatcher, due) = Dispatcher::start(schedule, (begin, shared.window.end))?;
+            let (dispatcher, due) = Dispatcher::start(schedule, begin, shared.window.end)?;
             dispatchers.push((dispatcher, due.clone()));
             waiting = Some(due);
         }

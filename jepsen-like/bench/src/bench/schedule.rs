@@ -75,7 +75,8 @@ impl Dispatcher {
     /// When the thread can not be started.
     pub(super) fn start(
         schedule: Schedule,
-        (begin, end): (Instant, Instant),
+        begin: Instant,
+        end: Instant,
     ) -> Result<(Dispatcher, Due)> {
         let (give, take) = mpsc::channel(WAITING_MAX);
         let refused = Arc::new(AtomicU64::new(0));
@@ -141,7 +142,7 @@ mod tests {
             .take_while(|due| *due < end)
             .collect();
         let schedule = Schedule::new(1000.0, 5);
-        let (dispatcher, due) = Dispatcher::start(schedule, (begin, end)).unwrap();
+        let (dispatcher, due) = Dispatcher::start(schedule, begin, end).unwrap();
         let mut taken = Vec::new();
         for _ in 0..planned.len() / 2 {
             let at = due.next().await.unwrap();

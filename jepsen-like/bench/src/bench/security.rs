@@ -71,16 +71,16 @@ pub async fn compare(setup: &Setup, facts: Facts, count: u64, time: Duration) ->
     stop(clusters).await?;
     let mut document = Document::new(facts, rounds);
     for pair in [["put, secured", "put"], ["get, secured", "get"]] {
-        document.add_bar(("throughput", |it| it.per_second), pair, 0.9);
-        document.add_bar(("p50", |it| it.p50_ms), pair, 1.1);
+        document.add_bar("throughput", |it| it.per_second, pair, 0.9);
+        document.add_bar("p50", |it| it.p50_ms, pair, 1.1);
     }
     for (pair, bound) in [
         (["put, encrypted", "put"], 1.05),
         (["get, a subject's", "get, encrypted"], 1.2),
     ] {
-        document.add_bar(("server CPU", |it| it.cpu_us), pair, bound);
+        document.add_bar("server CPU", |it| it.cpu_us, pair, bound);
     }
-    document.add_bar(("p99", |it| it.p99_ms), [MODEST[1], MODEST[0]], 1.1);
+    document.add_bar("p99", |it| it.p99_ms, [MODEST[1], MODEST[0]], 1.1);
     Ok(document)
 }
 
@@ -105,7 +105,8 @@ impl Cluster {
                 let client = crowd.spawn(builder.build()).await??;
                 let greedy = |_| {
                     crowd.spawn(ask(
-                        (0, client.clone()),
+                        0,
+                        client.clone(),
                         GETS,
                         Some(Instant::now() + PATIENCE + time),
                     ))
@@ -113,7 +114,7 @@ impl Cluster {
                 tasks.extend((0..FULL_PIPES[1]).map(greedy));
             }
             let (cpu, began) = (self.cpu(), Instant::now());
-            let times = ask((0, self.clients[0].clone()), GETS, Some(began + time)).await?;
+            let times = ask(0, self.clients[0].clone(), GETS, Some(began + time)).await?;
             ensure!(
                 tasks.iter().all(|it| !it.is_finished()),
                 "the benchmark could not keep the Pipe streams saturated"

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use self::readers::Writer;
-use super::bars::Bar;
+use super::bars::{Bar, Threshold};
 use super::document::{Facts, VERSION};
 use super::figures::median;
 use super::peer::{Database, Peer, Setup};
@@ -154,7 +154,11 @@ fn bars(measured: &BTreeMap<&str, Measured>) -> Vec<Bar> {
     let bar = |(name, at_most, bound, times): (&str, bool, f64, Option<f64>)| {
         Some(Bar::new(
             name.to_owned(),
-            (at_most, bound, "times"),
+            Threshold {
+                at_most,
+                bound,
+                unit: "times",
+            },
             Some(times?),
             None,
         ))

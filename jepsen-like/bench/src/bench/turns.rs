@@ -12,7 +12,7 @@ use hansa_jepsen_cluster::target::Target as _;
 use hansa_jepsen_cluster::target::hansa::HansaTarget;
 use serde::Serialize;
 
-use super::bars::Bar;
+use super::bars::{Bar, Threshold};
 use super::document::{Facts, VERSION};
 use super::figures::median;
 use super::machine;
@@ -89,7 +89,8 @@ impl Document {
     /// A figure of one load for each that another one has: at most `bound` where that is above 1, else at least.
     pub(super) fn add_bar(
         &mut self,
-        (what, figure): (&str, fn(&Figures) -> f64),
+        what: &str,
+        figure: fn(&Figures) -> f64,
         [one, other]: [&str; 2],
         bound: f64,
     ) {
@@ -98,7 +99,11 @@ impl Document {
         let name = format!("{what} of `{one}` to `{other}`");
         self.bars.push(Bar::new(
             name,
-            (bound > 1.0, bound, "times"),
+            Threshold {
+                at_most: bound > 1.0,
+                bound,
+                unit: "times",
+            },
             Some(ratio),
             None,
         ));
@@ -229,7 +234,7 @@ impl Cluster {
             .take(CLIENTS * self.clients.len())
             .cloned()
             .enumerate();
-        let tasks = clients.map(|client| tokio::spawn(ask(client, asked, until)));
+        let tasks = clients.map(|(number, client)| tokio::spawn(ask(number, client, asked, until)));
         let times: Vec<Vec<f64>> = try_join_all(tasks)
             .await?
             .into_iter()
@@ -240,7 +245,8 @@ impl Cluster {
 
 /// One client, one operation after the other, until a moment or else once for each key; how long each took, milliseconds.
 pub(super) async fn ask(
-    (number, client): (usize, Client),
+    number: usize,
+    client: Client,
     (keyspace, level, writes): Asked,
     until: Option<Instant>,
 ) -> Result<Vec<f64>> {

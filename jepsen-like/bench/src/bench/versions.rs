@@ -69,7 +69,7 @@ pub async fn compare(
     let mut document = Document::new(facts, rounds);
     for pair in LOADS {
         let names = [pair[NOW].0, pair[BEFORE].0];
-        document.add_bar(("throughput", |it| it.per_second), names, TIMES_MIN);
+        document.add_bar("throughput", |it| it.per_second, names, TIMES_MIN);
     }
     Ok(document)
 }

@@ -210,8 +210,10 @@ pub(super) fn command() -> String {
 async fn one(
     database: Database,
     name: &str,
-    (setup, load): (&Setup, &Load),
-    (generator, until): (&Handle, Instant),
+    setup: &Setup,
+    load: &Load,
+    generator: &Handle,
+    until: Instant,
 ) -> Result<Option<Run>> {
     if Instant::now() >= until {
         return Ok(None);
@@ -305,7 +307,7 @@ impl BenchArgs {
         let mut runs = Vec::new();
         for database in &self.target {
             let far = Instant::now() + Duration::from_secs(2 * SECONDS_MAX);
-            let run = one(*database, "load", (setup, &load), (generator, far)).await?;
+            let run = one(*database, "load", setup, &load, generator, far).await?;
             runs.extend(run);
         }
         let all: Vec<&Run> = runs.iter().collect();
@@ -349,7 +351,7 @@ impl BenchArgs {
         let until = Instant::now() + Duration::from_secs(self.within);
         for (value, target, setup, load) in plan {
             let name = sweep.load_name(value);
-            let run = one(target, &name, (&setup, &load), (generator, until)).await?;
+            let run = one(target, &name, &setup, &load, generator, until).await?;
             match run {
                 Some(run) => {
                     eprintln!("measured: {name} of {}", target.name());

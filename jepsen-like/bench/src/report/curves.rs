@@ -143,8 +143,8 @@ fn draw(title: &str, id: &str, lines: &[Line<'_>]) -> String {
         words::micros((least_ms * 1000.0) as u64),
         words::micros((most_ms * 1000.0) as u64),
     );
-    let size = (WIDTH, TOP + HEIGHT + BOTTOM);
-    svg(("plot", id), size, (title, &description), &inner)
+    let height = TOP + HEIGHT + BOTTOM;
+    svg("plot", id, WIDTH, height, title, &description, &inner)
 }
 
 /// A tick of the lower axis.

@@ -161,8 +161,16 @@ fn draw(what: &What, dimension: &str, lines: &BTreeMap<&str, Vec<(u64, f64)>>) -
         "The horizontal axis shows {dimension} on a logarithmic scale; the highest value is {}.",
         amount(most)
     );
-    let size = (WIDTH, TOP + HEIGHT + BOTTOM);
-    svg(("plot", what.id), size, (what.title, &description), &inner)
+    let height = TOP + HEIGHT + BOTTOM;
+    svg(
+        "plot",
+        what.id,
+        WIDTH,
+        height,
+        what.title,
+        &description,
+        &inner,
+    )
 }
 
 /// As it stands at an axis.

@@ -156,7 +156,8 @@ fn change(state: &mut State, number: INodeNo, change: Change) -> Result<FileAttr
 
 fn write(
     state: &mut State,
-    (number, opened): (INodeNo, FileHandle),
+    number: INodeNo,
+    opened: FileHandle,
     at: u64,
     bytes: &[u8],
 ) -> Result<u32, Errno> {
@@ -370,7 +371,7 @@ impl Filesystem for Server {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        match write(&mut self.shared.lock(), (ino, opened), offset, data) {
+        match write(&mut self.shared.lock(), ino, opened, offset, data) {
             Ok(len) => reply.written(len),
             Err(error) => reply.error(error),
         }

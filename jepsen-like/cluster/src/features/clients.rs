@@ -76,7 +76,8 @@ impl App {
     pub(super) async fn connect(
         cluster: &Cluster,
         token: &str,
-        (keyspace, home): (&'static str, usize),
+        keyspace: &'static str,
+        home: usize,
         record: &Shared<Record>,
     ) -> Result<App> {
         Ok(App {

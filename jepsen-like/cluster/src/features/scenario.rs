@@ -62,9 +62,9 @@ impl<'a> Scenario<'a> {
         let cluster = target.cluster();
         let mut orders = Vec::new();
         for region in 0..LAYOUT.regions {
-            orders.push(App::connect(cluster, &app.secret, (ORDERS, region), &record).await?);
+            orders.push(App::connect(cluster, &app.secret, ORDERS, region, &record).await?);
         }
-        let patients = App::connect(cluster, &app.secret, (PATIENTS, 1), &record).await?;
+        let patients = App::connect(cluster, &app.secret, PATIENTS, 1, &record).await?;
         let mut readers = Vec::new();
         // The two stable readers also show that every replica has the writes of a step, so a later disk loss cannot destroy them.
         for (app, level) in [

@@ -102,7 +102,7 @@ pub(super) fn throughput(scene: Scene<'_>) -> String {
         words::plural((most as f64 / seconds) as u64, "operation"),
         in_words(scene.faults),
     );
-    axes.figure(scene, (&title, &description), inner)
+    axes.figure(scene, &title, &description, inner)
 }
 
 /// The latency of every operation when it ended, on a logarithmic axis.
@@ -147,7 +147,7 @@ pub(super) fn latency(scene: Scene<'_>) -> String {
         words::micros(high as u64),
         in_words(scene.faults),
     );
-    axes.figure(scene, (&title, &description), inner)
+    axes.figure(scene, &title, &description, inner)
 }
 
 /// How a client operation is drawn, and when it ended; `None` for all other lines.
@@ -267,20 +267,10 @@ impl Axes {
         out
     }
 
-    fn figure(
-        &self,
-        scene: Scene<'_>,
-        (title, description): (&str, &str),
-        inner: String,
-    ) -> String {
+    fn figure(&self, scene: Scene<'_>, title: &str, description: &str, inner: String) -> String {
         let lanes = lanes(scene.faults).len() as f64;
         let height = TOP + HEIGHT + LANE * lanes + BOTTOM;
-        svg(
-            ("plot", scene.id),
-            (WIDTH, height),
-            (title, description),
-            &inner,
-        )
+        svg("plot", scene.id, WIDTH, height, title, description, &inner)
     }
 }
 

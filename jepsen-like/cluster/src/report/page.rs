@@ -222,7 +222,7 @@ fn verdict(outcome: &Outcome, written: &Written<'_>) -> String {
         _ => "</p>",
     };
     out += &properties(outcome, &written.shown);
-    out += &facts(outcome, (ok, failed, unknown));
+    out += &facts(outcome, ok, failed, unknown);
     out += &frame::repeat(written.replay);
     let unread = &written.unread;
     if !unread.is_empty() {
@@ -274,7 +274,7 @@ fn named(rounds: impl ExactSizeIterator<Item = u32>, shown: &Shown) -> String {
     links.collect::<Vec<String>>().join(", ") + &more
 }
 
-fn facts(outcome: &Outcome, (ok, failed, unknown): (u64, u64, u64)) -> String {
+fn facts(outcome: &Outcome, ok: u64, failed: u64, unknown: u64) -> String {
     let layout = |it: &Layout| {
         format!(
             "{}, {} in each",

@@ -14,9 +14,12 @@ const LOG_TICKS_MAX: usize = 10;
 
 /// A whole SVG with its name and its description, for those who do not see it.
 pub fn svg(
-    (class, id): (&str, &str),
-    (width, height): (f64, f64),
-    (title, description): (&str, &str),
+    class: &str,
+    id: &str,
+    width: f64,
+    height: f64,
+    title: &str,
+    description: &str,
     inner: &str,
 ) -> String {
     format!(

@@ -51,7 +51,7 @@ pub(super) fn draw(id: &str, operations: &[(usize, &Record)], faults: &Faults) -
     for (process, bars) in &mut lanes {
         let rows = arrange(bars);
         let height = ROW * rows as f64 + LANE_GAP;
-        inner += &lane(*process, bars, (y, height));
+        inner += &lane(*process, bars, y, height);
         y += height;
     }
     let height = y + BOTTOM;
@@ -64,9 +64,12 @@ pub(super) fn draw(id: &str, operations: &[(usize, &Record)], faults: &Faults) -
     let description = "Each process has one lane, and each bar spans from a request to its reply. Bars are in time order but not \
      to scale. The same operations follow as text.";
     svg(
-        ("wide", id),
-        (WIDTH, height),
-        (&title, description),
+        "wide",
+        id,
+        WIDTH,
+        height,
+        &title,
+        description,
         &(behind + &inner),
     )
 }
@@ -225,7 +228,7 @@ fn arrange(bars: &mut [Bar<'_>]) -> usize {
     free.len()
 }
 
-fn lane(process: u64, bars: &[Bar<'_>], (y, height): (f64, f64)) -> String {
+fn lane(process: u64, bars: &[Bar<'_>], y: f64, height: f64) -> String {
     let name = match bars.first().map(|bar| bar.record.op) {
         Some(Op::Final) => "final reads".to_owned(),
         Some(Op::Digest) => "digests".to_owned(),

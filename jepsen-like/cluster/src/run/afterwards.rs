@@ -23,7 +23,8 @@ pub(super) async fn serve<T: Target>(
     levels: Levels,
     prefix: &str,
     spoilt: &BTreeSet<NodeIndex>,
-    (clock, deadline): (RunClock, Duration),
+    clock: RunClock,
+    deadline: Duration,
 ) -> anyhow::Result<(Vec<Record>, Vec<Finding>)> {
     let (mut records, mut findings) = (Vec::new(), Vec::new());
     let whole = (0..target.layout().nodes()).filter(|node| !spoilt.contains(node));

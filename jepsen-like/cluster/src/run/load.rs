@@ -31,8 +31,11 @@ pub(super) struct Desk {
 impl Desk {
     pub(super) fn new(
         options: &Options,
-        (recipe, mix): (Recipe, Mix),
-        (layout, clock, until): (Layout, RunClock, Duration),
+        recipe: Recipe,
+        mix: Mix,
+        layout: Layout,
+        clock: RunClock,
+        until: Duration,
         prefix: &str,
     ) -> Desk {
         Desk {

@@ -271,13 +271,13 @@ impl<'a> Bench<'a> {
         for node in nodes {
             target.act(Action::Disk(node, Disk::Slow(slow))).await?;
         }
-        let (options, cell) = (&self.options, (&self.candidate.cell, ROUND));
+        let (options, cell) = (&self.options, &self.candidate.cell);
         let Some((stage, recipe)) = &self.candidate.stage else {
-            return round::play(options, number, cell, target).await;
+            return round::play(options, number, cell, ROUND, target).await;
         };
         let plan = Plan::staged(target.layout(), stage.clone());
         let random = super::random_of(options.seed, number);
-        round::play_plan(options, number, cell, (plan, *recipe, random), target).await
+        round::play_plan(options, number, cell, ROUND, plan, *recipe, random, target).await
     }
 
     /// A cluster that does not start shows that a rule is broken, unless none is.

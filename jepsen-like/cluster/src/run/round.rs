@@ -29,20 +29,14 @@ const FINALS_WITHIN: Duration = Duration::from_secs(60);
 pub(super) async fn play<T: Target>(
     options: &Options,
     number: u32,
-    (cell, load): (&Cell, Duration),
+    cell: &Cell,
+    load: Duration,
     target: &mut T,
 ) -> anyhow::Result<Round> {
     let mut random = random_of(options.seed, number);
     let plan = Plan::new(target.layout(), &cell.nemeses, options.round, &mut random);
     let recipe = cell.workload.recipe();
-    play_plan(
-        options,
-        number,
-        (cell, load),
-        (plan, recipe, random),
-        target,
-    )
-    .await
+    play_plan(options, number, cell, load, plan, recipe, random, target).await
 }
 
 /// As [`play`], with this plan and these operations; what else varies is drawn from `random`.
@@ -52,19 +46,24 @@ pub(super) async fn play<T: Target>(
 pub(super) async fn play_plan<T: Target>(
     options: &Options,
     number: u32,
-    (cell, load): (&Cell, Duration),
-    (plan, recipe, mut random): (Plan, Recipe, Random),
+    cell: &Cell,
+    load: Duration,
+    plan: Plan,
+    recipe: Recipe,
+    mut random: Random,
     target: &mut T,
 ) -> anyhow::Result<Round> {
     let layout = target.layout();
     let clock = RunClock::start();
-    let recipe = (recipe, cell.levels.mix());
+    let mix = cell.levels.mix();
     let prefix = format!("{}r{number}-", options.prefix);
-    let desk = Arc::new(Desk::new(options, recipe, (layout, clock, load), &prefix));
+    let desk = Arc::new(Desk::new(
+        options, recipe, mix, layout, clock, load, &prefix,
+    ));
     let clients = load::start(target, &desk, options.clients_per_node, &mut random)?;
     // The seed's faults are the same ones whatever the load is, only closer together.
     let pressed = load.as_secs_f64() / options.round.as_secs_f64().max(f64::MIN_POSITIVE);
-    let struck = strikes::carry_out(&plan, target, &desk, (clock, load, pressed)).await;
+    let struck = strikes::carry_out(&plan, target, &desk, clock, load, pressed).await;
     let mut round = Round::new(number, cell, layout, &struck);
     round.load_ms = u64::try_from(load.as_millis()).unwrap_or(u64::MAX);
     let (findings, settled) = heal_and_settle(options, target, clients, &desk, clock).await;
@@ -72,9 +71,15 @@ pub(super) async fn play_plan<T: Target>(
     round.settled_ms = settled;
     // Where something is wrong already, nothing is learned from more of it.
     if round.is_clean() {
-        let times = (clock, options.deadline);
-        let (records, findings) =
-            afterwards::serve(target, cell.levels, &prefix, &struck.spoilt(), times).await?;
+        let (records, findings) = afterwards::serve(
+            target,
+            cell.levels,
+            &prefix,
+            &struck.spoilt(),
+            clock,
+            options.deadline,
+        )
+        .await?;
         records.into_iter().for_each(|record| desk.record(record));
         round.findings.extend(findings);
         // What was just written has to arrive everywhere before the final state is read.

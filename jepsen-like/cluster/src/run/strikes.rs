@@ -95,10 +95,12 @@ pub(super) async fn carry_out<T: Target>(
     plan: &Plan,
     target: &mut T,
     desk: &Desk,
-    (clock, until, pressed): (RunClock, Duration, f64),
+    clock: RunClock,
+    until: Duration,
+    pressed: f64,
 ) -> Struck {
     let mut gauge = Gauge::new(until);
-    let struck = strike(plan, target, desk, (clock, until, pressed), &mut gauge).await;
+    let struck = strike(plan, target, desk, clock, until, pressed, &mut gauge).await;
     gauge.wait(target, desk, clock, until).await;
     struck
 }
@@ -107,7 +109,9 @@ async fn strike<T: Target>(
     plan: &Plan,
     target: &mut T,
     desk: &Desk,
-    (clock, until, pressed): (RunClock, Duration, f64),
+    clock: RunClock,
+    until: Duration,
+    pressed: f64,
     gauge: &mut Gauge,
 ) -> Struck {
     let layout = target.layout();

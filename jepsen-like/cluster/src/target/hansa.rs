@@ -294,9 +294,8 @@ impl Target for HansaTarget {
     }
 
     async fn finals(&mut self, keys: &[String], clock: RunClock) -> Vec<Record> {
-        let nodes = (&self.seats[..], self.cluster.layout());
-        let admins = (&mut self.admins, &urls(&self.cluster)[..]);
-        finals::all(nodes, admins, keys, clock).await
+        let (layout, urls) = (self.cluster.layout(), urls(&self.cluster));
+        finals::all(&self.seats, layout, &mut self.admins, &urls, keys, clock).await
     }
 
     async fn probes(&mut self) -> BTreeMap<String, u64> {

@@ -143,7 +143,8 @@ impl World {
     pub(super) fn on_combined(
         &mut self,
         at: usize,
-        (from, round): (usize, u64),
+        from: usize,
+        round: u64,
         ballot: Ballot,
         combined: Combined,
     ) {

@@ -131,12 +131,7 @@ impl World {
             }
             Ok(Taken::Executed(executed)) => {
                 self.nodes[at].slot = slot;
-                self.name_calls(
-                    ballot,
-                    parent,
-                    &executed.value,
-                    (&calls, &executed.outcomes),
-                );
+                self.name_calls(ballot, parent, &executed.value, &calls, &executed.outcomes);
                 let made = Delegated {
                     vote: group.vote,
                     ballot,

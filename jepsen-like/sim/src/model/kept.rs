@@ -42,7 +42,7 @@ impl World {
         }
         self.counts.kept += 1;
         let next = self.fresh_ballot(at);
-        self.propose(at, (ballot, next), base);
+        self.propose(at, ballot, next, base);
         true
     }
 }

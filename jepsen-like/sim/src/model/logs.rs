@@ -18,7 +18,8 @@ impl World {
         &mut self,
         at: usize,
         hlc: Hlc,
-        (state, chosen): (State, Ballot),
+        state: State,
+        chosen: Ballot,
         deps: Context,
     ) {
         let change = Change {
@@ -110,7 +111,7 @@ impl World {
         self.trace.note(self.now, (b'V', at, k), || {
             format!("client {client} writes eventually at n{at}: write {k}")
         });
-        self.append(at, hlc, (state, Ballot::ZERO), deps);
+        self.append(at, hlc, state, Ballot::ZERO, deps);
     }
 
     /// A client's own eventual writes that a node has applied, as bits.

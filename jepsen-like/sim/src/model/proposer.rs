@@ -245,7 +245,7 @@ impl World {
             }
             Body::Delegated(group) if proposing => self.on_delegated(at, group),
             Body::Combined(ballot, combined) => {
-                self.on_combined(at, (from, answer.round), ballot, combined);
+                self.on_combined(at, from, answer.round, ballot, combined);
             }
             Body::Accepted(ballot, along) if proposing => {
                 self.on_accepted(at, from, ballot, along);
@@ -274,7 +274,7 @@ impl World {
         if let Some(own) = self.eventual_beyond(at, Some(&base.value)) {
             base.absorb(&own, self.rules);
         }
-        self.propose(at, (ballot, ballot.following()), base);
+        self.propose(at, ballot, ballot.following(), base);
     }
 
     pub(super) fn place(&mut self, at: usize, ballot: Ballot) -> Place {
@@ -290,7 +290,7 @@ impl World {
     }
 
     /// A quorum has promised: applies the group to what it reported and asks for acceptance, and for the next ballot.
-    pub(super) fn propose(&mut self, at: usize, (ballot, next): (Ballot, Ballot), mut base: Base) {
+    pub(super) fn propose(&mut self, at: usize, ballot: Ballot, next: Ballot, mut base: Base) {
         let Some(group) = &mut self.nodes[at].coordinator.group else {
             return;
         };
@@ -336,7 +336,7 @@ impl World {
             let value = describe_value(Some(&value));
             format!("n{at} proposes {ballot} from {parent}, calls {calls:?}: {value}")
         });
-        self.name_calls(ballot, parent, &value, (&calls, &outcomes));
+        self.name_calls(ballot, parent, &value, &calls, &outcomes);
         Proposal {
             ballot,
             value,
@@ -353,7 +353,8 @@ impl World {
         ballot: Ballot,
         parent: Ballot,
         value: &Arc<StrongValue>,
-        (calls, outcomes): (&[usize], &[Outcome]),
+        calls: &[usize],
+        outcomes: &[Outcome],
     ) {
         let mut done = BTreeSet::new();
         for (call, outcome) in calls.iter().zip(outcomes) {
@@ -437,7 +438,7 @@ impl World {
         if let Some(state) = value.state.clone() {
             let hlc = self.tick(at);
             context.raise(self.nodes[at].region, hlc);
-            self.append(at, hlc, (state, ballot), value.deps.clone());
+            self.append(at, hlc, state, ballot, value.deps.clone());
         }
         context
     }

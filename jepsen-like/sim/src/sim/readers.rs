@@ -220,7 +220,8 @@ impl Readers {
         let shares = Shares::of(
             world,
             reader.at,
-            (reader.keyspace, reader.level),
+            reader.keyspace,
+            reader.level,
             room.is_multiple_of(2),
         )?;
         let cursor = reader

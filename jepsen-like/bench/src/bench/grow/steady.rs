@@ -98,7 +98,7 @@ async fn grow_and_shrink(cluster: &mut Elastic, grow: Grow) -> Result<Steady> {
     let clients = firsts.flat_map(|it| std::iter::repeat_n(it.clone(), grow.clients));
     let writers = clients
         .enumerate()
-        .map(|it| tokio::spawn(write(it, stopped.clone())));
+        .map(|(number, client)| tokio::spawn(write(number, client, stopped.clone())));
     let writers: Vec<_> = writers.collect();
     sleep(WARM_UP).await;
     let began = Instant::now();
@@ -118,7 +118,7 @@ async fn grow_and_shrink(cluster: &mut Elastic, grow: Grow) -> Result<Steady> {
 }
 
 /// One client, one write after the other, until the sender of `stopped` is gone.
-async fn write((number, client): (usize, Client), stopped: watch::Receiver<()>) -> Vec<Write> {
+async fn write(number: usize, client: Client, stopped: watch::Receiver<()>) -> Vec<Write> {
     let mut writes = Vec::new();
     while stopped.has_changed().is_ok() {
         let key = format!("grow/{number}/{}", writes.len() % KEYS);

@@ -82,8 +82,7 @@ impl Segment {
     /// none yet.
     pub(super) fn reset_for_receiver(&self) -> Option<Vec<u8>> {
         let acknowledges = self.flags & ACK != 0;
-        let header = (self.sequence, self.acknowledged, RST | ACK);
-        acknowledges.then(|| tcp_packet(self.flow, header))
+        acknowledges.then(|| tcp_packet(self.flow, self.sequence, self.acknowledged, RST | ACK))
     }
 
     /// What tells the sender that the connection is gone, in the receiver's name.
@@ -93,17 +92,16 @@ impl Segment {
             destination: self.flow.source,
         };
         // A reset is taken only with exactly the sequence that its receiver expects.
-        let header = if self.flags & ACK != 0 {
-            (self.acknowledged, 0, RST)
+        if self.flags & ACK != 0 {
+            tcp_packet(back, self.acknowledged, 0, RST)
         } else {
-            (0, self.sequence.wrapping_add(self.length), RST | ACK)
-        };
-        tcp_packet(back, header)
+            tcp_packet(back, 0, self.sequence.wrapping_add(self.length), RST | ACK)
+        }
     }
 }
 
 /// A packet without bytes: sequence, acknowledged sequence, flags.
-fn tcp_packet(flow: Flow, (sequence, acknowledged, flags): (u32, u32, u8)) -> Vec<u8> {
+fn tcp_packet(flow: Flow, sequence: u32, acknowledged: u32, flags: u8) -> Vec<u8> {
     let total = IP_HEADER + TCP_HEADER;
     let mut ip = vec![0x45, 0, 0, total as u8, 0, 0, 0, 0, 64, PROTOCOL_TCP, 0, 0];
     ip.extend(flow.source.ip().octets());
@@ -153,7 +151,7 @@ pub(super) mod tests {
         flags: u8,
         bytes: usize,
     ) -> Vec<u8> {
-        let mut packet = tcp_packet(flow, (sequence, 900, flags));
+        let mut packet = tcp_packet(flow, sequence, 900, flags);
         packet.resize(packet.len() + bytes, 7);
         let total = packet.len() as u16;
         packet[2..4].copy_from_slice(&total.to_be_bytes());
@@ -178,7 +176,7 @@ pub(super) mod tests {
 
     #[test]
     fn a_made_packet_has_right_sums() {
-        let packet = tcp_packet(flow(), (1, 2, RST));
+        let packet = tcp_packet(flow(), 1, 2, RST);
         // A header with its right sum in it sums up to nothing.
         assert_eq!(checksum(&packet[..20], 0), 0);
         let pseudo = sum_of(&packet[12..20]) + 6 + 20;

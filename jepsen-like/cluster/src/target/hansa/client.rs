@@ -151,7 +151,8 @@ impl HansaClient {
         &mut self,
         intent: &Intent,
         naming: Naming<'_>,
-        (clock, deadline): (RunClock, Duration),
+        clock: RunClock,
+        deadline: Duration,
     ) -> Record {
         let arrived = self.arrive().await;
         let token_in = match intent.tie {
@@ -197,13 +198,13 @@ impl TargetClient for HansaClient {
             true => Naming::Fresh,
             false => Naming::Without,
         };
-        self.attempt(intent, naming, (clock, deadline)).await
+        self.attempt(intent, naming, clock, deadline).await
     }
 
     async fn repeat(&mut self, clock: RunClock, deadline: Duration) -> Option<Record> {
         let (intent, before) = self.unfinished.take()?;
         let again = Naming::Again(&before);
-        Some(self.attempt(&intent, again, (clock, deadline)).await)
+        Some(self.attempt(&intent, again, clock, deadline).await)
     }
 }
 

@@ -24,8 +24,10 @@ const READ_WITHIN: Duration = Duration::from_secs(10);
 
 /// What every region shows of these keys, and the digests of every node. `urls` say where each node listens.
 pub(super) async fn all(
-    (seats, layout): (&[Seat], Layout),
-    (admins, urls): (&mut Admins, &[Option<String>]),
+    seats: &[Seat],
+    layout: Layout,
+    admins: &mut Admins,
+    urls: &[Option<String>],
     keys: &[String],
     clock: RunClock,
 ) -> Vec<Record> {

@@ -165,8 +165,15 @@ impl Target for RemoteTarget {
     }
 
     async fn finals(&mut self, keys: &[String], clock: RunClock) -> Vec<Record> {
-        let nodes = (&self.seats[..], self.layout);
-        finals::all(nodes, (&mut self.admins, &self.urls), keys, clock).await
+        finals::all(
+            &self.seats,
+            self.layout,
+            &mut self.admins,
+            &self.urls,
+            keys,
+            clock,
+        )
+        .await
     }
 
     async fn probes(&mut self) -> BTreeMap<String, u64> {

@@ -20,7 +20,8 @@ impl<'a> Shares<'a> {
     pub(super) fn of(
         world: &'a Surroundings<'_>,
         at: NodeId,
-        (keyspace, level): (KeyspaceId, ChangeLevel),
+        keyspace: KeyspaceId,
+        level: ChangeLevel,
         gathers: bool,
     ) -> Option<Shares<'a>> {
         if let Some((node, resolved)) = world.tip(at, keyspace, level).filter(|_| !gathers) {
