@@ -35,7 +35,7 @@ pub use spec::{NODES_MAX, Spec, Wires};
 use clock::Clocks;
 use copies::Copies;
 use files::Files;
-use process::{Ended, Launch, Process};
+use process::{Launch, Process, Termination};
 
 /// How long a node may take to stop by itself; longer than it gives its own open requests.
 const STOP_WITHIN: Duration = Duration::from_secs(12);
@@ -406,20 +406,20 @@ impl Cluster {
 
     /// What is wrong with how a node ended that was told to by SIGTERM; its documented exit code is 0 then. Whose data
     /// or disk was tampered with may also refuse it.
-    fn misbehaved(&self, node: NodeIndex, ended: Ended) -> Option<String> {
+    fn misbehaved(&self, node: NodeIndex, ended: Termination) -> Option<String> {
         let slot = &self.nodes[node];
         let how = match ended {
-            Ended::Unheard => return None,
-            Ended::Itself(status) if status.success() => return None,
-            Ended::Itself(status)
+            Termination::Unheard => return None,
+            Termination::Itself(status) if status.success() => return None,
+            Termination::Itself(status)
                 if (slot.harmed || slot.doubted) && status.code() == Some(REFUSES_DATA) =>
             {
                 return None;
             }
-            Ended::Itself(status) => {
+            Termination::Itself(status) => {
                 format!("exited with {status} after SIGTERM instead of code 0")
             }
-            Ended::Killed => {
+            Termination::Killed => {
                 let seconds = STOP_WITHIN.as_secs();
                 format!("did not exit within {seconds} s of SIGTERM and was killed")
             }

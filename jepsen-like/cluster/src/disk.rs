@@ -63,9 +63,9 @@ mod state;
 mod tests;
 mod tree;
 
-use late::Late;
+use late::DelayQueue;
 use server::Server;
-use state::{Shared, State};
+use state::{SharedState, State};
 use tree::{Owner, Tree};
 
 /// When the name of a file that was synced is durable.
@@ -105,7 +105,7 @@ pub struct Counters {
 /// A mounted disk, for processes of this user only. Unmounted when dropped; when this process is killed the mount stays,
 /// and everything there fails with ENOTCONN until somebody runs `umount`.
 pub struct Disk {
-    shared: Shared,
+    shared: SharedState,
     backing: PathBuf,
     at: PathBuf,
     session: Option<BackgroundSession>,
@@ -147,8 +147,8 @@ impl Disk {
             mode: 0o755,
         };
         let tree = Tree::new(&backing, settings.entries, owner);
-        let shared = Shared::new(State::new(tree, seed, settings));
-        let late = Late::start().map_err(|error| failed(&at, error))?;
+        let shared = SharedState::new(State::new(tree, seed, settings));
+        let late = DelayQueue::start().map_err(|error| failed(&at, error))?;
         let server = Server::new(shared.clone(), late, backing.clone());
         let mut config = Config::default();
         config.mount_options = vec![

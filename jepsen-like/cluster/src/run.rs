@@ -41,7 +41,7 @@ pub use outcome::{Outcome, Round};
 
 use outcome::Finding;
 use pace::Pace;
-use strikes::Struck;
+use strikes::InjectedFaults;
 
 /// Rounds on one cluster before a fresh one takes over.
 const ROUNDS_PER_CLUSTER: u32 = 6;
@@ -103,7 +103,7 @@ pub async fn run<T: Target>(
         done.is_continued_by(&options.asked)?;
     }
     let mut deck = Deck::new(options);
-    let mut course = Course::new(options);
+    let mut course = RunState::new(options);
     for _ in &course.outcome.rounds {
         deck.draw();
     }
@@ -163,7 +163,7 @@ async fn ready<T: Target>(started: anyhow::Result<T>) -> anyhow::Result<T> {
 }
 
 /// A run so far.
-struct Course<'a> {
+struct RunState<'a> {
     options: &'a Options,
     begun: Instant,
     pace: Pace,
@@ -174,10 +174,10 @@ struct Course<'a> {
     outcome: Outcome,
 }
 
-impl Course<'_> {
-    fn new(options: &Options) -> Course<'_> {
+impl RunState<'_> {
+    fn new(options: &Options) -> RunState<'_> {
         let outcome = Outcome::new(options);
-        Course {
+        RunState {
             options,
             begun: Instant::now(),
             pace: Pace::new(options),
@@ -205,7 +205,7 @@ impl Course<'_> {
             regions: 1,
             nodes_per_region: 1,
         });
-        let mut round = Round::new(self.number(), cell, layout, &Struck::default());
+        let mut round = Round::new(self.number(), cell, layout, &InjectedFaults::default());
         let what = format!("the cluster for it cannot be started: {error:#}");
         round.findings.push(Finding::new("cluster_starts", what));
         round

@@ -132,11 +132,11 @@ pub async fn grow_old(setup: &Setup, facts: Facts, age: Age) -> Result<Document>
         shards: Some(age.shards),
         ..setup.spec()
     };
-    let mut old = Cluster::start(spec.clone()).await?;
+    let mut old = AgingCluster::start(spec.clone()).await?;
     let mut wrong = Vec::new();
     let seen = async {
         old.live(age).await?;
-        let mut new = Cluster::start(spec).await?;
+        let mut new = AgingCluster::start(spec).await?;
         let seen = look(&mut new, &mut old).await;
         wrong = new.target.stop().await;
         seen
@@ -172,7 +172,7 @@ pub async fn grow_old(setup: &Setup, facts: Facts, age: Age) -> Result<Document>
 }
 
 /// Restarts the nodes of two clusters in turn, and then leaves both alone.
-async fn look(new: &mut Cluster, old: &mut Cluster) -> Result<(State, State)> {
+async fn look(new: &mut AgingCluster, old: &mut AgingCluster) -> Result<(State, State)> {
     let (mut of_new, mut of_old) = (Vec::new(), Vec::new());
     for node in (0..new.clients.len()).cycle().take(STARTS) {
         of_new.push(new.restart(node, false).await?);
@@ -184,18 +184,18 @@ async fn look(new: &mut Cluster, old: &mut Cluster) -> Result<(State, State)> {
 }
 
 /// The cluster, and a client for each of its nodes.
-struct Cluster {
+struct AgingCluster {
     target: HansaTarget,
     clients: Vec<Client>,
     has_neighbours: bool,
 }
 
-impl Cluster {
-    async fn start(spec: Spec) -> Result<Cluster> {
+impl AgingCluster {
+    async fn start(spec: Spec) -> Result<AgingCluster> {
         let has_neighbours = spec.layout.nodes_per_region > 1;
         let target = HansaTarget::start(spec).await?;
         let clients = target.clients().cloned().collect();
-        Ok(Cluster {
+        Ok(AgingCluster {
             target,
             clients,
             has_neighbours,

@@ -37,7 +37,7 @@ impl Window {
 
 /// One operation at one level.
 #[derive(Debug, Default)]
-struct Cell {
+struct OperationStats {
     /// Microseconds, of those that succeeded. `None` before the first.
     latency: Option<Histogram<u64>>,
     /// Ended inside the window, well or not.
@@ -48,8 +48,8 @@ struct Cell {
     reasons: BTreeMap<String, u64>,
 }
 
-impl Cell {
-    fn add(&mut self, other: &Cell) {
+impl OperationStats {
+    fn add(&mut self, other: &OperationStats) {
         if let Some(theirs) = &other.latency {
             match &mut self.latency {
                 // All have the same bounds, so that nothing is refused.
@@ -85,7 +85,7 @@ impl Cell {
 /// What the clients of one region measured. Its memory is bounded by the kinds of operation, whatever the rate.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
-    cells: BTreeMap<(Kind, Level), Cell>,
+    cells: BTreeMap<(Kind, Level), OperationStats>,
 }
 
 impl Tally {
@@ -129,7 +129,7 @@ impl Tally {
 
     /// A row for each operation and level, of a region that has its limit or of all.
     pub(super) fn rows(&self, region: &str, limit: Option<Duration>, seconds: f64) -> Vec<Row> {
-        let row = |(what, cell): (&(Kind, Level), &Cell)| {
+        let row = |(what, cell): (&(Kind, Level), &OperationStats)| {
             let limit = limit.map(|limit| match what.1 {
                 Level::Strong => limit,
                 // What is local pays no link.
@@ -180,7 +180,7 @@ pub struct Row {
 impl Row {
     fn of(
         (operation, level): (Kind, Level),
-        cell: &Cell,
+        cell: &OperationStats,
         region: &str,
         limit: Option<Duration>,
         seconds: f64,

@@ -135,7 +135,7 @@ pub fn bars(losses: &[Loss]) -> Vec<Bar> {
 
 /// One operation that ended.
 #[derive(Clone, Copy, Debug)]
-struct Ended {
+struct Completion {
     region: usize,
     operation: Kind,
     written_there: bool,
@@ -184,7 +184,7 @@ impl Bench {
             let node = self.connections[region]
                 .first()
                 .context("a region has no nodes")?;
-            let due = Asking {
+            let due = RegionLoad {
                 region,
                 lost,
                 load: load.clone(),
@@ -242,15 +242,15 @@ impl Bench {
 }
 
 /// What is due in one region.
-struct Asking {
+struct RegionLoad {
     region: usize,
     lost: usize,
     load: Load,
     connection: Connection,
-    ended: Arc<Mutex<Vec<Ended>>>,
+    ended: Arc<Mutex<Vec<Completion>>>,
 }
 
-impl Asking {
+impl RegionLoad {
     /// Begins operations when they are due, until it is told to stop; returns when all have ended. There are never more
     /// than the deadline has room for.
     async fn ask(self, stopped: watch::Receiver<bool>) {
@@ -276,7 +276,7 @@ impl Asking {
                     let well = client.ask(&asked).await.is_ok();
                     let at = Instant::now();
                     let mut ended = ended.lock().unwrap_or_else(PoisonError::into_inner);
-                    ended.push(Ended {
+                    ended.push(Completion {
                         region,
                         operation,
                         written_there,
@@ -303,16 +303,16 @@ impl Asking {
 }
 
 /// The gaps of both operations in one region, for all keys and for those of the lost region.
-fn gaps_of(ended: &[Ended], region: usize, name: &str, span: (Instant, Instant)) -> Vec<Gap> {
+fn gaps_of(ended: &[Completion], region: usize, name: &str, span: (Instant, Instant)) -> Vec<Gap> {
     let mut out = Vec::new();
     for operation in [Kind::Get, Kind::Put] {
         for written_there in [false, true] {
-            let wanted = |it: &&Ended| {
+            let wanted = |it: &&Completion| {
                 it.region == region
                     && it.operation == operation
                     && (it.written_there || !written_there)
             };
-            let ended: Vec<&Ended> = ended.iter().filter(wanted).collect();
+            let ended: Vec<&Completion> = ended.iter().filter(wanted).collect();
             let well = ended.iter().filter(|it| it.well);
             let took = well
                 .clone()
@@ -444,7 +444,7 @@ mod tests {
     fn keys_of_the_lost_region_are_counted_once_more_by_themselves() {
         let start = Instant::now();
         let span = (start, start + ms(1000));
-        let one = |written_there, at, well| Ended {
+        let one = |written_there, at, well| Completion {
             region: 1,
             operation: Kind::Get,
             written_there,
@@ -452,7 +452,7 @@ mod tests {
             at: start + ms(at),
             well,
         };
-        let mut ended: Vec<Ended> = (0..100).map(|at| one(false, at * 10, true)).collect();
+        let mut ended: Vec<Completion> = (0..100).map(|at| one(false, at * 10, true)).collect();
         ended.extend([one(true, 600, true), one(true, 700, false)]);
         let gaps = gaps_of(&ended, 1, "eu", span);
         let of = |written_there| {

@@ -127,16 +127,16 @@ pub async fn grow(setup: &Setup, facts: Facts, grow: Grow) -> Result<Document> {
 }
 
 /// A cluster of which some nodes can be left out. Changes are asked of the first node, which always stays.
-struct Elastic {
+struct ElasticCluster {
     target: HansaTarget,
     admin: Admin,
 }
 
-impl Elastic {
-    async fn start(spec: Spec) -> Result<Elastic> {
+impl ElasticCluster {
+    async fn start(spec: Spec) -> Result<ElasticCluster> {
         let target = HansaTarget::start(spec).await?;
         let admin = Admin::connect_with(&target.cluster().url(0), None, PATIENCE).await?;
-        Ok(Elastic { target, admin })
+        Ok(ElasticCluster { target, admin })
     }
 
     /// The nodes that a cluster with so many in each region does without.

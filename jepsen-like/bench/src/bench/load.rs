@@ -15,8 +15,8 @@ use tokio::time::{sleep, sleep_until};
 use super::figures::{Tally, Window};
 use super::keys::{self, KEYS_MAX, Keys, Place, Share};
 use super::mix::{Kind, Mix, Weighted};
-use super::peer::{Asked, Asker, Connection, DEADLINE, Peer, Setup};
-use super::schedule::{Dispatcher, Due, Schedule};
+use super::peer::{Connection, DEADLINE, LoadClient, LoadRequest, Peer, Setup};
+use super::schedule::{Dispatcher, DueQueue, Schedule};
 
 /// Most clients of one region.
 pub const CLIENTS_MAX: usize = 4096;
@@ -123,8 +123,8 @@ impl Load {
     }
 
     /// One operation on a key.
-    pub(super) fn asked(&self, kind: Kind, level: Level, key: u64, rows: u32) -> Asked {
-        Asked {
+    pub(super) fn asked(&self, kind: Kind, level: Level, key: u64, rows: u32) -> LoadRequest {
+        LoadRequest {
             kind,
             level,
             place: Place::of(key, self.mix.kinds.has(Kind::Scan)),
@@ -150,7 +150,7 @@ pub(super) struct Measured {
 }
 
 /// What all clients of a load have in common.
-struct Shared {
+struct LoadState {
     load: Load,
     /// By region.
     keys: Vec<Keys>,
@@ -165,8 +165,8 @@ struct Shared {
     give_up: Instant,
 }
 
-impl Shared {
-    fn new(load: &Load, begin: Instant) -> Shared {
+impl LoadState {
+    fn new(load: &Load, begin: Instant) -> LoadState {
         let regions = load.clients.len();
         let keys = |region| Keys::new(load.keys, load.skew, load.share, (region, regions));
         let begin = match load.share.once() {
@@ -175,7 +175,7 @@ impl Shared {
             false => begin + load.warm_up,
         };
         let end = begin + load.time;
-        Shared {
+        LoadState {
             keys: (0..regions).map(keys).collect(),
             tallies: (0..regions).map(|_| Mutex::default()).collect(),
             through: (0..regions).map(|_| AtomicU64::new(0)).collect(),
@@ -188,7 +188,7 @@ impl Shared {
     }
 
     /// What a client of a region asks next; `None` when its keys have all been asked for.
-    fn draw(&self, region: usize, random: &mut Random) -> Option<Asked> {
+    fn draw(&self, region: usize, random: &mut Random) -> Option<LoadRequest> {
         let load = &self.load;
         let kind = load.mix.kinds.draw(random);
         let level = match kind {
@@ -209,7 +209,7 @@ impl Shared {
         Some(load.asked(kind, level, key, rows))
     }
 
-    fn note(&self, region: usize, asked: &Asked, from: Instant, outcome: Result<(), String>) {
+    fn note(&self, region: usize, asked: &LoadRequest, from: Instant, outcome: Result<(), String>) {
         if asked.kind == Kind::Insert && outcome.is_ok() {
             self.known.fetch_add(1, Ordering::Relaxed);
         }
@@ -222,11 +222,11 @@ impl Shared {
 
 /// One client, until the end.
 async fn client(
-    mut asker: Asker,
-    shared: Arc<Shared>,
+    mut asker: LoadClient,
+    shared: Arc<LoadState>,
     region: usize,
     mut random: Random,
-    due: Option<Due>,
+    due: Option<DueQueue>,
 ) {
     while Instant::now() < shared.give_up {
         let from = match &due {
@@ -317,7 +317,7 @@ pub(super) async fn fill_again(
 
 /// Writes what is left of the keys that a region writes, together with others.
 async fn write_all(
-    mut asker: Asker,
+    mut asker: LoadClient,
     load: Arc<Load>,
     region: usize,
     kind: Kind,
@@ -359,7 +359,7 @@ pub(super) async fn measure(
     cpu: impl Fn() -> (f64, f64),
 ) -> Result<Measured> {
     let begin = Instant::now();
-    let shared = Arc::new(Shared::new(load, begin));
+    let shared = Arc::new(LoadState::new(load, begin));
     let all: usize = load.clients.iter().sum();
     let mut clients = Vec::new();
     let mut dispatchers = Vec::new();
@@ -463,7 +463,7 @@ mod tests {
     #[test]
     fn keys_of_elsewhere_are_written_by_another_region_and_asked_for_once() {
         let load = load("put", Share::Elsewhere);
-        let shared = Shared::new(&load, Instant::now());
+        let shared = LoadState::new(&load, Instant::now());
         let mut random = Random::new(1);
         let mut seen = Vec::new();
         for region in 0..3 {
@@ -476,13 +476,13 @@ mod tests {
         seen.sort_unstable();
         assert_eq!(seen, (0..10).collect::<Vec<_>>());
         let each = self::load("get", Share::Each);
-        let shared = Shared::new(&each, Instant::now());
+        let shared = LoadState::new(&each, Instant::now());
         for region in 0..3 {
             let all = std::iter::from_fn(|| shared.draw(region, &mut random));
             assert_eq!(all.count(), 10, "all keys, once");
         }
         let own = self::load("put", Share::Own);
-        let shared = Shared::new(&own, Instant::now());
+        let shared = LoadState::new(&own, Instant::now());
         for region in 0..3 {
             let asked = shared.draw(region, &mut random).unwrap();
             let key: u64 = asked.place.partition["user".len()..].parse().unwrap();
@@ -494,14 +494,14 @@ mod tests {
     fn inserts_take_new_keys_and_a_compare_and_set_is_strong() {
         let mut load = load("insert", Share::All);
         load.levels = levels("eventual").unwrap();
-        let shared = Shared::new(&load, Instant::now());
+        let shared = LoadState::new(&load, Instant::now());
         let mut random = Random::new(1);
         let names = [10, 11].map(|_| shared.draw(0, &mut random).unwrap().place.partition);
         assert_eq!(names, ["user0000000010", "user0000000011"]);
         let mut load = self::load("cas", Share::All);
         load.levels = levels("eventual").unwrap();
         assert_eq!(load.first_level(), Level::Strong);
-        let asked = Shared::new(&load, Instant::now()).draw(0, &mut random);
+        let asked = LoadState::new(&load, Instant::now()).draw(0, &mut random);
         assert_eq!(asked.unwrap().level, Level::Strong);
     }
 }

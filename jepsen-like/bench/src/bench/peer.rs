@@ -178,7 +178,7 @@ pub(super) enum Peer {
 
 /// Where a node is asked.
 #[derive(Clone, Debug)]
-pub(super) struct Door {
+pub(super) struct NodeAddress {
     database: Database,
     region: String,
     address: SocketAddr,
@@ -243,7 +243,7 @@ impl Peer {
     }
 
     /// The nodes of a region.
-    pub(super) fn doors(&self, setup: &Setup, region: usize) -> Vec<Door> {
+    pub(super) fn doors(&self, setup: &Setup, region: usize) -> Vec<NodeAddress> {
         let spec = setup.spec();
         let nodes = (0..setup.layout.nodes()).filter(|it| setup.layout.region_of(*it) == region);
         let door = |node| {
@@ -258,7 +258,7 @@ impl Peer {
                     (Database::Redis, own, Some(primary))
                 }
             };
-            Door {
+            NodeAddress {
                 database,
                 region: spec.region_name(region),
                 address,
@@ -301,7 +301,7 @@ impl Peer {
 pub(super) enum Connection {
     Hansa(hansa_client::Client),
     Etcd(KvClient<Channel>),
-    Redis(redis::Ways),
+    Redis(redis::RegionRoutes),
 }
 
 impl Connection {
@@ -309,7 +309,7 @@ impl Connection {
     ///
     /// # Errors
     /// When the node can not be reached.
-    pub(super) async fn open(door: &Door) -> Result<Connection> {
+    pub(super) async fn open(door: &NodeAddress) -> Result<Connection> {
         let url = format!("http://{}", door.address);
         match door.database {
             Database::Hansa => {
@@ -330,28 +330,28 @@ impl Connection {
             }
             Database::Redis => {
                 let primary = door.primary.unwrap_or(door.address);
-                let ways = redis::Ways::open(door.address, primary, CONNECT_WITHIN).await;
+                let ways = redis::RegionRoutes::open(door.address, primary, CONNECT_WITHIN).await;
                 Ok(Connection::Redis(ways?))
             }
         }
     }
 
     /// A client of its own on it.
-    pub(super) fn client(&self) -> Asker {
+    pub(super) fn client(&self) -> LoadClient {
         match self {
-            Connection::Hansa(client) => Asker::Hansa {
+            Connection::Hansa(client) => LoadClient::Hansa {
                 client: client.clone(),
                 session: client.session(),
             },
-            Connection::Etcd(api) => Asker::Etcd(api.clone()),
-            Connection::Redis(ways) => Asker::Redis(ways.client()),
+            Connection::Etcd(api) => LoadClient::Etcd(api.clone()),
+            Connection::Redis(ways) => LoadClient::Redis(ways.client()),
         }
     }
 }
 
 /// What is asked.
 #[derive(Clone, Debug)]
-pub(super) struct Asked {
+pub(super) struct LoadRequest {
     pub(super) kind: Kind,
     pub(super) level: Level,
     pub(super) place: Place,
@@ -362,28 +362,28 @@ pub(super) struct Asked {
 }
 
 /// One client.
-pub(super) enum Asker {
+pub(super) enum LoadClient {
     Hansa {
         client: hansa_client::Client,
         session: Session,
     },
     Etcd(KvClient<Channel>),
-    Redis(redis::RedisAsker),
+    Redis(redis::RedisClient),
 }
 
-impl Asker {
+impl LoadClient {
     /// Asks, and waits for the answer.
     ///
     /// # Errors
     /// The reason, one word.
-    pub(super) async fn ask(&mut self, asked: &Asked) -> Result<(), String> {
+    pub(super) async fn ask(&mut self, asked: &LoadRequest) -> Result<(), String> {
         match self {
-            Asker::Hansa { client, session } => ask_hansa(client, session, asked).await,
-            Asker::Etcd(api) => {
+            LoadClient::Hansa { client, session } => ask_hansa(client, session, asked).await,
+            LoadClient::Etcd(api) => {
                 let answer = timeout(DEADLINE, ask_etcd(api, asked)).await;
                 answer.unwrap_or_else(|_| Err("DEADLINE".to_owned()))
             }
-            Asker::Redis(asker) => asker.ask(asked).await,
+            LoadClient::Redis(asker) => asker.ask(asked).await,
         }
     }
 }
@@ -402,7 +402,7 @@ macro_rules! call {
 async fn ask_hansa(
     client: &hansa_client::Client,
     session: &Session,
-    asked: &Asked,
+    asked: &LoadRequest,
 ) -> Result<(), String> {
     let Place { partition, sort } = &asked.place;
     let key = || Key::from((partition, sort));
@@ -435,7 +435,7 @@ async fn done<R: 'static>(call: Call<R>) -> Result<(), String> {
     answer.map(drop).map_err(|error| error.reason().to_owned())
 }
 
-async fn ask_etcd(api: &mut KvClient<Channel>, asked: &Asked) -> Result<(), String> {
+async fn ask_etcd(api: &mut KvClient<Channel>, asked: &LoadRequest) -> Result<(), String> {
     let Place { partition, sort } = &asked.place;
     let key = Bytes::from(format!("{partition}/{sort}"));
     let value = asked.value.clone();

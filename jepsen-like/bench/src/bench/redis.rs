@@ -19,14 +19,14 @@ use tokio::time::timeout;
 
 use super::keys::Place;
 use super::mix::Kind;
-use super::peer::{Asked, DEADLINE};
+use super::peer::{DEADLINE, LoadRequest};
 
 mod connection;
 mod followed;
 mod resp;
 mod servers;
 
-pub(super) use followed::Followed;
+pub(super) use followed::StreamFollower;
 pub(super) use servers::{Servers, program};
 
 use connection::Connection;
@@ -41,7 +41,7 @@ const OK: &[u8] = b"OK";
 
 /// The ways from one region to the servers.
 #[derive(Clone)]
-pub(super) struct Ways {
+pub(super) struct RegionRoutes {
     /// To the region's own server.
     own: Connection,
     /// To the primary.
@@ -50,7 +50,7 @@ pub(super) struct Ways {
     address: SocketAddr,
 }
 
-impl Ways {
+impl RegionRoutes {
     /// Connects to a region's own server, and over its link to the primary, on the runtime that this is awaited on.
     ///
     /// # Errors
@@ -59,8 +59,8 @@ impl Ways {
         own: SocketAddr,
         primary: SocketAddr,
         within: Duration,
-    ) -> Result<Ways> {
-        Ok(Ways {
+    ) -> Result<RegionRoutes> {
+        Ok(RegionRoutes {
             own: Connection::open(own, within).await?,
             primary: Connection::open(primary, within).await?,
             address: primary,
@@ -68,8 +68,8 @@ impl Ways {
     }
 
     /// A client of its own on them.
-    pub(super) fn client(&self) -> RedisAsker {
-        RedisAsker {
+    pub(super) fn client(&self) -> RedisClient {
+        RedisClient {
             ways: self.clone(),
             waiting: None,
         }
@@ -78,22 +78,22 @@ impl Ways {
 
 /// One client. Reads share the connections of their region. `WAIT` keeps all that comes behind it on its connection
 /// waiting, so a client that needs it has one of its own.
-pub(super) struct RedisAsker {
-    ways: Ways,
+pub(super) struct RedisClient {
+    ways: RegionRoutes,
     waiting: Option<Connection>,
 }
 
-impl RedisAsker {
+impl RedisClient {
     /// Asks, and waits for the answer.
     ///
     /// # Errors
     /// The reason, one word.
-    pub(super) async fn ask(&mut self, asked: &Asked) -> Result<(), String> {
+    pub(super) async fn ask(&mut self, asked: &LoadRequest) -> Result<(), String> {
         let answer = timeout(DEADLINE, self.answer(asked)).await;
         answer.unwrap_or_else(|_| Err("DEADLINE".to_owned()))
     }
 
-    async fn answer(&mut self, asked: &Asked) -> Result<(), String> {
+    async fn answer(&mut self, asked: &LoadRequest) -> Result<(), String> {
         let key = name(&asked.place, asked.kind);
         let value = &asked.value[..];
         match asked.kind {

@@ -138,7 +138,7 @@ impl Replicas {
 
 /// What one data set gave: sums, not yet for each difference.
 #[derive(Clone, Copy, Debug, Default)]
-struct Spent {
+struct ComparisonCost {
     symbols: u32,
     bytes: usize,
     rounds: usize,
@@ -172,7 +172,7 @@ impl Point {
 }
 
 impl Cost {
-    fn of(runs: &[Spent], differences: usize) -> Cost {
+    fn of(runs: &[ComparisonCost], differences: usize) -> Cost {
         let ms = |time: Duration| time.as_secs_f64() * 1000.0;
         Cost {
             bytes_per_difference: median(runs.iter().map(|it| it.bytes as f64))
@@ -186,10 +186,10 @@ impl Cost {
 
 /// As replicas do it that keep no symbols: each pass over all items makes the stream four times as long. What follows the
 /// symbol with which all is known is not counted.
-fn by_sketch(replicas: &Replicas) -> Result<Spent> {
-    let mut spent = Spent {
+fn by_sketch(replicas: &Replicas) -> Result<ComparisonCost> {
+    let mut spent = ComparisonCost {
         rounds: 1,
-        ..Spent::default()
+        ..ComparisonCost::default()
     };
     let mut difference = Difference::new();
     let (mut ours, mut theirs) = (Symbols::kept(), Symbols::kept());

@@ -52,9 +52,9 @@ impl Iterator for Schedule {
 
 /// What is due in one region. Clones take from the same.
 #[derive(Clone, Debug)]
-pub(super) struct Due(Arc<Mutex<mpsc::Receiver<Instant>>>);
+pub(super) struct DueQueue(Arc<Mutex<mpsc::Receiver<Instant>>>);
 
-impl Due {
+impl DueQueue {
     /// The next operation, once it is due; `None` when there is none any more.
     pub(super) async fn next(&self) -> Option<Instant> {
         self.0.lock().await.recv().await
@@ -77,7 +77,7 @@ impl Dispatcher {
         schedule: Schedule,
         begin: Instant,
         end: Instant,
-    ) -> Result<(Dispatcher, Due)> {
+    ) -> Result<(Dispatcher, DueQueue)> {
         let (give, take) = mpsc::channel(WAITING_MAX);
         let refused = Arc::new(AtomicU64::new(0));
         let counted = refused.clone();
@@ -94,12 +94,12 @@ impl Dispatcher {
             .name(format!("{GENERATOR_THREAD}-due"))
             .spawn(hand_out)
             .context("cannot start the scheduler thread")?;
-        let due = Due(Arc::new(Mutex::new(take)));
+        let due = DueQueue(Arc::new(Mutex::new(take)));
         Ok((Dispatcher { thread, refused }, due))
     }
 
     /// How many operations no client took. To be asked when all clients are gone and the end has passed.
-    pub(super) async fn left(self, due: Due) -> u64 {
+    pub(super) async fn left(self, due: DueQueue) -> u64 {
         let mut left = 0;
         let mut waiting = due.0.lock().await;
         waiting.close();

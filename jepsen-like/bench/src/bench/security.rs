@@ -11,14 +11,14 @@ use serde_json::json;
 
 use super::document::Facts;
 use super::peer::Setup;
-use super::turns::{Asked, Cluster, Document, Figures, Load, PATIENCE, ask, in_turns, stop};
+use super::turns::{Cluster, Document, Figures, Load, Operation, PATIENCE, ask, in_turns, stop};
 
 /// The Pipes of a user who asks too much, and what is open on each: as much as a node allows.
 const FULL_PIPES: [usize; 2] = [16, 1024];
 /// The gets of one client of another user, without that one and beside it.
 const MODEST: [&str; 2] = ["get, one client", "get, crowded"];
 /// What both of them ask.
-const GETS: Asked = (REGISTERS, Eventual, false);
+const GETS: Operation = (REGISTERS, Eventual, false);
 /// The token of the user who asks, and what `sha256sum` makes of it.
 const TOKEN: [&str; 2] = [
     "hansa_bench",

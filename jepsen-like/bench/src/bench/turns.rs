@@ -28,7 +28,7 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 pub(super) type Load = (&'static str, usize, &'static str, Consistency);
 
 /// Keyspace, level, and whether it is written.
-pub(super) type Asked = (&'static str, Consistency, bool);
+pub(super) type Operation = (&'static str, Consistency, bool);
 
 /// The loads of a group take so many turns in a round: a shared machine's speed changes by a fifth from one second to the next.
 const TURNS: u32 = 10;
@@ -226,7 +226,7 @@ impl Cluster {
     }
 
     /// Puts or gets of all clients, as [`ask`] makes them.
-    async fn load(&self, asked: Asked, until: Option<Instant>) -> Result<Vec<f64>> {
+    async fn load(&self, asked: Operation, until: Option<Instant>) -> Result<Vec<f64>> {
         let clients = self
             .clients
             .iter()
@@ -247,7 +247,7 @@ impl Cluster {
 pub(super) async fn ask(
     number: usize,
     client: Client,
-    (keyspace, level, writes): Asked,
+    (keyspace, level, writes): Operation,
     until: Option<Instant>,
 ) -> Result<Vec<f64>> {
     let (mut times, session) = (Vec::new(), client.session());

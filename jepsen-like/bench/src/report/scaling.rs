@@ -17,24 +17,24 @@ const BOTTOM: f64 = 26.0;
 const MARGIN: f64 = 24.0;
 
 /// What a figure is of.
-struct What {
+struct Metric {
     title: &'static str,
     id: &'static str,
     value: fn(&Point) -> Option<f64>,
 }
 
-const FIGURES: [What; 3] = [
-    What {
+const FIGURES: [Metric; 3] = [
+    Metric {
         title: "Operations per second",
         id: "scaling-throughput",
         value: |point| Some(point.per_second),
     },
-    What {
+    Metric {
         title: "Server CPU of an operation, \u{b5}s",
         id: "scaling-cpu",
         value: |point| point.server_cpu_us_per_op,
     },
-    What {
+    Metric {
         title: "Resident memory of the largest node, MB",
         id: "scaling-memory",
         value: |point| Some(point.resident_bytes as f64 / 1e6),
@@ -98,7 +98,7 @@ fn points(series: &Series) -> String {
     table("numbers", caption, &head, &rows)
 }
 
-fn figure(what: &What, series: &Series) -> String {
+fn figure(what: &Metric, series: &Series) -> String {
     let mut lines: BTreeMap<&str, Vec<(u64, f64)>> = BTreeMap::new();
     for point in &series.points {
         if let Some(value) = (what.value)(point) {
@@ -120,7 +120,7 @@ fn figure(what: &What, series: &Series) -> String {
     )
 }
 
-fn draw(what: &What, dimension: &str, lines: &BTreeMap<&str, Vec<(u64, f64)>>) -> String {
+fn draw(what: &Metric, dimension: &str, lines: &BTreeMap<&str, Vec<(u64, f64)>>) -> String {
     let points = || lines.values().flatten();
     let sizes: std::collections::BTreeSet<u64> = points().map(|it| it.0).collect();
     let log = |size: u64| (size.max(1) as f64).log10();

@@ -101,7 +101,7 @@ pub fn check(history: &History) -> Verdict {
         Err(why) => return Verdict::Unknown { why },
     };
     let spans = spans(&periods);
-    let eventual = Asked::of(history, Level::Eventual);
+    let eventual = LevelOperations::of(history, Level::Eventual);
     for span in spans.iter().filter(|span| span.level == Level::Eventual) {
         if let Some(line) = refused(history, span, &eventual.within(history, span)) {
             let explanation = format!(
@@ -111,7 +111,7 @@ pub fn check(history: &History) -> Verdict {
             return Violation::verdict(history, NAME, explanation, vec![span.line, line]);
         }
     }
-    let strong = Asked::of(history, Level::Strong);
+    let strong = LevelOperations::of(history, Level::Strong);
     for span in spans.iter().filter(|span| span.level == Level::Strong) {
         let tried = strong.within(history, span);
         let Some(gap) = span.gap(history, &tried) else {
@@ -150,7 +150,7 @@ pub fn gaps(history: &History) -> Vec<Gap> {
     let spans = spans(&periods);
     let mut gaps: Vec<Gap> = Vec::new();
     for level in [Level::Eventual, Level::Strong] {
-        let asked = Asked::of(history, level);
+        let asked = LevelOperations::of(history, level);
         let spans = spans.iter().filter(|span| span.level == level);
         gaps.extend(spans.filter_map(|span| span.gap(history, &asked.within(history, span))));
     }
@@ -264,9 +264,9 @@ fn while_true<'p>(
 }
 
 /// Lines of the operations of one level, by invocation, each with the latest end of all up to it.
-struct Asked(Vec<(usize, u64)>);
+struct LevelOperations(Vec<(usize, u64)>);
 
-impl Asked {
+impl LevelOperations {
     fn of(history: &History, level: Level) -> Self {
         let all = history.records.iter().enumerate();
         let judged = all.filter(|(_, record)| {

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Verdict;
 use super::index::{self, KeyIndex, Operation, Outcome};
-use super::linearizable::search::{Found, Model, Span, search};
+use super::linearizable::search::{Model, SearchResult, Span, search};
 use super::order::must_see;
 use crate::history::{Alteration, Datum, History, Op};
 
@@ -30,12 +30,12 @@ pub fn check(history: &History) -> Verdict {
         let bundle = Bundle::of(history, key);
         let spans: Vec<Span> = bundle.calls.iter().map(|call| call.span).collect();
         match search(&spans, &bundle, &mut BUDGET.clone()) {
-            Found::Order => Ok(None),
-            Found::Budget => Err(format!(
+            SearchResult::Order => Ok(None),
+            SearchResult::Budget => Err(format!(
                 "{}: the search reached its state limit without a result",
                 key.key
             )),
-            Found::None { stuck } => {
+            SearchResult::None { stuck } => {
                 let lines: Vec<usize> = stuck.iter().map(|call| bundle.calls[*call].line).collect();
                 let stuck = lines.iter().map(|line| history.records[*line].describe());
                 let explanation = format!(
@@ -93,7 +93,7 @@ struct Call<'h> {
 }
 
 /// A write of unknown outcome.
-struct Open<'h> {
+struct UnknownWrite<'h> {
     invoke: u64,
     expects: Registers<'h>,
     writes: Registers<'h>,
@@ -102,7 +102,7 @@ struct Open<'h> {
 /// The operations on one bundle, ready for the search.
 struct Bundle<'h> {
     calls: Vec<Call<'h>>,
-    open: Vec<Open<'h>>,
+    open: Vec<UnknownWrite<'h>>,
 }
 
 /// What the registers hold, and which of the open writes took effect.
@@ -127,7 +127,7 @@ impl<'h> Bundle<'h> {
                 _ => None,
             };
             match (alteration, operation.outcome) {
-                (Some(it), Outcome::Unknown) => bundle.open.push(Open {
+                (Some(it), Outcome::Unknown) => bundle.open.push(UnknownWrite {
                     invoke: operation.invoke,
                     expects: registers(&it.expect),
                     writes: registers(&it.new),
@@ -155,7 +155,7 @@ impl<'h> Bundle<'h> {
         bundle.calls.sort_by_key(|call| call.span.invoke);
         let open = std::mem::take(&mut bundle.open);
         let expected: Registers<'_> = open.iter().flat_map(|it| it.expects.clone()).collect();
-        let needed = |open: &Open<'h>| {
+        let needed = |open: &UnknownWrite<'h>| {
             let mut writes = open.writes.keys();
             bundle.needs(open) || writes.any(|register| expected.contains_key(register))
         };
@@ -165,7 +165,7 @@ impl<'h> Bundle<'h> {
 
     /// Whether an open write can explain anything. One that nobody saw and that made no condition fail may as well have had
     /// no effect.
-    fn needs(&self, open: &Open<'h>) -> bool {
+    fn needs(&self, open: &UnknownWrite<'h>) -> bool {
         open.writes.iter().any(|(register, content)| {
             let mut calls = self.calls.iter();
             content.is_none()

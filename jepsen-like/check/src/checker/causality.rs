@@ -21,7 +21,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use self::cells::{Cells, Shown};
+use self::cells::{Cells, Observation};
 use super::index::{self, KeyIndex, Outcome};
 use super::spread::Spread;
 use super::{Verdict, Violation};
@@ -296,7 +296,7 @@ impl<'h> Engine<'h> {
         None
     }
 
-    fn missing(&self, shown: &Shown<'h>, reason: &Reason) -> Option<(String, usize)> {
+    fn missing(&self, shown: &Observation<'h>, reason: &Reason) -> Option<(String, usize)> {
         self.cells.missing(
             shown,
             reason.session,

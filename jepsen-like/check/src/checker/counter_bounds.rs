@@ -53,9 +53,9 @@ fn of_keys(history: &History) -> Verdict {
 
 /// A sum that grows with time.
 #[derive(Default)]
-struct Growing(Vec<(u64, i128)>);
+struct RunningSum(Vec<(u64, i128)>);
 
-impl Growing {
+impl RunningSum {
     fn of(mut steps: Vec<(u64, i128)>) -> Self {
         steps.sort_by_key(|(at, _)| *at);
         let mut sum = 0;
@@ -76,11 +76,11 @@ impl Growing {
 /// What the increments of one counter allow, with amounts below zero and above it summed up apart.
 struct Bounds {
     /// By invocation: the increments that took effect or may have.
-    falls: Growing,
-    rises: Growing,
+    falls: RunningSum,
+    rises: RunningSum,
     /// By completion: the strong ones that were acknowledged.
-    strong_falls: Growing,
-    strong_rises: Growing,
+    strong_falls: RunningSum,
+    strong_rises: RunningSum,
     /// Of the final total.
     last: (i128, i128),
 }
@@ -103,10 +103,10 @@ impl Bounds {
             last.1 += if done { amount } else { amount.max(0) };
         }
         let falls = |steps: &[(u64, i128)]| {
-            Growing::of(steps.iter().map(|(at, n)| (*at, *n.min(&0))).collect())
+            RunningSum::of(steps.iter().map(|(at, n)| (*at, *n.min(&0))).collect())
         };
         let rises = |steps: &[(u64, i128)]| {
-            Growing::of(steps.iter().map(|(at, n)| (*at, *n.max(&0))).collect())
+            RunningSum::of(steps.iter().map(|(at, n)| (*at, *n.max(&0))).collect())
         };
         Ok(Self {
             falls: falls(&tried),

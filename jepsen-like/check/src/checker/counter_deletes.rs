@@ -12,7 +12,7 @@
 //! precedes every final read.
 
 use super::Verdict;
-use super::index::{self, Fault, Increment, KeyIndex, Operation, Outcome};
+use super::index::{self, Increment, KeyIndex, KeyViolation, Operation, Outcome};
 use super::spread::Spread;
 use crate::history::{History, Level, Op, Record};
 
@@ -35,7 +35,7 @@ enum Presence {
     Forbidden,
 }
 
-fn judge(history: &History, key: &KeyIndex<'_>) -> Result<Option<Fault>, String> {
+fn judge(history: &History, key: &KeyIndex<'_>) -> Result<Option<KeyViolation>, String> {
     if !key.is_deleted_counter {
         return Ok(None);
     }

@@ -8,7 +8,7 @@
 use hansa_consistency::value::{Distinct, State};
 
 use super::Verdict;
-use super::index::{self, Fault, KeyIndex, Outcome};
+use super::index::{self, KeyIndex, KeyViolation, Outcome};
 use super::order::must_see;
 use crate::history::{History, Op};
 
@@ -21,7 +21,7 @@ pub fn check(history: &History) -> Verdict {
     index::judge_keys(history, NAME, |key| Ok(fault(history, key)))
 }
 
-fn fault(history: &History, key: &KeyIndex<'_>) -> Option<Fault> {
+fn fault(history: &History, key: &KeyIndex<'_>) -> Option<KeyViolation> {
     let adds = || key.operations.iter().filter(|it| it.op() == Op::Count);
     let reads = key.operations.iter().filter(|it| it.op() == Op::Estimate);
     let reads = reads.flat_map(|read| &read.lines);

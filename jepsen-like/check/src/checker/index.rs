@@ -140,13 +140,13 @@ pub(super) struct KeyIndex<'h> {
 }
 
 /// What is wrong with a key: the explanation and the lines that prove it.
-pub(super) type Fault = (String, Vec<usize>);
+pub(super) type KeyViolation = (String, Vec<usize>);
 
 /// Judges a history key by key: the first fault counts, else the first reason why something can not be told.
 pub(super) fn judge_keys(
     history: &History,
     property: &'static str,
-    judge: impl Fn(&KeyIndex<'_>) -> Result<Option<Fault>, String>,
+    judge: impl Fn(&KeyIndex<'_>) -> Result<Option<KeyViolation>, String>,
 ) -> Verdict {
     let mut unknown = None;
     for key in by_key(history) {

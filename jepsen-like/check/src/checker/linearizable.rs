@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use self::counter::Counter;
 use self::minimise::minimise;
 use self::register::Register;
-use self::search::{Found, search};
+use self::search::{SearchResult, search};
 use super::index::{self, KeyIndex, Kind, Operation, Outcome, Writers};
 use super::spread::Spread;
 use super::{Verdict, Violation};
@@ -51,9 +51,9 @@ fn of_keys(history: &History, budget: u64) -> Verdict {
     for key in index::by_key(history) {
         for object in Object::of(&key) {
             match object.judge(budget) {
-                Judged::Good => {}
-                Judged::Unknown(why) => unknown = unknown.or(Some(why)),
-                Judged::Bad { explanation, lines } => {
+                ObjectVerdict::Good => {}
+                ObjectVerdict::Unknown(why) => unknown = unknown.or(Some(why)),
+                ObjectVerdict::Bad { explanation, lines } => {
                     return Violation::verdict(history, NAME, explanation, lines);
                 }
             }
@@ -62,7 +62,7 @@ fn of_keys(history: &History, budget: u64) -> Verdict {
     unknown.map_or(Verdict::Ok, |why| Verdict::Unknown { why })
 }
 
-enum Judged {
+enum ObjectVerdict {
     Good,
     Bad {
         explanation: String,
@@ -116,15 +116,15 @@ impl<'h> Object<'h> {
             .collect()
     }
 
-    fn judge(&self, budget: u64) -> Judged {
+    fn judge(&self, budget: u64) -> ObjectVerdict {
         let judged = match self.answer(&self.operations, &mut budget.clone()) {
             Answer::None { .. } => return self.explain(budget),
-            Answer::Order => Judged::Good,
-            Answer::Unknown(why) => Judged::Unknown(why),
+            Answer::Order => ObjectVerdict::Good,
+            Answer::Unknown(why) => ObjectVerdict::Unknown(why),
         };
         let versions = (self.kind == Kind::Register).then(|| self.version_went_back());
         match versions.flatten() {
-            Some((explanation, lines)) => Judged::Bad { explanation, lines },
+            Some((explanation, lines)) => ObjectVerdict::Bad { explanation, lines },
             None => judged,
         }
     }
@@ -147,9 +147,9 @@ impl<'h> Object<'h> {
             (found, stuck, model.idle())
         };
         match found {
-            Found::Order => Answer::Order,
-            Found::None { .. } => Answer::None { stuck, idle },
-            Found::Budget => Answer::Unknown(format!(
+            SearchResult::Order => Answer::Order,
+            SearchResult::None { .. } => Answer::None { stuck, idle },
+            SearchResult::Budget => Answer::Unknown(format!(
                 "{}: the search reached its state limit without a result",
                 self.name
             )),
@@ -157,7 +157,7 @@ impl<'h> Object<'h> {
     }
 
     /// The smallest history found that still has no order.
-    fn explain(&self, budget: u64) -> Judged {
+    fn explain(&self, budget: u64) -> ObjectVerdict {
         let (operations, stuck) = minimise(self, budget);
         let strong = operations
             .iter()
@@ -167,7 +167,7 @@ impl<'h> Object<'h> {
             .map(|&at| format!("\"{}\"", operations[at].record.describe()))
             .collect::<Vec<_>>()
             .join(" or ");
-        Judged::Bad {
+        ObjectVerdict::Bad {
             explanation: format!(
                 "{}: no order of {} strong operations is consistent with real time and with their results; no \
                  order explains {last}",

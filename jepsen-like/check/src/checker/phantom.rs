@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::index::{
-    self, Fault, Increment, KeyIndex, Kind, Operation, Outcome, Writers, increments, split,
+    self, Increment, KeyIndex, KeyViolation, Kind, Operation, Outcome, Writers, increments, split,
 };
 use super::spread::Spread;
 use super::{Verdict, Violation};
@@ -57,7 +57,7 @@ fn invisible(write: &Operation<'_>, until: u64) -> Option<&'static str> {
     }
 }
 
-fn register(history: &History, key: &KeyIndex<'_>) -> Option<Fault> {
+fn register(history: &History, key: &KeyIndex<'_>) -> Option<KeyViolation> {
     let writers = Writers::of(&key.operations);
     for line in observers(history, key) {
         let record = &history.records[line];
@@ -89,7 +89,7 @@ pub(super) fn two_versions<'k>(
     history: &'k History,
     key: &'k KeyIndex<'_>,
     writers: &'k Writers<'_>,
-) -> impl Iterator<Item = (usize, Fault)> + 'k {
+) -> impl Iterator<Item = (usize, KeyViolation)> + 'k {
     let mut first: BTreeMap<usize, usize> = BTreeMap::new();
     observers(history, key).into_iter().filter_map(move |line| {
         let record = &history.records[line];
@@ -114,7 +114,7 @@ fn shows(record: &Record) -> Option<&str> {
     }
 }
 
-fn two_values(history: &History, key: &KeyIndex<'_>) -> Option<Fault> {
+fn two_values(history: &History, key: &KeyIndex<'_>) -> Option<KeyViolation> {
     let mut first: BTreeMap<&str, usize> = BTreeMap::new();
     for line in observers(history, key) {
         let record = &history.records[line];
@@ -132,7 +132,7 @@ fn two_values(history: &History, key: &KeyIndex<'_>) -> Option<Fault> {
     None
 }
 
-fn counter(history: &History, key: &KeyIndex<'_>) -> Result<Option<Fault>, String> {
+fn counter(history: &History, key: &KeyIndex<'_>) -> Result<Option<KeyViolation>, String> {
     let decoded = increments(key.key, &key.operations)?;
     let mut low: BTreeMap<u64, usize> = BTreeMap::new();
     // Bounds of the strong part after each strong increment, by invocation.
@@ -188,7 +188,7 @@ fn counter(history: &History, key: &KeyIndex<'_>) -> Result<Option<Fault>, Strin
     Ok(None)
 }
 
-fn set(history: &History, key: &KeyIndex<'_>) -> Option<Fault> {
+fn set(history: &History, key: &KeyIndex<'_>) -> Option<KeyViolation> {
     let mut adds: BTreeMap<&str, Vec<&Operation<'_>>> = BTreeMap::new();
     for operation in &key.operations {
         if let (Op::Add, Some(element)) = (operation.op(), operation.record.text()) {

@@ -7,7 +7,7 @@
 //! zero, since what was added may be lost with a disk that had it alone, and what was taken of it is not.
 
 use super::Verdict;
-use super::index::{self, Fault, KeyIndex, Operation, Outcome};
+use super::index::{self, KeyIndex, KeyViolation, Operation, Outcome};
 use super::totals;
 use crate::history::{History, Op, Record};
 
@@ -53,7 +53,7 @@ impl<'k, 'h> Quota<'k, 'h> {
     }
 
     /// The first taking that took what was not there.
-    fn overdrawn(&self) -> Option<Fault> {
+    fn overdrawn(&self) -> Option<KeyViolation> {
         let taken = self.writes.iter().filter(|(_, by)| *by < 0);
         let mut taken: Vec<_> = taken
             .filter(|(write, _)| write.outcome == Outcome::Ok)
@@ -73,7 +73,7 @@ impl<'k, 'h> Quota<'k, 'h> {
     }
 
     /// A read that shows what cannot be.
-    fn misread(&self, history: &History, key: &KeyIndex<'_>) -> Option<Fault> {
+    fn misread(&self, history: &History, key: &KeyIndex<'_>) -> Option<KeyViolation> {
         let reads = key.operations.iter().filter(|read| read.op() == Op::Left);
         let reads = reads.flat_map(|read| &read.lines).chain(&key.finals);
         reads.copied().find_map(|line| {
@@ -89,7 +89,7 @@ impl<'k, 'h> Quota<'k, 'h> {
         &self,
         history: &History,
         key: &KeyIndex<'_>,
-    ) -> Result<Option<Fault>, String> {
+    ) -> Result<Option<KeyViolation>, String> {
         for &line in &key.finals {
             let record = &history.records[line];
             let Some(left) = left(record) else { continue };

@@ -8,7 +8,7 @@
 
 use super::Verdict;
 use super::index::{
-    self, Fault, Increment, KeyIndex, Kind, Operation, Outcome, Writers, increments, split,
+    self, Increment, KeyIndex, KeyViolation, Kind, Operation, Outcome, Writers, increments, split,
 };
 use super::phantom::two_versions;
 use super::spread::Spread;
@@ -68,7 +68,11 @@ fn tries(history: &History, operation: &Operation<'_>) -> i64 {
 }
 
 /// Attempts with different definite outcomes. "Failed" without a condition says only that this attempt did nothing.
-fn disagree(history: &History, key: &KeyIndex<'_>, operation: &Operation<'_>) -> Option<Fault> {
+fn disagree(
+    history: &History,
+    key: &KeyIndex<'_>,
+    operation: &Operation<'_>,
+) -> Option<KeyViolation> {
     let mut outcomes = operation.lines.iter().filter_map(|&line| {
         let record = &history.records[line];
         let version = record
@@ -95,7 +99,7 @@ fn disagree(history: &History, key: &KeyIndex<'_>, operation: &Operation<'_>) ->
     Some((explanation, vec![one, two]))
 }
 
-fn register(history: &History, key: &KeyIndex<'_>) -> Option<Fault> {
+fn register(history: &History, key: &KeyIndex<'_>) -> Option<KeyViolation> {
     let writers = Writers::of(&key.operations);
     let mut twice = two_versions(history, key, &writers);
     let (at, (explanation, lines)) =
@@ -107,7 +111,7 @@ fn register(history: &History, key: &KeyIndex<'_>) -> Option<Fault> {
     ))
 }
 
-fn counter(history: &History, key: &KeyIndex<'_>) -> Result<Option<Fault>, String> {
+fn counter(history: &History, key: &KeyIndex<'_>) -> Result<Option<KeyViolation>, String> {
     let decoded = increments(key.key, &key.operations)?;
     let totals = Totals::of(&key.operations, &decoded);
     let invoked = key.operations.iter().zip(&decoded);

@@ -26,7 +26,7 @@ pub const WRITE_BYTES: u64 = 256;
 /// Decides the property.
 #[must_use]
 pub fn check(history: &History) -> Verdict {
-    let written = Written::of(history);
+    let written = WrittenBytes::of(history);
     for (line, record) in history.records.iter().enumerate() {
         let usage = match UsageEvent::of(record) {
             Ok(None) => continue,
@@ -54,9 +54,9 @@ pub fn check(history: &History) -> Verdict {
 }
 
 /// Bytes written so far, by invocation.
-struct Written(Vec<(u64, u64)>);
+struct WrittenBytes(Vec<(u64, u64)>);
 
-impl Written {
+impl WrittenBytes {
     fn of(history: &History) -> Self {
         let writes = history.records.iter();
         let writes = writes.filter(|r| r.op.is_write() && r.status != Status::Fail);

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Verdict;
-use super::index::{self, Fault, KeyIndex, Operation, Outcome};
+use super::index::{self, KeyIndex, KeyViolation, Operation, Outcome};
 use super::order::must_see;
 use crate::history::{DISK_LOST, Datum, History, Op, Record};
 
@@ -105,7 +105,7 @@ impl<'k, 'h> Row<'k, 'h> {
         }
     }
 
-    fn fault(&self) -> Option<Fault> {
+    fn fault(&self) -> Option<KeyViolation> {
         self.reads.iter().find_map(|read| {
             self.invented(read).or_else(|| {
                 let arrived = self.arrived(read);
@@ -115,7 +115,7 @@ impl<'k, 'h> Row<'k, 'h> {
     }
 
     /// A value that nobody can have written.
-    fn invented(&self, read: &Read<'h>) -> Option<Fault> {
+    fn invented(&self, read: &Read<'h>) -> Option<KeyViolation> {
         let until = read.until();
         let invented = read.shown.iter().find(|value| {
             let write = self.by_value.get(**value);
@@ -154,7 +154,7 @@ impl<'k, 'h> Row<'k, 'h> {
     }
 
     /// What is wrong where a write has arrived.
-    fn judge(&self, read: &Read<'h>, at: usize) -> Option<Fault> {
+    fn judge(&self, read: &Read<'h>, at: usize) -> Option<KeyViolation> {
         let write = &self.writes[at];
         let lines = |other: &Write<'_, '_>| {
             let lines = write

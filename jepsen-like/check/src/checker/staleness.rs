@@ -23,7 +23,7 @@ pub const NAME: &str = "staleness";
 const NS_PER_MS: u64 = 1_000_000;
 
 /// What is wrong with one read: the explanation and the lines of what it lacks.
-type Lack = (String, Vec<usize>);
+type StaleRead = (String, Vec<usize>);
 
 /// Decides the property.
 #[must_use]
@@ -46,7 +46,7 @@ fn of_keys(history: &History) -> Verdict {
 }
 
 /// A read with a stated bound.
-struct Bounded<'h> {
+struct BoundedRead<'h> {
     line: usize,
     record: &'h Record,
     staleness_ms: u64,
@@ -55,7 +55,7 @@ struct Bounded<'h> {
     until: u64,
 }
 
-fn judge<'h>(history: &'h History, key: &KeyIndex<'h>) -> Result<Option<Lack>, String> {
+fn judge<'h>(history: &'h History, key: &KeyIndex<'h>) -> Result<Option<StaleRead>, String> {
     let reads = bounded_reads(history, key)?;
     let (Some(kind), false) = (key.kind, reads.is_empty()) else {
         return Ok(None);
@@ -84,7 +84,10 @@ fn judge<'h>(history: &'h History, key: &KeyIndex<'h>) -> Result<Option<Lack>, S
     Ok(None)
 }
 
-fn bounded_reads<'h>(history: &'h History, key: &KeyIndex<'_>) -> Result<Vec<Bounded<'h>>, String> {
+fn bounded_reads<'h>(
+    history: &'h History,
+    key: &KeyIndex<'_>,
+) -> Result<Vec<BoundedRead<'h>>, String> {
     let mut reads = Vec::new();
     for operation in &key.operations {
         let judged = operation.outcome == Outcome::Ok
@@ -106,7 +109,7 @@ fn bounded_reads<'h>(history: &'h History, key: &KeyIndex<'_>) -> Result<Vec<Bou
             let horizon = record
                 .invoke_ns
                 .checked_sub(staleness_ms.saturating_mul(NS_PER_MS));
-            reads.extend(horizon.map(|horizon| Bounded {
+            reads.extend(horizon.map(|horizon| BoundedRead {
                 line,
                 record,
                 staleness_ms,
@@ -125,9 +128,9 @@ enum State<'h> {
 }
 
 /// Running totals by time: each entry holds for what happened up to its moment.
-struct Running<T>(Vec<(u64, T)>);
+struct RunningTotals<T>(Vec<(u64, T)>);
 
-impl<T: Clone> Running<T> {
+impl<T: Clone> RunningTotals<T> {
     /// Sorts `steps` by time and joins each with all before it.
     fn of(mut steps: Vec<(u64, T)>, join: impl Fn(&T, &T) -> T) -> Self {
         steps.sort_by_key(|(at, _)| *at);
@@ -155,7 +158,7 @@ fn acknowledged<'o, 'h>(
 struct Register<'h> {
     writers: Writers<'h>,
     /// The highest version acknowledged so far, and its write.
-    newest: Running<(&'h str, usize)>,
+    newest: RunningTotals<(&'h str, usize)>,
     /// Invocation and version of the deletes that took effect or may have.
     deletes: Vec<(u64, Option<&'h str>)>,
 }
@@ -170,7 +173,7 @@ impl<'h> Register<'h> {
         let deletes = operations.iter().enumerate();
         let deletes = deletes.filter(|(_, o)| o.op() == Op::Delete && o.may_apply());
         Self {
-            newest: Running::of(versions.collect(), |a, b| *a.max(b)),
+            newest: RunningTotals::of(versions.collect(), |a, b| *a.max(b)),
             deletes: deletes
                 .map(|(at, delete)| (delete.invoke, writers.versions[at]))
                 .collect(),
@@ -178,7 +181,7 @@ impl<'h> Register<'h> {
         }
     }
 
-    fn lacks(&self, read: &Bounded<'h>) -> Option<Lack> {
+    fn lacks(&self, read: &BoundedRead<'h>) -> Option<StaleRead> {
         let (needed, write) = *self.newest.before(read.horizon)?;
         let shown = match self.writers.version_read(read.record) {
             Some(shown) if shown >= needed => return None,
@@ -204,9 +207,9 @@ impl<'h> Register<'h> {
 
 struct Counter {
     /// Bits acknowledged so far.
-    bits: Running<u64>,
+    bits: RunningTotals<u64>,
     /// Sum of the strong increments acknowledged so far; `None` where one may take something off.
-    strong: Option<Running<i64>>,
+    strong: Option<RunningTotals<i64>>,
     /// Position, completion and increment of the acknowledged ones.
     acknowledged: Vec<(usize, u64, Increment)>,
 }
@@ -236,13 +239,13 @@ impl Counter {
                 Increment::Low(_) => None,
             });
         Ok(Self {
-            bits: Running::of(bits.collect(), |a, b| a | b),
-            strong: (!falls).then(|| Running::of(strong.collect(), |a, b| a + b)),
+            bits: RunningTotals::of(bits.collect(), |a, b| a | b),
+            strong: (!falls).then(|| RunningTotals::of(strong.collect(), |a, b| a + b)),
             acknowledged: all,
         })
     }
 
-    fn lacks(&self, read: &Bounded<'_>) -> Option<Lack> {
+    fn lacks(&self, read: &BoundedRead<'_>) -> Option<StaleRead> {
         let (strong, mask) = split(read.record.integer()?);
         let needed = self.bits.before(read.horizon).copied().unwrap_or(0);
         let lost = needed & !mask;
@@ -269,9 +272,9 @@ impl Counter {
 /// One element of a set.
 struct Element {
     /// By completion: of the acknowledged adds so far the one invoked last, which the fewest removals can follow.
-    adds: Running<(u64, usize)>,
+    adds: RunningTotals<(u64, usize)>,
     /// By invocation: the last completion of the removals that took effect or may have.
-    removals: Running<u64>,
+    removals: RunningTotals<u64>,
 }
 
 /// An acknowledged add: its completion, its invocation, its position.
@@ -295,15 +298,15 @@ fn elements<'h>(operations: &[Operation<'h>]) -> BTreeMap<&'h str, Element> {
     let all = adds.into_iter().map(|(name, adds)| {
         let removals = removals.remove(name).unwrap_or_default();
         let element = Element {
-            adds: Running::of(adds, |a, b| *a.max(b)),
-            removals: Running::of(removals, |a, b| *a.max(b)),
+            adds: RunningTotals::of(adds, |a, b| *a.max(b)),
+            removals: RunningTotals::of(removals, |a, b| *a.max(b)),
         };
         (name, element)
     });
     all.collect()
 }
 
-fn set_lacks(elements: &BTreeMap<&str, Element>, read: &Bounded<'_>) -> Option<Lack> {
+fn set_lacks(elements: &BTreeMap<&str, Element>, read: &BoundedRead<'_>) -> Option<StaleRead> {
     match &read.record.value {
         Some(Datum::Membership(asked)) if asked.present == Some(false) => elements
             .get(asked.element.as_str())?
@@ -319,7 +322,7 @@ fn set_lacks(elements: &BTreeMap<&str, Element>, read: &Bounded<'_>) -> Option<L
 
 impl Element {
     /// Why the element, which a read did not show, should have been there.
-    fn missing(&self, name: &str, read: &Bounded<'_>) -> Option<Lack> {
+    fn missing(&self, name: &str, read: &BoundedRead<'_>) -> Option<StaleRead> {
         let (invoke, add) = *self.adds.before(read.horizon)?;
         let removed = self.removals.before(read.until.saturating_add(1));
         let explained = removed.is_some_and(|end| *end >= invoke);

@@ -19,7 +19,7 @@ const LIBRARIES: [&str; 2] = [
 ];
 
 /// The clock of one node.
-struct Own {
+struct NodeClock {
     file: PathBuf,
     /// When its process started: rates count from there.
     started: SystemTime,
@@ -30,7 +30,7 @@ struct Own {
 /// The clocks of all nodes.
 pub(super) struct Clocks {
     library: &'static str,
-    nodes: Vec<Own>,
+    nodes: Vec<NodeClock>,
 }
 
 impl Clocks {
@@ -43,7 +43,7 @@ impl Clocks {
         let library = library.ok_or_else(|| {
             Refused::NotHere("clocks of their own: install Debian's `faketime`".to_owned())
         })?;
-        let own = |node| Own {
+        let own = |node| NodeClock {
             file: files.clock(&spec.node_name(node)),
             started: SystemTime::now(),
             clock: Clock::True,

@@ -15,7 +15,7 @@ use super::process::Process;
 const RUNS: Duration = Duration::from_secs(3);
 
 /// One copy that runs, or ran.
-struct Running {
+struct RunningCopy {
     node: NodeIndex,
     /// Ends it when it is dropped.
     end: oneshot::Sender<()>,
@@ -24,7 +24,7 @@ struct Running {
 
 /// All copies that were started and not ended.
 #[derive(Default)]
-pub(super) struct Copies(Vec<Running>);
+pub(super) struct Copies(Vec<RunningCopy>);
 
 impl Copies {
     /// Lets a copy run for 3 s, or until it ends by itself or all are ended; then it and its data are gone.
@@ -38,7 +38,7 @@ impl Copies {
             // What can not be removed goes with the cluster's directory.
             let _ = data::wipe(&copy.data);
         });
-        self.0.push(Running { node, end, done });
+        self.0.push(RunningCopy { node, end, done });
     }
 
     /// Ends those of a node; when it returns no process of theirs is left. Returns whether there were any since the
@@ -46,9 +46,9 @@ impl Copies {
     pub(super) async fn end(&mut self, node: NodeIndex) -> bool {
         let (its, others) = self.0.drain(..).partition(|it| it.node == node);
         self.0 = others;
-        let its: Vec<Running> = its;
+        let its: Vec<RunningCopy> = its;
         let any = !its.is_empty();
-        for Running { end, done, .. } in its {
+        for RunningCopy { end, done, .. } in its {
             drop(end);
             // It failed only if it panicked, and then the process went with it.
             let _ = done.await;

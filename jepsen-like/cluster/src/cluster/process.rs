@@ -48,7 +48,7 @@ pub(super) struct Launch<'a> {
 
 /// How a process ended that was told to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub enum Termination {
     /// In time, with this status.
     Itself(ExitStatus),
     /// In time, by a SIGTERM that came so early that nothing listened to it yet.
@@ -198,17 +198,17 @@ impl Process {
     }
 
     /// Waits until it has ended, and kills it when that takes too long.
-    pub async fn wait_or_kill(mut self, within: Duration) -> Ended {
+    pub async fn wait_or_kill(mut self, within: Duration) -> Termination {
         if let Ok(Ok(status)) = timeout(within, self.child.wait()).await {
             let by_term = status.signal() == Some(Signal::TERM.as_raw());
             return match by_term && self.unheard {
-                true => Ended::Unheard,
-                false => Ended::Itself(status),
+                true => Termination::Unheard,
+                false => Termination::Itself(status),
             };
         }
         // An error means that it is gone: there is nothing left to do.
         let _ = self.kill().await;
-        Ended::Killed
+        Termination::Killed
     }
 
     /// Ends it with SIGKILL and waits for it.
@@ -323,7 +323,7 @@ mod tests {
         (process, folder)
     }
 
-    async fn told_to_end(script: &str, within: Duration) -> Ended {
+    async fn told_to_end(script: &str, within: Duration) -> Termination {
         let (mut process, _folder) = start(script).await;
         process.terminate().await;
         process.wait_or_kill(within).await
@@ -343,17 +343,17 @@ mod tests {
             let script =
                 format!("trap 'exit {code}' TERM; echo ready; while :; do sleep 0.02; done");
             match told_to_end(&script, long).await {
-                Ended::Itself(status) => assert_eq!(status.code(), Some(code)),
+                Termination::Itself(status) => assert_eq!(status.code(), Some(code)),
                 other => panic!("{other:?}"),
             }
         }
         let deaf = "trap '' TERM; echo ready; while :; do sleep 0.02; done";
         assert_eq!(
             told_to_end(deaf, Duration::from_millis(200)).await,
-            Ended::Killed
+            Termination::Killed
         );
         let early = "echo ready; while :; do sleep 0.02; done";
-        assert_eq!(told_to_end(early, long).await, Ended::Unheard);
+        assert_eq!(told_to_end(early, long).await, Termination::Unheard);
     }
 
     #[tokio::test]
@@ -366,7 +366,7 @@ mod tests {
         }
         process.terminate().await;
         match process.wait_or_kill(STAND_WITHIN).await {
-            Ended::Itself(status) => assert_eq!(status.code(), Some(7)),
+            Termination::Itself(status) => assert_eq!(status.code(), Some(7)),
             other => panic!("{other:?}"),
         }
     }

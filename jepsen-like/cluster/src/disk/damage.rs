@@ -8,14 +8,14 @@ use fuser::Errno;
 use hansa_jepsen_check::random::Random;
 
 use super::content::{BLOCK, Content};
-use super::tree::{Ino, Kind, Owner, Place, ROOT, Tree};
+use super::tree::{DirEntry, Ino, Kind, Owner, ROOT, Tree};
 
 /// How often a block is drawn until one holds something. Files are allocated far ahead, and a damaged zero in a part
 /// that nobody reads is no fault.
 const DRAWS: u32 = 64;
 
 /// A block of a file.
-type At = (Ino, u64);
+type BlockAddress = (Ino, u64);
 
 /// The files of which the disk has something.
 fn files(tree: &Tree) -> Vec<Ino> {
@@ -30,13 +30,13 @@ fn files(tree: &Tree) -> Vec<Ino> {
     all.filter(|ino| something(ino).is_some()).collect()
 }
 
-fn block(tree: &Tree, at: At) -> Result<Vec<u8>, Errno> {
+fn block(tree: &Tree, at: BlockAddress) -> Result<Vec<u8>, Errno> {
     Ok(tree.content(at.0)?.durable_block(at.1)?)
 }
 
 /// A block that holds something, if some draws find one. Now every file is as likely as any other, now every block: small
 /// files name what is in the large ones, and most bytes are in those.
-fn draw(tree: &Tree, random: &mut Random, files: &[Ino]) -> Result<Option<At>, Errno> {
+fn draw(tree: &Tree, random: &mut Random, files: &[Ino]) -> Result<Option<BlockAddress>, Errno> {
     let mut blocks = Vec::new();
     for ino in files {
         blocks.push((*ino, tree.content(*ino)?.durable().div_ceil(BLOCK)));
@@ -58,7 +58,7 @@ fn draw(tree: &Tree, random: &mut Random, files: &[Ino]) -> Result<Option<At>, E
 }
 
 /// Any block of files that have so many.
-fn any_block(blocks: &[(Ino, u64)], random: &mut Random) -> Option<At> {
+fn any_block(blocks: &[(Ino, u64)], random: &mut Random) -> Option<BlockAddress> {
     let mut number = random.below(blocks.iter().map(|(_, blocks)| blocks).sum());
     for (ino, blocks) in blocks {
         if number < *blocks {
@@ -121,16 +121,16 @@ pub(super) fn misdirect(tree: &mut Tree, random: &mut Random) -> Result<Option<S
 }
 
 /// A copy of a disk: what a process saw, as if its directory had been copied.
-pub(super) struct Kept {
+pub(super) struct DiskSnapshot {
     /// Where the contents are: one file for each, named by its number.
     home: PathBuf,
     /// Directories before what is in them. For a file, its bytes are at `home`.
-    all: Vec<(Ino, Place, Owner, bool)>,
+    all: Vec<(Ino, DirEntry, Owner, bool)>,
 }
 
-impl Kept {
+impl DiskSnapshot {
     /// Copies what is there now, over an earlier copy.
-    pub(super) fn keep(tree: &Tree, home: &Path) -> Result<Kept, Errno> {
+    pub(super) fn keep(tree: &Tree, home: &Path) -> Result<DiskSnapshot, Errno> {
         let _ = fs::remove_dir_all(home);
         fs::create_dir(home)?;
         let mut all = Vec::new();
@@ -140,7 +140,7 @@ impl Kept {
                 let node = tree.node(*ino)?;
                 let name = name.clone();
                 let is_file = matches!(node.kind, Kind::File(_));
-                all.push((*ino, Place { dir, name }, node.owner, is_file));
+                all.push((*ino, DirEntry { dir, name }, node.owner, is_file));
                 if is_file {
                     copy(&tree.backing_of(*ino), &home.join(ino.to_string()))?;
                 } else {
@@ -149,7 +149,7 @@ impl Kept {
             }
         }
         let home = home.to_owned();
-        Ok(Kept { home, all })
+        Ok(DiskSnapshot { home, all })
     }
 
     /// How many files and directories it has.

@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 type Job = Box<dyn FnOnce() + Send>;
 
 /// The thread. When this is dropped, it does at once what is left, and ends.
-pub(super) struct Late(Sender<(Instant, Job)>);
+pub(super) struct DelayQueue(Sender<(Instant, Job)>);
 
-impl Late {
+impl DelayQueue {
     /// Starts it.
-    pub(super) fn start() -> io::Result<Late> {
+    pub(super) fn start() -> io::Result<DelayQueue> {
         let (sender, receiver) = mpsc::channel();
         let thread = thread::Builder::new().name("disk-late".to_owned());
         thread.spawn(move || run(&receiver))?;
-        Ok(Late(sender))
+        Ok(DelayQueue(sender))
     }
 
     /// Does this after so long. Done at once when the thread is gone, which it never is while this exists.

@@ -12,9 +12,9 @@ use fuser::{
 };
 
 use super::content::{BLOCK, SECTOR};
-use super::late::Late;
-use super::state::{Shared, State, Synced};
-use super::tree::{Ino, Kind, Owner, Place};
+use super::late::DelayQueue;
+use super::state::{SharedState, State, Synced};
+use super::tree::{DirEntry, Ino, Kind, Owner};
 
 /// How long the kernel may believe a name or an attribute: it asks again every time, since a cut changes both.
 const TTL: Duration = Duration::ZERO;
@@ -30,13 +30,13 @@ const MODE_BITS: u32 = 0o7777;
 
 /// See the module.
 pub(super) struct Server {
-    shared: Shared,
-    late: Late,
+    shared: SharedState,
+    late: DelayQueue,
     backing: PathBuf,
 }
 
 impl Server {
-    pub(super) fn new(shared: Shared, late: Late, backing: PathBuf) -> Server {
+    pub(super) fn new(shared: SharedState, late: DelayQueue, backing: PathBuf) -> Server {
         Server {
             shared,
             late,
@@ -87,9 +87,9 @@ impl Server {
     }
 }
 
-fn place(dir: Ino, name: &OsStr) -> Place {
+fn place(dir: Ino, name: &OsStr) -> DirEntry {
     let name = name.to_owned();
-    Place { dir, name }
+    DirEntry { dir, name }
 }
 
 fn answer(reply: ReplyEmpty, result: Result<(), Errno>) {

@@ -1,4 +1,4 @@
-//! A disk and what is wrong with it. One lock over all of it: see [`Shared`].
+//! A disk and what is wrong with it. One lock over all of it: see [`SharedState`].
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,7 +10,7 @@ use hansa_jepsen_check::nemesis;
 use hansa_jepsen_check::random::Random;
 
 use super::content::BLOCK;
-use super::damage::{self, Kept};
+use super::damage::{self, DiskSnapshot};
 use super::tree::{Ino, ROOT, Tree};
 use super::{Counters, Settings};
 
@@ -45,7 +45,7 @@ pub(super) struct State {
     /// Since when the power is off, if it is: nothing reaches the disk, and nothing comes from it.
     off: Option<Instant>,
     random: Random,
-    kept: Option<Kept>,
+    kept: Option<DiskSnapshot>,
     /// Open files, and of how many failed syncs each was told.
     opened: BTreeMap<u64, u64>,
     opens: u64,
@@ -58,11 +58,11 @@ pub(super) struct State {
 
 /// The state, for the server and for whoever brings faults about.
 #[derive(Clone)]
-pub(super) struct Shared(Arc<Mutex<State>>);
+pub(super) struct SharedState(Arc<Mutex<State>>);
 
-impl Shared {
-    pub(super) fn new(state: State) -> Shared {
-        Shared(Arc::new(Mutex::new(state)))
+impl SharedState {
+    pub(super) fn new(state: State) -> SharedState {
+        SharedState(Arc::new(Mutex::new(state)))
     }
 
     /// What a panic of another thread leaves is used as it is: the run has failed anyway.
@@ -258,7 +258,7 @@ impl State {
                 Ok(Some(format!("wiped {entries} files and directories")))
             }
             nemesis::Data::Keep => {
-                let kept = Kept::keep(&self.tree, &backing.join("kept"))?;
+                let kept = DiskSnapshot::keep(&self.tree, &backing.join("kept"))?;
                 let done = format!("kept {} files and directories", kept.len());
                 self.kept = Some(kept);
                 Ok(Some(done))

@@ -9,7 +9,7 @@ use hansa_jepsen_check::random::Random;
 use tempfile::TempDir;
 
 use super::content::{BLOCK, Content, SECTOR, TAIL_MAX};
-use super::tree::{Ino, Kind, Owner, Place, ROOT, Tree};
+use super::tree::{DirEntry, Ino, Kind, Owner, ROOT, Tree};
 use super::{Disk, Entries};
 
 const OWNER: Owner = Owner {
@@ -248,10 +248,10 @@ impl Bench {
             .try_fold(ROOT, |dir, name| self.tree.lookup(dir, name.as_ref()))
     }
 
-    fn place(&self, path: &str) -> Place {
+    fn place(&self, path: &str) -> DirEntry {
         let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
         let (dir, name) = (self.find(dir).unwrap(), name.into());
-        Place { dir, name }
+        DirEntry { dir, name }
     }
 
     fn make(&mut self, path: &str, directory: bool) -> Ino {
@@ -410,7 +410,7 @@ fn no_order_of_renames_and_syncs_loses_a_file() {
                     let from = bench.tree.node(file).unwrap().live.clone().unwrap();
                     // Ten names for six files: some are taken, and those are left alone.
                     let name = random.below(10).to_string().into();
-                    let _ = bench.tree.rename(&from, Place { dir, name }, true);
+                    let _ = bench.tree.rename(&from, DirEntry { dir, name }, true);
                 }
             }
         }

@@ -19,7 +19,7 @@ pub(super) const ROOT: Ino = 1;
 
 /// Where something is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct DirEntry {
     pub(super) dir: Ino,
     pub(super) name: OsString,
 }
@@ -49,9 +49,9 @@ pub(super) struct Node {
     pub(super) owner: Owner,
     pub(super) changed: SystemTime,
     /// Where the process sees it; none when it was removed.
-    pub(super) live: Option<Place>,
+    pub(super) live: Option<DirEntry>,
     /// Where a cut leaves it; none when a cut removes it. There are no hard links: one place at most.
-    pub(super) durable: Option<Place>,
+    pub(super) durable: Option<DirEntry>,
     /// Open files.
     pub(super) opens: u64,
 }
@@ -183,7 +183,7 @@ impl Tree {
     /// An empty file or directory. Its name is durable later.
     pub(super) fn create(
         &mut self,
-        place: Place,
+        place: DirEntry,
         owner: Owner,
         directory: bool,
     ) -> Result<Ino, Errno> {
@@ -216,7 +216,7 @@ impl Tree {
     }
 
     /// Removes a file, or an empty directory, from what the process sees.
-    pub(super) fn remove(&mut self, place: &Place, directory: bool) -> Result<(), Errno> {
+    pub(super) fn remove(&mut self, place: &DirEntry, directory: bool) -> Result<(), Errno> {
         let ino = self.lookup(place.dir, &place.name)?;
         match (&self.node(ino)?.kind, directory) {
             (Kind::Dir { live, .. }, true) if !live.is_empty() => return Err(Errno::ENOTEMPTY),
@@ -231,7 +231,12 @@ impl Tree {
     }
 
     /// Gives something another name, or takes the name from something else.
-    pub(super) fn rename(&mut self, from: &Place, to: Place, keep: bool) -> Result<(), Errno> {
+    pub(super) fn rename(
+        &mut self,
+        from: &DirEntry,
+        to: DirEntry,
+        keep: bool,
+    ) -> Result<(), Errno> {
         let ino = self.lookup(from.dir, &from.name)?;
         match self.lookup(to.dir, &to.name) {
             Ok(other) if other == ino => return Ok(()),
@@ -334,7 +339,7 @@ impl Tree {
             {
                 names.remove(&old.name);
             }
-            if let Some(Place { dir, name }) = new {
+            if let Some(DirEntry { dir, name }) = new {
                 let replaced = self
                     .durable_names(dir)
                     .and_then(|names| names.insert(name, ino));
@@ -403,7 +408,7 @@ impl Tree {
     }
 
     /// Puts something to where it is for the process and on the disk; its directory is put the same way.
-    pub(super) fn put(&mut self, ino: Ino, place: Place, owner: Owner, kind: Kind) {
+    pub(super) fn put(&mut self, ino: Ino, place: DirEntry, owner: Owner, kind: Kind) {
         if let Some(Node {
             kind: Kind::Dir { live, durable },
             ..

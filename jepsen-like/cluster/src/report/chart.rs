@@ -35,7 +35,7 @@ const CHARACTER: f64 = 5.6;
 
 /// What a figure is drawn from.
 #[derive(Clone, Copy)]
-pub(super) struct Scene<'a> {
+pub(super) struct ChartData<'a> {
     /// The lines of the round.
     pub(super) records: &'a [Record],
     /// Its faults.
@@ -56,7 +56,7 @@ pub(super) fn span_ns(records: &[Record]) -> u64 {
 }
 
 /// Operations done per second, by level, and those that were refused or of unknown outcome.
-pub(super) fn throughput(scene: Scene<'_>) -> String {
+pub(super) fn throughput(scene: ChartData<'_>) -> String {
     let mut window = WINDOW_NS;
     while scene.span_ns.div_ceil(window) > WINDOWS_MAX {
         window = window.saturating_mul(2);
@@ -106,7 +106,7 @@ pub(super) fn throughput(scene: Scene<'_>) -> String {
 }
 
 /// The latency of every operation when it ended, on a logarithmic axis.
-pub(super) fn latency(scene: Scene<'_>) -> String {
+pub(super) fn latency(scene: ChartData<'_>) -> String {
     let axes = Axes::new(scene.span_ns);
     let mut series: BTreeMap<&str, Vec<(f64, f64)>> = BTreeMap::new();
     let (mut low, mut high) = (f64::INFINITY, 0.0_f64);
@@ -267,7 +267,13 @@ impl Axes {
         out
     }
 
-    fn figure(&self, scene: Scene<'_>, title: &str, description: &str, inner: String) -> String {
+    fn figure(
+        &self,
+        scene: ChartData<'_>,
+        title: &str,
+        description: &str,
+        inner: String,
+    ) -> String {
         let lanes = lanes(scene.faults).len() as f64;
         let height = TOP + HEIGHT + LANE * lanes + BOTTOM;
         svg("plot", scene.id, WIDTH, height, title, description, &inner)

@@ -10,7 +10,7 @@ use crate::run::{Outcome, Round};
 
 /// What came of a cell in all rounds that had it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Square {
+struct CellSummary {
     clean: u64,
     bad: u64,
     /// Rounds in which the machine or engine could not do it.
@@ -19,7 +19,7 @@ struct Square {
     idle: u64,
 }
 
-impl Square {
+impl CellSummary {
     fn add(&mut self, round: &Round, nemesis: Nemesis) {
         let struck = round.strikes.get(&nemesis).copied().unwrap_or(0) > 0;
         let counter = match () {
@@ -84,7 +84,7 @@ fn fault_square(
     nemesis: Nemesis,
     workload: Workload,
 ) -> (&'static str, String, String) {
-    let mut square = Square::default();
+    let mut square = CellSummary::default();
     for round in of_workload(outcome, workload) {
         if round.cell.nemeses.contains(&nemesis) {
             square.add(round, nemesis);
@@ -98,7 +98,7 @@ fn level_square(
     levels: Levels,
     workload: Workload,
 ) -> (&'static str, String, String) {
-    let mut square = Square::default();
+    let mut square = CellSummary::default();
     for round in of_workload(outcome, workload) {
         if round.cell.levels == levels {
             square.add(round, Nemesis::Calm);

@@ -8,7 +8,7 @@ use hdrhistogram::Histogram;
 
 use super::chart::level_class;
 use super::escape::{short, text};
-use super::shown::Shown;
+use super::shown::Selection;
 use super::table::{row, table};
 use super::{Gap, words};
 use crate::run::outcome::Figures;
@@ -31,12 +31,12 @@ pub(super) struct Tally {
     /// Latencies of what was done, microseconds, by kind as in [`Figures::kind`].
     took: BTreeMap<String, Histogram<u64>>,
     /// The most that each node used.
-    used: BTreeMap<String, Used>,
+    used: BTreeMap<String, PeakUsage>,
 }
 
 /// The most that a node used, and in which round.
 #[derive(Debug, Default)]
-struct Used {
+struct PeakUsage {
     memory: (u64, u32),
     disk: (u64, u32),
     files: (u64, u32),
@@ -147,7 +147,7 @@ pub(super) fn operations(caption: &str, figures: &[Figures], tally: &Tally) -> S
 }
 
 /// The whole section.
-pub(super) fn section(outcome: &Outcome, shown: &Shown, gaps: &[Gap], tally: &Tally) -> String {
+pub(super) fn section(outcome: &Outcome, shown: &Selection, gaps: &[Gap], tally: &Tally) -> String {
     let all: Vec<Figures> = outcome
         .rounds
         .iter()
@@ -166,7 +166,7 @@ pub(super) fn section(outcome: &Outcome, shown: &Shown, gaps: &[Gap], tally: &Ta
     out + "</div></section>"
 }
 
-fn settling(rounds: &[Round], shown: &Shown) -> String {
+fn settling(rounds: &[Round], shown: &Selection) -> String {
     let mut took: Vec<(u64, u32)> = rounds
         .iter()
         .filter_map(|it| Some((it.settled_ms?, it.number)))
@@ -196,7 +196,7 @@ fn settling(rounds: &[Round], shown: &Shown) -> String {
     out + "</p>"
 }
 
-fn longest_gaps(gaps: &[Gap], shown: &Shown) -> String {
+fn longest_gaps(gaps: &[Gap], shown: &Selection) -> String {
     let title = "<h3>Longest gaps of availability</h3>";
     let mut longest: Vec<&Gap> = gaps.iter().collect();
     longest.sort_by_key(|it| (std::cmp::Reverse(it.length_ns()), it.round));

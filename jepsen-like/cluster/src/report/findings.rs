@@ -7,7 +7,7 @@ use hansa_jepsen_check::history::{History, HistoryWriter, Level, Record};
 use super::chart::level_class;
 use super::escape::{cut, short, text};
 use super::faults::Faults;
-use super::shown::{Shown, finding_id};
+use super::shown::{Selection, finding_id};
 use super::{timeline, words};
 use crate::run::Round;
 use crate::run::outcome::Finding;
@@ -33,7 +33,7 @@ pub(super) struct Case<'a> {
     pub(super) at: usize,
     pub(super) finding: &'a Finding,
     /// What links may lead to.
-    pub(super) shown: &'a Shown,
+    pub(super) shown: &'a Selection,
 }
 
 impl Case<'_> {

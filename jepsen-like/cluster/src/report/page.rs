@@ -7,7 +7,7 @@ use hansa_jepsen_check::nemesis::Layout;
 use super::escape::{short, text};
 use super::figures::Tally;
 use super::findings::{Case, is_undecided};
-use super::shown::{Shown, most_wrong_first};
+use super::shown::{Selection, most_wrong_first};
 use super::{Gap, Histories, coverage, figures, findings, frame, rounds, words};
 use crate::run::{Outcome, Round};
 
@@ -24,13 +24,13 @@ const NAMED_MAX: usize = 12;
 pub(super) const NO_ROOM: &str = "Omitted because the report reached its size limit.";
 
 /// What is written of the rounds as their histories are read, one after the other.
-struct Written<'a> {
+struct RenderedRounds<'a> {
     replay: &'a str,
-    shown: Shown,
+    shown: Selection,
     rounds: BTreeMap<u32, String>,
-    rounds_room: Room,
+    rounds_room: ByteBudget,
     findings: Vec<String>,
-    findings_room: Room,
+    findings_room: ByteBudget,
     tally: Tally,
     /// Rounds whose history could not be had.
     unread: Vec<u32>,
@@ -38,11 +38,11 @@ struct Written<'a> {
 
 /// What something has taken of the bytes that are there for it.
 #[derive(Default)]
-struct Room {
+struct ByteBudget {
     taken: usize,
 }
 
-impl Room {
+impl ByteBudget {
     /// The text, unless it would be more than `most` with all before it. Then nothing fits any more, so that a run with
     /// a thousand findings is not drawn for nothing.
     fn fit(&mut self, most: usize, write: impl FnOnce() -> String) -> Option<String> {
@@ -62,13 +62,13 @@ pub(super) fn render(
     gaps: &[Gap],
     histories: &Histories<'_>,
 ) -> String {
-    let mut written = Written {
+    let mut written = RenderedRounds {
         replay,
-        shown: Shown::of(outcome),
+        shown: Selection::of(outcome),
         rounds: BTreeMap::new(),
-        rounds_room: Room::default(),
+        rounds_room: ByteBudget::default(),
         findings: Vec::new(),
-        findings_room: Room::default(),
+        findings_room: ByteBudget::default(),
         tally: Tally::default(),
         unread: Vec::new(),
     };
@@ -90,7 +90,7 @@ pub(super) fn render(
     frame::page(&title, &header(outcome), &main, footer)
 }
 
-impl Written<'_> {
+impl RenderedRounds<'_> {
     fn take(&mut self, round: &Round, histories: &Histories<'_>) {
         let history = match histories(round) {
             Ok(history) => history,
@@ -168,7 +168,7 @@ impl Written<'_> {
 }
 
 /// The findings of a round that are shown.
-fn cases<'a>(round: &'a Round, shown: &'a Shown) -> impl Iterator<Item = Case<'a>> {
+fn cases<'a>(round: &'a Round, shown: &'a Selection) -> impl Iterator<Item = Case<'a>> {
     let all = round.findings.iter().enumerate();
     all.filter(|(at, _)| shown.has_finding(round.number, *at))
         .map(move |(at, finding)| Case {
@@ -203,7 +203,7 @@ fn word(outcome: &Outcome) -> String {
     }
 }
 
-fn verdict(outcome: &Outcome, written: &Written<'_>) -> String {
+fn verdict(outcome: &Outcome, written: &RenderedRounds<'_>) -> String {
     let class = if outcome.is_clean() { "good" } else { "bad" };
     let (ok, failed, unknown) = outcome.operations();
     let strikes = outcome.rounds.iter().flat_map(|it| it.strikes.values());
@@ -239,7 +239,7 @@ fn verdict(outcome: &Outcome, written: &Written<'_>) -> String {
 }
 
 /// What is wrong, by property.
-fn properties(outcome: &Outcome, shown: &Shown) -> String {
+fn properties(outcome: &Outcome, shown: &Selection) -> String {
     let mut by_property: BTreeMap<(&str, bool), BTreeSet<u32>> = BTreeMap::new();
     for round in &outcome.rounds {
         for finding in &round.findings {
@@ -263,7 +263,7 @@ fn properties(outcome: &Outcome, shown: &Shown) -> String {
 }
 
 /// Rounds by number, the first ones if there are many.
-fn named(rounds: impl ExactSizeIterator<Item = u32>, shown: &Shown) -> String {
+fn named(rounds: impl ExactSizeIterator<Item = u32>, shown: &Selection) -> String {
     let more = match rounds.len().saturating_sub(NAMED_MAX) {
         0 => String::new(),
         more => format!(" and {more} more"),

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use hansa_jepsen_check::history::History;
 
-use super::chart::{self, Scene};
+use super::chart::{self, ChartData};
 use super::escape::{cut, short, text};
 use super::faults::Faults;
 use super::figures::{self, Tally};
-use super::shown::Shown;
+use super::shown::Selection;
 use super::table::{row, table};
 use super::words;
 use crate::run::Round;
@@ -34,7 +34,7 @@ pub(super) fn whole(round: &Round, inner: &str) -> String {
 /// What is behind the line of a round whose history is there.
 pub(super) fn inside(
     round: &Round,
-    shown: &Shown,
+    shown: &Selection,
     history: &History,
     faults: &Faults,
     tally: &Tally,
@@ -51,7 +51,7 @@ pub(super) fn inside(
 }
 
 /// The same when there is no history, or no room; `why` says so.
-pub(super) fn without(round: &Round, shown: &Shown, why: &str) -> String {
+pub(super) fn without(round: &Round, shown: &Selection, why: &str) -> String {
     let file = text(&round.history_name());
     format!(
         "{}{}<p class=\"note\">{} See <a href=\"{file}\">{file}</a>.</p>",
@@ -85,7 +85,7 @@ fn line(round: &Round) -> String {
     )
 }
 
-fn findings(round: &Round, shown: &Shown) -> String {
+fn findings(round: &Round, shown: &Selection) -> String {
     let links: Vec<String> = round
         .findings
         .iter()
@@ -138,7 +138,7 @@ fn strikes(round: &Round) -> String {
 fn charts(round: &Round, history: &History, faults: &Faults) -> String {
     let span_ns = chart::span_ns(&history.records);
     let ids = ["throughput", "latency"].map(|it| format!("round-{}-{it}", round.number));
-    let [throughput, latency] = ids.each_ref().map(|id| Scene {
+    let [throughput, latency] = ids.each_ref().map(|id| ChartData {
         records: &history.records,
         faults,
         span_ns,

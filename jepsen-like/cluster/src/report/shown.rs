@@ -12,20 +12,20 @@ const FINDINGS_MAX: usize = 150;
 
 /// The rounds and findings that are shown.
 #[derive(Debug)]
-pub(super) struct Shown {
+pub(super) struct Selection {
     rounds: BTreeSet<u32>,
     /// Each with its position among the findings of its round.
     findings: BTreeSet<(u32, usize)>,
 }
 
-impl Shown {
+impl Selection {
     /// Of these rounds, the first ones.
-    pub(super) fn of(outcome: &Outcome) -> Shown {
+    pub(super) fn of(outcome: &Outcome) -> Selection {
         let rounds = most_wrong_first(outcome);
         let findings = rounds
             .iter()
             .flat_map(|round| (0..round.findings.len()).map(|at| (round.number, at)));
-        Shown {
+        Selection {
             findings: findings.take(FINDINGS_MAX).collect(),
             rounds: rounds.iter().take(ROUNDS_MAX).map(|it| it.number).collect(),
         }

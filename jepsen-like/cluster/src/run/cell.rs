@@ -47,9 +47,9 @@ impl Cell {
 #[derive(Debug)]
 pub struct Deck {
     random: Random,
-    workloads: Pile<Workload>,
-    levels: Pile<Levels>,
-    nemeses: Pile<Nemesis>,
+    workloads: ShuffledDeck<Workload>,
+    levels: ShuffledDeck<Levels>,
+    nemeses: ShuffledDeck<Nemesis>,
     upcoming: VecDeque<Cell>,
 }
 
@@ -59,9 +59,9 @@ impl Deck {
     pub fn new(options: &Options) -> Deck {
         Deck {
             random: Random::new(options.seed ^ 0x6465_636b),
-            workloads: Pile::new(options.workloads.clone()),
-            levels: Pile::new(options.levels.clone()),
-            nemeses: Pile::new(options.nemeses.clone()),
+            workloads: ShuffledDeck::new(options.workloads.clone()),
+            levels: ShuffledDeck::new(options.levels.clone()),
+            nemeses: ShuffledDeck::new(options.nemeses.clone()),
             upcoming: VecDeque::new(),
         }
     }
@@ -115,14 +115,14 @@ impl Deck {
 
 /// Things that come up in random order, each once before any comes again.
 #[derive(Debug)]
-struct Pile<T> {
+struct ShuffledDeck<T> {
     all: Vec<T>,
     left: Vec<T>,
 }
 
-impl<T: Copy> Pile<T> {
-    fn new(all: Vec<T>) -> Pile<T> {
-        Pile {
+impl<T: Copy> ShuffledDeck<T> {
+    fn new(all: Vec<T>) -> ShuffledDeck<T> {
+        ShuffledDeck {
             all,
             left: Vec::new(),
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use hansa_jepsen_check::history::Record;
 use hansa_jepsen_check::history::events::UsageEvent;
 
-use super::load::Desk;
+use super::load::RoundState;
 use crate::target::{RunClock, Target, Usage};
 
 /// Between two measurements. A node is stopped or killed for longer than this, so none is missed for long.
@@ -31,7 +31,7 @@ impl Gauge {
     pub(super) async fn wait<T: Target>(
         &mut self,
         target: &mut T,
-        desk: &Desk,
+        desk: &RoundState,
         clock: RunClock,
         until: Duration,
     ) {

@@ -16,7 +16,7 @@ use crate::target::{REPEAT_PERMILLE, RunClock, Target, TargetClient};
 const HOP_PERMILLE: u64 = 50;
 
 /// What all clients of a round share.
-pub(super) struct Desk {
+pub(super) struct RoundState {
     pub(super) records: Mutex<Vec<Record>>,
     generator: Mutex<Generator>,
     recipe: Recipe,
@@ -28,7 +28,7 @@ pub(super) struct Desk {
     until: Duration,
 }
 
-impl Desk {
+impl RoundState {
     pub(super) fn new(
         options: &Options,
         recipe: Recipe,
@@ -37,8 +37,8 @@ impl Desk {
         clock: RunClock,
         until: Duration,
         prefix: &str,
-    ) -> Desk {
-        Desk {
+    ) -> RoundState {
+        RoundState {
             records: Mutex::default(),
             generator: Mutex::new(Generator::prefixed(prefix)),
             recipe,
@@ -74,7 +74,7 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 /// When a client can not be made.
 pub(super) fn start<T: Target>(
     target: &T,
-    desk: &Arc<Desk>,
+    desk: &Arc<RoundState>,
     clients_per_node: usize,
     random: &mut Random,
 ) -> anyhow::Result<JoinSet<()>> {
@@ -89,7 +89,7 @@ pub(super) fn start<T: Target>(
     Ok(tasks)
 }
 
-async fn act(mut client: impl TargetClient, desk: Arc<Desk>, mut random: Random) {
+async fn act(mut client: impl TargetClient, desk: Arc<RoundState>, mut random: Random) {
     let hop = desk.recipe.hop.unwrap_or(HOP_PERMILLE);
     let think = u64::try_from(desk.think.as_micros()).unwrap_or(u64::MAX);
     while desk.clock.elapsed() < desk.until {

@@ -82,7 +82,7 @@ pub struct Search {
 }
 
 /// What a round showed.
-enum Shown {
+enum RoundResult {
     Findings(Vec<Finding>),
     NotHere(String),
 }
@@ -141,8 +141,8 @@ impl Candidate {
     /// When a file can not be written, or a cluster with all rules in force not be started.
     pub async fn search(&self, trial: &Trial) -> anyhow::Result<Search> {
         let mut search = Search::default();
-        let mut broken = Bench::new(self, trial, true)?;
-        let mut whole = Bench::new(self, trial, false)?;
+        let mut broken = MutantRunner::new(self, trial, true)?;
+        let mut whole = MutantRunner::new(self, trial, false)?;
         let most = match self.equivalent {
             Some(_) => trial.rounds.min(PROVED_ROUNDS_MAX),
             None => trial.rounds,
@@ -151,22 +151,24 @@ impl Candidate {
             let number = search.rounds;
             search.rounds += 1;
             let findings = match broken.play(number).await? {
-                Shown::Findings(findings) if findings.is_empty() => continue,
-                Shown::Findings(findings) => findings,
-                Shown::NotHere(why) => {
+                RoundResult::Findings(findings) if findings.is_empty() => continue,
+                RoundResult::Findings(findings) => findings,
+                RoundResult::NotHere(why) => {
                     search.not_here = Some(why);
                     break;
                 }
             };
             match whole.play(number).await? {
-                Shown::Findings(control) if control.is_empty() => search.by = properties(findings),
-                Shown::Findings(control) => search.control.extend(control),
-                Shown::NotHere(why) => search.not_here = Some(why),
+                RoundResult::Findings(control) if control.is_empty() => {
+                    search.by = properties(findings)
+                }
+                RoundResult::Findings(control) => search.control.extend(control),
+                RoundResult::NotHere(why) => search.not_here = Some(why),
             }
         }
         if search.rounds == most && search.by.is_empty() && search.control.is_empty() {
             // What escapes must at least have had a control that is clean.
-            if let Shown::Findings(control) = whole.play(0).await? {
+            if let RoundResult::Findings(control) = whole.play(0).await? {
                 search.control = control;
             }
         }
@@ -187,7 +189,7 @@ fn properties(mut findings: Vec<Finding>) -> Vec<String> {
 }
 
 /// Plays rounds of one candidate, with its rule broken or with all in force.
-struct Bench<'a> {
+struct MutantRunner<'a> {
     candidate: &'a Candidate,
     breaks: bool,
     spec: Spec,
@@ -195,8 +197,12 @@ struct Bench<'a> {
     outcome: Outcome,
 }
 
-impl<'a> Bench<'a> {
-    fn new(candidate: &'a Candidate, trial: &Trial, breaks: bool) -> anyhow::Result<Bench<'a>> {
+impl<'a> MutantRunner<'a> {
+    fn new(
+        candidate: &'a Candidate,
+        trial: &Trial,
+        breaks: bool,
+    ) -> anyhow::Result<MutantRunner<'a>> {
         let which = if breaks { "broken" } else { "whole" };
         let folder = trial.folder.join(&candidate.name).join(which);
         std::fs::create_dir_all(&folder)?;
@@ -234,7 +240,7 @@ impl<'a> Bench<'a> {
             seed: trial.seed,
             ..Spec::new(layout)
         };
-        Ok(Bench {
+        Ok(MutantRunner {
             candidate,
             breaks,
             spec,
@@ -243,7 +249,7 @@ impl<'a> Bench<'a> {
         })
     }
 
-    async fn play(&mut self, number: u32) -> anyhow::Result<Shown> {
+    async fn play(&mut self, number: u32) -> anyhow::Result<RoundResult> {
         let spec = Spec {
             seed: self.spec.seed.wrapping_add(u64::from(number) << 16),
             ..self.spec.clone()
@@ -260,8 +266,8 @@ impl<'a> Bench<'a> {
         self.outcome.add(round);
         self.outcome.write(&self.options.folder)?;
         Ok(match not_here {
-            Some(why) => Shown::NotHere(why),
-            None => Shown::Findings(findings),
+            Some(why) => RoundResult::NotHere(why),
+            None => RoundResult::Findings(findings),
         })
     }
 
@@ -281,14 +287,14 @@ impl<'a> Bench<'a> {
     }
 
     /// A cluster that does not start shows that a rule is broken, unless none is.
-    fn not_started(&self, error: &anyhow::Error) -> anyhow::Result<Shown> {
+    fn not_started(&self, error: &anyhow::Error) -> anyhow::Result<RoundResult> {
         if let Some(Refused::NotHere(why)) = error.downcast_ref() {
-            return Ok(Shown::NotHere(why.clone()));
+            return Ok(RoundResult::NotHere(why.clone()));
         }
         if !self.breaks {
             anyhow::bail!("a cluster with no mutant enabled did not start: {error:#}");
         }
-        Ok(Shown::Findings(vec![Finding::new(
+        Ok(RoundResult::Findings(vec![Finding::new(
             "starts",
             format!("{error:#}"),
         )]))

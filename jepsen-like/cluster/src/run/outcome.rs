@@ -14,7 +14,7 @@ use hansa_jepsen_check::nemesis::Nemesis;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-use super::strikes::Struck;
+use super::strikes::InjectedFaults;
 use super::{Cell, Layout, Options};
 
 /// Longest latency that figures tell apart, microseconds.
@@ -100,7 +100,7 @@ pub struct Round {
 }
 
 impl Round {
-    pub(super) fn new(number: u32, cell: &Cell, layout: Layout, struck: &Struck) -> Round {
+    pub(super) fn new(number: u32, cell: &Cell, layout: Layout, struck: &InjectedFaults) -> Round {
         let failed = struck.failed.iter();
         Round {
             number,

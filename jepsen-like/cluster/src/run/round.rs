@@ -12,9 +12,9 @@ use hansa_jepsen_check::random::Random;
 use hansa_jepsen_check::workload::Recipe;
 use tokio::task::JoinSet;
 
-use super::load::{self, Desk};
+use super::load::{self, RoundState};
 use super::outcome::{Finding, Round};
-use super::strikes::{self, Struck};
+use super::strikes::{self, InjectedFaults};
 use super::{Cell, Options, afterwards, forgive, gauge, random_of};
 use crate::target::{RunClock, Target};
 
@@ -57,7 +57,7 @@ pub(super) async fn play_plan<T: Target>(
     let clock = RunClock::start();
     let mix = cell.levels.mix();
     let prefix = format!("{}r{number}-", options.prefix);
-    let desk = Arc::new(Desk::new(
+    let desk = Arc::new(RoundState::new(
         options, recipe, mix, layout, clock, load, &prefix,
     ));
     let clients = load::start(target, &desk, options.clients_per_node, &mut random)?;
@@ -95,7 +95,7 @@ async fn heal_and_settle<T: Target>(
     options: &Options,
     target: &mut T,
     mut clients: JoinSet<()>,
-    desk: &Desk,
+    desk: &RoundState,
     clock: RunClock,
 ) -> (Vec<Finding>, Option<u64>) {
     let mut findings = Vec::new();
@@ -139,10 +139,10 @@ async fn heal_and_settle<T: Target>(
 async fn finish<T: Target>(
     options: &Options,
     target: &mut T,
-    desk: &Desk,
+    desk: &RoundState,
     clock: RunClock,
     mut round: Round,
-    struck: &Struck,
+    struck: &InjectedFaults,
 ) -> anyhow::Result<Round> {
     let mut records = desk.take();
     let keys = history::keys(&records);

@@ -10,13 +10,13 @@ use hansa_jepsen_check::nemesis::{
 
 use super::forgive::Loss;
 use super::gauge::Gauge;
-use super::load::Desk;
+use super::load::RoundState;
 use super::shipping::Shipping;
 use crate::target::{RunClock, Target};
 
 /// What came of a plan.
 #[derive(Debug, Default)]
-pub(super) struct Struck {
+pub(super) struct InjectedFaults {
     /// How often each kind of fault struck and did what it is about.
     pub(super) strikes: BTreeMap<Nemesis, u64>,
     /// How often each kind of fault was brought about and did nothing: what it was about was so already, or not there.
@@ -31,7 +31,7 @@ pub(super) struct Struck {
     pub(super) cloned: BTreeSet<NodeIndex>,
 }
 
-impl Struck {
+impl InjectedFaults {
     /// Nodes that may have lost something: they need not serve as before.
     pub(super) fn spoilt(&self) -> BTreeSet<NodeIndex> {
         let destroyed = self.destroyed.iter().map(|loss| loss.node);
@@ -53,7 +53,7 @@ struct Strike {
 }
 
 impl Tally {
-    fn note(&mut self, struck: &mut Struck, planned: &Planned, effect: Effect) {
+    fn note(&mut self, struck: &mut InjectedFaults, planned: &Planned, effect: Effect) {
         if planned.begins {
             self.close(struck, planned.of);
             self.0.insert(planned.of, Strike::default());
@@ -70,7 +70,7 @@ impl Tally {
         }
     }
 
-    fn close(&mut self, struck: &mut Struck, kind: Nemesis) {
+    fn close(&mut self, struck: &mut InjectedFaults, kind: Nemesis) {
         if let Some(strike) = self.0.remove(&kind) {
             let counts = match strike.changed && !strike.missed {
                 true => &mut struck.strikes,
@@ -81,7 +81,7 @@ impl Tally {
     }
 
     /// Counts those that are still under way, too.
-    fn close_all(mut self, struck: &mut Struck) {
+    fn close_all(mut self, struck: &mut InjectedFaults) {
         let kinds: Vec<Nemesis> = self.0.keys().copied().collect();
         for kind in kinds {
             self.close(struck, kind);
@@ -94,11 +94,11 @@ impl Tally {
 pub(super) async fn carry_out<T: Target>(
     plan: &Plan,
     target: &mut T,
-    desk: &Desk,
+    desk: &RoundState,
     clock: RunClock,
     until: Duration,
     pressed: f64,
-) -> Struck {
+) -> InjectedFaults {
     let mut gauge = Gauge::new(until);
     let struck = strike(plan, target, desk, clock, until, pressed, &mut gauge).await;
     gauge.wait(target, desk, clock, until).await;
@@ -108,17 +108,17 @@ pub(super) async fn carry_out<T: Target>(
 async fn strike<T: Target>(
     plan: &Plan,
     target: &mut T,
-    desk: &Desk,
+    desk: &RoundState,
     clock: RunClock,
     until: Duration,
     pressed: f64,
     gauge: &mut Gauge,
-) -> Struck {
+) -> InjectedFaults {
     let layout = target.layout();
     let names = names(target, layout);
     let mut situation = Situation::new(layout);
     let mut shipping = Shipping::new(layout);
-    let (mut struck, mut tally) = (Struck::default(), Tally::default());
+    let (mut struck, mut tally) = (InjectedFaults::default(), Tally::default());
     if !target.brings_faults() {
         // What is cut there is not known here: nothing is said of it.
         for planned in plan.planned() {
@@ -184,7 +184,7 @@ pub(super) fn healed<T: Target>(target: &T, clock: RunClock) -> Option<Record> {
     target.brings_faults().then_some(line)
 }
 
-fn note(struck: &mut Struck, planned: &Planned, shipping: &Shipping, now_ns: u64) {
+fn note(struck: &mut InjectedFaults, planned: &Planned, shipping: &Shipping, now_ns: u64) {
     match planned.action {
         Action::Data(node, data) if data.destroys() => {
             struck.destroyed.push(Loss {
@@ -223,7 +223,7 @@ mod tests {
 
     /// Notes actions, each with its effect; the first begins the strike.
     fn struck(kind: Nemesis, actions: &[(Action, Effect)]) -> (u64, u64) {
-        let (mut struck, mut tally) = (Struck::default(), Tally::default());
+        let (mut struck, mut tally) = (InjectedFaults::default(), Tally::default());
         for (at, (action, effect)) in actions.iter().enumerate() {
             let planned = Planned {
                 at: Duration::ZERO,

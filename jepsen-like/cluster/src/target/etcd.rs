@@ -42,7 +42,7 @@ mod state;
 pub use client::EtcdClient;
 
 use api::cluster_client::ClusterClient;
-use doors::Door;
+use doors::TunnelListener;
 use member::{Launch, Member};
 
 /// A connection to one member, made when first used and again when it broke.
@@ -140,7 +140,7 @@ pub struct EtcdTarget {
     /// For what the harness itself asks.
     apis: Vec<Api>,
     members: Vec<Member>,
-    doors: Vec<Door>,
+    doors: Vec<TunnelListener>,
     network: Network,
     /// Held, so that nobody takes those of a member that does not run.
     _ports: Ports,
@@ -181,7 +181,7 @@ pub async fn start(options: EtcdOptions) -> anyhow::Result<EtcdTarget> {
         let name = node_name(member);
         let own = folder.path().join(&name);
         std::fs::create_dir(&own)?;
-        let door = Door::open(&network, member, count).await?;
+        let door = TunnelListener::open(&network, member, count).await?;
         let mut member = Member::new(Launch {
             program: program.clone(),
             name,

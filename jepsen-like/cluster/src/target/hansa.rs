@@ -40,7 +40,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// A node as clients know it.
 #[derive(Debug)]
-struct Seat {
+struct NodeClient {
     region: String,
     name: String,
     client: Client,
@@ -49,7 +49,7 @@ struct Seat {
 /// A Hansa cluster on this machine.
 pub struct HansaTarget {
     cluster: Cluster,
-    seats: Arc<Vec<Seat>>,
+    seats: Arc<Vec<NodeClient>>,
     admins: Admins,
     probes: Probes,
     operator: Operator,
@@ -123,7 +123,7 @@ impl HansaTarget {
     /// # Errors
     /// What was still missing after `within`.
     pub async fn catch_up(&mut self, within: Duration) -> Result<Duration, String> {
-        let patience = Patience::new(within);
+        let patience = PollDeadline::new(within);
         while let Some(missing) = self.unsettled(false).await {
             patience.wait(&missing).await?;
         }
@@ -131,7 +131,7 @@ impl HansaTarget {
     }
 
     async fn await_vote(&mut self, node: NodeIndex) -> Result<Effect, String> {
-        let (patience, urls) = (Patience::new(READY_WITHIN), urls(&self.cluster));
+        let (patience, urls) = (PollDeadline::new(READY_WITHIN), urls(&self.cluster));
         let name = &self.seats[node].name;
         while !self.admins.all_hear_vote(&urls, name).await {
             patience.wait(&format!("not all hear {name} vote")).await?;
@@ -174,7 +174,7 @@ impl HansaTarget {
 }
 
 /// A client for each node, that asks nobody else.
-async fn seats(cluster: &Cluster) -> Result<Vec<Seat>> {
+async fn seats(cluster: &Cluster) -> Result<Vec<NodeClient>> {
     let spec = cluster.spec();
     let seat = |node| async move {
         let region = spec.region_name(spec.layout.region_of(node));
@@ -188,7 +188,7 @@ async fn seats(cluster: &Cluster) -> Result<Vec<Seat>> {
 }
 
 /// A client that asks this node only. Nobody needs to listen yet: the connection is made when a call needs it.
-async fn seat(region: &str, name: &str, url: &str, certs: Option<Certs>) -> Result<Seat> {
+async fn seat(region: &str, name: &str, url: &str, certs: Option<Certs>) -> Result<NodeClient> {
     let builder = match certs {
         Some(certs) => Client::builder().certs(certs),
         None => Client::builder(),
@@ -199,7 +199,7 @@ async fn seat(region: &str, name: &str, url: &str, certs: Option<Certs>) -> Resu
         .endpoint(region, url)
         .connect_timeout(CONNECT_WITHIN)
         .build();
-    Ok(Seat {
+    Ok(NodeClient {
         client: built.await?,
         name: name.to_owned(),
         region: region.to_owned(),
@@ -216,14 +216,14 @@ fn urls(cluster: &Cluster) -> Vec<Option<String>> {
 }
 
 /// How long to ask again and again until nothing is missing.
-struct Patience {
+struct PollDeadline {
     began: Instant,
     within: Duration,
 }
 
-impl Patience {
-    fn new(within: Duration) -> Patience {
-        Patience {
+impl PollDeadline {
+    fn new(within: Duration) -> PollDeadline {
+        PollDeadline {
             began: Instant::now(),
             within,
         }
@@ -282,7 +282,7 @@ impl Target for HansaTarget {
     }
 
     async fn settle(&mut self, within: Duration) -> Result<Duration, String> {
-        let patience = Patience::new(within);
+        let patience = PollDeadline::new(within);
         while let Some(missing) = self.unsettled(true).await {
             patience.wait(&missing).await?;
         }

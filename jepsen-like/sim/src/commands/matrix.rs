@@ -62,7 +62,7 @@ pub fn matrix(options: &MatrixOptions) -> anyhow::Result<bool> {
     }
     if let Some(scenario) = &first_red {
         let run = run_one(scenario);
-        planned::shrink_and_print(scenario, &run, &run_one, planned::Left::default())?;
+        planned::shrink_and_print(scenario, &run, &run_one, planned::ShrinkOutput::default())?;
     }
     println!(
         "{} cells: {} green, {} red, {} not run, {} n/a; {:.0} virtual seconds in {:.1} s ({:.0} times real time)",

@@ -79,7 +79,7 @@ pub fn planned(runs: &PlannedRuns, history: Option<File>) -> anyhow::Result<bool
             println!("  replay: {replay}{}", mutant_option(runs));
         }
         if !run.violations.is_empty() && !failed_before {
-            let left = Left {
+            let left = ShrinkOutput {
                 plan: runs.shrunk.as_deref(),
                 options: &mutant_option(runs),
             };
@@ -175,7 +175,7 @@ fn print_violations(run: &Run) {
 
 /// What a shrinking leaves behind.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Left<'a> {
+pub(super) struct ShrinkOutput<'a> {
     /// Where the plan is written; `None`: into the folder for temporary files.
     pub(super) plan: Option<&'a Path>,
     /// What the replay needs beside the plan.
@@ -190,7 +190,7 @@ pub(super) fn shrink_and_print(
     scenario: &Scenario,
     run: &Run,
     run_one: impl Fn(&Scenario) -> Run,
-    left: Left<'_>,
+    left: ShrinkOutput<'_>,
 ) -> anyhow::Result<Option<Run>> {
     let Some((property, _)) = run.violations.first() else {
         return Ok(None);

@@ -52,7 +52,7 @@ pub(super) enum Action {
 
 /// What a reply says about the row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Seen {
+pub(super) enum ObservedRow {
     /// A counter's total at that moment.
     Total(i64),
     /// A register's version: the one read, or the one written.
@@ -67,7 +67,7 @@ pub(super) struct Reply {
     /// When.
     pub(super) at: u64,
     /// What it says.
-    pub(super) seen: Seen,
+    pub(super) seen: ObservedRow,
     /// The etag it carries.
     pub(super) etag: Bytes,
     /// The context it gives the session.
@@ -141,10 +141,12 @@ impl History {
     }
 
     /// The eventual writes that a reply shows.
-    pub(super) fn shown(&self, seen: Seen) -> impl Iterator<Item = &EventualWrite> {
+    pub(super) fn shown(&self, seen: ObservedRow) -> impl Iterator<Item = &EventualWrite> {
         let shows = move |k: usize| match seen {
-            Seen::Total(total) => total >> k & 1 == 1,
-            Seen::Version(version) | Seen::Refused(version) => version == EVENTUAL + k as Version,
+            ObservedRow::Total(total) => total >> k & 1 == 1,
+            ObservedRow::Version(version) | ObservedRow::Refused(version) => {
+                version == EVENTUAL + k as Version
+            }
         };
         let writes = self.eventual.iter().enumerate();
         writes.filter(move |(k, _)| shows(*k)).map(|(_, w)| w)

@@ -5,7 +5,7 @@ use hansa_consistency::register::Action as Does;
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
 
-use super::calls::{Action, Call, EventualWrite, History, Reply, Seen};
+use super::calls::{Action, Call, EventualWrite, History, ObservedRow, Reply};
 
 /// The first broken promise, in words.
 ///
@@ -49,8 +49,8 @@ pub(super) fn broken(history: &History) -> Option<String> {
 pub(super) fn lacks_eventual(history: &History) -> Option<String> {
     let deleted = history.calls.iter().any(|c| c.action == Action::Delete);
     let lacks = |reply: &Reply, k: usize, write: &EventualWrite| match reply.seen {
-        Seen::Total(total) => !deleted && total >> k & 1 == 0,
-        Seen::Version(_) | Seen::Refused(_) => reply.etag < write.etag,
+        ObservedRow::Total(total) => !deleted && total >> k & 1 == 0,
+        ObservedRow::Version(_) | ObservedRow::Refused(_) => reply.etag < write.etag,
     };
     let last = history.calls.len() - 1;
     let mut replies = history.calls.iter().enumerate().filter_map(with_reply);
@@ -66,8 +66,8 @@ fn with_reply((i, call): (usize, &Call)) -> Option<(usize, &Call, &Reply)> {
     call.reply.as_ref().map(|reply| (i, call, reply))
 }
 
-fn wrote(call: &Call, seen: Seen) -> bool {
-    call.operation.action != Does::Read && !matches!(seen, Seen::Refused(_))
+fn wrote(call: &Call, seen: ObservedRow) -> bool {
+    call.operation.action != Does::Read && !matches!(seen, ObservedRow::Refused(_))
 }
 
 fn covers(context: &Context, other: &Context) -> bool {

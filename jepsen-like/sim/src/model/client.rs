@@ -7,7 +7,7 @@ use hansa_consistency::register::{Action as Does, Expect, Operation, Outcome, St
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
 
-use super::calls::{Action, Call, Condition, EVENTUAL_MAX, NEVER, Reply, Seen, Version};
+use super::calls::{Action, Call, Condition, EVENTUAL_MAX, NEVER, ObservedRow, Reply, Version};
 use super::logs::bytes_of;
 use super::world::{PROPOSERS, World};
 
@@ -196,7 +196,7 @@ impl World {
             }
             return;
         }
-        if let Seen::Version(version) | Seen::Refused(version) = seen {
+        if let ObservedRow::Version(version) | ObservedRow::Refused(version) = seen {
             self.clients[client].seen = (version, etag.clone());
         }
         // The client's request went out with its context; the reply adds to it.
@@ -213,7 +213,11 @@ impl World {
     }
 
     /// What an outcome shows; `None` when it shows nothing.
-    fn seen(&mut self, outcome: &Outcome, value: &StrongValue) -> Option<(Seen, bytes::Bytes)> {
+    fn seen(
+        &mut self,
+        outcome: &Outcome,
+        value: &StrongValue,
+    ) -> Option<(ObservedRow, bytes::Bytes)> {
         let etag = match outcome {
             Outcome::Read => value.etag(),
             Outcome::Done { etag, .. } | Outcome::ConditionFailed { etag } => etag.clone(),
@@ -228,7 +232,7 @@ impl World {
                 Outcome::Done { total, .. } => *total,
                 _ => shown.ok()?,
             };
-            return Some((Seen::Total(total), etag));
+            return Some((ObservedRow::Total(total), etag));
         }
         let Some(version) = self.ledger.version(&etag) else {
             self.ledger
@@ -236,8 +240,8 @@ impl World {
             return None;
         };
         let seen = match outcome {
-            Outcome::ConditionFailed { .. } => Seen::Refused(version),
-            _ => Seen::Version(version),
+            Outcome::ConditionFailed { .. } => ObservedRow::Refused(version),
+            _ => ObservedRow::Version(version),
         };
         Some((seen, etag))
     }

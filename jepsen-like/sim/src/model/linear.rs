@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use hansa_consistency::topology::ValueType;
 
-use super::calls::{Action, Call, EVENTUAL, EVENTUAL_MAX, History, Seen, Version};
+use super::calls::{Action, Call, EVENTUAL, EVENTUAL_MAX, History, ObservedRow, Version};
 
 /// The sequential object.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -91,7 +91,7 @@ impl Search<'_> {
                 _ => None,
             };
         };
-        let Seen::Total(total) = reply.seen else {
+        let ObservedRow::Total(total) = reply.seen else {
             return None;
         };
         let before = match call.action {
@@ -130,8 +130,10 @@ impl Search<'_> {
         };
         let seen = call.reply.as_ref().map(|reply| reply.seen);
         match (call.action, seen) {
-            (Action::Read, Some(Seen::Version(version))) => (version == found).then_some(before),
-            (Action::Put | Action::Delete, Some(Seen::Version(version))) => {
+            (Action::Read, Some(ObservedRow::Version(version))) => {
+                (version == found).then_some(before)
+            }
+            (Action::Put | Action::Delete, Some(ObservedRow::Version(version))) => {
                 (version == own).then_some(wrote)
             }
             (Action::Put | Action::Delete, None) => Some(wrote),
@@ -139,9 +141,11 @@ impl Search<'_> {
                 let met = self.history.meets(expects, found);
                 match seen {
                     None => met.then_some(wrote),
-                    Some(Seen::Version(version)) => (met && version == own).then_some(wrote),
-                    Some(Seen::Refused(version)) => (!met && version == found).then_some(before),
-                    Some(Seen::Total(_)) => None,
+                    Some(ObservedRow::Version(version)) => (met && version == own).then_some(wrote),
+                    Some(ObservedRow::Refused(version)) => {
+                        (!met && version == found).then_some(before)
+                    }
+                    Some(ObservedRow::Total(_)) => None,
                 }
             }
             _ => None,

@@ -8,7 +8,7 @@ use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
 use hansa_consistency::version::{Ballot, Dot, Origin};
 
-use super::calls::{Action, Call, EventualWrite, History, Reply, Seen};
+use super::calls::{Action, Call, EventualWrite, History, ObservedRow, Reply};
 use super::*;
 
 fn options(schedules: u64, seed: u64) -> ModelOptions {
@@ -65,7 +65,7 @@ fn counter(calls: &[(Action, u64, u64, i64)], eventual: &[u64]) -> History {
         invoked,
         reply: Some(Reply {
             at,
-            seen: Seen::Total(total),
+            seen: ObservedRow::Total(total),
             etag: Bytes::new(),
             context: Context::new(),
         }),

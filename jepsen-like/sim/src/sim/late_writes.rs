@@ -23,7 +23,7 @@ use super::loss::Losses;
 
 /// One write of a register that was handed in.
 #[derive(Debug)]
-struct Named {
+struct RegisterWrite {
     /// `None` for a deletion.
     value: Option<Bytes>,
     /// Its version then.
@@ -39,7 +39,7 @@ pub struct Late {
     pub entries: Losses,
     /// When each node had merged in all that it had, nanoseconds of the run.
     merged: Vec<(NodeId, u64)>,
-    registers: BTreeMap<Row, Vec<Named>>,
+    registers: BTreeMap<Row, Vec<RegisterWrite>>,
 }
 
 impl Late {
@@ -47,11 +47,11 @@ impl Late {
     pub fn handed_in(&mut self, row: &Row, state: &State) {
         let Some(stamp) = state.stamp() else { return };
         let writes = self.registers.entry(row.clone()).or_default();
-        let is_same = |it: &Named| {
+        let is_same = |it: &RegisterWrite| {
             it.value.as_ref() == state.bytes() && (it.value.is_some() || it.first.hlc == stamp.hlc)
         };
         if !writes.iter().any(is_same) {
-            writes.push(Named {
+            writes.push(RegisterWrite {
                 value: state.bytes().cloned(),
                 first: *stamp,
                 later: Vec::new(),
@@ -97,7 +97,7 @@ impl Late {
         // By the first version, which the rows of an atomic write share: the one that all are given, and the others.
         let mut versions: BTreeMap<Stamp, (Stamp, Vec<Stamp>)> = BTreeMap::new();
         for (row, writes) in &self.registers {
-            for Named { first, later, .. } in writes {
+            for RegisterWrite { first, later, .. } in writes {
                 let is_late =
                     matches!(first.tag, Tag::Entry(dot) if self.entries.has(row.shard(), dot));
                 let (given, all) = versions.entry(*first).or_insert((*first, vec![*first]));

@@ -69,7 +69,7 @@ pub enum Merging {
 
 /// A copy of a node's data directory.
 #[derive(Clone, Debug)]
-struct Kept {
+struct DiskSnapshot {
     disk: disk::Copy,
     start: u64,
     incarnation: u32,
@@ -129,7 +129,7 @@ pub struct Node {
     /// What its wall clock does, and since when, microseconds of the run.
     clock: (Clock, u64),
     /// Its identity and disk as they once were.
-    kept: Option<Kept>,
+    kept: Option<DiskSnapshot>,
     /// Whether its damaged store was put aside, so that it opens as one that lost data.
     rebuilt: bool,
     /// Its monotonic clock at the start of the run.
@@ -339,7 +339,7 @@ impl Node {
 
     /// Puts a copy of the data aside.
     pub fn keep(&mut self) {
-        self.kept = Some(Kept {
+        self.kept = Some(DiskSnapshot {
             disk: self.disk.copy(),
             start: self.start,
             incarnation: self.incarnation,

@@ -12,7 +12,7 @@ use hansa_jepsen_check::workload::REGISTERS;
 use serde::Serialize;
 use tokio::process::Command;
 
-use super::{Elastic, Grow, PATIENCE, wait};
+use super::{ElasticCluster, Grow, PATIENCE, wait};
 use crate::bench::keys;
 use crate::bench::peer::Setup;
 
@@ -36,12 +36,12 @@ pub(super) async fn measure(setup: &Setup, grow: Grow) -> Result<Vec<Copied>> {
         regions: 1,
         nodes_per_region: 2,
     };
-    let mut cluster = Elastic::start(spec).await?;
+    let mut cluster = ElasticCluster::start(spec).await?;
     let measured = rounds(&mut cluster, grow).await;
     cluster.stop(measured).await
 }
 
-async fn rounds(cluster: &mut Elastic, grow: Grow) -> Result<Vec<Copied>> {
+async fn rounds(cluster: &mut ElasticCluster, grow: Grow) -> Result<Vec<Copied>> {
     let mut rounds = Vec::new();
     for round in 0..grow.rounds {
         cluster.shrink(1).await?;
@@ -61,7 +61,7 @@ async fn rounds(cluster: &mut Elastic, grow: Grow) -> Result<Vec<Copied>> {
     Ok(rounds)
 }
 
-async fn fill(cluster: &Elastic, grow: Grow) -> Result<()> {
+async fn fill(cluster: &ElasticCluster, grow: Grow) -> Result<()> {
     let client = cluster
         .target
         .clients()
@@ -82,7 +82,7 @@ async fn fill(cluster: &Elastic, grow: Grow) -> Result<()> {
 }
 
 /// Seconds of a backup from the first node.
-async fn back_up(cluster: &Elastic) -> Result<f64> {
+async fn back_up(cluster: &ElasticCluster) -> Result<f64> {
     let (folder, cluster) = (tempfile::tempdir()?, cluster.target.cluster());
     let mut command = Command::new(cluster.spec().binary()?);
     command.env_clear().stdin(Stdio::null()).kill_on_drop(true);

@@ -12,7 +12,7 @@ use serde::Serialize;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::{Elastic, Grow};
+use super::{ElasticCluster, Grow};
 use crate::bench::peer::Setup;
 use crate::bench::turns::Figures;
 
@@ -82,12 +82,12 @@ pub(super) async fn measure(setup: &Setup, grow: Grow) -> Result<Steady> {
         nodes_per_region: grow.nodes[1],
         ..spec.layout
     };
-    let mut cluster = Elastic::start(spec).await?;
+    let mut cluster = ElasticCluster::start(spec).await?;
     let measured = grow_and_shrink(&mut cluster, grow).await;
     cluster.stop(measured).await
 }
 
-async fn grow_and_shrink(cluster: &mut Elastic, grow: Grow) -> Result<Steady> {
+async fn grow_and_shrink(cluster: &mut ElasticCluster, grow: Grow) -> Result<Steady> {
     let [few, many] = grow.nodes;
     cluster.shrink(few).await?;
     let (stop, stopped) = watch::channel(());

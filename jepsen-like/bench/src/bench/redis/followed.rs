@@ -17,15 +17,15 @@ const PIECES: usize = 9;
 const ID: usize = 5;
 
 /// A connection, and the last entry that it has read.
-pub(in crate::bench) struct Followed {
+pub(in crate::bench) struct StreamFollower {
     connection: Connection,
     last: Bytes,
 }
 
-impl Followed {
+impl StreamFollower {
     /// Its first read waits for what is added from then on.
-    pub(in crate::bench) async fn open(address: SocketAddr) -> Result<Followed> {
-        Ok(Followed {
+    pub(in crate::bench) async fn open(address: SocketAddr) -> Result<StreamFollower> {
+        Ok(StreamFollower {
             connection: Connection::open(address, DEADLINE).await?,
             last: Bytes::from_static(b"$"),
         })

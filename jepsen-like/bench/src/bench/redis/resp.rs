@@ -28,7 +28,7 @@ pub(super) enum Reply {
 
 /// What can not be a reply to anything that is asked here.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Wrong {
+pub(super) enum ProtocolError {
     #[error("a reply has a line of more than {LINE_MAX} bytes")]
     LineTooLong,
     #[error("a reply has a value of {0} bytes, more than {BULK_MAX}")]
@@ -55,12 +55,12 @@ pub(super) fn command(out: &mut BytesMut, parts: &[&[u8]]) {
 ///
 /// # Errors
 /// What it is that can be no reply; the connection is of no use then.
-pub(super) fn take(from: &mut BytesMut) -> Result<Option<Reply>, Wrong> {
+pub(super) fn take(from: &mut BytesMut) -> Result<Option<Reply>, ProtocolError> {
     let Some(&kind) = from.first() else {
         return Ok(None);
     };
     if !b"+-:$*".contains(&kind) {
-        return Err(Wrong::Kind(kind));
+        return Err(ProtocolError::Kind(kind));
     }
     let Some(line) = line(&from[1..])? else {
         return Ok(None);
@@ -79,18 +79,18 @@ pub(super) fn take(from: &mut BytesMut) -> Result<Option<Reply>, Wrong> {
 }
 
 /// Takes a value of a length that was said before it.
-fn value(from: &mut BytesMut, length: i64, taken: usize) -> Result<Option<Reply>, Wrong> {
+fn value(from: &mut BytesMut, length: i64, taken: usize) -> Result<Option<Reply>, ProtocolError> {
     if length == -1 {
         from.advance(taken);
         return Ok(Some(Reply::Bulk(None)));
     }
     let bytes = usize::try_from(length).ok().filter(|it| *it <= BULK_MAX);
-    let bytes = bytes.ok_or(Wrong::ValueTooLong(length))?;
+    let bytes = bytes.ok_or(ProtocolError::ValueTooLong(length))?;
     let Some(behind) = from.get(taken + bytes..taken + bytes + END.len()) else {
         return Ok(None);
     };
     if behind != END {
-        return Err(Wrong::End);
+        return Err(ProtocolError::End);
     }
     from.advance(taken);
     let found = from.split_to(bytes).freeze();
@@ -99,25 +99,25 @@ fn value(from: &mut BytesMut, length: i64, taken: usize) -> Result<Option<Reply>
 }
 
 /// Up to the end of a line, if that is there.
-fn line(from: &[u8]) -> Result<Option<&[u8]>, Wrong> {
+fn line(from: &[u8]) -> Result<Option<&[u8]>, ProtocolError> {
     let within = &from[..from.len().min(LINE_MAX + END.len())];
     match within.windows(END.len()).position(|it| it == END) {
         Some(end) => Ok(Some(&from[..end])),
-        None if from.len() >= LINE_MAX + END.len() => Err(Wrong::LineTooLong),
+        None if from.len() >= LINE_MAX + END.len() => Err(ProtocolError::LineTooLong),
         None => Ok(None),
     }
 }
 
-fn number(line: &[u8]) -> Result<i64, Wrong> {
-    let text = std::str::from_utf8(line).map_err(|_| Wrong::Number)?;
-    text.parse().map_err(|_| Wrong::Number)
+fn number(line: &[u8]) -> Result<i64, ProtocolError> {
+    let text = std::str::from_utf8(line).map_err(|_| ProtocolError::Number)?;
+    text.parse().map_err(|_| ProtocolError::Number)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn all(raw: &[u8]) -> Result<Vec<Reply>, Wrong> {
+    fn all(raw: &[u8]) -> Result<Vec<Reply>, ProtocolError> {
         let mut from = BytesMut::from(raw);
         let mut out = Vec::new();
         while let Some(reply) = take(&mut from)? {
@@ -167,16 +167,16 @@ mod tests {
 
     #[test]
     fn what_can_be_no_reply_is_refused_and_bounded() {
-        assert_eq!(all(b"%1\r\n+OK\r\n"), Err(Wrong::Kind(b'%')));
-        assert_eq!(all(b":x\r\n"), Err(Wrong::Number));
-        assert_eq!(all(b":\xff\r\n"), Err(Wrong::Number));
-        assert_eq!(all(b"$1\r\nabc"), Err(Wrong::End));
-        assert_eq!(all(b"$-2\r\n"), Err(Wrong::ValueTooLong(-2)));
+        assert_eq!(all(b"%1\r\n+OK\r\n"), Err(ProtocolError::Kind(b'%')));
+        assert_eq!(all(b":x\r\n"), Err(ProtocolError::Number));
+        assert_eq!(all(b":\xff\r\n"), Err(ProtocolError::Number));
+        assert_eq!(all(b"$1\r\nabc"), Err(ProtocolError::End));
+        assert_eq!(all(b"$-2\r\n"), Err(ProtocolError::ValueTooLong(-2)));
         let huge = format!("${}\r\n", BULK_MAX + 1);
-        let too_long = Wrong::ValueTooLong(BULK_MAX as i64 + 1);
+        let too_long = ProtocolError::ValueTooLong(BULK_MAX as i64 + 1);
         assert_eq!(all(huge.as_bytes()), Err(too_long));
         let endless = [&b"+"[..], &vec![b'x'; LINE_MAX + 2]].concat();
-        assert_eq!(all(&endless), Err(Wrong::LineTooLong));
+        assert_eq!(all(&endless), Err(ProtocolError::LineTooLong));
         let longest = [&b"+"[..], &vec![b'x'; LINE_MAX], END].concat();
         assert_eq!(all(&longest).unwrap().len(), 1);
     }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use hansa_jepsen_cluster::cluster::process::{Ended, Process, in_path, mortal, used};
+use hansa_jepsen_cluster::cluster::process::{Process, Termination, in_path, mortal, used};
 use hansa_jepsen_cluster::cluster::{Ports, data};
 use hansa_jepsen_cluster::network::Network;
 use hansa_jepsen_cluster::target::Usage;
@@ -190,7 +190,7 @@ impl Servers {
             process.terminate().await;
         }
         for (name, process) in self.names.iter().zip(self.processes) {
-            if process.wait_or_kill(STOP_WITHIN).await == Ended::Killed {
+            if process.wait_or_kill(STOP_WITHIN).await == Termination::Killed {
                 wrong.push(format!(
                     "the redis server of {name} did not exit and was killed"
                 ));

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use hansa_consistency::sketch::{Differing, Item};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Replicas, Spent};
+use super::{ComparisonCost, Replicas};
 use crate::bench::machine::cpu_of_thread;
 
 /// Children of a node.
@@ -74,14 +74,14 @@ fn depth(rows: usize) -> u32 {
 ///
 /// # Errors
 /// When it finds another difference.
-pub(super) fn compare(replicas: &Replicas) -> Result<Spent> {
+pub(super) fn compare(replicas: &Replicas) -> Result<ComparisonCost> {
     let depth = depth(replicas.there.len());
     let ours = Tree::new(&replicas.here, depth);
     let begun = cpu_of_thread();
     let theirs = Tree::new(&replicas.there, depth);
-    let mut spent = Spent {
+    let mut spent = ComparisonCost {
         encode: cpu_of_thread() - begun,
-        ..Spent::default()
+        ..ComparisonCost::default()
     };
     let begun = cpu_of_thread();
     // The first question has the hash of the root.

@@ -14,7 +14,7 @@ use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::bench::peer::Peer;
-use crate::bench::redis::Followed;
+use crate::bench::redis::StreamFollower;
 
 const VALUE: Bytes = Bytes::from_static(&[b'v'; 100]);
 
@@ -25,11 +25,11 @@ const SHARING: usize = 250;
 pub(super) enum Writer {
     Hansa(Client, SocketAddr),
     Etcd(Channel, SocketAddr),
-    Redis(Followed, SocketAddr),
+    Redis(StreamFollower, SocketAddr),
 }
 
 /// A place in a database's history.
-pub(super) enum Mark {
+pub(super) enum StreamPosition {
     Cursor(Cursor),
     Revision(i64),
 }
@@ -37,7 +37,7 @@ pub(super) enum Mark {
 pub(super) enum Reader {
     Hansa(Changes),
     Etcd(Streaming<pb::WatchResponse>),
-    Redis(Followed),
+    Redis(StreamFollower),
 }
 
 async fn hansa(address: SocketAddr) -> Result<Client> {
@@ -89,7 +89,7 @@ impl Writer {
             Peer::Etcd(target) => Writer::Etcd(etcd(target.address(0)).await?, target.address(0)),
             Peer::Redis(servers) => {
                 let address = servers.addresses(0).0;
-                Writer::Redis(Followed::open(address).await?, address)
+                Writer::Redis(StreamFollower::open(address).await?, address)
             }
         })
     }
@@ -133,7 +133,7 @@ impl Writer {
                     }
                 }
                 Writer::Redis(_, address) => {
-                    readers.push(Reader::Redis(Followed::open(*address).await?))
+                    readers.push(Reader::Redis(StreamFollower::open(*address).await?))
                 }
             }
         }
@@ -141,9 +141,9 @@ impl Writer {
     }
 
     /// Where history is now; `None` where it is not replayed.
-    pub(super) async fn mark(&self) -> Result<Option<Mark>> {
+    pub(super) async fn mark(&self) -> Result<Option<StreamPosition>> {
         Ok(match self {
-            Writer::Hansa(client, _) => Some(Mark::Cursor(begun(client).await?.1)),
+            Writer::Hansa(client, _) => Some(StreamPosition::Cursor(begun(client).await?.1)),
             Writer::Etcd(channel, _) => {
                 let (key, value) = ("mark".into(), VALUE);
                 let put = KvClient::new(channel.clone())
@@ -151,18 +151,18 @@ impl Writer {
                     .await?;
                 put.into_inner()
                     .header
-                    .map(|it| Mark::Revision(it.revision + 1))
+                    .map(|it| StreamPosition::Revision(it.revision + 1))
             }
             Writer::Redis(..) => None,
         })
     }
 
-    pub(super) async fn reader_from(&self, mark: &Mark) -> Result<Reader> {
+    pub(super) async fn reader_from(&self, mark: &StreamPosition) -> Result<Reader> {
         match (self, mark) {
-            (Writer::Hansa(client, _), Mark::Cursor(cursor)) => Ok(Reader::Hansa(
+            (Writer::Hansa(client, _), StreamPosition::Cursor(cursor)) => Ok(Reader::Hansa(
                 client.changes(REGISTERS).from(cursor.clone()),
             )),
-            (Writer::Etcd(channel, _), Mark::Revision(revision)) => {
+            (Writer::Etcd(channel, _), StreamPosition::Revision(revision)) => {
                 watch(channel.clone(), *revision).await
             }
             _ => bail!("the stream position belongs to a different database"),

@@ -11,7 +11,7 @@ use crate::history::{Datum, History, Op, Record, Status};
 
 /// What one operation says about one cell.
 #[derive(Clone, Debug)]
-pub(super) struct Shown<'h> {
+pub(super) struct Observation<'h> {
     pub(super) cell: usize,
     state: State<'h>,
     /// Time by which an operation that explains it was invoked.
@@ -137,7 +137,7 @@ impl<'h> Cells<'h> {
     }
 
     /// What a completed read, or the reading half of a compare-and-set, showed.
-    pub(super) fn shown(&self, line: usize) -> Vec<Shown<'h>> {
+    pub(super) fn shown(&self, line: usize) -> Vec<Observation<'h>> {
         let record = self.record(line);
         let Some((number, key)) = self.key(record).filter(|_| is_known(record)) else {
             return Vec::new();
@@ -145,7 +145,7 @@ impl<'h> Cells<'h> {
         let until = record.complete_ns.unwrap_or(u64::MAX);
         let show = |element: &'h str, state| {
             let cell = *self.cells.get(&(number, element))?;
-            Some(Shown { cell, state, until })
+            Some(Observation { cell, state, until })
         };
         let element = |element, present| show(element, State::Element { present, since: 0 });
         match (record.op, &record.value) {
@@ -178,12 +178,12 @@ impl<'h> Cells<'h> {
     }
 
     /// The version that an acknowledged register write got.
-    pub(super) fn written(&self, line: usize) -> Option<Shown<'h>> {
+    pub(super) fn written(&self, line: usize) -> Option<Observation<'h>> {
         let record = self.record(line);
         let (number, key) = self.key(record)?;
         let done = record.status == Status::Ok && record.op.is_write();
         let version = record.etag.as_deref().filter(|_| done)?;
-        (key.kind == Kind::Register).then(|| Shown {
+        (key.kind == Kind::Register).then(|| Observation {
             cell: self.cells[&(number, "")],
             state: State::Version(version),
             until: record.complete_ns.unwrap_or(u64::MAX),
@@ -244,7 +244,7 @@ impl<'h> Cells<'h> {
             let seen = seen.into_iter().collect();
             let (cell, until) = (self.removes(line)?, 0);
             let state = State::Removed { seen };
-            Some(Shown { cell, state, until })
+            Some(Observation { cell, state, until })
         });
         if let Some(shown) = self.put(line).or(removed) {
             self.note(session, at, line, shown, true);
@@ -291,7 +291,7 @@ impl<'h> Cells<'h> {
                 present: true,
                 since: 0,
             };
-            let shown = Shown {
+            let shown = Observation {
                 cell,
                 state: present,
                 until: record.complete_ns.unwrap_or(u64::MAX),
@@ -305,7 +305,7 @@ impl<'h> Cells<'h> {
         })
     }
 
-    fn note(&mut self, session: usize, at: u32, line: usize, shown: Shown<'h>, write: bool) {
+    fn note(&mut self, session: usize, at: u32, line: usize, shown: Observation<'h>, write: bool) {
         let log = self.logs[shown.cell].entry(session).or_default();
         let side = match write {
             true => &mut log.writes,
@@ -328,7 +328,7 @@ impl<'h> Cells<'h> {
     }
 
     /// What an acknowledged write put into its cell.
-    fn put(&self, line: usize) -> Option<Shown<'h>> {
+    fn put(&self, line: usize) -> Option<Observation<'h>> {
         let record = self.record(line);
         let (number, key) = self.key(record)?;
         if record.status != Status::Ok || !record.op.is_write() {
@@ -351,7 +351,7 @@ impl<'h> Cells<'h> {
             }
             Kind::Set => return None,
         };
-        Some(Shown {
+        Some(Observation {
             cell: *self.cells.get(&(number, element))?,
             state,
             until: 0,
@@ -362,7 +362,7 @@ impl<'h> Cells<'h> {
     /// line that proves that it was there.
     pub(super) fn missing(
         &self,
-        shown: &Shown<'h>,
+        shown: &Observation<'h>,
         session: usize,
         range: Range<u32>,
         writes: bool,
@@ -454,7 +454,7 @@ impl<'h> Key<'h> {
     }
 
     /// What `shown` lacks of `known`.
-    fn lacks(&self, element: &str, shown: &Shown<'h>, known: &State<'h>) -> Option<String> {
+    fn lacks(&self, element: &str, shown: &Observation<'h>, known: &State<'h>) -> Option<String> {
         match (&shown.state, known) {
             (State::Version(shown), State::Version(known)) if shown < known => {
                 Some(format!("version {shown} is below version {known}"))

@@ -16,7 +16,7 @@ enum Call {
 }
 
 /// Strong increments of unknown outcome with one amount; they cannot be told apart.
-struct Open {
+struct UnknownIncrements {
     units: i64,
     /// Sorted.
     invokes: Vec<u64>,
@@ -33,7 +33,7 @@ pub(super) struct State {
 /// The operations on one counter, ready for the search.
 pub(super) struct Counter {
     calls: Vec<(usize, Span, Call)>,
-    open: Vec<Open>,
+    open: Vec<UnknownIncrements>,
     /// Operation, invocation and bit of the eventual and session increments.
     low: Vec<(usize, u64, u64)>,
 }
@@ -92,7 +92,7 @@ impl Counter {
     fn open(&mut self, units: i64, invoke: u64) {
         match self.open.iter_mut().find(|open| open.units == units) {
             Some(open) => open.invokes.push(invoke),
-            None => self.open.push(Open {
+            None => self.open.push(UnknownIncrements {
                 units,
                 invokes: vec![invoke],
             }),

@@ -13,7 +13,7 @@ const MAX_SEARCHES: u32 = 400;
 /// A smaller history of `object` that has no order, and the operations that no order can explain. `budget` is that
 /// of one search.
 pub(super) fn minimise<'h>(object: &Object<'h>, budget: u64) -> (Vec<Operation<'h>>, Vec<usize>) {
-    let mut small = Small {
+    let mut small = Minimizer {
         object,
         budget,
         searches: MAX_SEARCHES,
@@ -29,7 +29,7 @@ pub(super) fn minimise<'h>(object: &Object<'h>, budget: u64) -> (Vec<Operation<'
     (small.kept, small.stuck)
 }
 
-struct Small<'o, 'h> {
+struct Minimizer<'o, 'h> {
     object: &'o Object<'h>,
     budget: u64,
     searches: u32,
@@ -39,7 +39,7 @@ struct Small<'o, 'h> {
     idle: Vec<usize>,
 }
 
-impl<'h> Small<'_, 'h> {
+impl<'h> Minimizer<'_, 'h> {
     /// Takes `operations` as the new smallest history if it has no order.
     fn accepts(&mut self, operations: Vec<Operation<'h>>) -> bool {
         if self.searches == 0 {

@@ -17,14 +17,14 @@ const PRESENT: u32 = 1;
 
 /// The classes that an observation allows.
 #[derive(Clone, Debug)]
-struct Sees {
+struct AllowedClasses {
     /// Sorted.
     classes: Rc<[u32]>,
     /// The classes are the forbidden ones.
     negate: bool,
 }
 
-impl Sees {
+impl AllowedClasses {
     fn only(class: Option<u32>) -> Self {
         Self {
             classes: class.into_iter().collect(),
@@ -53,7 +53,7 @@ impl Sees {
 
 /// A condition of a compare-and-set: what makes it hold, and whether the history tells that exactly.
 struct Condition {
-    holds: Sees,
+    holds: AllowedClasses,
     certain: bool,
 }
 
@@ -61,7 +61,7 @@ struct Condition {
 struct Call {
     operation: usize,
     span: Span,
-    sees: Option<Sees>,
+    sees: Option<AllowedClasses>,
     writes: Option<u32>,
     /// Its place in the order of versions, as far as the history tells it.
     rank: u32,
@@ -73,7 +73,7 @@ struct Environment {
     invoke: u64,
     class: u32,
     /// For a compare-and-set of unknown outcome: what it must find.
-    expect: Option<Sees>,
+    expect: Option<AllowedClasses>,
 }
 
 /// The current class and the environment writes used up.
@@ -199,7 +199,7 @@ impl Register {
     }
 
     /// Every state that agrees with `sees` and is reached from `state` by the fewest environment writes.
-    fn reach(&self, state: &State, sees: &Sees, bound: u64, out: &mut Vec<State>) {
+    fn reach(&self, state: &State, sees: &AllowedClasses, bound: u64, out: &mut Vec<State>) {
         if sees.allows(state.current) {
             out.push(state.clone());
             return;
@@ -330,25 +330,27 @@ impl<'h> Names<'h> {
         self.class[*self.writers.by_version.get(version)?]
     }
 
-    fn of_value(&self, value: &str) -> Sees {
+    fn of_value(&self, value: &str) -> AllowedClasses {
         let writer = self.writers.by_value.get(value);
-        Sees::only(writer.and_then(|&at| self.class[at]))
+        AllowedClasses::only(writer.and_then(|&at| self.class[at]))
     }
 
     /// What an operation observed or must observe; `None` for a blind write.
-    fn sees(&self, operation: &Operation<'h>) -> Option<Sees> {
+    fn sees(&self, operation: &Operation<'h>) -> Option<AllowedClasses> {
         let record = operation.record;
         match operation.op() {
             Op::Get => Some(match (record.text(), record.etag.as_deref()) {
                 (Some(value), _) => self.of_value(value),
                 (None, Some(version)) => match self.of_version(version) {
-                    Some(class) if self.absent.contains(&class) => Sees::only(Some(class)),
-                    Some(_) => Sees::only(None),
-                    None => Sees::among(&self.absent),
+                    Some(class) if self.absent.contains(&class) => {
+                        AllowedClasses::only(Some(class))
+                    }
+                    Some(_) => AllowedClasses::only(None),
+                    None => AllowedClasses::among(&self.absent),
                 },
-                (None, None) => Sees::among(&self.absent),
+                (None, None) => AllowedClasses::among(&self.absent),
             }),
-            Op::Contains => Some(Sees::only(Some(match present(operation) {
+            Op::Contains => Some(AllowedClasses::only(Some(match present(operation) {
                 Some(true) => PRESENT,
                 _ => ABSENT,
             }))),
@@ -366,11 +368,11 @@ impl<'h> Names<'h> {
 
     fn condition(&self, expect: &Expect) -> Condition {
         let (holds, certain) = match expect {
-            Expect::Absent => (Sees::among(&self.absent), true),
+            Expect::Absent => (AllowedClasses::among(&self.absent), true),
             Expect::Value(value) => (self.of_value(value), true),
             Expect::Etag(version) => match self.of_version(version) {
-                Some(class) => (Sees::only(Some(class)), true),
-                None => (Sees::among(&self.unversioned), false),
+                Some(class) => (AllowedClasses::only(Some(class)), true),
+                None => (AllowedClasses::among(&self.unversioned), false),
             },
         };
         Condition { holds, certain }
@@ -378,15 +380,17 @@ impl<'h> Names<'h> {
 }
 
 /// What a refused compare-and-set observed: the class it named, or anything but what its condition asks for.
-fn refusal(condition: Condition, found: Option<u32>) -> Sees {
+fn refusal(condition: Condition, found: Option<u32>) -> AllowedClasses {
     match found {
-        Some(class) if condition.certain && condition.holds.allows(class) => Sees::only(None),
-        Some(class) => Sees::only(Some(class)),
-        None if condition.certain => Sees {
+        Some(class) if condition.certain && condition.holds.allows(class) => {
+            AllowedClasses::only(None)
+        }
+        Some(class) => AllowedClasses::only(Some(class)),
+        None if condition.certain => AllowedClasses {
             negate: true,
             ..condition.holds
         },
-        None => Sees::anything(),
+        None => AllowedClasses::anything(),
     }
 }
 

@@ -34,7 +34,7 @@ pub(in crate::checker) trait Model {
 
 /// What the search found.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::checker) enum Found {
+pub(in crate::checker) enum SearchResult {
     /// There is an order.
     Order,
     /// There is none. The calls that could not be next after the longest order found.
@@ -43,7 +43,7 @@ pub(in crate::checker) enum Found {
     Budget,
 }
 
-impl Found {
+impl SearchResult {
     /// The calls that could not be next, if there is no order.
     pub(in crate::checker) fn stuck(&self) -> &[usize] {
         match self {
@@ -55,12 +55,12 @@ impl Found {
 
 /// A set of calls that is closed below: all before `base`, and some from there on.
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct Done {
+struct LinearizedCalls {
     base: usize,
     bits: Vec<u64>,
 }
 
-impl Done {
+impl LinearizedCalls {
     fn contains(&self, call: usize) -> bool {
         let Some(at) = call.checked_sub(self.base) else {
             return true;
@@ -113,7 +113,7 @@ impl Done {
 
 /// The calls that may be next, the one of the lowest rank in front and of equal ones the one that must end first, and
 /// the moment by which one of them must have taken effect.
-fn candidates(calls: &[Span], model: &impl Model, done: &Done) -> (Vec<usize>, u64) {
+fn candidates(calls: &[Span], model: &impl Model, done: &LinearizedCalls) -> (Vec<usize>, u64) {
     let mut bound = u64::MAX;
     let mut open = Vec::new();
     for (call, span) in calls.iter().enumerate().skip(done.base) {
@@ -133,9 +133,13 @@ fn candidates(calls: &[Span], model: &impl Model, done: &Done) -> (Vec<usize>, u
 
 /// Searches for an order of `calls` (sorted by invocation) that the model allows and that respects real time, and
 /// visits at most `budget` states. `budget` is lowered by what was used.
-pub(in crate::checker) fn search<M: Model>(calls: &[Span], model: &M, budget: &mut u64) -> Found {
+pub(in crate::checker) fn search<M: Model>(
+    calls: &[Span],
+    model: &M,
+    budget: &mut u64,
+) -> SearchResult {
     let start = (
-        Done {
+        LinearizedCalls {
             base: 0,
             bits: Vec::new(),
         },
@@ -148,7 +152,7 @@ pub(in crate::checker) fn search<M: Model>(calls: &[Span], model: &M, budget: &m
     while let Some((done, state)) = stack.pop() {
         let count = done.count();
         if count == calls.len() {
-            return Found::Order;
+            return SearchResult::Order;
         }
         let (open, bound) = candidates(calls, model, &done);
         let mut branches = Vec::new();
@@ -175,7 +179,7 @@ pub(in crate::checker) fn search<M: Model>(calls: &[Span], model: &M, budget: &m
         }
         for branch in branches.into_iter().rev() {
             if *budget == 0 {
-                return Found::Budget;
+                return SearchResult::Budget;
             }
             *budget -= 1;
             if visited.insert(branch.clone()) {
@@ -183,7 +187,7 @@ pub(in crate::checker) fn search<M: Model>(calls: &[Span], model: &M, budget: &m
             }
         }
     }
-    Found::None { stuck: deepest.1 }
+    SearchResult::None { stuck: deepest.1 }
 }
 
 #[cfg(test)]
@@ -192,7 +196,7 @@ mod tests {
 
     #[test]
     fn equal_sets_are_equal_values() {
-        let empty = Done {
+        let empty = LinearizedCalls {
             base: 0,
             bits: Vec::new(),
         };

@@ -88,11 +88,11 @@ struct Link {
 struct Event {
     at: Instant,
     made: u64,
-    what: What,
+    what: EventKind,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum What {
+enum EventKind {
     /// A packet arrives at a host.
     Deliver(usize, Vec<u8>),
     /// The bandwidth of a link has carried a packet.
@@ -178,7 +178,7 @@ impl Engine {
         while self.next()? <= now {
             let Reverse(event) = self.events.pop()?;
             match event.what {
-                What::Deliver(to, packet) => {
+                EventKind::Deliver(to, packet) => {
                     self.in_flight -= packet.len();
                     let late = now.saturating_duration_since(event.at);
                     self.counters.delivered += 1;
@@ -186,7 +186,7 @@ impl Engine {
                     self.counters.latest = self.counters.latest.max(late);
                     return Some((to, packet));
                 }
-                What::Carried(at) => self.carried(at, event.at),
+                EventKind::Carried(at) => self.carried(at, event.at),
             }
         }
         None
@@ -250,7 +250,7 @@ impl Engine {
         let nanoseconds = head.len() as u64 * 1_000_000_000 / bandwidth;
         let then = now + Duration::from_nanos(nanoseconds);
         link.next = Some(then);
-        self.schedule(then, What::Carried(at));
+        self.schedule(then, EventKind::Carried(at));
     }
 
     /// The head of a queue has been carried, if the bandwidth is still that for which the event was made.
@@ -285,10 +285,10 @@ impl Engine {
             return;
         }
         self.in_flight += packet.len();
-        self.schedule(then, What::Deliver(to, packet));
+        self.schedule(then, EventKind::Deliver(to, packet));
     }
 
-    fn schedule(&mut self, at: Instant, what: What) {
+    fn schedule(&mut self, at: Instant, what: EventKind) {
         self.made += 1;
         let made = self.made;
         self.events.push(Reverse(Event { at, made, what }));

@@ -20,11 +20,11 @@ const TURN: usize = 64;
 
 /// A running router. Dropping it ends the thread and closes the devices.
 pub(super) struct Router {
-    shared: Arc<Shared>,
+    shared: Arc<RouterShared>,
     thread: Option<JoinHandle<()>>,
 }
 
-struct Shared {
+struct RouterShared {
     state: Mutex<State>,
     /// Readable when the engine was changed from outside.
     changed: OwnedFd,
@@ -50,7 +50,7 @@ impl Router {
             stopping: false,
             failure: None,
         };
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(RouterShared {
             state: Mutex::new(state),
             changed: eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?,
         });
@@ -91,7 +91,7 @@ impl Drop for Router {
     }
 }
 
-impl Shared {
+impl RouterShared {
     /// Locks; a poisoned lock is taken, because no holder leaves an engine half changed.
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)

@@ -28,7 +28,7 @@ const MALFORMED: &str = "MALFORMED";
 
 /// One request.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Ask {
+pub(super) enum EtcdRequest {
     Range(RangeRequest),
     Put(PutRequest),
     Delete(DeleteRangeRequest),
@@ -44,27 +44,29 @@ pub(super) enum Answer {
     Txn(TxnResponse),
 }
 
-impl Ask {
+impl EtcdRequest {
     /// What an intent asks.
     ///
     /// # Errors
     /// Says why etcd can not be asked this.
-    pub(super) fn of(intent: &Intent, reads: Reads) -> Result<Ask, String> {
+    pub(super) fn of(intent: &Intent, reads: Reads) -> Result<EtcdRequest, String> {
         let key = Bytes::from(intent.key.clone());
         let range_end = Bytes::new();
         match (intent.op, &intent.value) {
-            (Op::Get, None) => Ok(Ask::Range(read(&intent.key, reads))),
-            (Op::Put, Some(Datum::Text(text))) => Ok(Ask::Put(PutRequest {
+            (Op::Get, None) => Ok(EtcdRequest::Range(read(&intent.key, reads))),
+            (Op::Put, Some(Datum::Text(text))) => Ok(EtcdRequest::Put(PutRequest {
                 key,
                 value: text.clone().into(),
             })),
-            (Op::Delete, None) => Ok(Ask::Delete(DeleteRangeRequest { key, range_end })),
-            (Op::Cas, Some(Datum::Swap(swap))) => Ok(Ask::Txn(compare_and_set(&key, swap)?)),
+            (Op::Delete, None) => Ok(EtcdRequest::Delete(DeleteRangeRequest { key, range_end })),
+            (Op::Cas, Some(Datum::Swap(swap))) => {
+                Ok(EtcdRequest::Txn(compare_and_set(&key, swap)?))
+            }
             (Op::BatchGet, Some(Datum::Rows(rows))) => {
                 let reads = rows.keys().map(|key| RequestOp {
                     request: Some(Request::RequestRange(read(key, reads))),
                 });
-                Ok(Ask::Txn(TxnRequest {
+                Ok(EtcdRequest::Txn(TxnRequest {
                     success: reads.collect(),
                     ..TxnRequest::default()
                 }))
@@ -76,10 +78,10 @@ impl Ask {
     /// Asks, and waits for the answer however long it takes.
     pub(super) async fn send(self, api: &mut Api) -> Result<Answer, Reply> {
         Ok(match self {
-            Ask::Range(it) => Answer::Range(api.range(it).await?.into_inner()),
-            Ask::Put(it) => Answer::Put(api.put(it).await?.into_inner()),
-            Ask::Delete(it) => Answer::Delete(api.delete_range(it).await?.into_inner()),
-            Ask::Txn(it) => Answer::Txn(api.txn(it).await?.into_inner()),
+            EtcdRequest::Range(it) => Answer::Range(api.range(it).await?.into_inner()),
+            EtcdRequest::Put(it) => Answer::Put(api.put(it).await?.into_inner()),
+            EtcdRequest::Delete(it) => Answer::Delete(api.delete_range(it).await?.into_inner()),
+            EtcdRequest::Txn(it) => Answer::Txn(api.txn(it).await?.into_inner()),
         })
     }
 }
@@ -300,8 +302,8 @@ mod tests {
 
     #[test]
     fn conditions_compare_what_they_name() {
-        let compared = |expect| match Ask::of(&swap(expect), Reads::Serializable).unwrap() {
-            Ask::Txn(txn) => txn.compare[0].clone(),
+        let compared = |expect| match EtcdRequest::of(&swap(expect), Reads::Serializable).unwrap() {
+            EtcdRequest::Txn(txn) => txn.compare[0].clone(),
             other => panic!("{other:?}"),
         };
         let absent = compared(Expect::Absent);
@@ -312,16 +314,16 @@ mod tests {
         let version = compared(Expect::Etag("000000000000001f".to_owned()));
         assert_eq!(version.target, CompareTarget::Mod as i32);
         assert_eq!(version.target_union, Some(TargetUnion::ModRevision(31)));
-        assert!(Ask::of(&swap(Expect::Etag("?".to_owned())), Reads::Linearizable).is_err());
+        assert!(EtcdRequest::of(&swap(Expect::Etag("?".to_owned())), Reads::Linearizable).is_err());
         let counter = intent(Op::Incr, Some(Datum::Integer(1)));
-        assert!(Ask::of(&counter, Reads::Linearizable).is_err());
+        assert!(EtcdRequest::of(&counter, Reads::Linearizable).is_err());
     }
 
     #[test]
     fn only_reads_depend_on_how_they_are_asked() {
         for (reads, serializable) in [(Reads::Linearizable, false), (Reads::Serializable, true)] {
-            match Ask::of(&intent(Op::Get, None), reads).unwrap() {
-                Ask::Range(range) => assert_eq!(range.serializable, serializable),
+            match EtcdRequest::of(&intent(Op::Get, None), reads).unwrap() {
+                EtcdRequest::Range(range) => assert_eq!(range.serializable, serializable),
                 other => panic!("{other:?}"),
             }
         }
@@ -337,12 +339,12 @@ mod tests {
             .into(),
         );
         let batch = intent(Op::BatchGet, Some(asked.clone()));
-        let Ok(Ask::Txn(txn)) = Ask::of(&batch, Reads::Linearizable) else {
+        let Ok(EtcdRequest::Txn(txn)) = EtcdRequest::of(&batch, Reads::Linearizable) else {
             panic!("a batch is a transaction");
         };
         assert_eq!((txn.compare.len(), txn.success.len()), (0, 2));
         // Scans are weak, and etcd is asked at level strong.
-        assert!(Ask::of(&intent(Op::Scan, None), Reads::Linearizable).is_err());
+        assert!(EtcdRequest::of(&intent(Op::Scan, None), Reads::Linearizable).is_err());
         let mut found = found(7);
         found.kvs[0].key = Bytes::from_static(b"t/b");
         let row = |record: &Record, key: &str| record.rows().unwrap().get(key).cloned();
@@ -408,7 +410,7 @@ mod tests {
         let address = port.local_addr().unwrap();
         drop(port);
         let mut api = super::super::api_at(address).unwrap();
-        let ask = Ask::of(
+        let ask = EtcdRequest::of(
             &intent(Op::Put, Some(Datum::Text("v".to_owned()))),
             Reads::Linearizable,
         );

@@ -7,7 +7,7 @@ use hansa_jepsen_check::nemesis::NodeIndex;
 use hansa_jepsen_check::workload::Intent;
 use tokio::time::timeout;
 
-use super::ask::{self, Ask};
+use super::ask::{self, EtcdRequest};
 use super::{Api, Reads, node_name, region_name};
 use crate::target::{RunClock, TargetClient};
 
@@ -57,7 +57,7 @@ impl TargetClient for EtcdClient {
         let mut record = intent.record(self.process, &session, invoke_ns);
         record.node = Some(node_name(self.node));
         record.region = Some(region_name(self.node));
-        let asked = Ask::of(intent, self.reads);
+        let asked = EtcdRequest::of(intent, self.reads);
         match (asked, self.members.get_mut(self.node)) {
             (Ok(asked), Some(api)) => match timeout(deadline, asked.send(api)).await {
                 Ok(Ok(answer)) => answer.note(&mut record),

@@ -37,23 +37,27 @@ pub(super) fn advertised(member: NodeIndex) -> String {
 }
 
 /// Where one member asks for tunnels to the others. Dropping it ends it and its tunnels.
-pub(super) struct Door {
+pub(super) struct TunnelListener {
     pub(super) address: SocketAddr,
     keeper: JoinHandle<()>,
 }
 
-impl Door {
+impl TunnelListener {
     /// The door of one of so many members.
     ///
     /// # Errors
     /// When the system has no port left.
-    pub(super) async fn open(network: &Network, of: NodeIndex, members: usize) -> io::Result<Door> {
+    pub(super) async fn open(
+        network: &Network,
+        of: NodeIndex,
+        members: usize,
+    ) -> io::Result<TunnelListener> {
         let lead = |to| Some((advertised(to), network.dial(of, to)?));
         let leads = (0..members).filter_map(lead).collect();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;
         let keeper = tokio::spawn(keep(listener, Arc::new(leads)));
-        Ok(Door { address, keeper })
+        Ok(TunnelListener { address, keeper })
     }
 
     /// Ends it; returns when its port is free.
@@ -64,7 +68,7 @@ impl Door {
     }
 }
 
-impl Drop for Door {
+impl Drop for TunnelListener {
     fn drop(&mut self) {
         self.keeper.abort();
     }
@@ -171,8 +175,8 @@ mod tests {
         let listen = [greeter(b"zero").await, greeter(b"one").await];
         let network = Network::proxies(&listen, |_, _| Duration::ZERO).await;
         let mut network = network.unwrap();
-        let zero = Door::open(&network, 0, 2).await.unwrap();
-        let one = Door::open(&network, 1, 2).await.unwrap();
+        let zero = TunnelListener::open(&network, 0, 2).await.unwrap();
+        let one = TunnelListener::open(&network, 1, 2).await.unwrap();
         assert!(through(zero.address, 1).await.ends_with(b"\r\n\r\none"));
         assert!(through(one.address, 0).await.ends_with(b"\r\n\r\nzero"));
         assert_eq!(through(zero.address, 0).await, NO_TUNNEL);

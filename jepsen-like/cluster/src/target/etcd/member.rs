@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use tokio::process::Command;
 
 use crate::cluster::data;
-use crate::cluster::process::{self, Ended, Process, mortal};
+use crate::cluster::process::{self, Process, Termination, mortal};
 
 /// How long a member may take to stop by itself before it is killed. A leader first looks for a successor.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
@@ -52,10 +52,10 @@ impl Launch {
         self.folder.join("data")
     }
 
-    fn arguments(&self, standing: Standing) -> Vec<String> {
+    fn arguments(&self, standing: MemberState) -> Vec<String> {
         let state = match standing {
-            Standing::Founder | Standing::Lost => "new",
-            Standing::Added => "existing",
+            MemberState::Founder | MemberState::Lost => "new",
+            MemberState::Added => "existing",
         };
         let ms = |duration: Duration| duration.as_millis().to_string();
         let pairs = [
@@ -83,7 +83,7 @@ impl Launch {
         pairs.chain(["--peer-auto-tls".to_owned()]).collect()
     }
 
-    fn command(&self, standing: Standing) -> Command {
+    fn command(&self, standing: MemberState) -> Command {
         let mut command = mortal(&self.program);
         command
             .args(self.arguments(standing))
@@ -96,7 +96,7 @@ impl Launch {
 
 /// What a member is to its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum MemberState {
     /// It was there from the beginning.
     Founder,
     /// It lost its data. It may not come back as who it was: it has forgotten whom it voted for.
@@ -108,7 +108,7 @@ pub(super) enum Standing {
 /// A member. Its process is killed when it is dropped.
 pub(super) struct Member {
     pub(super) launch: Launch,
-    standing: Standing,
+    standing: MemberState,
     process: Option<Process>,
     /// How often its process was started.
     pub(super) starts: u64,
@@ -121,7 +121,7 @@ impl Member {
     pub(super) fn new(launch: Launch) -> Member {
         Member {
             launch,
-            standing: Standing::Founder,
+            standing: MemberState::Founder,
             process: None,
             starts: 0,
             deaths: Vec::new(),
@@ -166,11 +166,11 @@ impl Member {
         };
         process.terminate().await;
         match process.wait_or_kill(STOP_WITHIN).await {
-            Ended::Itself(status) if !status.success() && !by_term(status) => {
+            Termination::Itself(status) if !status.success() && !by_term(status) => {
                 self.died(&format!("{status} after SIGTERM"));
             }
             // While it is cut off it may wait for the others for longer.
-            Ended::Itself(_) | Ended::Unheard | Ended::Killed => {}
+            Termination::Itself(_) | Termination::Unheard | Termination::Killed => {}
         }
     }
 
@@ -182,18 +182,18 @@ impl Member {
         self.look();
         let name = &self.launch.name;
         anyhow::ensure!(self.process.is_none(), "{name} runs on its data");
-        self.standing = Standing::Lost;
+        self.standing = MemberState::Lost;
         data::wipe(&self.launch.data())
     }
 
     /// Whether its data was taken away, and nothing has been added in its place.
     pub(super) fn is_lost(&self) -> bool {
-        self.standing == Standing::Lost
+        self.standing == MemberState::Lost
     }
 
     /// It was added to the cluster in the place of what it was.
     pub(super) fn was_added(&mut self) {
-        self.standing = Standing::Added;
+        self.standing = MemberState::Added;
     }
 
     /// Lets it stand still; nothing where it does not run. Returns when all its threads do, or it has ended.

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::api::{RangeRequest, RangeResponse};
-use super::ask::{self, Ask};
+use super::ask::{self, EtcdRequest};
 use super::{Api, Reads, node_name, region_name};
 use crate::target::{FINAL_PROCESS, RunClock};
 
@@ -166,7 +166,7 @@ fn begin(op: Op, member: NodeIndex, key: &str, clock: RunClock) -> Record {
 
 async fn last(mut api: Api, member: NodeIndex, key: String, clock: RunClock) -> Record {
     let mut record = begin(Op::Final, member, &key, clock);
-    let asked = Ask::Range(ask::read(&key, Reads::Linearizable));
+    let asked = EtcdRequest::Range(ask::read(&key, Reads::Linearizable));
     match timeout(PATIENCE, asked.send(&mut api)).await {
         Ok(Ok(answer)) => answer.note(&mut record),
         Ok(Err(error)) => ask::note_error(&mut record, &error),

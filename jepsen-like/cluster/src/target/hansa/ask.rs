@@ -34,7 +34,7 @@ pub(super) struct Answer {
 }
 
 /// What a write is named by.
-pub(super) enum Naming<'a> {
+pub(super) enum WriteIdentity<'a> {
     /// A request id of its own.
     Fresh,
     /// No request id.
@@ -44,7 +44,7 @@ pub(super) enum Naming<'a> {
 }
 
 /// How to ask.
-pub(super) struct How<'a> {
+pub(super) struct RequestOptions<'a> {
     pub(super) level: Consistency,
     /// All attempts, and all pages, together.
     pub(super) deadline: Duration,
@@ -52,10 +52,10 @@ pub(super) struct How<'a> {
     /// Of a map: the field.
     pub(super) field: Option<Field>,
     /// Of writes only.
-    pub(super) naming: Naming<'a>,
+    pub(super) naming: WriteIdentity<'a>,
 }
 
-impl How<'_> {
+impl RequestOptions<'_> {
     /// One call.
     ///
     /// # Errors
@@ -88,9 +88,9 @@ impl How<'_> {
         answer: impl FnOnce(Written) -> Answer,
     ) -> Result<Answer, Error> {
         let call = match self.naming {
-            Naming::Fresh => call,
-            Naming::Without => call.without_request_id(),
-            Naming::Again(before) => call.repeat(before),
+            WriteIdentity::Fresh => call,
+            WriteIdentity::Without => call.without_request_id(),
+            WriteIdentity::Again(before) => call.repeat(before),
         };
         self.ask(call, answer).await
     }

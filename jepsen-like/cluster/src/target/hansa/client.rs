@@ -10,10 +10,10 @@ use hansa_jepsen_check::history::{Datum, Membership, Op, Record, Swap};
 use hansa_jepsen_check::nemesis::NodeIndex;
 use hansa_jepsen_check::workload::{Intent, Tie, split_key};
 
-use super::Seat;
+use super::NodeClient;
 use super::ask::{
-    Answer, How, Naming, addressed, batch, contained, counted, finish, got, key_of, level, stored,
-    total, wanted, written,
+    Answer, RequestOptions, WriteIdentity, addressed, batch, contained, counted, finish, got,
+    key_of, level, stored, total, wanted, written,
 };
 use crate::target::{RunClock, TargetClient};
 
@@ -21,7 +21,7 @@ use crate::target::{RunClock, TargetClient};
 /// safe: all of that is one line of the history.
 pub struct HansaClient {
     process: u64,
-    seats: Arc<Vec<Seat>>,
+    seats: Arc<Vec<NodeClient>>,
     node: NodeIndex,
     session: Session,
     /// Whether the session still runs on the client of a node that was asked before.
@@ -46,7 +46,7 @@ mod further;
 
 impl HansaClient {
     /// A client with a new session. The node must be one of the seats.
-    pub(super) fn new(process: u64, seats: Arc<Vec<Seat>>, node: NodeIndex) -> HansaClient {
+    pub(super) fn new(process: u64, seats: Arc<Vec<NodeClient>>, node: NodeIndex) -> HansaClient {
         HansaClient {
             process,
             session: seats[node].client.session(),
@@ -85,12 +85,12 @@ impl HansaClient {
         &self,
         intent: &Intent,
         deadline: Duration,
-        naming: Naming<'_>,
+        naming: WriteIdentity<'_>,
     ) -> Result<Answer, Error> {
         let (space, name) = intent.address();
         let (key, field) = addressed(&intent.key);
         let tie = intent.tie;
-        let how = How {
+        let how = RequestOptions {
             level: level(intent.level),
             deadline,
             ack_regions: intent.ack_regions,
@@ -150,7 +150,7 @@ impl HansaClient {
     async fn attempt(
         &mut self,
         intent: &Intent,
-        naming: Naming<'_>,
+        naming: WriteIdentity<'_>,
         clock: RunClock,
         deadline: Duration,
     ) -> Record {
@@ -195,15 +195,15 @@ impl TargetClient for HansaClient {
 
     async fn perform(&mut self, intent: &Intent, clock: RunClock, deadline: Duration) -> Record {
         let naming = match intent.identified {
-            true => Naming::Fresh,
-            false => Naming::Without,
+            true => WriteIdentity::Fresh,
+            false => WriteIdentity::Without,
         };
         self.attempt(intent, naming, clock, deadline).await
     }
 
     async fn repeat(&mut self, clock: RunClock, deadline: Duration) -> Option<Record> {
         let (intent, before) = self.unfinished.take()?;
-        let again = Naming::Again(&before);
+        let again = WriteIdentity::Again(&before);
         Some(self.attempt(&intent, again, clock, deadline).await)
     }
 }

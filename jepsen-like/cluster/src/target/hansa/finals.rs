@@ -11,8 +11,10 @@ use hansa_jepsen_check::workload::further::BUNDLED;
 use hansa_jepsen_check::workload::keyspaces::holds;
 use hansa_jepsen_check::workload::split_key;
 
-use super::Seat;
-use super::ask::{How, Naming, addressed, finish, got, registers, siblings, total};
+use super::NodeClient;
+use super::ask::{
+    RequestOptions, WriteIdentity, addressed, finish, got, registers, siblings, total,
+};
 use super::state::{Admins, Digests};
 use crate::target::{FINAL_PROCESS, RunClock};
 
@@ -24,7 +26,7 @@ const READ_WITHIN: Duration = Duration::from_secs(10);
 
 /// What every region shows of these keys, and the digests of every node. `urls` say where each node listens.
 pub(super) async fn all(
-    seats: &[Seat],
+    seats: &[NodeClient],
     layout: Layout,
     admins: &mut Admins,
     urls: &[Option<String>],
@@ -38,7 +40,12 @@ pub(super) async fn all(
 }
 
 /// What every region shows of these keys. The nodes of a region take turns.
-async fn states(seats: &[Seat], layout: Layout, keys: &[String], clock: RunClock) -> Vec<Record> {
+async fn states(
+    seats: &[NodeClient],
+    layout: Layout,
+    keys: &[String],
+    clock: RunClock,
+) -> Vec<Record> {
     let all =
         (0..layout.regions).flat_map(|region| (0..READERS).map(move |reader| (region, reader)));
     let readers = all
@@ -65,14 +72,14 @@ async fn states(seats: &[Seat], layout: Layout, keys: &[String], clock: RunClock
     join_all(readers).await.concat()
 }
 
-async fn read(seat: &Seat, name: &str, record: &mut Record) {
+async fn read(seat: &NodeClient, name: &str, record: &mut Record) {
     let (key, field) = addressed(name);
-    let how = How {
+    let how = RequestOptions {
         level: Consistency::Eventual,
         deadline: READ_WITHIN,
         ack_regions: 0,
         field,
-        naming: Naming::Without,
+        naming: WriteIdentity::Without,
     };
     let ((space, _), client) = (split_key(name), &seat.client);
     let outcome = match holds(name) {
@@ -92,7 +99,7 @@ async fn read(seat: &Seat, name: &str, record: &mut Record) {
 }
 
 /// A node's digests as lines; one failed line when it did not say them.
-fn digests(seat: &Seat, digests: Result<Digests, String>, clock: RunClock) -> Vec<Record> {
+fn digests(seat: &NodeClient, digests: Result<Digests, String>, clock: RunClock) -> Vec<Record> {
     let now = clock.now_ns();
     let line = |status| {
         let mut record = Record::event(FINAL_PROCESS, Op::Digest, now);

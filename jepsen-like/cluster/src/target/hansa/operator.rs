@@ -11,7 +11,7 @@ use hansa_client::admin::{Admin, ApplyTopologyReply, ApplyTopologyRequest, Topol
 use hansa_jepsen_check::nemesis::{Effect, NodeIndex, Refused};
 use tokio::task::JoinHandle;
 
-use super::Patience;
+use super::PollDeadline;
 use crate::cluster::Cluster;
 
 /// How long a step waits for the nodes to tell their topologies: other faults wait with it.
@@ -99,7 +99,7 @@ impl Operator {
     /// Returns when all nodes go by the first topology again.
     pub(super) async fn restore(&mut self, cluster: &mut Cluster) -> Result<(), Refused> {
         self.hear_outcome().await?;
-        let (patience, mut is_decided) = (Patience::new(RESTORED_WITHIN), false);
+        let (patience, mut is_decided) = (PollDeadline::new(RESTORED_WITHIN), false);
         while self.has_begun {
             let view = self.look(cluster, HEALED_LOOK_WITHIN).await?;
             match view.as_ref().filter(|it| it.topology.moving.is_none()) {

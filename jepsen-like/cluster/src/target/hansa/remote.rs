@@ -14,7 +14,7 @@ use hansa_jepsen_check::workload::Workload;
 use hansa_jepsen_check::workload::keyspaces::{self, Keyspace};
 
 use super::state::{Admins, Expected};
-use super::{CONNECT_WITHIN, HansaClient, Patience, Seat, finals, seat};
+use super::{CONNECT_WITHIN, HansaClient, NodeClient, PollDeadline, finals, seat};
 use crate::target::{RunClock, Target, Usage};
 
 /// A cluster that the harness did not start. It needs the keyspaces `registers`, `counters` and `sets`, and for some
@@ -22,7 +22,7 @@ use crate::target::{RunClock, Target, Usage};
 pub struct RemoteTarget {
     layout: Layout,
     regions: Vec<String>,
-    seats: Arc<Vec<Seat>>,
+    seats: Arc<Vec<NodeClient>>,
     urls: Vec<Option<String>>,
     admins: Admins,
 }
@@ -157,7 +157,7 @@ impl Target for RemoteTarget {
             harmed: BTreeSet::new(),
             layout: *layout,
         };
-        let patience = Patience::new(within);
+        let patience = PollDeadline::new(within);
         while let Some(missing) = admins.unsettled(urls, &expected).await {
             patience.wait(&missing).await?;
         }

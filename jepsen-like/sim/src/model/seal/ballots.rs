@@ -3,7 +3,7 @@
 use hansa_consistency::mutants::Mutant;
 
 use super::logs::Entry;
-use super::world::{At, Body, Each, Stage, Standing, World, place};
+use super::world::{Body, NodeAndWriter, PerNode, ReplicaState, Stage, World, place};
 
 /// Steps after which an attempt that has not ended may be replaced.
 pub(super) const ATTEMPT_STEPS: u64 = 60;
@@ -56,27 +56,27 @@ pub(super) struct Attempt {
     ballot: Ballot,
     begun: u64,
     /// Of those that have promised, whether they are blank.
-    promised: Each<Option<bool>>,
+    promised: PerNode<Option<bool>>,
     /// What counts of what they hold.
     tail: Tail,
     /// Who has accepted that, once it is asked for.
-    accepted: Option<Each<bool>>,
+    accepted: Option<PerNode<bool>>,
 }
 
 /// What a replica answers.
 impl World {
-    fn has_say(&self, (me, writer): At) -> bool {
+    fn has_say(&self, (me, writer): NodeAndWriter) -> bool {
         writer < self.writers(me) && (writer == me || self.commits(me, me))
     }
 
-    fn is_blank(&self, (me, writer): At) -> bool {
+    fn is_blank(&self, (me, writer): NodeAndWriter) -> bool {
         let node = &self.nodes[me];
-        matches!(node.standing, Standing::Blank(below) if node.seals[writer].accepted < below)
+        matches!(node.standing, ReplicaState::Blank(below) if node.seals[writer].accepted < below)
     }
 
-    pub(super) fn on_seal(&mut self, at: At, from: usize, ballot: Ballot, step: Step) {
+    pub(super) fn on_seal(&mut self, at: NodeAndWriter, from: usize, ballot: Ballot, step: Step) {
         let (me, writer) = at;
-        if !self.has_say(at) || self.nodes[me].standing == Standing::Lost {
+        if !self.has_say(at) || self.nodes[me].standing == ReplicaState::Lost {
             return;
         }
         match step {
@@ -107,7 +107,7 @@ impl World {
     }
 
     /// Promises a ballot, unless a higher one is promised. Who promises one of the writer itself vouches for it no more.
-    pub(super) fn promise(&mut self, (me, writer): At, ballot: Ballot) -> bool {
+    pub(super) fn promise(&mut self, (me, writer): NodeAndWriter, ballot: Ballot) -> bool {
         let ends_word = ballot.1 == writer && !self.breaks(Mutant::VouchesAfterPromise);
         let seal = &mut self.nodes[me].seals[writer];
         if ballot >= seal.promised {
@@ -118,7 +118,7 @@ impl World {
     }
 
     /// What is told with a promise. The writer itself knows what is committed, and names no more.
-    fn promised(&self, at @ (me, writer): At) -> Step {
+    fn promised(&self, at @ (me, writer): NodeAndWriter) -> Step {
         let Seal { accepted, term, .. } = self.nodes[me].seals[writer];
         let log = &self.nodes[me].logs[writer];
         let mut entries = log.entries.clone();
@@ -134,13 +134,13 @@ impl World {
         Step::Promised { tail, is_blank }
     }
 
-    pub(super) fn refuse(&mut self, at: At, to: usize, ballot: Ballot) {
+    pub(super) fn refuse(&mut self, at: NodeAndWriter, to: usize, ballot: Ballot) {
         let promised = self.nodes[at.0].seals[at.1].promised;
         self.send(at, to, Body::Seal(ballot, Step::Refused { promised }));
     }
 
     /// A ballot is known to be chosen. What is held under a lower one may be void, and goes.
-    pub(super) fn know_chosen(&mut self, (me, writer): At, chosen: Ballot) {
+    pub(super) fn know_chosen(&mut self, (me, writer): NodeAndWriter, chosen: Ballot) {
         let keeps_void = self.breaks(Mutant::VoidKept);
         let node = &mut self.nodes[me];
         let seal = &mut node.seals[writer];
@@ -154,7 +154,7 @@ impl World {
     }
 
     /// Appends what is lacking of a tail. As in the core, what is held is not compared with it.
-    fn take_tail(&mut self, at: At, tail: &Tail) {
+    fn take_tail(&mut self, at: NodeAndWriter, tail: &Tail) {
         self.know_chosen(at, tail.term);
         let held = &mut self.nodes[at.0].logs[at.1].entries;
         held.extend(tail.entries.iter().skip(held.len()));
@@ -164,13 +164,13 @@ impl World {
 /// One attempt.
 impl World {
     /// Whether a log has yet to be sealed under both sets of stage joint.
-    pub(super) fn lacks_joint_seal(&self, (me, writer): At) -> bool {
+    pub(super) fn lacks_joint_seal(&self, (me, writer): NodeAndWriter) -> bool {
         let node = &self.nodes[me];
         node.stage == Stage::Joint && node.seals[writer].chosen_in != Some(Stage::Joint)
     }
 
     /// Begins what is due about a writer, which may be taken for dead.
-    pub(super) fn look_after(&mut self, at @ (me, writer): At, is_gone: bool) {
+    pub(super) fn look_after(&mut self, at @ (me, writer): NodeAndWriter, is_gone: bool) {
         let (node, seal) = (&self.nodes[me], self.nodes[me].seals[writer]);
         let is_due = match (writer == me, is_gone) {
             (true, _) if !self.votes(me) => self.is_blank(at),
@@ -180,7 +180,7 @@ impl World {
         };
         let attempt = node.attempts[writer].as_ref();
         let is_busy = attempt.is_some_and(|it| self.now < it.begun + ATTEMPT_STEPS);
-        if !is_due || is_busy || !self.has_say(at) || node.standing == Standing::Lost {
+        if !is_due || is_busy || !self.has_say(at) || node.standing == ReplicaState::Lost {
             return;
         }
         if writer != me && !is_gone {
@@ -199,11 +199,18 @@ impl World {
         }
     }
 
-    fn take_attempt(&mut self, (me, writer): At, ballot: Ballot) -> Option<Attempt> {
+    fn take_attempt(&mut self, (me, writer): NodeAndWriter, ballot: Ballot) -> Option<Attempt> {
         self.nodes[me].attempts[writer].take_if(|it| it.ballot == ballot)
     }
 
-    fn on_promised(&mut self, at: At, from: usize, ballot: Ballot, told: Tail, is_blank: bool) {
+    fn on_promised(
+        &mut self,
+        at: NodeAndWriter,
+        from: usize,
+        ballot: Ballot,
+        told: Tail,
+        is_blank: bool,
+    ) {
         let Some(mut attempt) = self.take_attempt(at, ballot) else {
             return;
         };
@@ -228,7 +235,7 @@ impl World {
                 let held = self.nodes[at.0].logs[at.1].entries.iter();
                 tail.entries = held.take(tail.entries.len()).copied().collect();
                 self.send_to_region(at, &Body::Seal(ballot, Step::Accept(tail.clone())));
-                attempt.accepted = Some(Each::default());
+                attempt.accepted = Some(PerNode::default());
             }
         }
         self.nodes[at.0].attempts[at.1] = Some(attempt);
@@ -236,7 +243,7 @@ impl World {
         self.on_accepted(at, at.1, ballot);
     }
 
-    fn on_accepted(&mut self, at @ (me, writer): At, from: usize, ballot: Ballot) {
+    fn on_accepted(&mut self, at @ (me, writer): NodeAndWriter, from: usize, ballot: Ballot) {
         let Some(mut attempt) = self.take_attempt(at, ballot) else {
             return;
         };
@@ -262,7 +269,13 @@ impl World {
     }
 
     /// A replica has promised another ballot. Where that is above its term the writer needs a new one; else it tells that one.
-    fn on_refused(&mut self, at @ (me, writer): At, from: usize, ballot: Ballot, promised: Ballot) {
+    fn on_refused(
+        &mut self,
+        at @ (me, writer): NodeAndWriter,
+        from: usize,
+        ballot: Ballot,
+        promised: Ballot,
+    ) {
         if promised > ballot {
             self.take_attempt(at, ballot);
         }
@@ -281,7 +294,7 @@ impl World {
     pub(super) fn come_back(&mut self, me: usize) {
         let is_blank = |writer| self.has_say((me, writer)) && self.is_blank((me, writer));
         match self.nodes[me].standing {
-            Standing::Lost => {
+            ReplicaState::Lost => {
                 // The core waits until its wall clock is past whatever any clock can have shown.
                 self.nodes[me].clock = self.latest_clock();
                 let promised = match self.breaks(Mutant::ForgetsPromises) {
@@ -289,18 +302,18 @@ impl World {
                     false => Ballot(self.tick(me), me),
                 };
                 let node = &mut self.nodes[me];
-                node.standing = Standing::Blank(promised);
+                node.standing = ReplicaState::Blank(promised);
                 for (log, seal) in node.logs.iter_mut().zip(&mut node.seals) {
                     log.cut(0);
                     *seal = Seal::default();
                     seal.promised = promised;
                 }
             }
-            Standing::Blank(_) if !(0..self.writers(me)).any(is_blank) => {
-                self.nodes[me].standing = Standing::Voting;
+            ReplicaState::Blank(_) if !(0..self.writers(me)).any(is_blank) => {
+                self.nodes[me].standing = ReplicaState::Voting;
                 self.ledger.count("nodes readmitted");
             }
-            Standing::Blank(_) | Standing::Voting => {}
+            ReplicaState::Blank(_) | ReplicaState::Voting => {}
         }
     }
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use hansa_consistency::quorum::is_majority;
 
 use super::logs::{Entry, Log};
-use super::world::{At, Each, World, place};
+use super::world::{NodeAndWriter, PerNode, World, place};
 
 /// How many sessions write and read.
 pub(super) const SESSIONS: usize = 3;
@@ -19,11 +19,11 @@ pub(super) const SESSIONS: usize = 3;
 #[derive(Default)]
 pub(super) struct Ledger {
     /// Each writer's log, as far as anybody has shown it.
-    pub(super) committed: Each<Vec<Entry>>,
+    pub(super) committed: PerNode<Vec<Entry>>,
     /// The highest closed timestamp that anybody has believed of each writer.
-    closed: Each<u64>,
+    closed: PerNode<u64>,
     /// The token of each session, and how far it has seen each log.
-    sessions: [(u64, Each<usize>); SESSIONS],
+    sessions: [(u64, PerNode<usize>); SESSIONS],
     /// How often each path was taken, to see that schedules get there.
     pub(super) paths: BTreeMap<&'static str, u64>,
     /// The first one.
@@ -40,7 +40,7 @@ impl Ledger {
     }
 
     /// A node applies an entry behind `seq` others.
-    pub(super) fn shown(&mut self, (me, writer): At, seq: usize, entry: Entry) {
+    pub(super) fn shown(&mut self, (me, writer): NodeAndWriter, seq: usize, entry: Entry) {
         let (log, closed) = (&mut self.committed[writer], self.closed[writer]);
         let is_same = |it: &Entry| it.write == entry.write;
         let what = match log.get(seq) {
@@ -55,7 +55,7 @@ impl Ledger {
     }
 
     /// A node that has applied so many entries of a log believes that they are all up to `closed`.
-    pub(super) fn closed(&mut self, (me, writer): At, applied: usize, closed: u64) {
+    pub(super) fn closed(&mut self, (me, writer): NodeAndWriter, applied: usize, closed: u64) {
         self.closed[writer] = self.closed[writer].max(closed);
         let mut lacking = self.committed[writer].iter().skip(applied);
         if let Some(entry) = lacking.find(|it| it.clock <= closed) {
@@ -76,7 +76,7 @@ impl Ledger {
     }
 
     /// A session is shown what a node has applied.
-    pub(super) fn read(&mut self, me: usize, session: usize, logs: &Each<Log>) {
+    pub(super) fn read(&mut self, me: usize, session: usize, logs: &PerNode<Log>) {
         let (token, seen) = &mut self.sessions[session];
         let goes_back = logs.iter().zip(*seen).any(|(log, end)| log.applied < end);
         let shown = logs.iter().flat_map(|it| &it.entries[..it.applied]);
@@ -91,7 +91,7 @@ impl Ledger {
 
 impl World {
     /// A node is about to show a log up to `end`: what nobody has shown yet has to outlast the loss of any minority.
-    pub(super) fn judge_holders(&mut self, (me, writer): At, end: usize) {
+    pub(super) fn judge_holders(&mut self, (me, writer): NodeAndWriter, end: usize) {
         let entry = |node: usize, seq| self.nodes[node].logs[writer].entries.get(seq);
         let is_held = |seq: &usize| {
             let holds = |it| entry(place(it), *seq) == entry(me, *seq) || !self.votes(place(it));

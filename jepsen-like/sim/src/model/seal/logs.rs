@@ -3,7 +3,7 @@
 use hansa_consistency::mutants::Mutant;
 
 use super::ballots::Ballot;
-use super::world::{At, Body, Stage, World, place};
+use super::world::{Body, NodeAndWriter, Stage, World, place};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Entry {
@@ -54,7 +54,13 @@ impl World {
         }
     }
 
-    pub(super) fn on_append(&mut self, at: At, term: Ballot, first: usize, entries: &[Entry]) {
+    pub(super) fn on_append(
+        &mut self,
+        at: NodeAndWriter,
+        term: Ballot,
+        first: usize,
+        entries: &[Entry],
+    ) {
         let (me, writer) = at;
         if !self.commits(me, me) {
             return;
@@ -75,7 +81,13 @@ impl World {
     }
 
     /// Logs entries that follow the `first` ones without a gap, over whatever is not applied there, and applies up to `committed`.
-    pub(super) fn take_run(&mut self, at: At, first: usize, entries: &[Entry], committed: usize) {
+    pub(super) fn take_run(
+        &mut self,
+        at: NodeAndWriter,
+        first: usize,
+        entries: &[Entry],
+        committed: usize,
+    ) {
         let log = &mut self.nodes[at.0].logs[at.1];
         for (seq, entry) in (first..).zip(entries) {
             match log.entries.get_mut(seq) {
@@ -88,7 +100,7 @@ impl World {
     }
 
     /// Shows what is held of a log up to `end`. The writer answers its clients.
-    pub(super) fn apply(&mut self, at @ (me, writer): At, end: usize) {
+    pub(super) fn apply(&mut self, at @ (me, writer): NodeAndWriter, end: usize) {
         self.judge_holders(at, end);
         let node = &mut self.nodes[me];
         let log = &mut node.logs[writer];
@@ -103,7 +115,7 @@ impl World {
         }
     }
 
-    fn acknowledge(&mut self, at @ (me, writer): At) {
+    fn acknowledge(&mut self, at @ (me, writer): NodeAndWriter) {
         let (log, seal) = (&self.nodes[me].logs[writer], self.nodes[me].seals[writer]);
         let takes = (seal.is_open() || self.breaks(Mutant::OldSeals)) && self.votes(me);
         if writer != me && (takes || !self.commits(me, me)) {
@@ -139,21 +151,26 @@ impl World {
         }
     }
 
-    pub(super) fn on_committed(&mut self, at: At, term: Ballot, end: usize) {
+    pub(super) fn on_committed(&mut self, at: NodeAndWriter, term: Ballot, end: usize) {
         if term == self.nodes[at.0].seals[at.1].term || self.breaks(Mutant::VoidApplied) {
             self.apply(at, end);
         }
     }
 
     /// Sends what is applied of a log, and up to when that is all.
-    pub(super) fn ship(&mut self, at @ (me, writer): At, to: usize) {
+    pub(super) fn ship(&mut self, at @ (me, writer): NodeAndWriter, to: usize) {
         let closed = self.closed_timestamp(at);
         let log = &self.nodes[me].logs[writer];
         let entries = log.entries[..log.applied].to_vec();
         self.send(at, to, Body::Entries(entries, closed));
     }
 
-    pub(super) fn on_entries(&mut self, at @ (me, writer): At, entries: &[Entry], closed: u64) {
+    pub(super) fn on_entries(
+        &mut self,
+        at @ (me, writer): NodeAndWriter,
+        entries: &[Entry],
+        closed: u64,
+    ) {
         if entries.len() > self.nodes[me].logs[writer].applied {
             self.take_run(at, 0, entries, entries.len());
             self.acknowledge(at);

@@ -13,7 +13,7 @@ use hansa_jepsen_check::random::Random;
 
 use super::ballots::ATTEMPT_STEPS;
 use super::ledger::{Ledger, SESSIONS};
-use super::world::{Body, Each, Message, Stage, Standing, World, place};
+use super::world::{Body, Message, PerNode, ReplicaState, Stage, World, place};
 use crate::model::trace::Trace;
 
 /// Steps with faults.
@@ -45,8 +45,8 @@ struct Schedule {
     /// Messages that come much later.
     held_back: Vec<Message>,
     /// Nodes hear each other if they are on the same side.
-    sides: Each<bool>,
-    is_down: Each<bool>,
+    sides: PerNode<bool>,
+    is_down: PerNode<bool>,
     /// The stage that is decided.
     stage: Stage,
     /// The writer that most writes and suspicions are about: what is rare needs several of them in one log.
@@ -66,8 +66,8 @@ pub(super) fn run(seed: u64, broken: Option<Mutant>, readable: bool) -> (Ledger,
     let mut schedule = Schedule {
         network: VecDeque::new(),
         held_back: Vec::new(),
-        sides: Each::default(),
-        is_down: Each::default(),
+        sides: PerNode::default(),
+        is_down: PerNode::default(),
         stage: Stage::Learning,
         busy: random.below(world.writers(0) as u64) as usize,
         astray: 20 << random.below(5),
@@ -178,12 +178,12 @@ impl Schedule {
                 // The clock stays: it tells `come_back` how far the lost store's had come.
                 let node = &mut self.world.nodes[me];
                 let lost = std::mem::take(node);
-                (node.clock, node.standing) = (lost.clock, Standing::Lost);
+                (node.clock, node.standing) = (lost.clock, ReplicaState::Lost);
                 self.world.learn_stage(me, self.stage);
             }
             3..5 => self.sides = self.sides.map(|_| self.random.chance(300)),
             5..7 => self.sides = std::array::from_fn(|it| it == self.busy),
-            _ => self.sides = Each::default(),
+            _ => self.sides = PerNode::default(),
         }
     }
 
@@ -212,7 +212,7 @@ impl Schedule {
 impl Schedule {
     fn quiet(&mut self) {
         if !self.can_spare(|it| self.is_down[it]) {
-            self.is_down = Each::default();
+            self.is_down = PerNode::default();
         }
         let live = (0..self.world.nodes.len()).filter(|it| !self.is_down[*it]);
         let live: Vec<usize> = live.collect();

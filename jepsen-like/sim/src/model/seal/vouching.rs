@@ -3,13 +3,13 @@
 use hansa_consistency::mutants::Mutant;
 
 use super::logs::Log;
-use super::world::{At, Body, Each, Replica, World, place};
+use super::world::{Body, NodeAndWriter, PerNode, Replica, World, place};
 
 #[derive(Clone, Debug)]
 pub(super) struct Heartbeat {
     votes: bool,
     /// The end of the sender's own log, and of those for whose writers it vouches.
-    ends: Each<Option<usize>>,
+    ends: PerNode<Option<usize>>,
 }
 
 /// What a node has of one peer's heartbeats.
@@ -18,13 +18,13 @@ pub(super) struct Peer {
     /// The clock of the one read last. It counts when the stated ends are applied, and until then `before` does.
     newest: u64,
     before: u64,
-    stated: Each<usize>,
-    vouches_for: Each<bool>,
+    stated: PerNode<usize>,
+    vouches_for: PerNode<bool>,
 }
 
 impl Peer {
     /// Up to when the peer's word counts at a node that holds these logs.
-    fn known(&self, logs: &Each<Log>) -> u64 {
+    fn known(&self, logs: &PerNode<Log>) -> u64 {
         let mut ends = logs.iter().zip(self.stated);
         match ends.all(|(log, end)| log.applied >= end) {
             true => self.newest,
@@ -33,7 +33,7 @@ impl Peer {
     }
 
     /// What is left of it after a restart.
-    pub(super) fn stored(&self, logs: &Each<Log>) -> Peer {
+    pub(super) fn stored(&self, logs: &PerNode<Log>) -> Peer {
         Peer {
             newest: self.known(logs),
             ..Peer::default()
@@ -85,9 +85,9 @@ impl World {
     }
 
     /// Up to when a majority has vouched for a writer, with ends that are applied here.
-    fn vouched_timestamp(&self, (me, writer): At) -> Option<u64> {
+    fn vouched_timestamp(&self, (me, writer): NodeAndWriter) -> Option<u64> {
         let node = &self.nodes[me];
-        let words: Each<Option<u64>> = std::array::from_fn(|by| {
+        let words: PerNode<Option<u64>> = std::array::from_fn(|by| {
             let peer = &node.peers[by];
             let has_ends = node.logs[writer].applied >= peer.stated[writer]
                 || self.breaks(Mutant::VouchedWithoutEnds);
@@ -106,7 +106,7 @@ impl World {
     }
 
     /// Up to which clock value a node believes to have applied all that a writer will ever commit. The ledger holds it to that.
-    pub(super) fn closed_timestamp(&mut self, at @ (me, writer): At) -> u64 {
+    pub(super) fn closed_timestamp(&mut self, at @ (me, writer): NodeAndWriter) -> u64 {
         let (node, log) = (&self.nodes[me], &self.nodes[me].logs[writer]);
         let closed = if writer != me {
             let told = node.relayed[writer].max(node.peers[writer].known(&node.logs));

@@ -14,7 +14,7 @@ use crate::model::trace::Trace;
 pub(super) const NODES: usize = 7;
 
 /// Something for each node.
-pub(super) type Each<T> = [T; NODES];
+pub(super) type PerNode<T> = [T; NODES];
 
 /// How far the shard has moved. One that does not move stays in the first stage.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -27,7 +27,7 @@ pub(super) enum Stage {
 
 /// Whether a replica remembers what it has promised.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) enum Standing {
+pub(super) enum ReplicaState {
     #[default]
     Voting,
     /// It has lost its disk, and takes no part in seals.
@@ -39,19 +39,19 @@ pub(super) enum Standing {
 /// One node. Its logs, seals and attempts are by writer.
 #[derive(Default)]
 pub(super) struct Replica {
-    pub(super) logs: Each<Log>,
-    pub(super) seals: Each<Seal>,
-    pub(super) attempts: Each<Option<Attempt>>,
+    pub(super) logs: PerNode<Log>,
+    pub(super) seals: PerNode<Seal>,
+    pub(super) attempts: PerNode<Option<Attempt>>,
     /// The closed timestamp of each writer that came with pulled entries.
-    pub(super) relayed: Each<u64>,
-    pub(super) peers: Each<Peer>,
+    pub(super) relayed: PerNode<u64>,
+    pub(super) peers: PerNode<Peer>,
     /// How far each peer has said that it holds this node's log.
-    pub(super) acknowledged: Each<usize>,
+    pub(super) acknowledged: PerNode<usize>,
     /// The writes whose clients wait here.
     pub(super) waiting: Vec<usize>,
     pub(super) clock: u64,
     pub(super) stage: Stage,
-    pub(super) standing: Standing,
+    pub(super) standing: ReplicaState,
 }
 
 /// What is said about a writer's log.
@@ -81,7 +81,7 @@ pub(super) struct Message {
 }
 
 /// A node, and the writer whose log it is concerned with.
-pub(super) type At = (usize, usize);
+pub(super) type NodeAndWriter = (usize, usize);
 
 pub(super) struct World {
     pub(super) nodes: Vec<Replica>,
@@ -93,15 +93,15 @@ pub(super) struct World {
     pub(super) sent: Vec<Message>,
     /// The step of the schedule, and by how much each wall clock is ahead of it.
     pub(super) now: u64,
-    pub(super) skews: Each<u64>,
+    pub(super) skews: PerNode<u64>,
     /// How long each writer's log was when the writer had done stage joint.
-    pub(super) joint_ends: Each<Option<usize>>,
+    pub(super) joint_ends: PerNode<Option<usize>>,
     broken: Option<Mutant>,
     pub(super) ledger: Ledger,
     pub(super) trace: Trace,
 }
 
-/// The place of a node in [`Each`].
+/// The place of a node in [`PerNode`].
 pub(super) fn place(node: NodeId) -> usize {
     usize::from(node.0)
 }
@@ -117,8 +117,8 @@ impl World {
             sets,
             sent: Vec::new(),
             now: 0,
-            skews: Each::default(),
-            joint_ends: Each::default(),
+            skews: PerNode::default(),
+            joint_ends: PerNode::default(),
             broken,
             ledger: Ledger::default(),
             trace,
@@ -148,7 +148,7 @@ impl World {
     }
 
     pub(super) fn votes(&self, me: usize) -> bool {
-        self.nodes[me].standing == Standing::Voting
+        self.nodes[me].standing == ReplicaState::Voting
     }
 
     /// A new value of a node's hybrid clock.
@@ -162,7 +162,7 @@ impl World {
         self.nodes.iter().fold(0, |most, it| most.max(it.clock))
     }
 
-    pub(super) fn send(&mut self, (from, writer): At, to: usize, body: Body) {
+    pub(super) fn send(&mut self, (from, writer): NodeAndWriter, to: usize, body: Body) {
         let Replica { clock, stage, .. } = self.nodes[from];
         self.sent.push(Message {
             from,
@@ -175,7 +175,7 @@ impl World {
     }
 
     /// Sends to all that commit, but for the writer.
-    pub(super) fn send_to_region(&mut self, at @ (me, writer): At, body: &Body) {
+    pub(super) fn send_to_region(&mut self, at @ (me, writer): NodeAndWriter, body: &Body) {
         for to in 0..self.nodes.len() {
             if to != writer && self.commits(me, to) {
                 self.send(at, to, body.clone());
@@ -208,9 +208,9 @@ impl World {
         if stage <= node.stage {
             return;
         }
-        (node.stage, node.attempts) = (stage, Each::default());
-        if node.standing != Standing::Voting {
-            node.standing = Standing::Lost;
+        (node.stage, node.attempts) = (stage, PerNode::default());
+        if node.standing != ReplicaState::Voting {
+            node.standing = ReplicaState::Lost;
         }
         for (writer, end) in self.joint_ends.into_iter().enumerate() {
             if let Some(end) = end.filter(|_| stage == Stage::Moved) {
@@ -229,10 +229,10 @@ impl World {
             *peer = peer.stored(&node.logs);
         }
         if forgets_seals {
-            node.seals = Each::default();
+            node.seals = PerNode::default();
         }
         if !votes {
-            node.standing = Standing::Lost;
+            node.standing = ReplicaState::Lost;
         }
     }
 }

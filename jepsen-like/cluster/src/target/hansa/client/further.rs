@@ -5,14 +5,18 @@ use hansa_jepsen_check::history::{Datum, Level, Op, Replacement};
 use hansa_jepsen_check::workload::{Intent, Tie};
 
 use super::super::ask::{
-    Answer, How, altered, counted, page, register, registers, resting, siblings, stored, together,
-    total, written,
+    Answer, RequestOptions, altered, counted, page, register, registers, resting, siblings, stored,
+    together, total, written,
 };
 use super::HansaClient;
 
 impl HansaClient {
     /// What is no operation on a register, a counter or a set.
-    pub(super) async fn run_further(&self, intent: &Intent, how: How<'_>) -> Result<Answer, Error> {
+    pub(super) async fn run_further(
+        &self,
+        intent: &Intent,
+        how: RequestOptions<'_>,
+    ) -> Result<Answer, Error> {
         let (space, key) = intent.address();
         let tie = intent.tie;
         match (intent.op, &intent.value) {
