@@ -29,7 +29,7 @@ use tokio::sync::watch;
 
 use self::asker::Users;
 pub(crate) use self::asker::{Asker, Denial};
-pub(crate) use self::credentials::{Credentials, Who};
+pub(crate) use self::credentials::{Credentials, Who, credentials_of};
 pub use self::grant::{Grant, GrantLevel, Need, Verb};
 pub use self::rules::{ANONYMOUS, ROOT, Rules, Token, User};
 use crate::limits::CONFIRM_EVERY;

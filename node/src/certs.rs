@@ -1,6 +1,8 @@
 //! This node's certificates: read at its start, looked at again and again, and used for each new connection. One that
 //! stands goes on with what it began with.
 
+mod reload;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
@@ -17,8 +19,6 @@ use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ServerConfig};
 
 use crate::access::Who;
-use crate::limits::CERTS_LOOKED_AT;
-use crate::metrics::Metrics;
 use crate::settings::{Derived, LiveNames, Names, Plain, Settings};
 
 /// A node's certificates, and who may do without.
@@ -97,46 +97,6 @@ impl Certs {
     fn ready(&self) -> Ready {
         let ready = self.ready.read();
         ready.unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    /// Takes new files as they come, for as long as the node runs. Files that do not fit are not taken.
-    pub(crate) async fn keep(self: Arc<Certs>, metrics: Arc<Metrics>) {
-        let mut said = String::new();
-        loop {
-            metrics.certificate_validity(&self.ready().validity);
-            tokio::time::sleep(CERTS_LOOKED_AT).await;
-            let written = written(&self.dir, &self.node);
-            if written == self.ready().written {
-                continue;
-            }
-            match self.read_replacement() {
-                Ok(ready) => {
-                    tracing::info!("reloaded the certificates; new connections use them");
-                    *self.ready.write().unwrap_or_else(PoisonError::into_inner) = ready;
-                    said.clear();
-                }
-                // Half of them may be copied: said once, and tried again.
-                Err(error) if said != error.to_string() => {
-                    tracing::warn!(%error, "cannot load the changed certificate files; the node keeps using the previous \
-                        certificates");
-                    said = error.to_string();
-                }
-                Err(_) => {}
-            }
-        }
-    }
-
-    /// Reads and verifies changed files.
-    fn read_replacement(&self) -> Result<Ready, CertsError> {
-        let next = Ready::read(&self.dir, &self.node, &self.cluster)?;
-        let (chain, loaded) = (next.identity.chain(), self.ready().identity.chain());
-        let now = SystemTime::now();
-        chain.verify_replaces(&loaded, now)?;
-        // A node whose chain has expired must still load a new `ca.crt`, which is the first step of replacing the CA.
-        if chain.presented() != loaded.presented() {
-            next.validity.check(now)?;
-        }
-        Ok(next)
     }
 
     /// The certificate that is shown now, with its key.

@@ -22,9 +22,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::driver::DriverHandle;
 use crate::greeting::Greeting;
-use crate::grpc::Edge;
 use crate::identity::Identity;
 use crate::metrics::Metrics;
+use crate::service::Edge;
 use crate::settings::{Described, Names, Settings, SettingsError};
 use crate::store::directory::{make_durable, replace_file};
 use crate::store::keyring::Keyring;

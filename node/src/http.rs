@@ -33,10 +33,9 @@ use axum::routing::{get, post};
 use self::gateway::Gateway;
 pub(crate) use self::gateway::metrics_gate;
 pub use crate::json;
-
-use crate::grpc::Edge;
 use crate::json::DescriptorError;
 use crate::limits::HTTP_BODY_BYTES_MAX;
+use crate::service::Edge;
 
 /// The gateway and the console of a node.
 ///

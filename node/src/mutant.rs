@@ -1,10 +1,10 @@
 //! Mutants of the node: rules outside the core that tests break on purpose, to verify that the resulting bug is detected.
-//! The core's mutants are in [`hansa_consistency::rules`].
+//! The core's mutants are in [`hansa_consistency::mutants`].
 //!
 //! In a build with the `mutants` feature, `choose` enables one mutant for the whole process. Without the feature,
 //! `DiskRules::broken` is `false` at compile time.
 
-use hansa_consistency::rules::Rules;
+use hansa_consistency::mutants::Rules;
 
 /// A deliberate bug that disables one rule of the node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -148,7 +148,7 @@ pub(crate) fn holds_unless(mutant: DiskMutant, holds: impl Fn() -> bool) {
 mod chosen {
     use std::sync::OnceLock;
 
-    use hansa_consistency::rules::{Mutant, Rules};
+    use hansa_consistency::mutants::{Mutant, Rules};
 
     use super::{DiskMutant, DiskRules};
 

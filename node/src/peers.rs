@@ -1,13 +1,14 @@
 //! The links to the other nodes: one outgoing stream each.
 //!
 //! A node dials every peer and says everything on the streams it opened itself; what a peer says comes in on the
-//! stream that peer opened (`grpc`'s side). So a cut in one direction stops one stream and not the other. A link
+//! stream that peer opened (`inbound`). So a cut in one direction stops one stream and not the other. A link
 //! that breaks is dialled again after a jittered pause that doubles up to
 //! [`RECONNECT_PAUSE_MAX`](crate::limits::RECONNECT_PAUSE_MAX).
 //!
 //! A link carries what fits its outbox and drops the rest, counted: the core tolerates loss. A message that is too long for the wire
 //! would end the link, and again after each new dial: it is measured before, and dropped, counted and logged by name.
 
+pub(crate) mod inbound;
 mod link;
 mod outbox;
 mod start;
@@ -32,12 +33,12 @@ pub use self::start::StartArguments;
 use crate::certs::Certs;
 use crate::driver::{DriverHandle, Outbound};
 use crate::greeting::Greeting;
-use crate::grpc::Edge;
-use crate::grpc::wire::envelope_to_wire;
 use crate::limits::{MESSAGE_BYTES_MAX, OVERSIZED_MESSAGE_LOG_INTERVAL};
 use crate::metrics::{Direction, Metrics};
 use crate::residency::Border;
+use crate::service::Edge;
 use crate::settings::{Derived, LiveNames, Names, Settings};
+use crate::wire::envelope_to_wire;
 
 /// How long the links to and from the nodes that a rollback removes stay open, for the replies to the writes that those nodes have
 /// forwarded. This is the SDK's default deadline.

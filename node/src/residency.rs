@@ -3,7 +3,7 @@
 //! | way | asked in |
 //! | --- | --- |
 //! | messages to peers, and from them | `Border`, here |
-//! | replies to clients and operators | [`barred_by`], which `grpc/gate.rs` asks |
+//! | replies to clients and operators | [`barred_by`], which `service/request/gate.rs` asks |
 //!
 //! No call lifts the rule, and what a node's own topology file restricts no other node can free.
 

@@ -47,7 +47,6 @@ use crate::configuration::{self, Follower};
 use crate::defaults::DefaultLevels;
 use crate::driver::{self, Driver, DriverHandle, NextStart, Observer, Outbound, Parts, Stuck};
 use crate::greeting::{Formats, Greeting};
-use crate::grpc::{self, Edge, Safeguards};
 use crate::identity::Identity;
 use crate::late::Late;
 use crate::limits::DRAIN_WITHIN;
@@ -56,6 +55,8 @@ use crate::metrics::Metrics;
 use crate::open::renewal::Renewal;
 use crate::open::{self, Node, OpenError, Plan};
 use crate::peers::{Outboxes, Peers};
+use crate::service::security::Safeguards;
+use crate::service::{self, Edge};
 use crate::settings::{Join, LiveNames, Names, Settings, SettingsError};
 use crate::store::keyring::Keyring;
 use crate::store::{Options, Store};
@@ -442,7 +443,7 @@ impl Served<'_> {
 
     fn edge(&self, handle: &DriverHandle, metrics: &Arc<Metrics>, traces: Traces) -> Arc<Edge> {
         let kept = self.settings.data_dir.join("default-levels");
-        let defaults = DefaultLevels::open(self.names.get(), kept, || grpc::now(handle));
+        let defaults = DefaultLevels::open(self.names.get(), kept, || service::now(handle));
         let safeguards = Safeguards {
             certs: self.certs.cloned(),
             is_closed: self.certs.is_some_and(|it| !it.plain_links())
@@ -517,9 +518,9 @@ impl Running {
         self.handle.begin_shutdown();
         let _ = timeout(DRAIN_WITHIN, self.edge.requests_finished()).await;
         // Pipes end first. A connection closes only after the client has acknowledged the GOAWAY frame, and so has read their ends.
-        let _ = timeout(CLOSE_STREAMS_WITHIN, self.edge.pipes.close()).await;
+        let _ = timeout(CLOSE_STREAMS_WITHIN, self.edge.pipes().close()).await;
         self.rpc.stop_accepting();
-        let _ = timeout(CLOSE_STREAMS_WITHIN, self.edge.incoming_links.close()).await;
+        let _ = timeout(CLOSE_STREAMS_WITHIN, self.edge.incoming_links().close()).await;
         let send_last_messages = async {
             self.handle.flush().await;
             self.links.finish().await;

@@ -7,25 +7,16 @@
 //! Unknown fields are refused. Every [`Problem`] names the file and line (or flag, or variable), the field and
 //! what to do. Relative paths in a file are relative to that file's folder; elsewhere to the working directory.
 
-mod apply;
-mod change;
-mod dropped;
 mod example;
 mod fields;
-mod file;
 mod filter;
-mod fleet;
 mod history;
 pub(crate) mod lines;
 mod live;
-mod names;
-mod numbers;
 mod problem;
-mod protection;
 mod source;
 mod topology;
 mod units;
-mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -37,20 +28,20 @@ use std::time::Duration;
 use crate::provider::Provider;
 use crate::store::Engine;
 
-pub use self::apply::ChangeRefused;
-pub use self::change::{Change, Procedure};
 pub use self::example::{NODE_EXAMPLE, TOPOLOGY_EXAMPLE};
 pub use self::fields::{FIELDS, Field};
-pub use self::file::Described;
 pub(crate) use self::filter::{FILTER_ADVICE, parse_filter};
-pub use self::fleet::Fleet;
 pub(crate) use self::live::{Derived, LiveNames};
-pub use self::names::{KeyspaceNames, Names, NodeNames};
-pub(crate) use self::numbers::Reuse;
 pub use self::problem::{Place, Problem, SettingsError};
-pub use self::protection::{KEYS_TYPE, Protection, Protections};
 pub use self::source::{Origin, Partial};
 pub(crate) use self::topology::address_problem;
+pub use self::topology::apply::ChangeRefused;
+pub use self::topology::change::{Change, Procedure};
+pub use self::topology::file::Described;
+pub use self::topology::fleet::Fleet;
+pub use self::topology::names::{KeyspaceNames, Names, NodeNames};
+pub(crate) use self::topology::numbers::Reuse;
+pub use self::topology::protection::{KEYS_TYPE, Protection, Protections};
 pub use self::topology::{
     KeyspaceSettings, NodeSettings, RegionSettings, TopologySettings, is_name, level_from,
     level_name, mixing_name, ttl_from, value_type_name,

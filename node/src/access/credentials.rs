@@ -43,6 +43,11 @@ pub(crate) struct Credentials {
     pub(super) token: Option<Arc<str>>,
 }
 
+/// What came with a call over gRPC.
+pub(crate) fn credentials_of<T>(request: &tonic::Request<T>) -> Credentials {
+    Credentials::of(request.extensions(), request.metadata().as_ref())
+}
+
 impl Credentials {
     /// Of a connection with TLS.
     pub(crate) fn secured(who: Who, certificate: Option<&[u8]>) -> Credentials {

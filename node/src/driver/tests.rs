@@ -9,10 +9,10 @@ use std::sync::atomic::AtomicUsize;
 
 use bytes::Bytes;
 use hansa_consistency::key::{ClusterId, KeyspaceId, RegionId, Row};
+use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Write};
 use hansa_consistency::replica::Retention;
 use hansa_consistency::request::{Answer, Command, Found, Level};
-use hansa_consistency::rules::Rules;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 use tempfile::TempDir;
 

@@ -1,48 +1,14 @@
-//! Who gets through: [`Edge::permit`] holds everything that is asked against the access rules and the residency of its rows, before
-//! anything is looked up. Requests for data come here from `serve`, all other calls by the table [`CALLS`].
+//! Middleware that authorizes a gRPC call before its handler runs.
 
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
-use tokio::time::timeout;
 
-use super::Edge;
-use super::status::Failure;
-use crate::access::{Asker, Credentials, Denial, Need, Verb};
-use crate::limits::{ACCESS_AWAITED, MEET_WITHIN};
-use crate::residency::barred_by;
-
-/// Every call that is not one of `Kv`: its path, its name in the audit log and over HTTP, and the verb that it needs at least.
-/// What does not stand here is refused. Calls about a keyspace, and those that may change something, ask once more.
-#[rustfmt::skip]
-const CALLS: [(&str, &str, Verb); 21] = [
-    ("/hansa.v1.Admin/Status", "status", Verb::Status),
-    ("/hansa.v1.Admin/Topology", "topology", Verb::Status),
-    ("/hansa.v1.Admin/Conflicts", "conflicts", Verb::Status),
-    ("/hansa.v1.Admin/HotKeys", "hot_keys", Verb::Status),
-    ("/hansa.v1.Admin/Repair", "repair", Verb::Status),
-    ("/hansa.v1.Admin/Metrics", "metrics", Verb::Metrics),
-    ("/hansa.v1.Admin/Digest", "digest", Verb::Operate),
-    ("/hansa.v1.Admin/SetLink", "set_link", Verb::Operate),
-    ("/hansa.v1.Admin/EvictRegion", "evict_region", Verb::Operate),
-    ("/hansa.v1.Admin/SetDefaultLevel", "set_default_level", Verb::Operate),
-    ("/hansa.v1.Admin/Drain", "drain", Verb::Operate),
-    ("/hansa.v1.Admin/ReadShard", "read_shard", Verb::Backup),
-    ("/hansa.v1.Admin/MergePage", "merge_page", Verb::Backup),
-    ("/hansa.v1.Cluster/ApplyTopology", "apply_topology", Verb::Access),
-    (JOIN, "join", Verb::Access),
-    ("/hansa.v1.Security/Access", "access", Verb::Access),
-    ("/hansa.v1.Security/SetAccess", "set_access", Verb::Access),
-    ("/hansa.v1.Security/Residency", "residency", Verb::Audit),
-    ("/hansa.v1.Security/Audit", "audit", Verb::Audit),
-    ("/hansa.v1.Security/Keys", "keys", Verb::Status),
-    ("/hansa.v1.Security/Erase", "erase", Verb::Erase),
-];
-
-/// It lets a node in by its certificate, which no topology names yet: so the call looks at the table itself.
-const JOIN: &str = "/hansa.v1.Cluster/Join";
+use crate::access::Credentials;
+use crate::service::Edge;
+use crate::service::request::gate::{CALLS, JOIN};
 
 /// Stands before the services of `hansa.v1` on the port for clients.
 pub(super) async fn gate(State(edge): State<Arc<Edge>>, request: Request, next: Next) -> Response {
@@ -58,118 +24,4 @@ pub(super) async fn gate(State(edge): State<Arc<Edge>>, request: Request, next: 
         }
     }
     next.run(request).await
-}
-
-/// What came with a call over gRPC.
-pub(super) fn shown<T>(request: &tonic::Request<T>) -> Credentials {
-    Credentials::of(request.extensions(), request.metadata().as_ref())
-}
-
-impl Edge {
-    /// Who has shown this. A node that is about to learn the rules does not refuse for want of them.
-    pub(super) async fn identify(&self, shown: &Credentials) -> Asker {
-        let asker = self.access.identify(shown, self.driver.now());
-        let comes_soon =
-            || self.started.elapsed() < MEET_WITHIN || self.driver.status().strong_available;
-        if asker.is_unknown()
-            && comes_soon()
-            && Box::pin(timeout(ACCESS_AWAITED, self.access.learned()))
-                .await
-                .is_ok()
-        {
-            return self.access.identify(shown, self.driver.now());
-        }
-        asker
-    }
-
-    /// Who makes a call that the gate has admitted.
-    pub(super) fn asker<T>(&self, request: &tonic::Request<T>) -> Asker {
-        self.access.identify(&shown(request), self.driver.now())
-    }
-
-    /// Whether there are access rules, as far as this node knows.
-    pub(crate) fn has_rules(&self) -> bool {
-        self.access.version() > Some(0)
-    }
-
-    /// Lets a call of [`CALLS`] in, by its name.
-    pub(crate) async fn admit(&self, shown: &Credentials, name: &str) -> Result<Asker, Failure> {
-        let asker = self.identify(shown).await;
-        let Some((_, name, verb)) = CALLS.iter().find(|(_, known, _)| *known == name) else {
-            self.require(&asker, "unknown", Need::to(Verb::Status))?;
-            return Err(Failure::not_served(
-                "no such call; list the available calls with /openapi.json or gRPC server \
-                 reflection",
-            ));
-        };
-        self.require(&asker, name, Need::to(*verb))?;
-        self.count(&asker, name, None, "admitted");
-        Ok(asker)
-    }
-
-    /// Whether somebody may do this, and here.
-    pub(super) fn permit(&self, asker: &Asker, need: Need<'_>) -> Result<(), Failure> {
-        let names = &self.names();
-        asker.check(names, need)?;
-        let name = need.rows.map_or("", |(id, _)| names.keyspace_name(id));
-        if need.touches_keys(names) {
-            let why = format!(
-                "keyspace `{name}` holds the encryption keys of data subjects, which clients \
-                 cannot read or write"
-            );
-            return Err(Denial::NotGranted(why).into());
-        }
-        match barred_by(names, need, [self.region(), asker.region]) {
-            Some(elsewhere) => Err(Failure::residency(
-                &format!("keyspace `{name}`"),
-                names.holder_names(elsewhere),
-            )),
-            None => Ok(()),
-        }
-    }
-
-    /// The same for an operator's call, whose refusal nobody else counts.
-    pub(super) fn require(
-        &self,
-        asker: &Asker,
-        did: &'static str,
-        need: Need<'_>,
-    ) -> Result<(), Failure> {
-        let keyspace = need.rows.map(|(id, _)| id);
-        self.permit(asker, need)
-            .inspect_err(|it| self.count(asker, did, keyspace, it.reason))
-    }
-
-    /// Whether a list for operators may name a row: only to who could get it.
-    pub(super) fn shows(&self, asker: &Asker, keyspace: &str, key: &[u8]) -> bool {
-        let names = self.names();
-        let known = names.keyspace(keyspace);
-        known.is_some_and(|(id, ..)| self.permit(asker, Need::to(Verb::Get).of(id, key)).is_ok())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use prost_reflect::DescriptorPool;
-
-    use super::*;
-
-    #[test]
-    fn the_table_names_every_call_of_the_descriptors_and_no_other() {
-        let pool = DescriptorPool::decode(hansa_proto::FILE_DESCRIPTOR_SET).unwrap();
-        let mut described = BTreeSet::new();
-        for service in pool
-            .services()
-            .filter(|it| !["Kv", "Peer"].contains(&it.name()))
-        {
-            described.extend(
-                service
-                    .methods()
-                    .map(|it| format!("/{}/{}", service.full_name(), it.name())),
-            );
-        }
-        assert_eq!(described, CALLS.map(|(path, ..)| path.to_owned()).into());
-    }
 }

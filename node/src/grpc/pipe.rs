@@ -14,25 +14,25 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use futures_util::StreamExt as _;
 use futures_util::future::{AbortHandle, Abortable, BoxFuture, abortable, ready};
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt as _, Stream};
+use futures_util::{FutureExt as _, Stream, StreamExt as _};
 use hansa_consistency::request::Reason;
-use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body;
 use hansa_proto::v1::pipe_request::Body as Ask;
+use hansa_proto::{UNANSWERED_TRAILER, v1};
 use tonic::Status;
+use tonic::metadata::MetadataValue;
 
-use super::Edge;
-use super::closing::{CloseSignal, with_unanswered_not_applied};
-use super::kv::BatchRoom;
-use super::parts::homes;
-use super::serve::Asked;
-use super::status::{Failure, broken_stream, unreadable};
 use crate::access::{Credentials, Who};
+use crate::failure::{Failure, broken_stream, unreadable};
 use crate::limits::{PIPE_IN_FLIGHT_MAX, PIPE_TURN_MAX, PIPE_WAITING_MAX};
 use crate::mutant::{DiskMutant, DiskRules};
+use crate::service::Edge;
+use crate::service::kv::BatchRoom;
+use crate::service::request::closing::CloseSignal;
+use crate::service::request::parts::homes;
+use crate::service::request::serve::Asked;
 use crate::settings::Names;
 
 type Open = Pin<Box<dyn Future<Output = v1::PipeReply> + Send>>;
@@ -78,7 +78,7 @@ pub(super) struct Replies<S> {
 
 /// Returns when more keys stay out of this node's region than do now.
 fn restricted_further(edge: &Edge) -> BoxFuture<'static, ()> {
-    let (mut newest, node) = (edge.names.subscribe(), edge.node);
+    let (mut newest, node) = (edge.live_names().subscribe(), edge.node);
     let elsewhere = move |names: &Names| {
         let here = names.region_name(names.region_of(node));
         let is_elsewhere =
@@ -103,7 +103,7 @@ impl<S> Replies<S> {
         edge.metrics.pipes(1);
         Replies {
             hello_outdated: restricted_further(&edge),
-            shutdown: edge.pipes.register(),
+            shutdown: edge.pipes().register(),
             edge,
             shown: Arc::new(shown),
             requests,
@@ -306,5 +306,20 @@ impl<S: Stream<Item = Result<v1::PipeRequest, Status>> + Unpin> Stream for Repli
 impl<S> Drop for Replies<S> {
     fn drop(&mut self) {
         self.edge.metrics.pipes(-1);
+    }
+}
+
+/// Marks the final status of a Pipe that has answered every request that it read.
+fn with_unanswered_not_applied(mut status: Status) -> Status {
+    let (name, value) = UNANSWERED_TRAILER;
+    let value = MetadataValue::from_static(value);
+    status.metadata_mut().insert(name, value);
+    status
+}
+
+impl Edge {
+    /// The final status of a Pipe at a node that shuts down.
+    fn shutdown_status(&self) -> Status {
+        with_unanswered_not_applied(self.refusal(Failure::closed("stopping")))
     }
 }

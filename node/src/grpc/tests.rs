@@ -16,7 +16,10 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
 
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::key::NodeId;
 use hansa_consistency::message::Envelope;
+use hansa_proto::v1;
 use hansa_proto::v1::compare_and_set_request::Expect;
 use hansa_proto::v1::get_reply::Content;
 use hansa_proto::v1::kv_client::KvClient;
@@ -34,12 +37,15 @@ use crate::access::{Credentials, Who};
 use crate::defaults::DefaultLevels;
 use crate::driver::{Driver, Outbound, Parts, start};
 use crate::greeting::{Formats, Greeting};
+use crate::metrics::Metrics;
 use crate::open::{Plan, open};
-use crate::settings::TopologySettings;
+use crate::service::now;
+use crate::settings::{Names, TopologySettings};
 use crate::store::{Engine, Options};
+use crate::traces::Traces;
 
 /// One region, one node, every type of keyspace.
-pub(super) const ALONE: &str = r#"
+pub(crate) const ALONE: &str = r#"
 cluster_id = "alone"
 epoch = 3
 [[regions]]
@@ -64,7 +70,7 @@ type = "register"
 mixing = "strong_only"
 "#;
 
-pub(super) fn anybody() -> Credentials {
+pub(crate) fn anybody() -> Credentials {
     Credentials::secured(Who::Anybody, None)
 }
 

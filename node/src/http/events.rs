@@ -17,9 +17,9 @@ use serde_json::{Map, Value, json};
 
 use super::gateway::Gateway;
 use crate::access::Credentials;
-use crate::grpc::serve::Asked;
-use crate::grpc::status::Failure;
+use crate::failure::Failure;
 use crate::limits::EVENTS_WAIT_MS;
+use crate::service::request::serve::Asked;
 
 /// The header in which a browser names the last `id` that it got.
 const LAST_EVENT_ID: &str = "last-event-id";

@@ -17,12 +17,11 @@ use serde_json::{Value, json};
 
 use super::openapi;
 use crate::access::Credentials;
-use crate::grpc::Edge;
-use crate::grpc::admin::NodeAdmin;
-use crate::grpc::serve::Asked;
-use crate::grpc::status::Failure;
+use crate::failure::Failure;
 use crate::json::{DescriptorError, Messages};
 use crate::limits::HTTP_BODY_BYTES_MAX;
+use crate::service::Edge;
+use crate::service::request::serve::Asked;
 use crate::traces::TRACEPARENT;
 
 /// A node's services and what their messages look like.
@@ -164,12 +163,11 @@ impl Gateway {
         shown: &Credentials,
     ) -> Result<Value, Failure> {
         let asker = self.edge.admit(shown, call).await?;
-        let admin = NodeAdmin::new(Arc::clone(&self.edge));
         let wrong = |why: String| Failure::invalid("", why);
         match call {
-            "status" => self.write("StatusReply", &admin.status_reply(&shown.who)),
-            "topology" => self.write("TopologyReply", &admin.topology_reply()),
-            "hot_keys" => self.write("HotKeysReply", &admin.hot_keys_reply(&asker)),
+            "status" => self.write("StatusReply", &self.edge.status_reply(&shown.who)),
+            "topology" => self.write("TopologyReply", &self.edge.topology_reply()),
+            "hot_keys" => self.write("HotKeysReply", &self.edge.hot_keys_reply(&asker)),
             "repair" => {
                 let asked = self.messages.read("RepairRequest", request);
                 let reply = self.edge.repair(&asker, &asked.map_err(wrong)?).await?;

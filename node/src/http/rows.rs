@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use super::events::pairs;
 use super::gateway::{Gateway, page};
 use crate::access::Credentials;
-use crate::grpc::serve::Asked;
-use crate::grpc::status::Failure;
+use crate::failure::Failure;
+use crate::service::request::serve::Asked;
 
 pub(super) async fn get(
     State(gateway): State<Arc<Gateway>>,

@@ -11,17 +11,17 @@ use hansa_proto::v1::{PeerFrame, PeerHello, peer_frame};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, Streaming};
 
+use super::inbound::{HelloError, check_hello, has_left};
 use super::outbox::{Outbox, Parcel};
 use crate::certs::Certs;
 use crate::driver::DriverHandle;
 use crate::greeting::Greeting;
-use crate::grpc::Edge;
-use crate::grpc::peer::{HelloError, check_hello, has_left};
 use crate::limits::{
     CONNECT_WITHIN, CONNECTION_WINDOW_BYTES, HELLO_WITHIN, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT,
     MESSAGE_BYTES_MAX, RECONNECT_PAUSE_MAX, STREAM_WINDOW_BYTES,
 };
 use crate::metrics::{Direction, Metrics};
+use crate::service::Edge;
 use crate::settings::LiveNames;
 
 /// The first pause after a link broke.

@@ -8,7 +8,7 @@ use super::{Dialler, Outboxes, Peers};
 use crate::certs::Certs;
 use crate::driver::DriverHandle;
 use crate::greeting::Greeting;
-use crate::grpc::Edge;
+use crate::service::Edge;
 use crate::settings::{LiveNames, Names, Settings};
 
 /// The arguments of [`Peers::start`] that follow the runtime.

@@ -11,8 +11,8 @@ use tokio::time::sleep;
 use super::Outboxes;
 use super::outbox::Parcel;
 use crate::driver::DriverHandle;
-use crate::grpc::Edge;
 use crate::limits::TRIPS_INTERVAL;
+use crate::service::Edge;
 
 /// Tells all peers, again and again, until the future is dropped.
 pub(super) async fn tell(outboxes: Arc<Outboxes>, driver: DriverHandle, edge: Arc<Edge>) {

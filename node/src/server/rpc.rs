@@ -25,13 +25,14 @@ use crate::access::Credentials;
 use crate::certs::Certs;
 use crate::greeting::Greeting;
 use crate::grpc::health::{self, Reporter};
-use crate::grpc::{Edge, client_routes, peer_routes};
+use crate::grpc::{client_routes, peer_routes};
 use crate::http;
 use crate::limits::{
     CONNECTION_WINDOW_BYTES, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES,
     STREAMS_PER_CONNECTION_MAX, STREAMS_PER_PEER_MAX,
 };
 use crate::metrics::{self, Metrics};
+use crate::service::Edge;
 use crate::settings::Settings;
 
 /// How long the last refusals may take to leave.

@@ -7,7 +7,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use tokio::sync::watch;
 
-use super::names::Names;
+use super::topology::names::Names;
 
 /// A handle to the node's current topology. All clones see the same value.
 #[derive(Clone)]

@@ -1,5 +1,15 @@
 //! A topology by names: who there is, what is kept where, and what may be wrong with that. `file` reads and writes it.
 
+pub(super) mod apply;
+pub(super) mod change;
+mod dropped;
+pub(super) mod file;
+pub(super) mod fleet;
+pub(super) mod names;
+pub(super) mod numbers;
+pub(super) mod protection;
+mod values;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
@@ -9,9 +19,9 @@ use hansa_consistency::request::Level;
 use hansa_consistency::topology::{Mixing, ValueType};
 use serde::{Deserialize, Serialize};
 
+use self::protection::KEYS_TYPE;
 use super::Described;
 use super::problem::{Problem, SettingsError};
-use super::protection::KEYS_TYPE;
 use super::units::Span;
 use crate::limits::{KEYSPACES_MAX, NAME_BYTES_MAX, NODES_MAX, SHARDS_MAX};
 

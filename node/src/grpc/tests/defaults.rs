@@ -76,7 +76,7 @@ async fn a_chosen_level_counts_at_once_and_is_taken_back() {
 
 /// A clock value that is surely later than the last change of the level: other nodes may be ahead by a second.
 async fn after_all(node: &Running) -> u64 {
-    while node.edge.hlc() <= node.edge.defaults.since(KeyspaceId(0)) {
+    while node.edge.hlc() <= node.edge.default_levels().since(KeyspaceId(0)) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     node.edge.hlc().0
@@ -153,7 +153,10 @@ async fn what_was_chosen_outlives_its_register() {
     let known = Chosen::default()
         .with("profiles", strong)
         .with("stock", strong);
-    node.edge.defaults.take(&known, || node.edge.hlc()).unwrap();
+    node.edge
+        .default_levels()
+        .take(&known, || node.edge.hlc())
+        .unwrap();
     let register = || async {
         let read = node.edge.document::<Chosen>(
             hansa_consistency::request::Level::Strong,

@@ -8,6 +8,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use super::*;
+use crate::service::admin::health;
 
 #[tokio::test]
 async fn health_is_told_by_level() {
@@ -184,7 +185,7 @@ async fn admin_tells_status_topology_and_digests() {
 async fn digests_are_computed_one_after_the_other_and_in_bounded_time() {
     let node = run(ALONE).await;
     let mut admin = AdminClient::new(channel(node.clients).await);
-    let turn = node.edge.digest_turn.lock().await;
+    let turn = node.edge.digest_turn().lock().await;
     let mut request = tonic::Request::new(v1::DigestRequest::default());
     request.set_timeout(Duration::from_millis(100));
     // Asked without a connection, whose own timer would race the node's.

@@ -12,6 +12,7 @@ use tonic::Streaming;
 use super::*;
 use crate::access::Rules;
 use crate::mutant::{DiskMutant, holds_unless};
+use crate::service::request::serve;
 use crate::settings::TOPOLOGY_EXAMPLE;
 
 async fn pipe(node: &Running) -> (mpsc::Sender<PipeRequest>, Streaming<PipeReply>) {
@@ -151,7 +152,7 @@ fn new_rules_count_on_a_pipe_that_is_open() {
         assert!(matches!(read(1).await, Body::Get(_)));
         let mut nobody = Rules::default();
         nobody.version = 1;
-        node.edge.access.take(&nobody).unwrap();
+        node.edge.access().take(&nobody).unwrap();
         matches!(read(2).await, Body::Error(error) if error.reason == "UNAUTHENTICATED")
     };
     // A test breaks a rule on its own thread only.

@@ -3,7 +3,7 @@
 use hansa_proto::v1::pipe_request::Body;
 
 use super::*;
-use crate::grpc::serve::Asked;
+use crate::service::request::serve::Asked;
 use crate::traces::tests::{attribute, collector, spans, traceparent};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -17,7 +17,7 @@ const PAGE: &str = "docs/reference/settings.md";
 
 /// The files that define the serde structs.
 const SOURCES: [&str; 3] = [
-    include_str!("../file.rs"),
+    include_str!("../topology/file.rs"),
     include_str!("../source.rs"),
     include_str!("../topology.rs"),
 ];

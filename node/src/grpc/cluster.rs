@@ -1,0 +1,38 @@
+//! The gRPC service `hansa.v1.Cluster`.
+
+use std::sync::Arc;
+
+use hansa_proto::v1;
+use hansa_proto::v1::cluster_server::Cluster;
+use tonic::{Request, Response, Status};
+
+use crate::access::credentials_of;
+use crate::service::Edge;
+
+/// The service `hansa.v1.Cluster` of a node.
+pub(super) struct NodeCluster {
+    pub(super) edge: Arc<Edge>,
+}
+
+#[tonic::async_trait]
+impl Cluster for NodeCluster {
+    async fn apply_topology(
+        &self,
+        request: Request<v1::ApplyTopologyRequest>,
+    ) -> Result<Response<v1::ApplyTopologyReply>, Status> {
+        let asker = self.edge.asker(&request);
+        self.edge
+            .answer(self.edge.apply_topology(&asker, request.get_ref()).await)
+    }
+
+    async fn join(
+        &self,
+        request: Request<v1::JoinRequest>,
+    ) -> Result<Response<v1::TopologyReply>, Status> {
+        let heard = self
+            .edge
+            .join(&credentials_of(&request), request.get_ref())
+            .await;
+        self.edge.answer(heard.map(|()| self.edge.topology_reply()))
+    }
+}

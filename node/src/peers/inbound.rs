@@ -1,0 +1,480 @@
+//! The receiving end of the links between nodes.
+//!
+//! A peer that dials says hello; if it is one of ours it hears our hello, and from then on only speaks. What it
+//! says goes to the driver one message after the other: while the driver has too much to do the stream is not
+//! read, and flow control slows the peer down. A node that shuts down sends `closing`, and reads until the peer ends the stream.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use futures_util::{Stream, StreamExt as _, stream};
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::configuration::Configuration;
+use hansa_consistency::key::NodeId;
+use hansa_proto::v1;
+use hansa_proto::v1::peer_changes_reply::Outcome;
+use hansa_proto::v1::peer_frame::Body;
+use hansa_proto::v1::peer_server::Peer;
+use hansa_proto::v1::{PeerFrame, PeerHello};
+use prost::Message as _;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::access::{Credentials, Who, credentials_of};
+use crate::failure::{garbled_peer, refused_peer};
+use crate::format;
+use crate::greeting::Greeting;
+use crate::limits::{HELLO_WITHIN, REFUSED_PEER_LOG_INTERVAL};
+use crate::metrics::{Direction, Traffic};
+use crate::mutant::{DiskMutant, DiskRules};
+use crate::service::Edge;
+use crate::settings::{Names, Protections};
+use crate::wire::envelope_from_wire;
+
+/// Why a peer is none of ours. Said to both sides.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum HelloError {
+    /// It speaks a newer protocol.
+    #[error(
+        "the peer uses protocol version {theirs}, but this node supports only versions up to \
+         {ours}; upgrade this node first"
+    )]
+    NewerFormat {
+        /// Its version.
+        theirs: u32,
+        /// This build's.
+        ours: u32,
+    },
+    /// It belongs to another cluster.
+    #[error(
+        "the peer belongs to cluster `{theirs}`, but this node belongs to cluster `{ours}`; \
+         check the peer addresses"
+    )]
+    OtherCluster {
+        /// Its cluster.
+        theirs: String,
+        /// Ours.
+        ours: String,
+    },
+    /// It runs with another topology.
+    #[error(
+        "the peer's topology (epoch {theirs}) differs from this node's topology (epoch {ours}); \
+         give all nodes the same file"
+    )]
+    OtherTopology {
+        /// Its epoch.
+        theirs: u64,
+        /// Ours.
+        ours: u64,
+    },
+    /// One of the two goes by a configuration, with which the other one's file does not begin.
+    #[error(
+        "one of the two nodes uses the cluster's configuration, but the other node's topology \
+         file lists different keyspaces or nodes, or lists them in a different order; a node \
+         without data restarts with the cluster's configuration automatically, but a node with \
+         data needs an empty data directory"
+    )]
+    OtherLayout,
+    /// The topology does not know it, or has it elsewhere.
+    #[error("the topology has no node `{node}` in region `{region}`")]
+    UnknownNode {
+        /// The name it gave.
+        node: String,
+        /// The region it gave.
+        region: String,
+    },
+    /// It is not the node that its certificate names.
+    #[error(
+        "the peer claims to be `{0}`, but its certificate does not prove that name; give the \
+         peer its own certificate and key"
+    )]
+    Unproved(String),
+    /// Its certificate is under `denied`.
+    #[error(
+        "the access rules deny the certificate of `{0}`; issue a new certificate for that node"
+    )]
+    Denied(String),
+    /// It claims to be this node.
+    #[error(
+        "the peer claims to be `{0}`, which is this node; either two nodes have the same name, \
+         or a peer address points back to this node"
+    )]
+    Ourselves(String),
+}
+
+/// Which node says this hello to node `me`.
+///
+/// # Errors
+/// [`HelloError`] when it is none of ours.
+pub fn check_hello(names: &Names, me: NodeId, hello: &PeerHello) -> Result<NodeId, HelloError> {
+    let newest = format::newest().into();
+    if hello.format_version > newest || hello.format_version == 0 {
+        return Err(HelloError::NewerFormat {
+            theirs: hello.format_version,
+            ours: newest,
+        });
+    }
+    if hello.cluster_id != names.cluster_id() {
+        return Err(HelloError::OtherCluster {
+            theirs: hello.cluster_id.clone(),
+            ours: names.cluster_id().to_owned(),
+        });
+    }
+    check_topology(names, me, hello)?;
+    let region = |node: NodeId| names.node_names(node).map(|node| node.region);
+    let claimed = names.region(&hello.region);
+    match names.node(&hello.node) {
+        Some(node) if node == me => Err(HelloError::Ourselves(hello.node.clone())),
+        Some(node) if region(node) == claimed => Ok(node),
+        _ => Err(HelloError::UnknownNode {
+            node: hello.node.clone(),
+            region: hello.region.clone(),
+        }),
+    }
+}
+
+/// Two files have to be equal. A configuration stands in for a file, and for an older version, whose keyspaces its own begin with.
+fn check_topology(names: &Names, me: NodeId, hello: &PeerHello) -> Result<(), HelloError> {
+    let (ours, theirs) = (names.layout(), &hello.layout[..]);
+    let are_ahead = names.version() > 0 && !theirs.is_empty() && ours.starts_with(theirs);
+    let are_behind = !hello.configuration.is_empty() && theirs.starts_with(ours);
+    // A file gives a node that has left and come back its first number.
+    let is_renumbered = names.version() == 0
+        && has_left(me, hello).is_some_and(|it| is_back(names.node_name(me), &it));
+    if (are_ahead || are_behind) && !is_renumbered && !is_superseded(names, me, hello) {
+        return Ok(());
+    }
+    if names.version() > 0 || !hello.configuration.is_empty() {
+        return Err(HelloError::OtherLayout);
+    }
+    match hello.topology_digest[..] == names.digest().to_be_bytes() {
+        true => Ok(()),
+        false => Err(HelloError::OtherTopology {
+            theirs: hello.topology_epoch,
+            ours: names.epoch(),
+        }),
+    }
+}
+
+/// The configuration of a peer, if it says that the node with this number has left the cluster.
+pub(crate) fn has_left(node: NodeId, hello: &PeerHello) -> Option<Arc<Configuration>> {
+    let theirs = Configuration::from_record(&hello.configuration).ok()?;
+    let is_leaving = theirs
+        .moves
+        .under_way
+        .as_ref()
+        .is_some_and(|it| it.from.has(node));
+    (theirs.topology.former.contains_key(&node) && !is_leaving).then(|| Arc::new(theirs))
+}
+
+/// Whether this node or the peer was removed without learning of it, and uses a number that a new node has since been given.
+fn is_superseded(names: &Names, me: NodeId, hello: &PeerHello) -> bool {
+    if names.version() > 0 && hello.topology_epoch == names.epoch() {
+        return false;
+    }
+    let theirs = Configuration::from_record(&hello.configuration).ok();
+    let theirs = theirs.and_then(|it| Names::configured(&Arc::new(it), &Protections::new()).ok());
+    theirs.is_some_and(|it| names.has_superseded_side(me, (&it, &hello.node)))
+}
+
+/// Whether a configuration has a node of this name.
+fn is_back(name: &str, configuration: &Arc<Configuration>) -> bool {
+    let names = Names::configured(configuration, &Protections::new());
+    names.is_ok_and(|names| names.node(name).is_some_and(|it| names.takes_part(it)))
+}
+
+/// Whether the other end of a connection may be the node that its hello names.
+fn may_speak_as(who: &Who, peer: NodeId) -> bool {
+    match who {
+        Who::Anybody => true,
+        Who::Node(node) => {
+            *node == peer || DiskRules::of_process().broken(DiskMutant::HelloBelieved)
+        }
+        Who::User(_) | Who::Nobody => false,
+    }
+}
+
+/// Which refusals are logged: a refused peer dials again every few seconds, for as long as its file differs.
+///
+/// One place for each node of the topology, and one for all others: names are what strangers chose.
+#[derive(Debug, Default)]
+struct Refusals {
+    places: Mutex<BTreeMap<Option<NodeId>, Refused>>,
+}
+
+#[derive(Debug)]
+struct Refused {
+    logged: Instant,
+    /// Since then.
+    unlogged: u64,
+}
+
+impl Refusals {
+    /// Counts a refusal at `now`. `Some` when it is to be logged: how many went before it unlogged.
+    fn refused(&self, peer: Option<NodeId>, now: Instant) -> Option<u64> {
+        let mut places = self.lock();
+        let Some(place) = places.get_mut(&peer) else {
+            let (logged, unlogged) = (now, 0);
+            places.insert(peer, Refused { logged, unlogged });
+            return Some(0);
+        };
+        if now.saturating_duration_since(place.logged) < REFUSED_PEER_LOG_INTERVAL {
+            place.unlogged += 1;
+            return None;
+        }
+        place.logged = now;
+        Some(std::mem::take(&mut place.unlogged))
+    }
+
+    /// A link stands: the next refusal of this peer is news.
+    fn accepted(&self, peer: NodeId) {
+        self.lock().remove(&Some(peer));
+    }
+
+    /// A panic elsewhere leaves whole counts.
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Option<NodeId>, Refused>> {
+        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The service `hansa.v1.Peer`.
+pub(crate) struct PeerService {
+    edge: Arc<Edge>,
+    greeting: Arc<Greeting>,
+    refusals: Refusals,
+}
+
+impl PeerService {
+    pub(crate) fn new(edge: Arc<Edge>, greeting: Arc<Greeting>) -> PeerService {
+        PeerService {
+            edge,
+            greeting,
+            refusals: Refusals::default(),
+        }
+    }
+
+    /// Refuses a peer that is none of ours, and logs that now and then.
+    fn refuse(&self, hello: &PeerHello, error: &HelloError) -> Status {
+        let peer = self.edge.names().node(&hello.node);
+        if let Some(unlogged) = self.refusals.refused(peer, Instant::now()) {
+            tracing::warn!(peer = hello.node, why = %error, unlogged, "rejected a connection from a peer");
+        }
+        refused_peer(error.to_string())
+    }
+}
+
+/// One accepted link.
+struct Inbound {
+    edge: Arc<Edge>,
+    shown: Credentials,
+    peer: NodeId,
+    frames: Streaming<PeerFrame>,
+    traffic: Traffic,
+}
+
+impl Inbound {
+    /// The frames that this node sends after its handshake. Polling them also reads the peer's frames, so both streams end together
+    /// and no task is needed.
+    fn replies(self) -> impl Stream<Item = Result<PeerFrame, Status>> + Send {
+        let signal = self.edge.incoming_links().register();
+        let open = Some((Box::pin(self.drain()), signal));
+        stream::unfold(open, |open| async move {
+            let (mut reading, mut signal) = open?;
+            tokio::select! {
+                end = &mut reading => return end.map(|status| (Err(status), None)),
+                () = &mut signal => {}
+            }
+            let body = Some(Body::Closing(v1::PeerClosing {}));
+            Some((Ok(PeerFrame { body }), Some((reading, signal))))
+        })
+    }
+
+    /// Hands messages to the driver until the link ends; why it ended, if the peer shall know.
+    async fn drain(mut self) -> Option<Status> {
+        let names = self.edge.names();
+        loop {
+            let frame = match self.frames.message().await {
+                Ok(Some(frame)) => frame,
+                // The peer closed it, or is gone.
+                Ok(None) | Err(_) => return None,
+            };
+            if self.edge.names().holder(self.peer) > names.holder(self.peer) {
+                // The peer was removed, and a new node has its number.
+                return None;
+            }
+            if self.edge.access().denies(&self.shown) {
+                return Some(refused_peer(
+                    HelloError::Denied(names.node_name(self.peer).to_owned()).to_string(),
+                ));
+            }
+            match frame.body {
+                Some(Body::Envelope(envelope)) => {
+                    if let Err(status) = self.receive(envelope).await {
+                        let peer = names.node_name(self.peer);
+                        tracing::warn!(
+                            peer,
+                            why = status.message(),
+                            "closed a connection from a peer"
+                        );
+                        return Some(status);
+                    }
+                }
+                Some(Body::Trips(trips)) => self.edge.trips().heard(self.peer, trips.trips),
+                // It dials again, and the hello tells it that one of the two has left.
+                Some(Body::Known(_)) if !self.both_take_part() => return None,
+                Some(Body::Known(known)) => {
+                    if known.access_version > 0 {
+                        self.edge.access().note_that_there_are_some();
+                    }
+                    self.edge.heard().said(self.peer, known);
+                }
+                // A frame of a later version.
+                Some(Body::Hello(_) | Body::Closing(_)) | None => {}
+            }
+        }
+    }
+
+    fn both_take_part(&self) -> bool {
+        let names = self.edge.names();
+        names.takes_part(self.peer) && names.takes_part(self.edge.node)
+    }
+
+    async fn receive(&mut self, envelope: v1::Envelope) -> Result<(), Status> {
+        let bytes = envelope.encoded_len();
+        let envelope =
+            envelope_from_wire(envelope).map_err(|error| garbled_peer(error.to_string()))?;
+        if envelope.from != self.peer {
+            return Err(garbled_peer(
+                "the message's sender is not the node that opened this connection",
+            ));
+        }
+        self.traffic.count(envelope.message.name(), bytes);
+        if self
+            .edge
+            .border()
+            .pass(self.peer, &envelope.message)
+            .is_some()
+        {
+            self.edge.driver.received(envelope, bytes).await;
+        }
+        Ok(())
+    }
+}
+
+#[tonic::async_trait]
+impl Peer for PeerService {
+    type LinkStream = Pin<Box<dyn Stream<Item = Result<PeerFrame, Status>> + Send>>;
+
+    async fn changes(
+        &self,
+        request: Request<v1::PeerChangesRequest>,
+    ) -> Result<Response<v1::PeerChangesReply>, Status> {
+        let (shown, names, edge) = (credentials_of(&request), self.edge.names(), &self.edge);
+        let share = request.into_inner();
+        let shown = shown.current(&names);
+        // What stays in the region passes no border.
+        let is_neighbour = |it: NodeId| {
+            may_speak_as(&shown.who, it)
+                && names.takes_part(it)
+                && names.region_of(it) == edge.region()
+        };
+        if share.cluster_id != names.cluster_id()
+            || !names.node(&share.node).is_some_and(is_neighbour)
+            || edge.access().denies(&shown)
+        {
+            return Err(refused_peer(
+                "only nodes in the same region and cluster may request changes on the peer port",
+            ));
+        }
+        let outcome = Some(match edge.read_share(share).await {
+            Ok(served) => Outcome::Page(served.into_wire()),
+            Err(failure) => Outcome::Refusal(edge.error(failure)),
+        });
+        Ok(Response::new(v1::PeerChangesReply { outcome }))
+    }
+
+    async fn link(
+        &self,
+        request: Request<Streaming<PeerFrame>>,
+    ) -> Result<Response<Self::LinkStream>, Status> {
+        let shown = credentials_of(&request);
+        let mut frames = request.into_inner();
+        let first = tokio::time::timeout(HELLO_WITHIN, frames.message()).await;
+        let first =
+            first.map_err(|_| refused_peer("the peer did not send its handshake in time"))??;
+        let Some(Body::Hello(hello)) = first.and_then(|frame| frame.body) else {
+            return Err(refused_peer("the peer's first frame is not a handshake"));
+        };
+        let (names, me) = (&self.edge.names(), self.edge.node);
+        let shown = shown.current(names);
+        let peer = check_hello(names, me, &hello).and_then(|peer| {
+            if self.edge.is_joining() {
+                return Err(HelloError::OtherLayout);
+            }
+            if self.edge.access().denies(&shown) {
+                return Err(HelloError::Denied(hello.node.clone()));
+            }
+            let unproved = || HelloError::Unproved(hello.node.clone());
+            may_speak_as(&shown.who, peer)
+                .then_some(peer)
+                .ok_or_else(unproved)
+        });
+        let is_proved = |peer| may_speak_as(&shown.who, peer) && !self.edge.access().denies(&shown);
+        if peer == Err(HelloError::OtherLayout) && names.node(&hello.node).is_some_and(is_proved) {
+            self.edge.offer(&hello.configuration);
+        }
+        let peer = peer.map_err(|error| self.refuse(&hello, &error))?;
+        self.refusals.accepted(peer);
+        self.edge.heard().greeted(peer);
+        if names.takes_part(peer) {
+            self.greeting.heard(peer, &hello);
+        }
+        tracing::info!(
+            peer = hello.node,
+            start = hello.start,
+            "accepted a connection from a peer"
+        );
+        let greeting = PeerFrame {
+            body: Some(Body::Hello(self.greeting.hello())),
+        };
+        let inbound = Inbound {
+            edge: Arc::clone(&self.edge),
+            shown,
+            peer,
+            frames,
+            traffic: self.edge.metrics.traffic(peer, Direction::Received),
+        };
+        let link = stream::once(async move { Ok(greeting) }).chain(inbound.replies());
+        Ok(Response::new(Box::pin(link)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_speaks_in_its_own_name_only() {
+        crate::mutant::holds_unless(DiskMutant::HelloBelieved, || {
+            [1, 2].map(|peer| may_speak_as(&Who::Node(NodeId(1)), NodeId(peer))) == [true, false]
+        });
+    }
+
+    #[test]
+    fn a_peer_refused_again_and_again_is_logged_at_first_and_then_with_a_count() {
+        let (refusals, begun) = (Refusals::default(), Instant::now());
+        let (one, other) = (Some(NodeId(1)), Some(NodeId(2)));
+        let later = begun + REFUSED_PEER_LOG_INTERVAL;
+        assert_eq!(refusals.refused(one, begun), Some(0));
+        for _ in 0..30 {
+            assert_eq!(refusals.refused(one, begun), None);
+        }
+        assert_eq!(refusals.refused(other, begun), Some(0));
+        assert_eq!(refusals.refused(None, begun), Some(0));
+        assert_eq!(refusals.refused(one, later), Some(30));
+        assert_eq!(refusals.refused(one, later), None);
+        refusals.accepted(NodeId(1));
+        assert_eq!(refusals.refused(one, later), Some(0));
+    }
+}

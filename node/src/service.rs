@@ -1,0 +1,207 @@
+//! Request handling, independent of the transport. Each directory adds its methods to [`Edge`] and owns one of its fields.
+
+pub(crate) mod admin;
+pub(crate) mod kv;
+pub(crate) mod request;
+pub(crate) mod security;
+mod streams;
+mod topology;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::key::{NodeId, RegionId};
+use hansa_consistency::replica::Opened;
+use hansa_consistency::request::{Applied, Reason, Reply, Request};
+use hansa_proto::v1;
+use tonic::Status;
+
+use self::admin::AdminState;
+use self::admin::health::Down;
+use self::kv::KvState;
+use self::request::RequestState;
+use self::security::{Safeguards, SecurityState};
+use self::streams::StreamState;
+use self::topology::TopologyState;
+use crate::access::Rules;
+use crate::defaults::DefaultLevels;
+use crate::driver::DriverHandle;
+use crate::failure::Failure;
+use crate::limits::DEADLINE_GRACE;
+use crate::metrics::Metrics;
+use crate::settings::{LiveNames, Names};
+use crate::traces::Traces;
+use crate::wire::request_ids::told;
+
+/// What the services of one node share.
+pub struct Edge {
+    names: LiveNames,
+    pub(crate) node: NodeId,
+    pub(crate) opened: Opened,
+    pub(crate) driver: DriverHandle,
+    pub(crate) metrics: Arc<Metrics>,
+    started: Instant,
+    requests: RequestState,
+    kv: KvState,
+    streams: StreamState,
+    security: SecurityState,
+    admin: AdminState,
+    topology: TopologyState,
+}
+
+impl Edge {
+    /// The edge of node `node`, which was opened as `opened` says.
+    pub fn new(
+        names: Arc<Names>,
+        node: NodeId,
+        opened: Opened,
+        driver: DriverHandle,
+        metrics: Arc<Metrics>,
+        defaults: DefaultLevels,
+        traces: Traces,
+    ) -> Arc<Edge> {
+        Edge::guarded(
+            LiveNames::new(names),
+            (node, opened),
+            driver,
+            metrics,
+            defaults,
+            traces,
+            Safeguards::default(),
+        )
+    }
+
+    /// The same with certificates or keys.
+    pub(crate) fn guarded(
+        names: LiveNames,
+        (node, opened): (NodeId, Opened),
+        driver: DriverHandle,
+        metrics: Arc<Metrics>,
+        defaults: DefaultLevels,
+        traces: Traces,
+        safeguards: Safeguards,
+    ) -> Arc<Edge> {
+        let admin = AdminState::new(&driver);
+        let security = SecurityState::open(defaults.dir(), &names, node, &metrics, safeguards);
+        Arc::new(Edge {
+            names,
+            node,
+            opened,
+            driver,
+            metrics,
+            started: Instant::now(),
+            requests: RequestState::new(traces),
+            kv: KvState::new(defaults),
+            streams: StreamState::default(),
+            security,
+            admin,
+            topology: TopologyState::default(),
+        })
+    }
+
+    /// All that the edge does by itself, until the future is dropped.
+    pub(crate) async fn keep(self: Arc<Edge>) {
+        tokio::join!(
+            Arc::clone(&self).keep_default_levels(),
+            Arc::clone(&self).keep_levels_of_format_1(),
+            Arc::clone(&self).keep_document::<Rules>(),
+            Arc::clone(&self).keep_rules_confirmed(),
+            Arc::clone(&self).keep_audit(),
+            Arc::clone(&self).keep_members(),
+            self.watch_consumers(),
+            self.keep_purging(),
+            self.log_lost_keyspaces(),
+            self.sweep_subject_keys(),
+        );
+    }
+
+    /// The topology as it is now. Numbers mean the same in all later ones.
+    pub(crate) fn names(&self) -> Arc<Names> {
+        self.names.get()
+    }
+
+    /// The handle that follows the topology as it changes.
+    pub(crate) fn live_names(&self) -> &LiveNames {
+        &self.names
+    }
+
+    /// Whether this node waits to be told a configuration that names it.
+    pub(crate) fn is_joining(&self) -> bool {
+        self.safeguards().is_joining
+    }
+
+    /// Whether this node is of a region that serves no client.
+    fn is_witness(&self, names: &Names) -> bool {
+        names.is_witness(names.region_of(self.node))
+    }
+
+    /// Publishes a newer topology to the whole node. Default levels are updated first, so that no request finds a new keyspace
+    /// without its level.
+    pub(crate) fn go_by(&self, names: &Arc<Names>) {
+        self.default_levels().go_by(names, || now(&self.driver));
+        self.names.publish(Arc::clone(names));
+    }
+
+    pub(crate) fn region(&self) -> RegionId {
+        self.names().region_of(self.node)
+    }
+
+    /// A deadline so long from now.
+    fn after(&self, time: Duration) -> Duration {
+        self.driver.now().monotonic + time
+    }
+
+    /// Does something that may wait for a disk, on a thread that may.
+    async fn blocking<T: Send + 'static>(
+        self: &Arc<Edge>,
+        work: impl FnOnce(&Edge) -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        let edge = Arc::clone(self);
+        let done = tokio::task::spawn_blocking(move || work(&edge)).await;
+        done.map_err(|error| Failure::internal(error.to_string()))
+    }
+
+    /// Asks the driver, and ends at the request's deadline even when the driver does not.
+    async fn ask(&self, request: Request) -> Result<Reply, Failure> {
+        if self.is_joining() {
+            return Err(Failure::refused(Reason::NotHere, Down::Joining.to_string()));
+        }
+        let late = match request.command.is_read() {
+            true => Applied::No,
+            false => Applied::Maybe,
+        };
+        let left = request.deadline.saturating_sub(self.driver.now().monotonic);
+        let keyspace = request.command.shard().keyspace;
+        let answer = self.driver.request(request);
+        match tokio::time::timeout(left + DEADLINE_GRACE, answer).await {
+            Ok(Ok(reply)) => Ok(reply),
+            Ok(Err(refusal)) => {
+                let refusal = self.name_lost_keyspace(keyspace, refusal);
+                Err(Failure::of(self.names().cluster(), refusal))
+            }
+            Err(_) => Err(Failure::late(late)),
+        }
+    }
+
+    /// A value of this node's hybrid clock that a client may name later.
+    pub(crate) fn hlc(&self) -> Hlc {
+        told(now(&self.driver), self.node)
+    }
+
+    /// A failure as a Pipe says it, with this node's clock.
+    pub(crate) fn error(&self, failure: Failure) -> v1::Error {
+        failure.into_error(self.hlc())
+    }
+
+    /// A failure as a unary call says it, with this node's clock.
+    pub(crate) fn refusal(&self, failure: Failure) -> Status {
+        failure.into_status(self.hlc())
+    }
+}
+
+/// A node's hybrid clock. The published one is a little old, and zero before the first event: the wall clock is what it would read now.
+pub(crate) fn now(driver: &DriverHandle) -> Hlc {
+    let wall = Hlc::from_ms(driver.now().wall_ms);
+    driver.status().hlc.max(wall)
+}

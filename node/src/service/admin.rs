@@ -1,0 +1,393 @@
+//! Operator requests. This file has status, topology and digests.
+
+pub(crate) mod backup;
+mod conflicts;
+pub(crate) mod health;
+mod lost;
+mod repair;
+mod trips;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use hansa_consistency::configuration::Stage;
+use hansa_consistency::key::{KeyspaceId, NodeId, ShardId};
+use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
+use hansa_consistency::replica::{self, Obstacle, Standing};
+use hansa_consistency::request::{Reason, Refusal};
+use hansa_consistency::topology::Topology;
+use hansa_proto::v1;
+use tokio::sync::{Mutex, Semaphore};
+
+use self::health::Pulse;
+use self::trips::Trips;
+use super::Edge;
+use crate::access::{Asker, Who};
+use crate::driver::{Condition, DriverHandle};
+use crate::failure::Failure;
+use crate::limits::{BACKUP_CALLS_MAX, DIGEST_WITHIN};
+use crate::settings::{
+    KEYS_TYPE, Names, NodeSettings, RegionSettings, mixing_name, value_type_name,
+};
+use crate::wire;
+
+/// The part of an [`Edge`] that serves operators.
+pub(super) struct AdminState {
+    pulse: Pulse,
+    /// Held by the digest that is being computed.
+    digest_turn: Mutex<()>,
+    /// Of shards read and pages merged for backups.
+    backup_room: Arc<Semaphore>,
+    trips: Trips,
+}
+
+impl AdminState {
+    pub(super) fn new(driver: &DriverHandle) -> AdminState {
+        AdminState {
+            pulse: Pulse::new(driver.status(), Instant::now()),
+            digest_turn: Mutex::default(),
+            backup_room: Arc::new(Semaphore::new(BACKUP_CALLS_MAX)),
+            trips: Trips::default(),
+        }
+    }
+}
+
+impl Edge {
+    pub(crate) fn trips(&self) -> &Trips {
+        &self.admin.trips
+    }
+
+    #[cfg(test)]
+    pub(crate) fn digest_turn(&self) -> &Mutex<()> {
+        &self.admin.digest_turn
+    }
+
+    /// The shards of a keyspace that this node holds.
+    fn held_shards(&self, keyspace: KeyspaceId) -> impl Iterator<Item = ShardId> + '_ {
+        let names = self.names();
+        let topology = names.topology();
+        let shards = topology
+            .keyspace(keyspace)
+            .map_or(0, |policy| policy.shards);
+        let shards = (0..shards).map(move |index| ShardId { keyspace, index });
+        shards.filter(|shard| self.holds(*shard))
+    }
+
+    /// How the node is. Who asks shows by that whether it speaks plain text.
+    pub(crate) fn status_reply(&self, asker: &Who) -> v1::StatusReply {
+        let names = &self.names();
+        let (status, disk) = (self.driver.status(), self.driver.condition());
+        let answers = self.disk_answers();
+        let keyspaces = names.named_keyspaces();
+        v1::StatusReply {
+            cluster_id: names.cluster_id().to_owned(),
+            node: names.node_name(self.node).to_owned(),
+            region: names.region_name(status.region).to_owned(),
+            epoch: names.epoch(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            uptime_ms: self.started.elapsed().as_millis() as u64,
+            standing: standing(&status.standing).into(),
+            levels: self
+                .levels()
+                .unwrap_or_default()
+                .iter()
+                .map(|level| level.name().to_owned())
+                .collect(),
+            open_requests: status.open_requests as u64,
+            peers: status
+                .peers
+                .iter()
+                .map(|peer| self.peer_status(peer))
+                .collect(),
+            start: status.start,
+            server_hlc: self.hlc().0,
+            writable: status.writable && disk == Condition::Serving && answers,
+            strong_available: status.strong_available,
+            store_sequence: status.store_sequence,
+            shards: status.shards as u64,
+            entries_applied: status.entries_applied,
+            entries_uncommitted: status.entries_uncommitted as u64,
+            shards_refilling: status.shards_refilling as u64,
+            sessions_waiting: status.sessions_waiting as u64,
+            unsettled: status.unsettled as u64,
+            awaiting: match &status.obstacle {
+                Some(obstacle) => self.awaiting(obstacle),
+                None => String::new(),
+            },
+            lost_keyspaces: self.lost_keyspaces(),
+            node_numbers_trouble: self.number_shortage().unwrap_or_default(),
+            damage: status.damage.clone().unwrap_or_default(),
+            disk_trouble: match disk {
+                Condition::Serving if answers => String::new(),
+                Condition::Serving => "the disk is not responding".to_owned(),
+                Condition::DiskFull => "the disk is full".to_owned(),
+                Condition::DiskFailed(why) => why.to_string(),
+                Condition::Outdated(_) => {
+                    "the node's region was evicted, so the node is rebuilding its data from \
+                     scratch"
+                        .to_owned()
+                }
+            },
+            clock_trouble: clock_trouble(&status),
+            certs_trouble: self
+                .metrics
+                .certs_trouble(SystemTime::now(), *asker == Who::Anybody),
+            incarnation: self.opened.incarnation,
+            trips: self.admin.trips.between(names, &status),
+            drained: self.is_drained(),
+            witness: self.is_witness(names),
+            keyspaces: keyspaces
+                .map(|(id, keyspace)| v1::KeyspaceStatus {
+                    keyspace: keyspace.name.clone(),
+                    shards: self.held_shards(id).count() as u32,
+                    voting_regions: voting_regions(names, id),
+                })
+                .collect(),
+            ..membership(names, self.node)
+        }
+    }
+
+    /// Why a node that lost data does not vote yet.
+    fn awaiting(&self, obstacle: &Obstacle) -> String {
+        let names = self.names();
+        let named = |nodes: &[NodeId]| {
+            let each = nodes.iter().map(|node| names.node_name(*node));
+            each.collect::<Vec<_>>().join(", ")
+        };
+        match obstacle {
+            Obstacle::Fetching => {
+                "the node is fetching its lost data from other replicas and will vote again when \
+                 it has caught up"
+                    .to_owned()
+            }
+            Obstacle::Damaged => {
+                "a stored record is corrupted; stop the node and start it with `hansa serve \
+                 --rebuild`"
+                    .to_owned()
+            }
+            Obstacle::Silent(nodes) => format!(
+                "the node must recover its earlier votes from nodes that are not responding \
+                 ({}); start those nodes or restore the network connection to them",
+                named(nodes)
+            ),
+            Obstacle::TooManyLost(nodes) => format!(
+                "too many nodes lost their data ({}), so no majority can confirm which strong \
+                 writes were committed; if shards are being rebalanced, run `hansa topology \
+                 back`; if only some keyspaces depend on these nodes, drop and purge those \
+                 keyspaces; otherwise, back up the data and restore it into a new cluster with a \
+                 different cluster ID",
+                named(nodes)
+            ),
+        }
+    }
+
+    fn peer_status(&self, peer: &replica::PeerStatus) -> v1::PeerStatus {
+        let names = &self.names();
+        let millis = |age: Duration| age.as_nanos().div_ceil(1_000_000) as u64;
+        v1::PeerStatus {
+            node: names.node_name(peer.node).to_owned(),
+            region: names.region_name(peer.region).to_owned(),
+            reachable: peer.reachable,
+            votes: peer.votes,
+            lost: peer.lost,
+            clock_disputed: peer.clock_disputed,
+            rtt_us: peer.round_trip.map(|time| time.as_micros() as u64),
+            staleness_ms: peer.staleness.map(millis),
+            shards_behind: peer.shards_behind as u64,
+            evicted: peer.evicted,
+        }
+    }
+
+    pub(crate) fn hot_keys_reply(&self, asker: &Asker) -> v1::HotKeysReply {
+        let mut keys = self.hot_keys().hottest(&self.names(), Instant::now());
+        keys.retain(|it| self.shows(asker, &it.keyspace, &it.key));
+        v1::HotKeysReply { keys }
+    }
+
+    pub(crate) fn topology_reply(&self) -> v1::TopologyReply {
+        let names = &self.names();
+        let node_info = |node: &NodeSettings| v1::NodeInfo {
+            name: node.name.clone(),
+            peer_address: node.peer_address.clone(),
+            client_address: node.client_address.clone(),
+        };
+        let described = names.described();
+        let region_info = |region: &RegionSettings| v1::RegionInfo {
+            name: region.name.clone(),
+            nodes: region.nodes.iter().map(node_info).collect(),
+            witness: described.witnesses.contains(&region.name),
+        };
+        let joining = self.joining().by_region(names, Instant::now());
+        let read_only = |name: &String| {
+            let own = described.protections.get(name).into_iter();
+            own.flat_map(|it| it.read_only.iter().cloned()).collect()
+        };
+        let with_policy = |(id, it)| Some((id, (names.topology().keyspace(id)?, it)));
+        let policies = names.named_keyspaces().filter_map(with_policy);
+        let dropped = |(name, kept_until_ms): (&str, u64)| v1::DroppedKeyspace {
+            name: name.to_owned(),
+            kept_until_ms,
+        };
+        let name_of =
+            |id: Option<KeyspaceId>| id.map_or("", |id| names.keyspace_name(id)).to_owned();
+        v1::TopologyReply {
+            cluster_id: names.cluster_id().to_owned(),
+            epoch: names.epoch(),
+            digest: format!("{:032x}", names.digest()),
+            default_levels_version: self.default_levels().version(),
+            configuration_version: names.version(),
+            moving: self.moving(names),
+            store_bytes: self.metrics.store_bytes(),
+            absent: super::topology::absent(names),
+            dropped: names.dropped().map(dropped).collect(),
+            may_apply: self.driver.status().may_configure,
+            regions: described.topology.regions.iter().map(region_info).collect(),
+            joining: joining.iter().map(region_info).collect(),
+            keyspaces: policies
+                .map(|(id, (policy, keyspace))| v1::KeyspaceInfo {
+                    name: keyspace.name.clone(),
+                    r#type: match keyspace.holds_keys {
+                        true => KEYS_TYPE.to_owned(),
+                        false => value_type_name(policy.value_type).to_owned(),
+                    },
+                    restricted: keyspace.restricted,
+                    part_of: name_of(keyspace.part_of),
+                    prefix: keyspace.prefix.clone(),
+                    encrypted_by: name_of(keyspace.encrypted_by),
+                    regions: names.listed_holders(id),
+                    read_only: read_only(&keyspace.name),
+                    replicas: u32::from(policy.replicas),
+                    shards: u32::from(policy.shards),
+                    default_level: self.default_levels().of(id).name().to_owned(),
+                    topology_level: keyspace.default_level.name().to_owned(),
+                    mixing: mixing_name(policy.mixing).to_owned(),
+                    ttl_ms: policy.ttl.map_or(0, |ttl| ttl.as_millis() as u64),
+                })
+                .collect(),
+        }
+    }
+
+    async fn keyspace_digest(
+        &self,
+        id: KeyspaceId,
+        name: &str,
+        with_shards: bool,
+    ) -> Result<v1::KeyspaceDigest, Failure> {
+        let cluster = self.names().cluster();
+        let (mut sum, mut shards) = (0u128, Vec::new());
+        for shard in self.held_shards(id) {
+            let digest = self.driver.digest(shard).await;
+            let digest = digest.map_err(|refusal| Failure::of(cluster, refusal))?;
+            sum = sum.wrapping_add(digest);
+            if with_shards {
+                shards.push(v1::ShardDigest {
+                    index: u32::from(shard.index),
+                    digest: format!("{digest:032x}"),
+                });
+            }
+        }
+        Ok(v1::KeyspaceDigest {
+            keyspace: name.to_owned(),
+            digest: format!("{sum:032x}"),
+            shards,
+        })
+    }
+
+    /// Digests, one request after the other and each within its deadline.
+    pub(crate) async fn digests(
+        &self,
+        request: v1::DigestRequest,
+        within: Option<Duration>,
+    ) -> Result<v1::DigestReply, Failure> {
+        let within = within.map_or(DIGEST_WITHIN, |time| wire::in_time(time).min(DIGEST_WITHIN));
+        let digests = async {
+            let _turn = self.admin.digest_turn.lock().await;
+            self.digests_now(request).await
+        };
+        let digests = tokio::time::timeout(within, digests).await;
+        digests.unwrap_or_else(|_| {
+            let message = "the digest was not finished before the deadline; request a single \
+                           keyspace, allow more time, or retry when no other digest is being \
+                           computed";
+            let refusal = Refusal::not_applied(Reason::DeadlineExceeded, message);
+            Err(Failure::of(self.names().cluster(), refusal))
+        })
+    }
+
+    async fn digests_now(&self, request: v1::DigestRequest) -> Result<v1::DigestReply, Failure> {
+        let names = &self.names();
+        if !request.keyspace.is_empty() && names.keyspace(&request.keyspace).is_none() {
+            return Err(Failure::unknown_keyspace());
+        }
+        let mut keyspaces = Vec::new();
+        for (id, keyspace) in names.named_keyspaces() {
+            if request.keyspace.is_empty() || request.keyspace == keyspace.name {
+                let digest = self.keyspace_digest(id, &keyspace.name, request.shards);
+                keyspaces.push(digest.await?);
+            }
+        }
+        Ok(v1::DigestReply { keyspaces })
+    }
+}
+
+/// What is wrong with a node's clock, for people; empty when nothing is.
+fn clock_trouble(status: &replica::Status) -> String {
+    let mut wrong = Vec::new();
+    if let Some(off_ms) = status
+        .clock_off_ms
+        .filter(|off| off.unsigned_abs() > CLOCK_AHEAD_MAX_MS)
+    {
+        wrong.push(format!(
+            "the node's clock is {:.1} s {} the clocks of a majority of regions; correct the \
+             clock (until then, the node uses the majority's time)",
+            off_ms.unsigned_abs() as f64 / 1000.0,
+            if off_ms > 0 { "ahead of" } else { "behind" },
+        ));
+    }
+    if status.clock_ahead > Duration::ZERO {
+        wrong.push(format!(
+            "the node wrote data while its clock was ahead, so other nodes will not accept its \
+             writes for another {} s",
+            status.clock_ahead.as_secs() + 1
+        ));
+    }
+    wrong.join("; ")
+}
+
+/// Returns a status reply with only the fields that describe the cluster's membership.
+fn membership(names: &Names, node: NodeId) -> v1::StatusReply {
+    let mut reply = v1::StatusReply {
+        configuration_version: names.version(),
+        removed: !names.takes_part(node),
+        ..v1::StatusReply::default()
+    };
+    if let Some(under_way) = names.under_way() {
+        let only_in = |one: &Topology, other: &Topology| -> Vec<String> {
+            let nodes = one.nodes().filter(|it| !other.has(*it));
+            nodes.map(|it| names.node_name(it).to_owned()).collect()
+        };
+        reply.removed |= under_way.given_up.contains(&node);
+        reply.move_stage = under_way.stage.name().to_owned();
+        reply.joining = only_in(names.topology(), &under_way.from);
+        reply.leaving = only_in(&under_way.from, names.topology());
+    }
+    reply
+}
+
+fn standing(standing: &Standing) -> v1::Standing {
+    match standing {
+        Standing::Asking { .. } => v1::Standing::Asking,
+        Standing::Voting => v1::Standing::Voting,
+        Standing::Lost => v1::Standing::Lost,
+    }
+}
+
+/// The regions that vote on a keyspace, where another one is read-only for it.
+fn voting_regions(names: &Names, id: KeyspaceId) -> Vec<String> {
+    // The previous topology's voters are needed until the last stage of rebalancing.
+    let under_way = names.under_way().filter(|it| it.stage < Stage::Moved);
+    let topology = under_way.map_or(names.topology(), |it| &it.from);
+    let has_read_only = topology.read_only.iter().any(|(it, _)| *it == id);
+    let voting = topology.voting_regions(id).filter(|_| has_read_only);
+    voting.map(|it| names.region_name(it).to_owned()).collect()
+}

@@ -1,0 +1,503 @@
+//! What a backup is made of: shards read page by page, and pages merged back in.
+//!
+//! A page is a record in the core's encoding: format version | cluster | rows up to the end, each with partition key,
+//! sort key, element and state. No storage keys: they name keyspace and shard by number, and the next cluster has
+//! other ones.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use hansa_consistency::codec::{DecodeError, Decoder, Encode as _, Encoder};
+use hansa_consistency::configuration::{Moves, Placement};
+use hansa_consistency::key::{ClusterId, KeyspaceId, Row, RowParts, ShardId};
+use hansa_consistency::layout;
+use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS, SCAN_ROWS_MAX};
+use hansa_consistency::port::{Damaged, Family};
+use hansa_consistency::quorum::majority;
+use hansa_consistency::record::Record;
+use hansa_consistency::register::acceptor::Accepted;
+use hansa_consistency::request::{Applied, Command, Level, Reason, Refusal, Reply, Scan};
+use hansa_consistency::topology::{Keyspace, Mixing};
+use hansa_consistency::value::State;
+use hansa_consistency::version::Ballot;
+use hansa_proto::v1;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::access::{Asker, Need, Verb};
+use crate::driver::plain;
+use crate::failure::Failure;
+use crate::limits::{BACKUP_PAGE_WITHIN, PAGE_BYTES_MAX};
+use crate::service::Edge;
+use crate::store::{StoreError, View};
+use crate::wire::{self, Target};
+
+/// The pages of a shard on their way to a client.
+pub(crate) type Pages = ReceiverStream<Result<v1::ShardPage, Status>>;
+
+/// Rows that are put into a page.
+struct Page {
+    out: Encoder,
+    rows: usize,
+}
+
+impl Page {
+    fn of(cluster: ClusterId) -> Page {
+        let mut out = Encoder::record();
+        out.number(cluster.0);
+        Page { out, rows: 0 }
+    }
+
+    fn is_full(&self) -> bool {
+        self.rows >= SCAN_ROWS_MAX || self.out.len() >= PAGE_BYTES_MAX
+    }
+
+    /// Adds a row as stored, unless it is internal.
+    fn add(&mut self, key: &[u8], record: &Bytes) -> Result<(), StoreError> {
+        let damaged = |what: String| {
+            let (family, key) = (Family::Data, Bytes::copy_from_slice(key));
+            StoreError::Damaged(Damaged { family, key, what })
+        };
+        let record = Record::from_record(record).map_err(|error| damaged(error.to_string()))?;
+        let row = Row::from_bytes(Bytes::copy_from_slice(key));
+        if row.as_ref().is_some_and(Row::is_internal) {
+            return Ok(());
+        }
+        let parts = row.as_ref().and_then(Row::parts);
+        let parts =
+            parts.ok_or_else(|| damaged("the storage key is not a valid row key".to_owned()))?;
+        self.put(&parts, &record.state);
+        Ok(())
+    }
+
+    fn put(&mut self, row: &RowParts, state: &State) {
+        self.out.bytes(&row.partition);
+        self.out.bytes(&row.sort);
+        self.out.option(row.element.as_ref());
+        self.out.put(state);
+        self.rows += 1;
+    }
+
+    fn finish(self, staleness: Option<Duration>, last: bool) -> v1::ShardPage {
+        let page = self.out.finish();
+        v1::ShardPage {
+            check: xxh3_64(&page),
+            page,
+            rows: self.rows as u32,
+            last,
+            staleness_ms: staleness.map(|age| age.as_nanos().div_ceil(1_000_000) as u64),
+            undecided: None,
+        }
+    }
+}
+
+fn next_row(input: &mut Decoder) -> Result<(RowParts, State), DecodeError> {
+    let name = RowParts {
+        partition: input.bytes("key")?,
+        sort: input.bytes("sort key")?,
+        element: input.option()?,
+    };
+    Ok((name, input.get()?))
+}
+
+/// Pages that hold each row of these, which replicas of one shard gave, once and in its newest state.
+///
+/// # Errors
+/// When one is no page.
+pub fn joined(pages: &[v1::ShardPage]) -> Result<Vec<v1::ShardPage>, DecodeError> {
+    let (mut cluster, mut rows) = (ClusterId(0), BTreeMap::new());
+    for page in pages {
+        let mut input = Decoder::record(&page.page)?;
+        cluster = ClusterId(input.number("cluster")?);
+        while !input.is_empty() {
+            let (name, state) = next_row(&mut input)?;
+            let known = rows.entry((name.partition, name.sort, name.element));
+            known.or_insert_with(|| state.clone()).merge(&state);
+        }
+    }
+    let (mut full, mut page) = (Vec::new(), Page::of(cluster));
+    for ((partition, sort, element), state) in rows {
+        if page.is_full() {
+            full.push(std::mem::replace(&mut page, Page::of(cluster)).finish(None, false));
+        }
+        page.put(
+            &RowParts {
+                partition,
+                sort,
+                element,
+            },
+            &state,
+        );
+    }
+    full.push(page.finish(None, true));
+    Ok(full)
+}
+
+/// The rows of a page for a keyspace, and the cluster that they are of.
+fn rows_of(
+    target: Target,
+    policy: &Keyspace,
+    page: &Bytes,
+) -> Result<(ClusterId, Vec<(Row, State)>), Failure> {
+    let unreadable = |error: DecodeError| Failure::invalid("page", error.to_string());
+    let mut input = Decoder::record(page).map_err(unreadable)?;
+    let cluster = ClusterId(input.number("cluster").map_err(unreadable)?);
+    let mut rows = Vec::new();
+    while !input.is_empty() {
+        let (name, state) = next_row(&mut input).map_err(unreadable)?;
+        let row = target.any_row(&name.partition, &name.sort, name.element.as_deref())?;
+        if !policy.holds(&row).is_some_and(|it| state.fits(it)) {
+            let message = "the page contains rows whose type differs from the keyspace's type; \
+                           restore it into a keyspace of the original type";
+            return Err(Failure::wrong_type("page", message));
+        }
+        rows.push((row, state));
+        if rows.len() > SCAN_ROWS_MAX {
+            let message = format!(
+                "the page contains more than {SCAN_ROWS_MAX} rows, so a node did not produce it; \
+                 send each page exactly as it was read"
+            );
+            return Err(Failure::invalid("page", message));
+        }
+    }
+    Ok((cluster, rows))
+}
+
+impl Edge {
+    /// Authorizes, audits and serves `Admin.ReadShard`.
+    pub(crate) async fn serve_read_shard(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        request: v1::ReadShardRequest,
+    ) -> Result<Pages, Failure> {
+        let id = self.may_back_up(asker, "read_shard", &request.keyspace)?;
+        let what = ("read_shard", Some(id), format!("shard {}", request.shard));
+        self.recorded(asker, what, self.read_shard(request)).await
+    }
+
+    /// Authorizes, audits and serves `Admin.MergePage`.
+    pub(crate) async fn serve_merge_page(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        request: v1::MergePageRequest,
+        within: Option<Duration>,
+    ) -> Result<v1::MergePageReply, Failure> {
+        let id = self.may_back_up(asker, "merge_page", &request.keyspace)?;
+        let what = (
+            "merge_page",
+            Some(id),
+            format!("{} bytes", request.page.len()),
+        );
+        self.recorded(asker, what, self.merge_page(request, within))
+            .await
+    }
+
+    /// Whether this node holds a whole replica of a shard.
+    pub(in crate::service) fn holds(&self, shard: ShardId) -> bool {
+        let names = self.names();
+        let none = Moves::default();
+        let placement = Placement::of(names.topology(), names.moves().unwrap_or(&none), shard);
+        placement.readers().contains(self.node) && !self.is_joining()
+    }
+
+    /// The keyspace of this name, if somebody may read and merge its pages. Who has subjects' keys can undo erasures, and make them.
+    fn may_back_up(
+        &self,
+        asker: &Asker,
+        did: &'static str,
+        keyspace: &str,
+    ) -> Result<KeyspaceId, Failure> {
+        let id = self.target(keyspace)?.id;
+        self.require(asker, did, Need::to(Verb::Backup).of(id, b""))?;
+        if self.names().holds_keys(id) {
+            self.require(asker, did, Need::to(Verb::Erase).of(id, b""))?;
+        }
+        Ok(id)
+    }
+
+    /// Reads one shard on a thread of its own, as fast as the pages are taken.
+    pub(crate) async fn read_shard(
+        self: &Arc<Edge>,
+        request: v1::ReadShardRequest,
+    ) -> Result<Pages, Failure> {
+        let target = self.target(&request.keyspace)?;
+        if self.names().holds_keys(target.id) && !request.keys {
+            return Err(Failure::invalid(
+                "keyspace",
+                "this keyspace holds the encryption keys of data subjects, which are excluded \
+                 from ordinary backups",
+            ));
+        }
+        let index = u16::try_from(request.shard).ok();
+        let index = index.filter(|index| *index < target.policy.shards);
+        let shard = ShardId {
+            keyspace: target.id,
+            index: index.ok_or_else(|| {
+                let message = format!(
+                    "the shard number is out of range; the keyspace has {} shards, numbered from 0",
+                    target.policy.shards
+                );
+                Failure::invalid("shard", message)
+            })?,
+        };
+        let refused = |refusal| Failure::of(self.names().cluster(), refusal);
+        if !self.holds(shard) {
+            let message =
+                "this node does not have a replica of the shard; send the request to another node";
+            return Err(refused(Refusal::not_applied(Reason::NotHere, message)));
+        }
+        let room = Arc::clone(&self.admin.backup_room).acquire_owned().await;
+        let staleness = self.staleness_of(shard).await?;
+        let view = self.driver.view().await.map_err(refused)?;
+        let (pages, taken) = mpsc::channel(1);
+        let edge = Arc::clone(self);
+        let runtime = Handle::current();
+        tokio::task::spawn_blocking(move || {
+            let _room = room;
+            let send = |page| {
+                let sent = pages.send_timeout(page, BACKUP_PAGE_WITHIN);
+                match runtime.block_on(sent) {
+                    Ok(()) => ControlFlow::Continue(()),
+                    Err(_) => ControlFlow::Break(()),
+                }
+            };
+            let cluster = edge.names().cluster();
+            let mut each = |page| send(Ok(page));
+            let mut read = match request.undecided {
+                true => read_undecided(&*view, cluster, shard, &mut each),
+                false => Ok(ControlFlow::Continue(())),
+            };
+            if let Ok(ControlFlow::Continue(())) = read {
+                let rows = read_pages(&*view, cluster, shard, staleness, &mut each);
+                read = rows.map(ControlFlow::Continue);
+            }
+            if let Err(error) = read {
+                // Nobody may be there to hear it.
+                let _ = send(Err(edge.refusal(Failure::of(cluster, unread(&error)))));
+            }
+        });
+        Ok(ReceiverStream::new(taken))
+    }
+
+    /// How much the shard may lack of what others hold. Refused while it is fetched from peers after a loss.
+    async fn staleness_of(&self, shard: ShardId) -> Result<Option<Duration>, Failure> {
+        let to = shard.end().unwrap_or([u8::MAX; 4]);
+        let first_row = Command::Scan(Scan {
+            keyspace: shard.keyspace,
+            from: Bytes::copy_from_slice(&shard.prefix()),
+            to: Bytes::copy_from_slice(&to),
+            limit: 1,
+        });
+        let within = Duration::from_millis(DEADLINE_DEFAULT_MS);
+        let deadline = self.driver.now().monotonic + within;
+        let reply = self.ask(plain(first_row, Level::Eventual, 0, deadline));
+        Ok(reply.await?.receipt.staleness)
+    }
+
+    /// Merges all rows of a page in, side by side.
+    pub(crate) async fn merge_page(
+        &self,
+        request: v1::MergePageRequest,
+        within: Option<Duration>,
+    ) -> Result<v1::MergePageReply, Failure> {
+        let target = self.target(&request.keyspace)?;
+        if xxh3_64(&request.page) != request.check {
+            let message =
+                "the page is corrupted (checksum mismatch); send each page exactly as it was read";
+            return Err(Failure::invalid("page", message));
+        }
+        let names = self.names();
+        let policy = names
+            .topology()
+            .keyspace(target.id)
+            .ok_or_else(Failure::unknown_keyspace)?;
+        let (cluster, rows) = rows_of(target, policy, &request.page)?;
+        // Merged in here they would be hidden, and where they may not be.
+        let mut keys = rows.iter().filter_map(|(row, _)| row.parts());
+        if keys.any(|it| names.part_for(target.id, &it.partition) != target.id) {
+            let message = "the page contains keys that belong to a different part of the \
+                           keyspace in this cluster; restore the backup into a cluster with the \
+                           original topology, then export and import the data";
+            return Err(Failure::invalid("page", message));
+        }
+        let count = rows.len() as u32;
+        let most = Duration::from_millis(DEADLINE_MAX_MS);
+        let within = within.map_or(Duration::from_millis(DEADLINE_DEFAULT_MS), wire::in_time);
+        let deadline = self.driver.now().monotonic + within.min(most);
+        let _room = self.admin.backup_room.acquire().await;
+        let merge = |(row, state)| self.merge_row(policy, deadline, (row, cluster, state));
+        let mut merging: FuturesUnordered<_> = rows.into_iter().map(merge).collect();
+        // One row that can not come in keeps no other one out.
+        let mut failed = None;
+        while let Some(merged) = merging.next().await {
+            failed = failed.or(merged.err());
+        }
+        match failed {
+            None => Ok(v1::MergePageReply { rows: count }),
+            Some(mut failure) => {
+                failure.applied = Applied::Maybe;
+                Err(failure)
+            }
+        }
+    }
+
+    /// Merges one row in, so that strong operations see it from now on.
+    async fn merge_row(
+        &self,
+        policy: &Keyspace,
+        deadline: Duration,
+        (row, cluster, state): (Row, ClusterId, State),
+    ) -> Result<(), Failure> {
+        if self.names().holds_keys(row.shard().keyspace)
+            && !self.takes_key(&row, state.bytes(), deadline).await?
+        {
+            return Ok(());
+        }
+        // In so many regions that each majority has one of them.
+        let names = self.names();
+        let regions = names
+            .topology()
+            .voting_regions(row.shard().keyspace)
+            .count()
+            .max(1);
+        let further = (regions - majority(regions)) as u8;
+        let merge = Command::Merge(row.clone(), cluster, state);
+        self.ask(plain(merge, Level::Eventual, further, deadline))
+            .await?;
+        // With several replicas in a region the entry may be there before it is applied by all who are asked.
+        if policy.mixing == Mixing::StrongWins && policy.replicas == 1 {
+            return Ok(());
+        }
+        // A condition must not miss it, also where a ballot was kept from before: a strong read absorbs it under a new one.
+        let absorbed: Result<Reply, Failure> = self
+            .ask(plain(Command::Get(row), Level::Strong, 0, deadline))
+            .await;
+        match absorbed {
+            // It was absorbed, and only can not be shown.
+            Err(failure) if failure.reason == Reason::Overflow.name() => Ok(()),
+            other => other.map(drop),
+        }
+    }
+}
+
+/// Reads a shard to its end, or until a page is not taken. The first page comes in any case.
+fn read_pages(
+    view: &dyn View,
+    cluster: ClusterId,
+    shard: ShardId,
+    staleness: Option<Duration>,
+    each: &mut dyn FnMut(v1::ShardPage) -> ControlFlow<()>,
+) -> Result<(), StoreError> {
+    let (mut page, mut staleness) = (Page::of(cluster), staleness);
+    let (mut taken, mut added) = (ControlFlow::Continue(()), Ok(()));
+    let end = shard.end();
+    let to = end.as_ref().map(|end| &end[..]);
+    view.scan(Family::Data, &shard.prefix(), to, &mut |key, record| {
+        if page.is_full() {
+            let full = std::mem::replace(&mut page, Page::of(cluster));
+            taken = each(full.finish(staleness.take(), false));
+            taken?;
+        }
+        added = page.add(key, &record);
+        match added {
+            Ok(()) => ControlFlow::Continue(()),
+            Err(_) => ControlFlow::Break(()),
+        }
+    })?;
+    added?;
+    if taken.is_continue() {
+        let _ = each(page.finish(staleness, true));
+    }
+    Ok(())
+}
+
+/// Strong writes that were accepted here and are not known to be decided, a page each; until one is not taken.
+fn read_undecided(
+    view: &dyn View,
+    cluster: ClusterId,
+    shard: ShardId,
+    each: &mut dyn FnMut(v1::ShardPage) -> ControlFlow<()>,
+) -> Result<ControlFlow<()>, StoreError> {
+    let (mut taken, mut read) = (ControlFlow::Continue(()), Ok(()));
+    let end = shard.end();
+    let to = end.as_ref().map(|end| &end[..]);
+    view.scan(Family::Slot, &shard.prefix(), to, &mut |key, record| {
+        match undecided(view, cluster, key, &record) {
+            Ok(Some(page)) => taken = each(page),
+            Ok(None) => {}
+            Err(error) => read = Err(error),
+        }
+        match &read {
+            Ok(()) => taken,
+            Err(_) => ControlFlow::Break(()),
+        }
+    })?;
+    read.map(|()| taken)
+}
+
+/// The page of an accepted value, unless the row shows it already.
+fn undecided(
+    view: &dyn View,
+    cluster: ClusterId,
+    key: &[u8],
+    record: &Bytes,
+) -> Result<Option<v1::ShardPage>, StoreError> {
+    let damaged = |family, what: String| {
+        let key = Bytes::copy_from_slice(key);
+        StoreError::Damaged(Damaged { family, key, what })
+    };
+    let Some((row, part)) = layout::slot_row(key) else {
+        return Err(damaged(
+            Family::Slot,
+            "the storage key is not a valid row key".to_owned(),
+        ));
+    };
+    if part != layout::ACCEPTED {
+        return Ok(None);
+    }
+    let slot = |error: DecodeError| damaged(Family::Slot, error.to_string());
+    let Accepted { ballot, value } = Accepted::from_record(record).map_err(slot)?;
+    let shown = view.get(Family::Data, row.as_bytes())?;
+    let shown = shown.map(|it| Record::from_record(&it)).transpose();
+    let shown = shown.map_err(|error| damaged(Family::Data, error.to_string()))?;
+    let is_shown = shown.is_some_and(|shown| shown.chosen >= ballot);
+    let (Some(state), Some(parts), false) = (&value.state, row.parts(), is_shown) else {
+        return Ok(None);
+    };
+    let mut page = Page::of(cluster);
+    page.put(&parts, state);
+    let Ballot { n, origin } = ballot;
+    let (node, incarnation) = (
+        origin.node.0.to_be_bytes(),
+        origin.incarnation.to_be_bytes(),
+    );
+    let ballot = [&n.to_be_bytes()[..], &node, &incarnation].concat();
+    Ok(Some(v1::ShardPage {
+        undecided: Some(v1::Undecided {
+            row: row.as_bytes().clone(),
+            ballot: ballot.into(),
+        }),
+        ..page.finish(None, false)
+    }))
+}
+
+fn unread(error: &StoreError) -> Refusal {
+    let reason = match error {
+        StoreError::Damaged(_) => Reason::Damaged,
+        _ => Reason::StoreFailed,
+    };
+    let message =
+        format!("cannot read the shard on this node: {error}; send the request to another node");
+    Refusal::not_applied(reason, message)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,201 @@
+//! The conflict log, page by page: what this node keeps of rows that it holds, and nothing that has ended.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::conflict::{Conflict, Decider};
+use hansa_consistency::key::{KeyspaceId, NodeId};
+use hansa_consistency::layout;
+use hansa_consistency::port::Family;
+use hansa_consistency::request::{Reason, Refusal};
+use hansa_consistency::version::{Stamp, Tag};
+use hansa_proto::v1;
+
+use crate::access::Asker;
+use crate::failure::Failure;
+use crate::limits::{PAGE_BYTES_MAX, SUBJECTS_AT_ONCE};
+use crate::service::Edge;
+use crate::store::{StoreError, View};
+use crate::wire;
+
+/// What is asked for, as the store names it.
+struct Wanted {
+    asker: Asker,
+    keyspace: Option<KeyspaceId>,
+    since: Hlc,
+    id: u64,
+    values: bool,
+    after: u64,
+    /// What has ended by now is not shown.
+    now: Hlc,
+}
+
+impl Edge {
+    /// A page of what this node found, of the rows that the asker could get here.
+    pub(crate) async fn conflicts(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        request: v1::ConflictsRequest,
+    ) -> Result<v1::ConflictsReply, Failure> {
+        let names = self.names();
+        let keyspace = match request.keyspace.as_str() {
+            "" => None,
+            name => {
+                let known = names.keyspace(name);
+                Some(known.ok_or_else(Failure::unknown_keyspace)?.0)
+            }
+        };
+        let wanted = Wanted {
+            asker: asker.clone(),
+            keyspace,
+            since: Hlc::from_ms(request.since_ms.min(u64::MAX >> 16)),
+            id: request.id,
+            values: request.values,
+            after: request.after,
+            now: self.hlc(),
+        };
+        let refused = |refusal| Failure::of(names.cluster(), refusal);
+        let unread = |error: &dyn std::fmt::Display| {
+            let message = format!(
+                "cannot read the conflict log on this node: {error}; send the request to another \
+                 node"
+            );
+            refused(Refusal::not_applied(Reason::StoreFailed, message))
+        };
+        let view = self.driver.view().await.map_err(refused)?;
+        let edge = Arc::clone(self);
+        let read = move || edge.conflict_page(&*view, &wanted);
+        let page = tokio::task::spawn_blocking(read).await;
+        let mut page = page
+            .map_err(|error| unread(&error))?
+            .map_err(|error| unread(&error))?;
+        let mut left = Vec::new();
+        for some in page.conflicts.chunks(SUBJECTS_AT_ONCE) {
+            left.extend(
+                try_join_all(some.iter().map(|it| self.in_plain(it.clone())))
+                    .await?
+                    .into_iter()
+                    .flatten(),
+            );
+        }
+        page.conflicts = left;
+        Ok(page)
+    }
+
+    /// A conflict with its value as it was written; `None` when that is erased.
+    async fn in_plain(&self, mut conflict: v1::Conflict) -> Result<Option<v1::Conflict>, Failure> {
+        let Some(stored) = conflict.value.take() else {
+            return Ok(Some(conflict));
+        };
+        let name = (
+            self.target(&conflict.keyspace)?.id,
+            &conflict.key[..],
+            &conflict.sort[..],
+        );
+        let value = self
+            .decrypt(name, vec![stored], self.after(wire::budget(0, None)?))
+            .await?
+            .pop();
+        Ok(value.map(|value| v1::Conflict {
+            value_bytes: value.len() as u64,
+            value: Some(value),
+            ..conflict
+        }))
+    }
+
+    fn conflict_page(
+        &self,
+        view: &dyn View,
+        wanted: &Wanted,
+    ) -> Result<v1::ConflictsReply, StoreError> {
+        let mut page = v1::ConflictsReply::default();
+        let (mut bytes, mut last) = (0, wanted.after);
+        let from = layout::conflict(wanted.after);
+        view.scan_each(Family::Ledger, &from, None, &mut |key, record| {
+            let Some(number) = layout::conflict_number(key) else {
+                return ControlFlow::Break(());
+            };
+            if bytes >= PAGE_BYTES_MAX {
+                page.next = last + 1;
+                return ControlFlow::Break(());
+            }
+            last = number;
+            // One that is damaged is as good as dropped.
+            let conflict = record.ok().and_then(|it| Conflict::from_record(&it).ok());
+            if let Some(shown) = conflict.and_then(|it| self.shown(&it, wanted)) {
+                bytes += shown.key.len() + shown.sort.len() + SIDES_BYTES;
+                bytes += shown.value.as_ref().map_or(0, Bytes::len);
+                page.conflicts.push(shown);
+            }
+            ControlFlow::Continue(())
+        })?;
+        Ok(page)
+    }
+
+    /// A conflict as it is told, if it is wanted and may be shown.
+    fn shown(&self, conflict: &Conflict, wanted: &Wanted) -> Option<v1::Conflict> {
+        let names = self.names();
+        let (row, id) = (&conflict.row, conflict.id());
+        let keyspace = row.shard().keyspace;
+        let whole = names.keyspace_names(keyspace)?.part_of;
+        let asked_for = wanted
+            .keyspace
+            .is_none_or(|it| it == keyspace || Some(it) == whole)
+            && conflict.found >= wanted.since
+            && (wanted.id == 0 || wanted.id == id);
+        let shows = self.holds(row.shard()) && !conflict.loser.is_expired(wanted.now);
+        let name = names.keyspace_name(keyspace);
+        let is_dropped = names.keyspace(name).is_none();
+        if !(asked_for && shows) || is_dropped {
+            return None;
+        }
+        let parts = row
+            .parts()
+            .filter(|it| self.shows(&wanted.asker, name, &it.partition))?;
+        let (winner, loser) = (&conflict.winner, &conflict.loser);
+        let value = loser.bytes();
+        Some(v1::Conflict {
+            id,
+            keyspace: name.to_owned(),
+            key: parts.partition,
+            sort: parts.sort,
+            found_ms: conflict.found.ms(),
+            winner: Some(self.side(&winner.stamp, winner.deletes, winner.expires_at)),
+            loser: Some(self.side(loser.stamp()?, value.is_none(), loser.expires_at())),
+            decider: match conflict.decider() {
+                Decider::StrongVersion => v1::Decider::StrongVersion,
+                Decider::Clock => v1::Decider::Clock,
+                Decider::Tie => v1::Decider::Tie,
+            }
+            .into(),
+            value_bytes: value.map_or(0, Bytes::len) as u64,
+            value: value.filter(|_| wanted.values).cloned(),
+            winner_etag: winner.etag_at(wanted.now),
+        })
+    }
+
+    fn side(&self, stamp: &Stamp, deleted: bool, expires_at: Hlc) -> v1::ConflictSide {
+        let names = self.names();
+        let (node, strong): (NodeId, bool) = match stamp.tag {
+            Tag::Entry(dot) => (dot.origin.node, false),
+            Tag::Strong(ballot, _) => (ballot.origin.node, true),
+        };
+        // Of a backup's rows it may be a node of another cluster.
+        let region = names.node_names(node).map(|node| node.region);
+        v1::ConflictSide {
+            region: region.map_or("?", |it| names.region_name(it)).to_owned(),
+            node: names.node_name(node).to_owned(),
+            hlc: stamp.hlc.0,
+            strong,
+            deleted,
+            expires_at_ms: expires_at.ms(),
+        }
+    }
+}
+
+/// What a conflict has on the wire beside key and value, bytes: about.
+const SIDES_BYTES: usize = 200;

@@ -1,0 +1,270 @@
+//! Determines which consistency levels the node can serve now.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use hansa_consistency::configuration::Stage;
+use hansa_consistency::replica::{Standing, Status};
+use hansa_consistency::request::Level;
+
+use crate::driver::Condition;
+use crate::limits::{DISK_SILENT_MAX, STATUS_SILENT_MAX};
+use crate::metrics::{self, Metrics};
+use crate::service::Edge;
+
+/// The levels that can be served now, lowest first. A node that still fetches what it lost serves none; a disk that
+/// does not answer takes no writes, like a full one.
+pub(crate) fn levels(status: &Status, disk: &Condition, answers: bool) -> Vec<Level> {
+    if status.shards_refilling > 0 {
+        return Vec::new();
+    }
+    let mut levels = vec![Level::Eventual];
+    if status.writable && *disk == Condition::Serving && answers {
+        levels.push(Level::Session);
+        if status.standing == Standing::Voting && status.strong_available {
+            levels.push(Level::Strong);
+        }
+    }
+    levels
+}
+
+/// Whether the end of the current stage will remove the node. It rejects writes then.
+fn is_leaving(status: &Status) -> bool {
+    status.configuration.as_ref().is_some_and(|it| {
+        let stage = it.moves.under_way.as_ref().map(|it| it.stage);
+        stage == Some(Stage::Moved) && !it.topology.has(status.node)
+    })
+}
+
+/// Notices when the driver falls silent: when its thread hangs, or when it has no replica any more. Then not even
+/// a read is answered, and the last status it published says nothing.
+#[derive(Debug)]
+pub(crate) struct Pulse {
+    last: Mutex<(Arc<Status>, Instant)>,
+}
+
+impl Pulse {
+    /// Heard of at `now`.
+    pub(super) fn new(status: Arc<Status>, now: Instant) -> Pulse {
+        Pulse {
+            last: Mutex::new((status, now)),
+        }
+    }
+
+    /// Whether `status`, the newest there is at `now`, is an old one. Must be asked every [`HEALTH_INTERVAL`](crate::limits::HEALTH_INTERVAL).
+    fn is_silent(&self, status: &Arc<Status>, now: Instant) -> bool {
+        // A panic elsewhere leaves a whole pair.
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        if !Arc::ptr_eq(&last.0, status) {
+            *last = (Arc::clone(status), now);
+        }
+        now.saturating_duration_since(last.1) > STATUS_SILENT_MAX
+    }
+}
+
+/// Why a node serves nothing at all.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum Down {
+    #[error("stopping: the node is shutting down and does not serve requests")]
+    Stopping,
+    #[error("drained: clients should use other nodes")]
+    Drained,
+    #[error("witness: the node only votes, so clients should use other nodes")]
+    Witness,
+    #[error(
+        "joining: the node does not serve requests until `hansa topology apply` has added it and \
+         a peer has sent it the new topology"
+    )]
+    Joining,
+    #[error("leaving: the node is being removed, so clients should use other nodes")]
+    Leaving,
+    #[error("removed from the cluster: the node does not serve requests")]
+    Removed,
+    #[error(
+        "unresponsive: the node's main loop has not reported its status for {} s, so the node \
+         does not serve requests; check the log for the cause",
+        STATUS_SILENT_MAX.as_secs()
+    )]
+    Silent,
+}
+
+impl Edge {
+    /// The levels that can be served now, lowest first: at least one, unless the node still fetches what it lost.
+    pub(crate) fn levels(&self) -> Result<Vec<Level>, Down> {
+        let status = self.driver.status();
+        if self.is_stopping() {
+            return Err(Down::Stopping);
+        }
+        if self.admin.pulse.is_silent(&status, Instant::now()) {
+            return Err(Down::Silent);
+        }
+        if self.is_drained() {
+            return Err(Down::Drained);
+        }
+        if self.is_joining() {
+            return Err(Down::Joining);
+        }
+        if status.moves.is_removed {
+            return Err(Down::Removed);
+        }
+        if is_leaving(&status) {
+            return Err(Down::Leaving);
+        }
+        if self.is_witness(&self.names()) {
+            return Err(Down::Witness);
+        }
+        let (disk, answers) = (self.driver.condition(), self.disk_answers());
+        Ok(levels(&status, &disk, answers))
+    }
+
+    /// Whether the disk has made something durable lately, or had nothing to.
+    pub(crate) fn disk_answers(&self) -> bool {
+        // A clock that waits for others to catch up has no bound to write.
+        let waits = self.driver.status().clock_ahead > std::time::Duration::ZERO;
+        waits || self.metrics.disk_silent_for() <= DISK_SILENT_MAX
+    }
+}
+
+impl metrics::Health for Edge {
+    fn serves(&self, level: Level) -> bool {
+        self.levels().is_ok_and(|levels| levels.contains(&level))
+    }
+
+    fn refresh(&self, metrics: &Metrics) {
+        metrics.status(&self.driver.status());
+        let (gauges, now) = (&metrics.security, self.driver.now().monotonic);
+        let version = self.access().version().unwrap_or(0) as i64;
+        gauges
+            .access_version
+            .set(if self.misses_rules() { -1 } else { version });
+        gauges
+            .access_age
+            .set(self.access().age(now).map_or(-1, |it| it.as_secs() as i64));
+        let oldest = self.safeguards().keys.as_ref().and_then(|it| it.oldest());
+        gauges.oldest_key.set(oldest.unwrap_or(0) as i64);
+    }
+
+    fn check(&self) -> Result<String, String> {
+        let levels = match self.levels() {
+            // It is well: whoever restarts what is ill must leave it alone.
+            Err(down @ (Down::Drained | Down::Witness | Down::Leaving)) => {
+                return Ok(down.to_string());
+            }
+            levels => levels.map_err(|down| down.to_string())?,
+        };
+        let names: Vec<_> = levels.iter().map(|level| level.name()).collect();
+        Ok(match names.is_empty() {
+            true => "not serving yet: the node is fetching its lost data from its peers".to_owned(),
+            false => format!("serving {}", names.join(", ")),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use hansa_consistency::clock::Hlc;
+    use hansa_consistency::configuration::{Configuration, Move};
+    use hansa_consistency::key::{NodeId, RegionId};
+    use hansa_consistency::limits::COPY_BYTES_PER_SECOND;
+    use hansa_consistency::replica::RepairProgress;
+    use hansa_consistency::topology::Topology;
+
+    use super::*;
+
+    fn status(standing: Standing) -> Status {
+        Status {
+            node: NodeId(0),
+            region: RegionId(0),
+            start: 1,
+            writable: standing != Standing::Lost,
+            standing,
+            strong_available: true,
+            store_sequence: 0,
+            hlc: Hlc(1),
+            present_ms: 0,
+            clock_off_ms: None,
+            clock_ahead: Duration::ZERO,
+            peers: Vec::new(),
+            shards: 1,
+            entries_applied: 0,
+            entries_uncommitted: 0,
+            shards_refilling: 0,
+            open_requests: 0,
+            sessions_waiting: 0,
+            unsettled: 0,
+            ended_logs: 0,
+            configuration: None,
+            may_configure: false,
+            deciders_missed: Vec::new(),
+            moves: hansa_consistency::replica::MoveStatus::default(),
+            obstacle: None,
+            conflicts: std::collections::BTreeMap::new(),
+            damage: None,
+            repair: RepairProgress::default(),
+            history: Duration::ZERO,
+            stable_behind: Duration::ZERO,
+        }
+    }
+
+    #[test]
+    fn each_level_needs_what_it_promises() {
+        let all = [Level::Eventual, Level::Session, Level::Strong];
+        let of = |standing, disk| levels(&status(standing), &disk, true);
+        assert_eq!(of(Standing::Voting, Condition::Serving), all);
+        assert_eq!(of(Standing::Lost, Condition::Serving), all[..1]);
+        let refilling = Status {
+            shards_refilling: 1,
+            ..status(Standing::Lost)
+        };
+        assert_eq!(levels(&refilling, &Condition::Serving, true), []);
+        assert_eq!(of(Standing::Voting, Condition::DiskFull), all[..1]);
+        let failed = Condition::DiskFailed("a test".into());
+        assert_eq!(of(Standing::Voting, failed), all[..1]);
+        let hanging = levels(&status(Standing::Voting), &Condition::Serving, false);
+        assert_eq!(hanging, all[..1]);
+    }
+
+    #[test]
+    fn health_reports_a_node_as_leaving_only_in_the_last_stage_of_its_removal() {
+        let from = Arc::new(Topology::clone(crate::residency::tests::names().topology()));
+        let mut without_first = Topology::clone(&from);
+        for nodes in without_first.regions.values_mut() {
+            nodes.retain(|it| *it != NodeId(0));
+        }
+        let leaves = |node, stage| {
+            let mut configuration = Configuration::of_files(Arc::new(without_first.clone()));
+            configuration.moves.under_way = Some(Move {
+                from: Arc::clone(&from),
+                begun: 1,
+                stage,
+                given_up: [].into(),
+                sealing: [].into(),
+                max_rate: COPY_BYTES_PER_SECOND,
+            });
+            is_leaving(&Status {
+                node: NodeId(node),
+                configuration: Some(Arc::new(configuration)),
+                ..status(Standing::Voting)
+            })
+        };
+        assert!(leaves(0, Stage::Moved));
+        assert!(!leaves(0, Stage::Joint));
+        assert!(!leaves(1, Stage::Moved));
+    }
+
+    #[test]
+    fn a_driver_is_silent_when_its_status_grows_old() {
+        let (begun, first) = (Instant::now(), Arc::new(status(Standing::Voting)));
+        let after = |ms| begun + Duration::from_millis(ms);
+        let long = STATUS_SILENT_MAX.as_millis() as u64 + 1;
+        let pulse = Pulse::new(Arc::clone(&first), begun);
+        assert!(!pulse.is_silent(&first, after(long - 1)));
+        assert!(pulse.is_silent(&first, after(long)));
+        let second = Arc::new(status(Standing::Voting));
+        assert!(!pulse.is_silent(&second, after(long)));
+        assert!(!pulse.is_silent(&second, after(2 * long - 1)));
+        assert!(pulse.is_silent(&second, after(2 * long)));
+    }
+}

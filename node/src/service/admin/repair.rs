@@ -1,0 +1,95 @@
+//! `Admin.Repair`: how far a node's rows are compared with those of its peers.
+
+use std::sync::Arc;
+
+use hansa_consistency::key::{NodeId, Row};
+use hansa_consistency::replica::PairProgress;
+use hansa_proto::v1;
+
+use crate::access::{Asker, Need, Verb};
+use crate::failure::Failure;
+use crate::limits::REPAIR_BEGINS_WITHIN;
+use crate::service::Edge;
+
+impl Edge {
+    /// Begins what is asked for, and says how far it is.
+    pub(crate) async fn repair(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        request: &v1::RepairRequest,
+    ) -> Result<v1::RepairReply, Failure> {
+        let start = v1::RepairStart::try_from(request.start)
+            .map_err(|_| Failure::invalid("start", "the value is not a known repair mode"))?;
+        if start != v1::RepairStart::Unspecified {
+            self.require(asker, "repair", Need::to(Verb::Operate))?;
+            let begin = async {
+                self.begin_repair(start == v1::RepairStart::Mend).await;
+                Ok(())
+            };
+            self.recorded(
+                asker,
+                ("repair", None, start.as_str_name().to_owned()),
+                begin,
+            )
+            .await?;
+        }
+        let mut reply = self.repair_reply();
+        for pair in &mut reply.pairs {
+            pair.rows
+                .retain(|it| self.shows(asker, &it.keyspace, &it.key));
+        }
+        Ok(reply)
+    }
+
+    /// Returns when the status tells of it.
+    async fn begin_repair(&self, mend: bool) {
+        let mut driver = self.driver.clone();
+        let before = driver.status().repair.begun;
+        driver.repair(mend);
+        let told =
+            async { while driver.status().repair.begun == before && driver.next_status().await {} };
+        // A disk that does not answer holds the driver up. The reply says then that nothing runs yet.
+        let _ = tokio::time::timeout(REPAIR_BEGINS_WITHIN, told).await;
+    }
+
+    fn repair_reply(&self) -> v1::RepairReply {
+        let repair = &self.driver.status().repair;
+        v1::RepairReply {
+            node: self.names().node_name(self.node).to_owned(),
+            running: repair.running,
+            ended_ms: repair.ended.map(|ago| ago.as_millis() as u64),
+            damaged_rows: repair.damaged as u64,
+            pairs: repair.pairs.iter().map(|pair| self.pair(pair)).collect(),
+        }
+    }
+
+    fn pair(&self, (peer, pair): (&NodeId, &PairProgress)) -> v1::RepairPair {
+        let names = self.names();
+        let region = names.node_names(*peer).map(|node| node.region);
+        v1::RepairPair {
+            peer: names.node_name(*peer).to_owned(),
+            peer_region: region.map_or("", |it| names.region_name(it)).to_owned(),
+            shards: pair.shards as u64,
+            shards_compared: pair.compared as u64,
+            rows_differing: pair.differing,
+            rows: pair
+                .rows
+                .iter()
+                .filter_map(|row| self.row_name(row))
+                .collect(),
+            rows_mended: pair.mended,
+            bytes: pair.bytes,
+        }
+    }
+
+    fn row_name(&self, row: &Row) -> Option<v1::RepairRow> {
+        let keyspace = usize::from(row.shard().keyspace.0);
+        let parts = row.parts()?;
+        Some(v1::RepairRow {
+            keyspace: self.names().keyspaces().get(keyspace)?.name.clone(),
+            key: parts.partition,
+            sort: parts.sort,
+            element: parts.element,
+        })
+    }
+}

@@ -1,0 +1,441 @@
+//! Reads and writes of single rows, and of several at once.
+
+pub(super) mod bundle;
+mod defaults;
+mod hot;
+mod overlap;
+mod scan;
+mod wishes;
+
+use std::time::{Duration, Instant};
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesOrdered;
+use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::limits::ATOMIC_CHANGES_MAX;
+use hansa_consistency::register::Expect;
+use hansa_consistency::request::{self, Answer, Applied, Command, Found, Level};
+use hansa_proto::v1;
+use hansa_proto::v1::compare_and_set_request::Expect as WireExpect;
+use hansa_proto::v1::update_request::Change;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use self::hot::HotKeys;
+use self::wishes::Served;
+use super::Edge;
+use super::request::parts::part_for;
+use crate::defaults::DefaultLevels;
+use crate::failure::Failure;
+use crate::limits::{BATCH_KEYS_MAX, BATCH_READS_MAX, BATCH_REPLY_BYTES_MAX};
+use crate::wire::{self, Options, Target};
+
+/// The part of an [`Edge`] that reads and writes of rows use.
+pub(super) struct KvState {
+    /// The level of requests that name none.
+    defaults: DefaultLevels,
+    /// Of the unary batches; a `Pipe` has its own.
+    batch_room: BatchRoom,
+    hot: HotKeys,
+}
+
+impl KvState {
+    pub(super) fn new(defaults: DefaultLevels) -> KvState {
+        KvState {
+            defaults,
+            batch_room: BatchRoom::default(),
+            hot: HotKeys::new(Instant::now()),
+        }
+    }
+}
+
+/// Time a transport leaves for a request.
+pub(crate) type Within = Option<Duration>;
+
+/// What a write answers: its header, the new etag, a counter's value.
+struct Written {
+    header: v1::ReplyHeader,
+    etag: bytes::Bytes,
+    total: i64,
+}
+
+impl Edge {
+    pub(crate) fn default_levels(&self) -> &DefaultLevels {
+        &self.kv.defaults
+    }
+
+    /// The capacity that unary batch reads share.
+    pub(crate) fn batch_room(&self) -> &BatchRoom {
+        &self.kv.batch_room
+    }
+
+    pub(super) fn hot_keys(&self) -> &HotKeys {
+        &self.kv.hot
+    }
+
+    /// The header of a reply that reached this level.
+    fn header_at(&self, level: v1::Level, reply: &request::Reply) -> v1::ReplyHeader {
+        let (context, hlc) = (&reply.context, reply.hlc);
+        wire::header(
+            &self.names(),
+            self.node,
+            level,
+            context,
+            hlc,
+            &reply.receipt,
+        )
+    }
+
+    async fn write(
+        &self,
+        target: Target,
+        (command, ttl): (Command, Option<Duration>),
+        options: Option<v1::RequestOptions>,
+        default_level: Level,
+        within: Within,
+    ) -> Result<Written, Failure> {
+        debug_assert_eq!(
+            command.row().map(|row| row.shard().keyspace),
+            Some(target.id)
+        );
+        self.kv.hot.note(&command);
+        self.same_default(target, &command, options.as_ref())?;
+        let now = self.driver.now();
+        let mut options = wire::options(&self.names(), now, options, default_level, within)?;
+        if options.is_lowered() {
+            let message = "the levels bounded and sla apply only to reads; write at level \
+                           eventual, session or strong";
+            return Err(Failure::level_not_supported(message));
+        }
+        options.ttl = ttl;
+        let reply = self.ask(options.request(command)).await?;
+        let header = self.header_at(wire::reached(reply.level, None), &reply);
+        match reply.answer {
+            Answer::Written { etag, total } => Ok(Written {
+                header,
+                etag,
+                total,
+            }),
+            _ => Err(Failure::internal(
+                "internal error: a write returned an unexpected kind of reply",
+            )),
+        }
+    }
+
+    pub(crate) async fn get(
+        &self,
+        request: v1::GetRequest,
+        within: Within,
+    ) -> Result<v1::GetReply, Failure> {
+        let target = self.target(&request.keyspace)?;
+        let row = target.row(
+            &request.key,
+            &request.sort,
+            request.element.as_deref(),
+            request.field.as_ref(),
+        )?;
+        let (now, default) = (self.driver.now(), target.default_level);
+        let names = self.names();
+        let options = wire::options(&names, now, request.options, default, within)?;
+        let served = self.read(&options, row).await?;
+        let header = Some(self.read_header(&served));
+        let (found, etag, expires_at_ms) = read(served.reply.answer)?;
+        let found = target.part(found, &request.sort)?;
+        Ok(v1::GetReply {
+            header,
+            found: found != Found::Nothing,
+            content: wire::content!(get_reply, found),
+            etag,
+            expires_at_ms,
+        })
+    }
+
+    pub(crate) async fn put(
+        &self,
+        request: v1::PutRequest,
+        within: Within,
+    ) -> Result<v1::PutReply, Failure> {
+        let target = self.target(&request.keyspace)?;
+        let row = target.row(&request.key, &request.sort, None, request.field.as_ref())?;
+        let value = wire::value("value", request.value)?;
+        let command = match request.context {
+            Some(context) => Command::Replace(row, target.seen(&context)?, Some(value)),
+            None => target.within(&request.sort, Command::Put(row, value)),
+        };
+        let (default, ttl) = (target.write_level(), wire::ttl(request.ttl_ms)?);
+        let done = self.write(target, (command, ttl), request.options, default, within);
+        done.await.map(|done| v1::PutReply {
+            header: Some(done.header),
+            etag: done.etag,
+        })
+    }
+
+    pub(crate) async fn delete(
+        &self,
+        request: v1::DeleteRequest,
+        within: Within,
+    ) -> Result<v1::DeleteReply, Failure> {
+        let target = self.target(&request.keyspace)?;
+        let row = target.row(&request.key, &request.sort, None, request.field.as_ref())?;
+        let command = match request.context {
+            Some(context) => Command::Replace(row, target.seen(&context)?, None),
+            None => target.within(&request.sort, Command::Delete(row)),
+        };
+        let default = target.write_level();
+        let done = self.write(target, (command, None), request.options, default, within);
+        done.await.map(|done| v1::DeleteReply {
+            header: Some(done.header),
+            etag: done.etag,
+        })
+    }
+
+    pub(crate) async fn compare_and_set(
+        &self,
+        request: v1::CompareAndSetRequest,
+        within: Within,
+    ) -> Result<v1::CompareAndSetReply, Failure> {
+        let target = self.target(&request.keyspace)?;
+        let row = target.row(&request.key, &request.sort, None, request.field.as_ref())?;
+        let expect = match request.expect {
+            Some(WireExpect::ExpectAbsent(true)) => Expect::Absent,
+            Some(WireExpect::ExpectEtag(etag)) => Expect::Etag(wire::etag(etag)?),
+            Some(WireExpect::ExpectValue(bytes)) => {
+                Expect::Value(wire::value("expect_value", bytes)?)
+            }
+            Some(WireExpect::ExpectAbsent(false)) | None => {
+                let message = "a compare-and-set requires a condition; set `expect_etag` or \
+                               `expect_value`, or set `expect_absent` to true";
+                return Err(Failure::invalid("expect", message));
+            }
+        };
+        let value = request.value.map(|v| wire::value("value", v)).transpose()?;
+        let command = Command::CompareAndSet(row, expect, value);
+        let command = target.within(&request.sort, command);
+        let (options, ttl) = (request.options, wire::ttl(request.ttl_ms)?);
+        // There is only one level it makes sense at, so it need not be said.
+        let done = self.write(target, (command, ttl), options, Level::Strong, within);
+        done.await.map(|done| v1::CompareAndSetReply {
+            header: Some(done.header),
+            etag: done.etag,
+        })
+    }
+
+    pub(crate) async fn update(
+        &self,
+        request: v1::UpdateRequest,
+        within: Within,
+    ) -> Result<v1::UpdateReply, Failure> {
+        let target = self.target(&request.keyspace)?;
+        let row =
+            |element| target.row(&request.key, &request.sort, element, request.field.as_ref());
+        let command = match &request.change {
+            Some(Change::Increment(amount)) => Command::Increment(row(None)?, *amount),
+            Some(Change::Add(added)) => {
+                target.add(&request.key, &request.sort, added, request.field.as_ref())?
+            }
+            Some(Change::Remove(element)) => Command::RemoveElement(row(Some(element))?),
+            // A flag is on while the set of nothing but itself has it.
+            Some(Change::Turn(true)) => Command::AddElement(row(None)?),
+            Some(Change::Turn(false)) => Command::RemoveElement(row(None)?),
+            None => {
+                let message =
+                    "an update requires an operation; set `increment`, `add`, `remove` or `turn`";
+                return Err(Failure::invalid("change", message));
+            }
+        };
+        let default = target.default_level;
+        let counts = matches!(command, Command::Increment(..) | Command::AddItem(..));
+        let done = self.write(target, (command, None), request.options, default, within);
+        done.await.map(|done| v1::UpdateReply {
+            header: Some(done.header),
+            etag: done.etag,
+            total: counts.then_some(done.total),
+        })
+    }
+
+    pub(crate) async fn atomic(
+        &self,
+        request: v1::AtomicRequest,
+        within: Within,
+    ) -> Result<v1::AtomicReply, Failure> {
+        let target = self.target(&request.keyspace)?;
+        let key = target.any_row(&request.key, b"", None)?;
+        let count = request.changes.len();
+        if !(1..=ATOMIC_CHANGES_MAX).contains(&count) {
+            let message =
+                format!("the request has {count} changes, but must have 1 to {ATOMIC_CHANGES_MAX}");
+            return Err(Failure::invalid("changes", message));
+        }
+        let command = match target.is_bundle() {
+            true => Command::Alter(key, target.alteration(&request)?),
+            false if request.conditions.is_empty() && request.expect_etag.is_none() => {
+                let changes = request.changes.into_iter();
+                let changes = changes.map(|change| wire::change(&target, &request.key, change));
+                Command::Atomic(key, changes.collect::<Result<_, _>>()?)
+            }
+            false => {
+                let message = "an atomic write can have conditions only in a keyspace of type \
+                               bundle; remove the conditions or use a bundle";
+                return Err(Failure::wrong_type("conditions", message));
+            }
+        };
+        let (default, ttl) = (target.write_level(), wire::ttl(request.ttl_ms)?);
+        let done = self.write(target, (command, ttl), request.options, default, within);
+        done.await.map(|done| v1::AtomicReply {
+            header: Some(done.header),
+            etag: done.etag,
+        })
+    }
+
+    /// The strongest default level of the parts that a batch reads.
+    pub(super) fn default_of_batch(&self, id: KeyspaceId, batch: &v1::BatchGetRequest) -> Level {
+        let keys = batch.keys.iter().take(BATCH_KEYS_MAX);
+        let names = self.names();
+        let levels = keys.map(|it| self.kv.defaults.of(names.part_for(id, &it.key)));
+        levels.max().unwrap_or(Level::Eventual)
+    }
+
+    /// Reads the keys side by side, holding no more values than `room` has permits.
+    pub(crate) async fn batch_get(
+        &self,
+        request: v1::BatchGetRequest,
+        within: Within,
+        room: &BatchRoom,
+    ) -> Result<v1::BatchGetReply, Failure> {
+        let target = self.target(&request.keyspace)?;
+        let count = request.keys.len();
+        if !(1..=BATCH_KEYS_MAX).contains(&count) {
+            let message =
+                format!("the request has {count} keys, but must have 1 to {BATCH_KEYS_MAX}");
+            return Err(Failure::invalid("keys", message));
+        }
+        let (now, default) = (
+            self.driver.now(),
+            self.default_of_batch(target.id, &request),
+        );
+        let names = self.names();
+        let options = wire::options(&names, now, request.options, default, within)?;
+        let row = |key: &v1::BatchKey| {
+            let (element, field) = (key.element.as_deref(), key.field.as_ref());
+            let part = part_for(&names, target.id, &key.key)?;
+            let part = self.target(names.keyspace_name(part))?;
+            part.row(&key.key, &key.sort, element, field)
+        };
+        let rows: Vec<_> = request
+            .keys
+            .iter()
+            .map(row)
+            .collect::<Result<_, Failure>>()?;
+        let _room = self.room_for(count, &options, room.of(&options)).await?;
+        let mut replies = FuturesOrdered::new();
+        for row in rows {
+            replies.push_back(self.read(&options, row));
+        }
+        let mut batch = Batch::default();
+        let mut keys = request.keys.iter();
+        while let Some(reply) = replies.next().await {
+            // The first failure, and the first value too many, drop the rest, and so cancel it.
+            let sort = keys.next().map_or(&[][..], |key| &key.sort);
+            batch.add(reply?, &|found| target.part(found, sort))?;
+        }
+        Ok(v1::BatchGetReply {
+            header: batch.sum.map(|sum| self.read_header(&sum)),
+            rows: batch.rows,
+        })
+    }
+
+    /// Waits until so many values more may be held.
+    async fn room_for<'a>(
+        &self,
+        keys: usize,
+        options: &Options,
+        room: &'a Semaphore,
+    ) -> Result<SemaphorePermit<'a>, Failure> {
+        let left = options.deadline.saturating_sub(self.driver.now().monotonic);
+        // Of each key as many values may be there at once as wishes are asked for side by side.
+        let racing = options.wishes.iter().filter(|wish| wish.races()).count();
+        let values = (keys * racing.max(1)).min(BATCH_READS_MAX);
+        match tokio::time::timeout(left, room.acquire_many(values as u32)).await {
+            Ok(Ok(permit)) => Ok(permit),
+            Ok(Err(_)) => Err(Failure::internal(
+                "internal error: the semaphore that limits batch reads was closed",
+            )),
+            Err(_) => Err(Failure::late(Applied::No)),
+        }
+    }
+}
+
+/// How many keys the batches of one Pipe, or all unary ones, read side by side. Eventual ones have a room of
+/// their own: the others may wait for regions that are far away or cut off.
+pub(crate) struct BatchRoom {
+    pub(crate) eventual: Semaphore,
+    pub(crate) others: Semaphore,
+}
+
+impl Default for BatchRoom {
+    fn default() -> BatchRoom {
+        BatchRoom {
+            eventual: Semaphore::new(BATCH_READS_MAX),
+            others: Semaphore::new(BATCH_READS_MAX),
+        }
+    }
+}
+
+impl BatchRoom {
+    fn of(&self, options: &Options) -> &Semaphore {
+        match options.level {
+            Level::Eventual if !options.is_lowered() => &self.eventual,
+            Level::Eventual | Level::Session | Level::Strong => &self.others,
+        }
+    }
+}
+
+/// The rows of a batch so far, and what they are worth together.
+#[derive(Default)]
+struct Batch {
+    sum: Option<Served>,
+    rows: Vec<v1::BatchRow>,
+    /// Values, bytes.
+    bytes: usize,
+}
+
+impl Batch {
+    /// Adds the next row, or the `part` of it that was asked for, unless the values are too many for one reply.
+    fn add(
+        &mut self,
+        served: Served,
+        part: &dyn Fn(Found) -> Result<Found, Failure>,
+    ) -> Result<(), Failure> {
+        match &mut self.sum {
+            // Its value is shared, not copied.
+            None => self.sum = Some(served.clone()),
+            Some(sum) => sum.join(&served),
+        }
+        let (found, etag, expires_at_ms) = read(served.reply.answer)?;
+        let found = part(found)?;
+        self.bytes += found.size();
+        if self.bytes > BATCH_REPLY_BYTES_MAX {
+            return Err(Failure::reply_too_large());
+        }
+        self.rows.push(v1::BatchRow {
+            found: found != Found::Nothing,
+            content: wire::content!(batch_row, found),
+            etag,
+            expires_at_ms,
+        });
+        Ok(())
+    }
+}
+
+/// What was found, its version, and the unix time at which it ends, milliseconds.
+fn read(answer: Answer) -> Result<(Found, bytes::Bytes, u64), Failure> {
+    match answer {
+        Answer::Read {
+            found,
+            etag,
+            expires_at,
+        } => Ok((found, etag, wire::unix_ms(expires_at))),
+        _ => Err(Failure::internal(
+            "internal error: a read returned an unexpected kind of reply",
+        )),
+    }
+}

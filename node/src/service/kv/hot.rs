@@ -1,0 +1,179 @@
+//! The keys that clients ask for most, as far as samples tell.
+//!
+//! Counted with as many counters as [`HOT_KEYS_COUNTED`]: a key without one takes over the smallest (Space-Saving; Metwally, Agrawal
+//! and El Abbadi, ICDT 2005). What it took over is not shown as its own.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use hansa_consistency::key::RowParts;
+use hansa_consistency::request::Command;
+use hansa_proto::v1;
+
+use crate::limits::{HOT_KEYS_COUNTED, HOT_KEYS_SAMPLE, HOT_KEYS_SHOWN, HOT_KEYS_WINDOW};
+use crate::settings::Names;
+
+/// One node's counters.
+#[derive(Debug)]
+pub(crate) struct HotKeys {
+    asked: AtomicU64,
+    windows: Mutex<Windows>,
+}
+
+#[derive(Debug)]
+struct Windows {
+    began: Instant,
+    now: Vec<Counter>,
+    /// The last whole window; empty before there was one.
+    last: Vec<Counter>,
+}
+
+#[derive(Clone, Debug)]
+struct Counter {
+    keyspace: u16,
+    key: RowParts,
+    count: u64,
+    /// What it may have from the key before it.
+    inherited: u64,
+}
+
+impl HotKeys {
+    pub(crate) fn new(now: Instant) -> HotKeys {
+        HotKeys {
+            asked: AtomicU64::new(0),
+            windows: Mutex::new(Windows {
+                began: now,
+                now: Vec::new(),
+                last: Vec::new(),
+            }),
+        }
+    }
+
+    /// A client asks for this. One in [`HOT_KEYS_SAMPLE`] is looked at.
+    pub(in crate::service) fn note(&self, command: &Command) {
+        let sampled = self
+            .asked
+            .fetch_add(1, Ordering::Relaxed)
+            .is_multiple_of(HOT_KEYS_SAMPLE);
+        if let Some(row) = command.row().filter(|_| sampled)
+            && let Some(key) = row.parts()
+        {
+            self.count(row.shard().keyspace.0, key, Instant::now());
+        }
+    }
+
+    fn count(&self, keyspace: u16, key: RowParts, now: Instant) {
+        // A panic elsewhere leaves counters that are a little off.
+        let mut windows = self.windows.lock().unwrap_or_else(PoisonError::into_inner);
+        windows.turn(now);
+        // Elements of a set are its key's.
+        let same = |it: &&mut Counter| {
+            it.keyspace == keyspace && it.key.partition == key.partition && it.key.sort == key.sort
+        };
+        if let Some(known) = windows.now.iter_mut().find(same) {
+            known.count += 1;
+            return;
+        }
+        let mut inherited = 0;
+        if windows.now.len() >= HOT_KEYS_COUNTED {
+            let smallest = (0..windows.now.len()).min_by_key(|at| windows.now[*at].count);
+            inherited = smallest.map_or(0, |at| windows.now.swap_remove(at).count);
+        }
+        windows.now.push(Counter {
+            keyspace,
+            key,
+            count: inherited + 1,
+            inherited,
+        });
+    }
+
+    /// Those of the last window, the hottest first. Requests that were seen once are left out: any key may be among them.
+    pub(in crate::service) fn hottest(&self, names: &Names, now: Instant) -> Vec<v1::HotKey> {
+        let mut windows = self.windows.lock().unwrap_or_else(PoisonError::into_inner);
+        windows.turn(now);
+        let seconds = HOT_KEYS_WINDOW.as_secs_f64() / HOT_KEYS_SAMPLE as f64;
+        let sure = |it: &Counter| it.count - it.inherited;
+        let mut hot: Vec<&Counter> = windows.last.iter().filter(|it| sure(it) > 1).collect();
+        hot.sort_by_key(|it| std::cmp::Reverse(sure(it)));
+        let shown = |it: &Counter| {
+            Some(v1::HotKey {
+                keyspace: names
+                    .keyspaces()
+                    .get(usize::from(it.keyspace))?
+                    .name
+                    .clone(),
+                key: it.key.partition.clone(),
+                sort: it.key.sort.clone(),
+                per_second: sure(it) as f64 / seconds,
+            })
+        };
+        hot.into_iter()
+            .filter_map(shown)
+            .take(HOT_KEYS_SHOWN)
+            .collect()
+    }
+}
+
+impl Windows {
+    /// Begins the next window when this one is over.
+    fn turn(&mut self, now: Instant) {
+        let past = now.saturating_duration_since(self.began);
+        if past < HOT_KEYS_WINDOW {
+            return;
+        }
+        let over = std::mem::take(&mut self.now);
+        // After a longer silence the last window is an empty one.
+        self.last = if past < HOT_KEYS_WINDOW * 2 {
+            over
+        } else {
+            Vec::new()
+        };
+        let whole = past.as_millis() / HOT_KEYS_WINDOW.as_millis();
+        self.began += HOT_KEYS_WINDOW * u32::try_from(whole).unwrap_or(u32::MAX);
+        debug_assert!(
+            now.saturating_duration_since(self.began) <= HOT_KEYS_WINDOW + Duration::from_millis(1)
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hansa_consistency::key::{KeyspaceId, Row};
+
+    use super::*;
+    use crate::settings::{TOPOLOGY_EXAMPLE, TopologySettings};
+
+    #[test]
+    fn a_hot_key_is_found_among_many_and_cools_down() {
+        let topology = TopologySettings::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
+        let names = Names::new(&topology).unwrap();
+        let began = Instant::now();
+        let hot = HotKeys::new(began);
+        let ask = |key: &str| {
+            let row = Row::new(KeyspaceId(0), 1, key.as_bytes(), b"", None).unwrap();
+            hot.count(0, row.parts().unwrap(), began);
+        };
+        for number in 0..1000 {
+            ask(&format!("cold-{number}"));
+            if number % 4 == 0 {
+                ask("hot");
+            }
+        }
+        assert_eq!(hot.hottest(&names, began), [], "the window is not over");
+        let after = |windows: u32| hot.hottest(&names, began + HOT_KEYS_WINDOW * windows);
+        let found = after(1);
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert_eq!(
+            (&found[0].key[..], found[0].keyspace.is_empty()),
+            (&b"hot"[..], false)
+        );
+        // 250 samples, but for those that came before it had a counter of its own.
+        let expected = 250.0 * HOT_KEYS_SAMPLE as f64 / HOT_KEYS_WINDOW.as_secs_f64();
+        assert!(
+            (expected * 0.9..=expected).contains(&found[0].per_second),
+            "{found:?}"
+        );
+        assert_eq!(after(3), []);
+    }
+}

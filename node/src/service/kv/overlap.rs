@@ -1,0 +1,93 @@
+//! `Kv.Overlap`: how many elements two sets share, for who may learn nothing else of them.
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hansa_consistency::limits::SCAN_ROWS_MAX;
+use hansa_proto::v1;
+
+use super::Within;
+use crate::access::{Asker, Need, Verb};
+use crate::failure::Failure;
+use crate::limits::OVERLAP_STEP;
+use crate::service::Edge;
+use crate::service::request::parts;
+use crate::service::streams::changes;
+use crate::wire;
+
+/// The elements of one set, in order.
+struct Elements {
+    /// What the next page is asked with; `None` behind the last.
+    next: Option<v1::MembersRequest>,
+    read: VecDeque<Bytes>,
+    header: Option<v1::ReplyHeader>,
+}
+
+impl Edge {
+    pub(in crate::service) async fn overlap(
+        &self,
+        asker: &Asker,
+        request: v1::OverlapRequest,
+        within: Within,
+    ) -> Result<v1::OverlapReply, Failure> {
+        let (names, whole) = (self.names(), self.target(&request.keyspace)?.id);
+        let deadline_ms = request.options.as_ref().map_or(0, |it| it.deadline_ms);
+        let deadline = self.after(wire::budget(deadline_ms, within)?);
+        let mut least = request.at_least;
+        let mut set = |key: &Bytes| {
+            let part = parts::part_for(&names, whole, key)?;
+            least = least.max(asker.least_group(&names, Need::to(Verb::Overlap).of(part, key)));
+            let first = v1::MembersRequest {
+                keyspace: names.keyspace_name(part).to_owned(),
+                key: key.clone(),
+                page_size: SCAN_ROWS_MAX as u32,
+                options: request.options.clone(),
+                ..v1::MembersRequest::default()
+            };
+            Ok::<_, Failure>(Elements {
+                next: Some(first),
+                read: VecDeque::new(),
+                header: None,
+            })
+        };
+        let (mut one, mut other) = (set(&request.key)?, set(&request.other_key)?);
+        let mut common = 0;
+        loop {
+            self.read_on(&mut one, deadline).await?;
+            self.read_on(&mut other, deadline).await?;
+            let Some((a, b)) = one.read.front().zip(other.read.front()) else {
+                break;
+            };
+            let order = a.cmp(b);
+            common += u64::from(order == Ordering::Equal);
+            one.read.pop_front_if(|_| order != Ordering::Greater);
+            other.read.pop_front_if(|_| order != Ordering::Less);
+        }
+        // Rounded first: else the exact number could be found by asking with other bounds.
+        let common = common - common % OVERLAP_STEP;
+        if common < least.into() {
+            return Err(Failure::too_few(least));
+        }
+        // A token would tell when an element was added last.
+        let header = one.header.map(|it| v1::ReplyHeader {
+            session_token: Bytes::new(),
+            ..it
+        });
+        Ok(v1::OverlapReply { header, common })
+    }
+
+    /// Until there is an element, or none is left.
+    async fn read_on(&self, set: &mut Elements, deadline: Duration) -> Result<(), Failure> {
+        while let Some(mut request) = set.next.take_if(|_| set.read.is_empty()) {
+            let left = deadline.checked_sub(self.driver.now().monotonic);
+            let left = left.ok_or_else(changes::late)?;
+            let page = self.members(request.clone(), Some(left)).await?;
+            (set.read, request.page_token) = (page.elements.into(), page.next_page_token);
+            set.header = set.header.take().or(page.header);
+            set.next = Some(request).filter(|it| !it.page_token.is_empty());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,253 @@
+//! Reads that may be served at several levels: the best of their ranked wishes that holds.
+//!
+//! The idea is that of the consistency-based SLAs of Pileus (Terry et al., SOSP 2013), decided by the node instead of the client.
+//! A wish that can not hold by the measured round trips is passed over. Strong and session ones are asked for side by side, since they
+//! may have to wait; the others when their turn comes, since they are fresher then.
+
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use hansa_consistency::key::{RegionId, Row};
+use hansa_consistency::quorum::majority_time;
+use hansa_consistency::replica::Status;
+use hansa_consistency::request::{Command, Level, Reply};
+use hansa_proto::v1;
+
+use crate::failure::Failure;
+use crate::service::Edge;
+use crate::wire::{self, Options, Wish};
+
+/// Which wish was granted.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Granted {
+    rank: usize,
+    /// Why each one before it was not.
+    missed: Vec<&'static str>,
+}
+
+/// An answered read.
+#[derive(Clone, Debug)]
+pub(crate) struct Served {
+    pub(crate) reply: Reply,
+    /// The level that it reached, as clients name it.
+    level: v1::Level,
+    granted: Option<Granted>,
+}
+
+impl Served {
+    /// Adds another read of the same request: together they are worth what the worse one is.
+    pub(crate) fn join(&mut self, other: &Served) {
+        // They were asked side by side: the longest way counts, not the sum.
+        let trips = &mut self.reply.receipt.wan_round_trips;
+        *trips = (*trips).max(other.reply.receipt.wan_round_trips);
+        self.reply.join(&other.reply);
+        let rank = |served: &Served| served.granted.as_ref().map(|it| it.rank);
+        if rank(other) > rank(self) {
+            (self.level, self.granted) = (other.level, other.granted.clone());
+        }
+    }
+}
+
+/// How far a wish is.
+enum Lane {
+    /// Its turn has not come.
+    Later,
+    Asked,
+    /// Its answer, and when that came.
+    Answered(Box<Reply>, Duration),
+    Missed(Failure),
+}
+
+impl Edge {
+    /// The header of an answered read.
+    pub(super) fn read_header(&self, served: &Served) -> v1::ReplyHeader {
+        let mut header = self.header_at(served.level, &served.reply);
+        if let (Some(granted), Some(receipt)) = (&served.granted, &mut header.receipt) {
+            receipt.wish = Some(granted.rank as u32);
+            receipt.missed_wishes = granted.missed.iter().map(|it| (*it).to_owned()).collect();
+        }
+        header
+    }
+
+    /// Reads a row as the options say.
+    pub(in crate::service) async fn read(
+        &self,
+        options: &Options,
+        row: Row,
+    ) -> Result<Served, Failure> {
+        let (keyspace, command) = (row.shard().keyspace, Command::Get(row));
+        self.kv.hot.note(&command);
+        if !options.wishes.is_empty() {
+            let voting: Vec<RegionId> = self.names().topology().voting_regions(keyspace).collect();
+            return self.read_best(options, &voting, command).await;
+        }
+        let reply = self.ask(options.request(command)).await?;
+        Ok(Served {
+            level: wire::reached(reply.level, options.max_staleness),
+            reply,
+            granted: None,
+        })
+    }
+
+    async fn read_best(
+        &self,
+        options: &Options,
+        regions: &[RegionId],
+        command: Command,
+    ) -> Result<Served, Failure> {
+        let ask = |rank: usize| {
+            let request = options.wished(rank).request(command.clone());
+            async move { (rank, self.ask(request).await) }
+        };
+        let nearest = quorum_time(&self.driver.status(), regions);
+        let lane = |wish: &Wish| match too_far(wish, nearest) {
+            Some(failure) => Lane::Missed(failure),
+            None if wish.races() => Lane::Asked,
+            None => Lane::Later,
+        };
+        let mut lanes: Vec<Lane> = options.wishes.iter().map(lane).collect();
+        let races = |rank: &usize| matches!(lanes[*rank], Lane::Asked);
+        let mut asked: FuturesUnordered<_> = (0..lanes.len()).filter(races).map(&ask).collect();
+        loop {
+            let best = lanes
+                .iter()
+                .position(|lane| !matches!(lane, Lane::Missed(_)));
+            let Some(best) = best else {
+                return Err(none_granted(lanes));
+            };
+            if matches!(lanes[best], Lane::Answered(..)) {
+                return self.granted(options, lanes, best);
+            }
+            if matches!(lanes[best], Lane::Later) {
+                lanes[best] = Lane::Asked;
+                asked.push(ask(best));
+            }
+            let Some((rank, outcome)) = asked.next().await else {
+                return Err(Failure::internal(
+                    "internal error: no read was started for a consistency preference",
+                ));
+            };
+            lanes[rank] = match outcome {
+                Ok(reply) => Lane::Answered(Box::new(reply), self.driver.now().monotonic),
+                Err(failure) => Lane::Missed(failure),
+            };
+        }
+    }
+
+    /// The answer of the best wish that holds.
+    fn granted(&self, options: &Options, lanes: Vec<Lane>, rank: usize) -> Result<Served, Failure> {
+        let mut missed = Vec::with_capacity(rank);
+        for lane in lanes {
+            match lane {
+                Lane::Missed(failure) => missed.push(failure.reason),
+                Lane::Answered(mut reply, at) => {
+                    // It may have been kept while a better one was waited for.
+                    let kept = self.driver.now().monotonic.saturating_sub(at);
+                    if reply.level != Level::Strong {
+                        reply.receipt.staleness = reply.receipt.staleness.map(|it| it + kept);
+                    }
+                    return Ok(Served {
+                        level: wire::reached(reply.level, options.wishes[rank].max_staleness),
+                        reply: *reply,
+                        granted: Some(Granted { rank, missed }),
+                    });
+                }
+                Lane::Later | Lane::Asked => break,
+            }
+        }
+        Err(Failure::internal(
+            "internal error: a consistency preference was selected without a reply",
+        ))
+    }
+}
+
+/// The refusal of a read none of whose wishes holds: that of the last one, which asked for the least.
+fn none_granted(lanes: Vec<Lane>) -> Failure {
+    let failures: Vec<Failure> = lanes
+        .into_iter()
+        .filter_map(|lane| match lane {
+            Lane::Missed(failure) => Some(failure),
+            Lane::Later | Lane::Asked | Lane::Answered(..) => None,
+        })
+        .collect();
+    let reasons: Vec<&str> = failures.iter().map(|failure| failure.reason).collect();
+    let reasons = reasons.join(", ");
+    match failures.into_iter().next_back() {
+        Some(mut last) => {
+            last.message = format!(
+                "none of the consistency preferences could be met ({reasons}): {}",
+                last.message
+            );
+            last
+        }
+        None => {
+            Failure::internal("internal error: a read at level sla has no consistency preferences")
+        }
+    }
+}
+
+/// How long a majority of these regions takes to answer; `None` when that is not measured.
+fn quorum_time(status: &Status, regions: &[RegionId]) -> Option<Duration> {
+    nearest_majority(regions, |region| {
+        if region == status.region {
+            return Some(Duration::ZERO);
+        }
+        let peers = status.peers.iter().filter(|peer| peer.region == region);
+        peers.filter_map(|peer| peer.round_trip).min()
+    })
+}
+
+fn nearest_majority(
+    regions: &[RegionId],
+    round_trip: impl Fn(RegionId) -> Option<Duration>,
+) -> Option<Duration> {
+    let times = regions.iter().filter_map(|region| round_trip(*region));
+    let mut times: Vec<Duration> = times.collect();
+    times.sort_unstable();
+    majority_time(&times, regions.len())
+}
+
+/// Whether a strong wish can not hold: it takes one round trip at least.
+fn too_far(wish: &Wish, quorum: Option<Duration>) -> Option<Failure> {
+    let (within, quorum) = (wish.within?, quorum?);
+    let far = wish.level == Level::Strong && quorum > within;
+    far.then(|| Failure::too_far(within, quorum))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const REGIONS: [RegionId; 3] = [RegionId(0), RegionId(1), RegionId(2)];
+
+    /// The round trip to the nearest majority, where these are measured.
+    fn nearest(measured: [Option<u64>; 3]) -> Option<Duration> {
+        let time = |region: RegionId| measured[usize::from(region.0)].map(Duration::from_millis);
+        nearest_majority(&REGIONS, time)
+    }
+
+    #[test]
+    fn a_majority_answers_when_its_farthest_region_does() {
+        let ms = Duration::from_millis;
+        assert_eq!(nearest([Some(0), Some(150), Some(90)]), Some(ms(90)));
+        assert_eq!(nearest([Some(0), Some(150), None]), Some(ms(150)));
+        assert_eq!(nearest([Some(0), None, None]), None);
+    }
+
+    #[test]
+    fn only_what_can_not_hold_is_passed_over() {
+        let wish = |level, within: Option<u64>| Wish {
+            level,
+            max_staleness: None,
+            within: within.map(Duration::from_millis),
+        };
+        let quorum = Some(Duration::from_millis(90));
+        let far = |wish, quorum| too_far(&wish, quorum).map(|it| it.reason);
+        assert_eq!(far(wish(Level::Strong, Some(80)), quorum), Some("TOO_FAR"));
+        assert_eq!(far(wish(Level::Strong, Some(80)), None), None);
+        assert_eq!(far(wish(Level::Strong, Some(90)), quorum), None);
+        assert_eq!(far(wish(Level::Strong, None), quorum), None);
+        assert_eq!(far(wish(Level::Session, Some(1)), quorum), None);
+    }
+}

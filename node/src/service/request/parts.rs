@@ -1,0 +1,154 @@
+//! Keyspaces with parts: a request that names the whole is handed to the part in which its key lives.
+//!
+//! A scan goes through the keyspace and then through its parts. No page is of two, since they may answer in different regions: its
+//! token says of which one it is.
+
+use bytes::Bytes;
+use hansa_consistency::key::KeyspaceId;
+use hansa_proto::v1;
+use hansa_proto::v1::pipe_request::Body as Ask;
+
+use crate::failure::Failure;
+use crate::settings::Names;
+
+/// The first byte of such a token; the stretch's number and its own token follow. Those of one keyspace begin with 1.
+const TOKEN_VERSION: u8 = 2;
+
+/// Of which of the keyspaces of a scan a page is. There are 256 at most.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stretch {
+    at: u8,
+    all: usize,
+}
+
+/// The keyspace in which a key lives. A part that is named itself takes its own keys only.
+pub(in crate::service) fn part_for(
+    names: &Names,
+    named: KeyspaceId,
+    key: &[u8],
+) -> Result<KeyspaceId, Failure> {
+    let part = names.part_for(named, key);
+    match names.keyspace_names(named).and_then(|it| it.part_of) {
+        Some(whole) if part != named => {
+            let message = format!(
+                "the key does not belong to this part; use keyspace `{}`, which routes each key \
+                 to its part",
+                names.keyspace_name(whole)
+            );
+            Err(Failure::invalid("key", message))
+        }
+        _ => Ok(part),
+    }
+}
+
+/// Where keys answer that do not everywhere, and all parts.
+pub(crate) fn homes(names: &Names) -> Vec<v1::Home> {
+    let mut homes = Vec::new();
+    for (id, it) in names.named_keyspaces() {
+        let regions = it
+            .encrypted_by
+            .or(it.restricted.then_some(id))
+            .map(|it| names.holder_names(it));
+        let home = |named, prefix: &str| v1::Home {
+            keyspace: names.keyspace_name(named).to_owned(),
+            prefix: prefix.to_owned().into(),
+            regions: regions.clone().unwrap_or_default(),
+        };
+        homes.extend(regions.is_some().then(|| home(id, "")));
+        homes.extend(it.part_of.map(|whole| home(whole, &it.prefix)));
+    }
+    homes
+}
+
+/// Makes a request name its part. A batch and an overlap find that of each key themselves.
+pub(super) fn route(names: &Names, body: &mut Ask) -> Result<Option<Stretch>, Failure> {
+    let (keyspace, key) = match body {
+        Ask::Scan(it) if it.key.is_empty() => return route_scan(names, it),
+        Ask::Changes(it) if it.key.is_empty() => return route_changes(names, it).map(|()| None),
+        Ask::BatchGet(_) | Ask::Overlap(_) => return Ok(None),
+        // A consumer names its part itself.
+        Ask::Pull(_) | Ask::Ack(_) | Ask::Consumers(_) => return Ok(None),
+        Ask::Changes(it) => (&mut it.keyspace, &it.key),
+        Ask::Get(it) => (&mut it.keyspace, &it.key),
+        Ask::Put(it) => (&mut it.keyspace, &it.key),
+        Ask::Delete(it) => (&mut it.keyspace, &it.key),
+        Ask::CompareAndSet(it) => (&mut it.keyspace, &it.key),
+        Ask::Update(it) => (&mut it.keyspace, &it.key),
+        Ask::Atomic(it) => (&mut it.keyspace, &it.key),
+        Ask::Scan(it) => (&mut it.keyspace, &it.key),
+        Ask::Members(it) => (&mut it.keyspace, &it.key),
+    };
+    if let Some((named, ..)) = names.keyspace(keyspace) {
+        names
+            .keyspace_name(part_for(names, named, key)?)
+            .clone_into(keyspace);
+    }
+    Ok(None)
+}
+
+/// A stream is of one keyspace, and leaves out no part without being told to.
+pub(in crate::service) fn route_changes(
+    names: &Names,
+    request: &mut v1::ChangesRequest,
+) -> Result<(), Failure> {
+    let Some((whole, ..)) = names.keyspace(&request.keyspace) else {
+        return Ok(());
+    };
+    let is_whole = names.parts(whole).next().is_some();
+    let first = if is_whole {
+        names.part_for(whole, &request.key_prefix)
+    } else {
+        whole
+    };
+    let below = names.parts(whole);
+    let below =
+        below.filter(|(part, prefix)| *part != first && prefix.starts_with(&request.key_prefix));
+    let below: Vec<&str> = below.map(|(part, _)| names.keyspace_name(part)).collect();
+    names.keyspace_name(first).clone_into(&mut request.keyspace);
+    if below.is_empty() || request.without_parts {
+        return Ok(());
+    }
+    let message = format!(
+        "some of these keys are stored in parts, and each part has its own change stream; follow \
+         {} by name, and set `without_parts` to follow the remaining keys",
+        below.join(", ")
+    );
+    Err(Failure::invalid("keyspace", message))
+}
+
+fn route_scan(names: &Names, scan: &mut v1::ScanRequest) -> Result<Option<Stretch>, Failure> {
+    let named = names.keyspace(&scan.keyspace).map(|(id, ..)| id);
+    let Some(whole) = named.filter(|id| names.parts(*id).next().is_some()) else {
+        return Ok(None);
+    };
+    let first = names.part_for(whole, &scan.key_prefix);
+    let below = names
+        .parts(whole)
+        .filter(|(part, prefix)| *part != first && prefix.starts_with(&scan.key_prefix));
+    let all: Vec<KeyspaceId> = std::iter::once(first)
+        .chain(below.map(|(part, _)| part))
+        .collect();
+    let (at, token) = match scan.page_token[..] {
+        [] => (0, Bytes::new()),
+        [TOKEN_VERSION, at, ..] if usize::from(at) < all.len() => (at, scan.page_token.slice(2..)),
+        _ => return Err(Failure::page_token()),
+    };
+    names
+        .keyspace_name(all[usize::from(at)])
+        .clone_into(&mut scan.keyspace);
+    scan.page_token = token;
+    Ok(Some(Stretch { at, all: all.len() }))
+}
+
+impl Stretch {
+    /// Makes a page of one keyspace one of the whole scan.
+    pub(super) fn go_on(self, page: &mut v1::ScanReply) {
+        page.read_permille = (u32::from(self.at) * 1000 + page.read_permille) / self.all as u32;
+        let next = usize::from(self.at) + usize::from(page.next_page_token.is_empty());
+        if next < self.all {
+            page.next_page_token = [&[TOKEN_VERSION, next as u8], &page.next_page_token[..]]
+                .concat()
+                .into();
+        }
+    }
+}

@@ -1,0 +1,436 @@
+//! The one way to data. Each call of `hansa.v1.Kv`, whether it came by itself, over a `Pipe` or as JSON over HTTP, is the body of
+//! a `Pipe`'s request and passes [`Edge::serve`], so that what holds for every request stands there once.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::request::Level;
+use hansa_proto::v1;
+use hansa_proto::v1::pipe_reply::Body as Reply;
+use hansa_proto::v1::pipe_request::Body as Ask;
+use tokio::time::timeout;
+
+use super::needs::each_need;
+use super::slow::Answered;
+use super::{parts, repeated};
+use crate::access::{Asker, Credentials, Need, Verb};
+use crate::failure::Failure;
+use crate::limits::MEET_WITHIN;
+use crate::metrics::WAITS;
+use crate::service::Edge;
+use crate::service::kv::{BatchRoom, Within};
+use crate::service::security::audited::{Ending, outcome};
+use crate::service::streams::changes;
+use crate::traces::Traced;
+use crate::wire;
+use crate::wire::request_ids::is_said;
+
+/// How a request came.
+pub(crate) struct Asked<'a> {
+    /// What its asker has shown.
+    pub(crate) shown: &'a Credentials,
+    /// Time that the transport leaves for it.
+    pub(crate) within: Within,
+    /// The trace context that came beside it.
+    pub(crate) traceparent: Option<&'a str>,
+    /// What the batches of its `Pipe` share; `None` where it came by itself.
+    pub(crate) batch_room: Option<&'a BatchRoom>,
+}
+
+impl<'a> Asked<'a> {
+    /// By itself, over a transport that names no time for it.
+    pub(crate) fn alone(shown: &'a Credentials, traceparent: Option<&'a str>) -> Asked<'a> {
+        Asked {
+            shown,
+            within: None,
+            traceparent,
+            batch_room: None,
+        }
+    }
+}
+
+impl Edge {
+    /// Serves a request.
+    pub(crate) async fn serve(
+        self: &Arc<Edge>,
+        mut body: Ask,
+        asked: Asked<'_>,
+    ) -> Result<Reply, Failure> {
+        changes::allow_for_waiting(&mut body);
+        let options = repeated::options(&mut body);
+        if asked.batch_room.is_none() {
+            self.place(options);
+        }
+        let options = options.clone();
+        let room = asked.batch_room.unwrap_or(self.batch_room());
+        let asker = self.identify(asked.shown).await;
+        let names = self.names();
+        let stretch = parts::route(&names, &mut body);
+        let (command, keyspace) = about(&body);
+        let id = names.keyspace(keyspace).map(|(id, ..)| id);
+        let default = id.map(|id| match &body {
+            Ask::BatchGet(batch) => self.default_of_batch(id, batch),
+            Ask::Put(_) | Ask::Delete(_) | Ask::Atomic(_)
+                if let Ok(target) = self.target(keyspace) =>
+            {
+                target.write_level()
+            }
+            _ => self.default_levels().of(id),
+        });
+        let level = level_name(command, default, options.as_ref());
+        let mut within = asked.within;
+        let served = async {
+            let wishes = options.as_ref().map_or(&[][..], |it| &it.wishes);
+            each_need(&names, (id, &body), (level, wishes), |need| {
+                self.permit(&asker, need)
+            })?;
+            asker.spend(self.driver.now().monotonic)?;
+            let known = known_etag(&body, options.as_ref())?;
+            let (stretch, hides_total) = (stretch?, self.hides_total(&asker, id, &body));
+            if level == "strong" {
+                self.met(repeated::options(&mut body), &mut within).await;
+            }
+            let mut reply = match body {
+                // Boxed, or every request would have room for it.
+                Ask::Changes(_) | Ask::Pull(_) | Ask::Consumers(_) | Ask::Overlap(_) => {
+                    Box::pin(self.call_long(&asker, (id, level), body, &asked)).await?
+                }
+                _ => self.call_in(id, body, within, room).await?,
+            };
+            match (&mut reply, stretch) {
+                (Reply::Scan(page), Some(stretch)) => stretch.go_on(page),
+                (Reply::Update(update), _) if hides_total => update.total = None,
+                (Reply::Get(row), _) if known == Some(&row.etag) => row.content = None,
+                _ => {}
+            }
+            Ok(reply)
+        };
+        // Handed on by value, the future would lie twice in each that wraps it, and all of that be copied for every request.
+        let served = pin!(served);
+        let counted = self.counted(
+            (command, id, level),
+            options.as_ref(),
+            asked.traceparent,
+            served,
+        );
+        let ending = Ending::of(|outcome| self.count(&asker, command, id, outcome));
+        let result = asker.caller.asks(counted).await;
+        ending.with(&result);
+        result
+    }
+
+    /// Whether the reply to an update would tell a value to who may not get it.
+    fn hides_total(&self, asker: &Asker, id: Option<KeyspaceId>, body: &Ask) -> bool {
+        let (Ask::Update(update), Some(id)) = (body, id) else {
+            return false;
+        };
+        self.permit(asker, Need::to(Verb::Get).of(id, &update.key))
+            .is_err()
+    }
+
+    /// A call that may take long: what its asker may is looked at once more before it is answered.
+    async fn call_long(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        (id, level): (Option<KeyspaceId>, &str),
+        body: Ask,
+        asked: &Asked<'_>,
+    ) -> Result<Reply, Failure> {
+        let within = asked.within;
+        let reply = match body.clone() {
+            // It may have changed something by then.
+            Ask::Consumers(it) => {
+                return self
+                    .consumers(asker, it, within)
+                    .await
+                    .map(Reply::Consumers);
+            }
+            Ask::Overlap(it) => Reply::Overlap(self.overlap(asker, it, within).await?),
+            body => self.call_in(id, body, within, self.batch_room()).await?,
+        };
+        let asker = self.identify(asked.shown).await;
+        each_need(&self.names(), (id, &body), (level, &[]), |need| {
+            self.permit(&asker, need)
+        })?;
+        Ok(reply)
+    }
+
+    /// A call about a keyspace, whose values may be encrypted.
+    async fn call_in(
+        &self,
+        id: Option<KeyspaceId>,
+        body: Ask,
+        within: Within,
+        room: &BatchRoom,
+    ) -> Result<Reply, Failure> {
+        match id.filter(|id| self.encrypts(*id)) {
+            // Boxed, or every request would have room for it.
+            Some(id) => Box::pin(self.call_encrypted(id, body, within, room)).await,
+            None => self.call(body, within, room).await,
+        }
+    }
+
+    /// A call whose values are under their subjects' keys. Finding those counts against its deadline.
+    async fn call_encrypted(
+        &self,
+        id: KeyspaceId,
+        mut body: Ask,
+        mut within: Within,
+        room: &BatchRoom,
+    ) -> Result<Reply, Failure> {
+        let (began, given) = (Instant::now(), repeated::options(&mut body).as_ref());
+        let deadline = self.after(wire::budget(given.map_or(0, |it| it.deadline_ms), within)?);
+        self.encrypt_request(id, &mut body, deadline).await?;
+        spend(began.elapsed(), repeated::options(&mut body), &mut within);
+        let mut reply = self.call(body.clone(), within, room).await?;
+        self.decrypt_reply(id, (&body, &mut reply), deadline)
+            .await?;
+        Ok(reply)
+    }
+
+    async fn call(&self, body: Ask, within: Within, room: &BatchRoom) -> Result<Reply, Failure> {
+        Ok(match body {
+            Ask::Get(request) => Reply::Get(self.get(request, within).await?),
+            Ask::Put(request) => Reply::Put(self.put(request, within).await?),
+            Ask::Delete(request) => Reply::Delete(self.delete(request, within).await?),
+            Ask::CompareAndSet(request) => {
+                Reply::CompareAndSet(self.compare_and_set(request, within).await?)
+            }
+            Ask::Update(request) => Reply::Update(self.update(request, within).await?),
+            Ask::Atomic(request) => Reply::Atomic(self.atomic(request, within).await?),
+            Ask::Scan(request) => Reply::Scan(self.scan(request, within).await?),
+            Ask::BatchGet(request) => Reply::BatchGet(self.batch_get(request, within, room).await?),
+            Ask::Members(request) => Reply::Members(self.members(request, within).await?),
+            Ask::Changes(request) => Reply::Changes(Box::pin(self.changes(request, within)).await?),
+            Ask::Pull(request) => Reply::Pull(Box::pin(self.pull(request, within)).await?),
+            Ask::Ack(request) => Reply::Ack(self.ack(request)?),
+            Ask::Consumers(_) | Ask::Overlap(_) => {
+                return Err(Failure::internal(
+                    "internal error: the request was dispatched without the caller's identity",
+                ));
+            }
+        })
+    }
+
+    /// Runs one client request and counts its outcome. `header` is the trace context that came beside it.
+    async fn counted(
+        &self,
+        (command, id, level): (&'static str, Option<KeyspaceId>, &'static str),
+        options: Option<&v1::RequestOptions>,
+        header: Option<&str>,
+        request: impl Future<Output = Result<Reply, Failure>>,
+    ) -> Result<Reply, Failure> {
+        let names = self.names();
+        let keyspace = id.map(|id| names.keyspace_name(id));
+        let named = options
+            .map(|it| it.traceparent.as_str())
+            .filter(|it| !it.is_empty());
+        let trace = self.requests.traces.context(named.or(header));
+        let began = Instant::now();
+        // Counted first: whoever drains the node sees it, or it sees that.
+        let _serving = Serving::begin(&self.requests.serving);
+        let result = match self.takes_clients() {
+            Err(closed) if !self.is_awaited(options) => Err(closed),
+            _ if self.is_witness(&names) => {
+                Err(Failure::closed("a witness and does not serve clients"))
+            }
+            _ => request.await,
+        };
+        let outcome = outcome(&result);
+        let header = result.as_ref().ok().and_then(header_of);
+        // Of several wishes one was granted.
+        let level = header.map_or(level, |it| word(it.level()));
+        let took = began.elapsed();
+        self.metrics.operation(id, (command, level), outcome, took);
+        if !WAITS.contains(&command) {
+            self.requests.slow.note(Answered {
+                keyspace,
+                command,
+                level,
+                outcome,
+                took,
+            });
+        }
+        if let Some(context) = trace {
+            let traced = Traced {
+                keyspace: keyspace.unwrap_or_default(),
+                command,
+                level,
+                outcome,
+                took,
+                header,
+            };
+            self.requests.traces.tell(&context, traced);
+        }
+        result
+    }
+
+    /// Looked at when a request comes, and by those that wait whenever the node closes.
+    pub(in crate::service) fn takes_clients(&self) -> Result<(), Failure> {
+        let closed = [
+            (&self.requests.stopping, "stopping"),
+            (&self.requests.drained, "drained"),
+        ];
+        let closed = closed.iter().find(|it| it.0.load(Ordering::SeqCst));
+        closed.map_or(Ok(()), |it| Err(Failure::closed(it.1)))
+    }
+
+    /// A node that has just started has yet to meet the others. Who asks it for a majority waits that long, and is not refused: for
+    /// half the time that it gives at most, which counts.
+    async fn met(&self, options: &mut Option<v1::RequestOptions>, within: &mut Within) {
+        let Some(left) = MEET_WITHIN.checked_sub(self.started.elapsed()) else {
+            return;
+        };
+        let deadline = options.iter().map(|it| it.deadline_ms).filter(|it| *it > 0);
+        let given = deadline.map(|it| Duration::from_millis(it.into()));
+        let most = given
+            .chain(*within)
+            .map(|it| it / 2)
+            .fold(left, Duration::min);
+        let mut driver = self.driver.clone();
+        let met =
+            async { while !driver.status().strong_available && driver.next_status().await {} };
+        let began = Instant::now();
+        // Who waited in vain is told by the core that there is no majority.
+        let _ = timeout(most, met).await;
+        spend(began.elapsed(), options, within);
+    }
+
+    /// Whether a request repeats one that this node took: perhaps nobody else can tell what became of that.
+    fn is_awaited(&self, options: Option<&v1::RequestOptions>) -> bool {
+        let id = options.and_then(|it| it.request_id.as_ref());
+        id.filter(|id| id.attempt > 0 && is_said(id))
+            .is_some_and(|id| id.first_node == self.names().node_name(self.node))
+    }
+}
+
+/// The version that the asker of a get has already.
+fn known_etag<'a>(
+    body: &Ask,
+    options: Option<&'a v1::RequestOptions>,
+) -> Result<Option<&'a Bytes>, Failure> {
+    let etag = options
+        .map(|it| &it.unless_etag)
+        .filter(|it| !it.is_empty());
+    if etag.is_some() && !matches!(body, Ask::Get(_)) {
+        let message =
+            "this option applies only to a get; use compare-and-set for a conditional write";
+        return Err(Failure::invalid("options.unless_etag", message));
+    }
+    Ok(etag)
+}
+
+/// Takes time that has passed off what a request gives.
+fn spend(time: Duration, options: &mut Option<v1::RequestOptions>, within: &mut Within) {
+    *within = within.map(|it| it.saturating_sub(time));
+    if let Some(options) = options.as_mut().filter(|it| it.deadline_ms > 0) {
+        options.deadline_ms = options
+            .deadline_ms
+            .saturating_sub(time.as_millis() as u32)
+            .max(1);
+    }
+}
+
+/// A request of a client, for as long as it is under way: it may also end by being dropped.
+struct Serving<'a>(&'a AtomicUsize);
+
+impl Serving<'_> {
+    fn begin(open: &AtomicUsize) -> Serving<'_> {
+        open.fetch_add(1, Ordering::SeqCst);
+        Serving(open)
+    }
+}
+
+impl Drop for Serving<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+/// Commands that read several rows as they are here: they have no level strong.
+const RANGES: [&str; 3] = ["scan", "members", "overlap"];
+
+/// Commands that do not go by a keyspace's default level.
+const STREAMS: [&str; 4] = ["changes", "pull", "ack", "consumers"];
+
+/// The level that a request asks for. It is counted under it where it is refused, else under the one that it reached.
+fn level_name(
+    command: &str,
+    default: Option<Level>,
+    options: Option<&v1::RequestOptions>,
+) -> &'static str {
+    let asked = options.map_or(Ok(v1::Level::Unspecified), |o| v1::Level::try_from(o.level));
+    match asked {
+        Ok(v1::Level::Unspecified) if command == "compare_and_set" => "strong",
+        Ok(v1::Level::Unspecified) if STREAMS.contains(&command) => "eventual",
+        Ok(v1::Level::Unspecified)
+            if default == Some(Level::Strong) && RANGES.contains(&command) =>
+        {
+            "session"
+        }
+        Ok(v1::Level::Unspecified) => default.map_or("unknown", Level::name),
+        Ok(level) => word(level),
+        Err(_) => "unknown",
+    }
+}
+
+/// The word for a level.
+fn word(level: v1::Level) -> &'static str {
+    match level {
+        v1::Level::Eventual => "eventual",
+        v1::Level::Session => "session",
+        v1::Level::Strong => "strong",
+        v1::Level::Bounded => "bounded",
+        v1::Level::Sla => "sla",
+        v1::Level::Stable => "stable",
+        v1::Level::Unspecified => "unknown",
+    }
+}
+
+/// What a request is counted under: its command and keyspace.
+fn about(body: &Ask) -> (&'static str, &str) {
+    match body {
+        Ask::Get(r) => ("get", &r.keyspace),
+        Ask::Put(r) => ("put", &r.keyspace),
+        Ask::Delete(r) => ("delete", &r.keyspace),
+        Ask::CompareAndSet(r) => ("compare_and_set", &r.keyspace),
+        Ask::Update(r) => ("update", &r.keyspace),
+        Ask::Atomic(r) => ("atomic", &r.keyspace),
+        Ask::Scan(r) => ("scan", &r.keyspace),
+        Ask::BatchGet(r) => ("batch_get", &r.keyspace),
+        Ask::Members(r) => ("members", &r.keyspace),
+        Ask::Changes(r) => ("changes", &r.keyspace),
+        Ask::Pull(r) => ("pull", &r.keyspace),
+        Ask::Ack(r) => ("ack", &r.keyspace),
+        Ask::Consumers(r) => match &r.action {
+            Some(v1::consumers_request::Action::Create(it)) => ("consumers", &it.keyspace),
+            _ => ("consumers", ""),
+        },
+        Ask::Overlap(r) => ("overlap", &r.keyspace),
+    }
+}
+
+/// What a reply is worth.
+fn header_of(reply: &Reply) -> Option<&v1::ReplyHeader> {
+    match reply {
+        Reply::Get(it) => it.header.as_ref(),
+        Reply::Put(it) => it.header.as_ref(),
+        Reply::Delete(it) => it.header.as_ref(),
+        Reply::CompareAndSet(it) => it.header.as_ref(),
+        Reply::Update(it) => it.header.as_ref(),
+        Reply::Atomic(it) => it.header.as_ref(),
+        Reply::Scan(it) => it.header.as_ref(),
+        Reply::BatchGet(it) => it.header.as_ref(),
+        Reply::Members(it) => it.header.as_ref(),
+        Reply::Changes(it) => it.header.as_ref(),
+        Reply::Pull(it) => it.header.as_ref(),
+        Reply::Ack(it) => it.header.as_ref(),
+        Reply::Consumers(it) => it.header.as_ref(),
+        Reply::Overlap(it) => it.header.as_ref(),
+        Reply::Hello(_) | Reply::Error(_) => None,
+    }
+}

@@ -1,0 +1,81 @@
+//! Slow requests are logged: what they were, never what they were about. A line a second at most, since when a disk or a link hangs
+//! all of them are slow.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::limits::{SLOW_LOG_INTERVAL, SLOW_REQUEST};
+
+/// When the last line was written, and how many slow requests had none since.
+#[derive(Debug, Default)]
+pub(crate) struct SlowLog(Mutex<(Option<Instant>, u64)>);
+
+/// What is said of a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Answered<'a> {
+    /// As the topology names it; `None` where it names none.
+    pub(crate) keyspace: Option<&'a str>,
+    pub(crate) command: &'static str,
+    pub(crate) level: &'static str,
+    pub(crate) outcome: &'static str,
+    pub(crate) took: Duration,
+}
+
+impl SlowLog {
+    /// Logs a request if it was slow and a line may be written.
+    pub(in crate::service) fn note(&self, request: Answered<'_>) {
+        if request.took < SLOW_REQUEST {
+            return;
+        }
+        let Some(unsaid) = self.may_say(Instant::now()) else {
+            return;
+        };
+        let Answered {
+            keyspace,
+            command,
+            level,
+            outcome,
+            took,
+        } = request;
+        let keyspace = keyspace.unwrap_or("unknown");
+        // In JSON `level` is how bad it is.
+        let consistency = level;
+        tracing::warn!(
+            keyspace,
+            command,
+            consistency,
+            outcome,
+            ?took,
+            unsaid,
+            "slow"
+        );
+    }
+
+    /// How many slow requests were not logged since the last line, if there may be one now; else this is one more of them.
+    fn may_say(&self, now: Instant) -> Option<u64> {
+        // A panic elsewhere leaves a whole pair.
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (last, unsaid) = &mut *state;
+        if last.is_some_and(|last| now.saturating_duration_since(last) < SLOW_LOG_INTERVAL) {
+            *unsaid += 1;
+            return None;
+        }
+        *last = Some(now);
+        Some(std::mem::take(unsaid))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn there_is_a_line_a_second_and_it_says_how_many_had_none() {
+        let (log, begun) = (SlowLog::default(), Instant::now());
+        let said = |after| log.may_say(begun + SLOW_LOG_INTERVAL * after / 4);
+        assert_eq!(
+            [0, 1, 3, 4, 5].map(said),
+            [Some(0), None, None, Some(2), None]
+        );
+    }
+}

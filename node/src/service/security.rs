@@ -1,0 +1,230 @@
+//! Access rules, auditing, encryption and erasure. This file has `Security.Residency` and `Security.Keys`.
+
+pub(super) mod audited;
+pub(super) mod documents;
+mod encrypted;
+mod erase;
+mod heard;
+mod rules;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use hansa_consistency::key::NodeId;
+use hansa_consistency::request::Reason;
+use hansa_proto::v1;
+
+use self::heard::Heard;
+use super::Edge;
+use crate::access::{Access, Asker, Need, Verb};
+use crate::audit::Audit;
+use crate::certs::Certs;
+use crate::failure::Failure;
+use crate::limits::SUBJECT_KEY_LEASE;
+use crate::metrics::Metrics;
+use crate::residency::{Border, Statement};
+use crate::settings::{Derived, LiveNames};
+use crate::store::Engine;
+use crate::store::keyring::{KeyInfo, Keyring, Rotation};
+use crate::subjects::Remembered;
+
+/// What protects a node; by default nothing.
+#[derive(Default)]
+pub(crate) struct Safeguards {
+    pub(crate) certs: Option<Arc<Certs>>,
+    /// Whether it speaks plain text with no other machine.
+    pub(crate) is_closed: bool,
+    /// Where its store is encrypted.
+    pub(crate) keys: Option<Arc<Keyring>>,
+    /// That of the store.
+    pub(crate) engine: Engine,
+    /// Whether it has no data and waits for a configuration that names it. By its file alone it would begin a cluster of its own.
+    pub(crate) is_joining: bool,
+}
+
+/// The part of an [`Edge`] that protects data and records access to it.
+pub(super) struct SecurityState {
+    safeguards: Safeguards,
+    access: Access,
+    /// Where there are certificates.
+    audit: Option<Audit>,
+    border: Derived<Border>,
+    heard: Heard,
+    subject_keys: Remembered,
+}
+
+impl SecurityState {
+    /// Opens the audit log and the access rules in `dir`.
+    pub(super) fn open(
+        dir: &Path,
+        names: &LiveNames,
+        node: NodeId,
+        metrics: &Arc<Metrics>,
+        safeguards: Safeguards,
+    ) -> SecurityState {
+        let audit = |_| Audit::new(dir, names.clone(), node, Arc::clone(metrics));
+        SecurityState {
+            audit: safeguards.certs.as_ref().map(audit),
+            access: Access::open(names.clone(), node, dir.join("access")),
+            border: Border::live(names, node, Arc::clone(metrics)),
+            safeguards,
+            heard: Heard::default(),
+            subject_keys: Remembered::default(),
+        }
+    }
+}
+
+impl Edge {
+    pub(super) fn safeguards(&self) -> &Safeguards {
+        &self.security.safeguards
+    }
+
+    pub(crate) fn access(&self) -> &Access {
+        &self.security.access
+    }
+
+    pub(crate) fn heard(&self) -> &Heard {
+        &self.security.heard
+    }
+
+    pub(crate) fn border(&self) -> Arc<Border> {
+        self.security.border.get()
+    }
+
+    /// Removes expired subject keys from the cache, until the future is dropped.
+    pub(super) async fn sweep_subject_keys(&self) {
+        while self.security.safeguards.keys.is_some() {
+            tokio::time::sleep(SUBJECT_KEY_LEASE).await;
+            self.security
+                .subject_keys
+                .sweep(self.driver.now().monotonic);
+        }
+    }
+
+    pub(crate) async fn statement(
+        self: &Arc<Edge>,
+        challenge: u64,
+    ) -> Result<v1::ResidencyReply, Failure> {
+        let names = &self.names();
+        let view = self
+            .driver
+            .view()
+            .await
+            .map_err(|it| Failure::of(names.cluster(), it))?;
+        let keyspaces = self
+            .blocking(move |edge| edge.border().whereabouts(&*view))
+            .await?;
+        let at = self.driver.now().wall_ms / 1000;
+        let statement = Statement {
+            cluster: names.cluster_id().to_owned(),
+            node: names.node_name(self.node).to_owned(),
+            region: names.region_name(self.region()).to_owned(),
+            nodes: names.members().map(|(_, it)| it.name.clone()).collect(),
+            at,
+            since: at.saturating_sub(self.started.elapsed().as_secs()),
+            challenge: format!("{challenge:016x}"),
+            keyspaces: keyspaces
+                .map_err(|it| Failure::refused(Reason::StoreFailed, it.to_string()))?,
+        };
+        let statement =
+            serde_json::to_string(&statement).map_err(|it| Failure::internal(it.to_string()))?;
+        let identity = self
+            .security
+            .safeguards
+            .certs
+            .as_ref()
+            .and_then(|it| it.identity());
+        let signed = identity.map(|it| it.sign(&statement)).transpose();
+        let signed = signed
+            .map_err(|it| Failure::internal(it.to_string()))?
+            .unwrap_or_default();
+        Ok(v1::ResidencyReply {
+            statement,
+            certificates: signed.certificates.into_iter().map(Into::into).collect(),
+            signature: signed.bytes.into(),
+        })
+    }
+
+    pub(crate) async fn data_keys(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        request: &v1::KeysRequest,
+    ) -> Result<v1::KeysReply, Failure> {
+        let names = self.names();
+        let rotate = v1::Rotate::try_from(request.rotate).map_err(|_| {
+            Failure::invalid("rotate", "the value is not a known key rotation mode")
+        })?;
+        match (rotate, request.keyspace.as_str()) {
+            (v1::Rotate::Unspecified, "") => {}
+            (v1::Rotate::Plain, "") => self.rotate(asker, Rotation::Plain).await?,
+            (v1::Rotate::New, "") => self.rotate(asker, Rotation::All).await?,
+            (v1::Rotate::New, name) => {
+                self.rotate(asker, Rotation::Keyspace(self.target(name)?.id))
+                    .await?
+            }
+            _ => {
+                return Err(Failure::invalid(
+                    "keyspace",
+                    "a keyspace can be specified only when rotating to a new key; omit the \
+                     keyspace",
+                ));
+            }
+        }
+        let Some(keys) = self.security.safeguards.keys.clone() else {
+            return Ok(v1::KeysReply::default());
+        };
+        let provider = keys.provider().to_string();
+        let overview = self.blocking(move |_| keys.overview()).await?;
+        let key = |it: &KeyInfo| v1::DataKey {
+            id: it.id,
+            keyspace: it
+                .keyspace
+                .map_or("", |id| names.keyspace_name(id))
+                .to_owned(),
+            made_at_s: it.made_at,
+            current: it.is_current,
+        };
+        Ok(v1::KeysReply {
+            provider,
+            encrypts: !overview.plain,
+            rewriting: overview.rewrite_due,
+            keys: overview.keys.iter().map(key).collect(),
+        })
+    }
+
+    async fn rotate(self: &Arc<Edge>, asker: &Asker, rotation: Rotation) -> Result<(), Failure> {
+        self.require(asker, "rotate_keys", Need::to(Verb::Operate))?;
+        let refused = |why: &str| Err(Failure::invalid("rotate", why));
+        let Some(keys) = self.security.safeguards.keys.clone() else {
+            return refused(
+                "encryption at rest is not enabled on this node; set `keys` in its settings and \
+                 restart it",
+            );
+        };
+        if !self.security.safeguards.engine.rewrites() {
+            return refused(
+                "key rotation requires the fjall storage engine, because only fjall rewrites \
+                 existing records; restart this node with an empty data directory instead",
+            );
+        }
+        let (keyspace, about) = match rotation {
+            Rotation::Plain if self.names().is_home(self.region()) => {
+                return refused(
+                    "cannot turn off encryption at rest, because this region stores the keys of \
+                     data subjects and an erased key could be recovered from an unencrypted disk",
+                );
+            }
+            Rotation::Plain => (None, "plain"),
+            Rotation::All => (None, "new"),
+            Rotation::Keyspace(id) => (Some(id), "new"),
+        };
+        let rotated = async {
+            let rotated = self.blocking(move |_| keys.rotate(rotation)).await?;
+            rotated.map_err(|error| {
+                Failure::key_unreachable(format!("{error}; the existing keys remain in use"))
+            })
+        };
+        self.recorded(asker, ("rotate_keys", keyspace, about.to_owned()), rotated)
+            .await
+    }
+}

@@ -1,0 +1,331 @@
+//! What goes into the audit log, and when; and `Security.Audit`, which reads it.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use hansa_consistency::key::{KeyspaceId, NodeId};
+use hansa_consistency::request::{Applied, Reason};
+use hansa_proto::v1;
+use tokio::time::sleep;
+
+use crate::access::Asker;
+use crate::audit::{Call, Event, Head, timestamp};
+use crate::cipher::{fingerprint, sha256};
+use crate::failure::Failure;
+use crate::limits::{AUDIT_INTERVAL, WITNESS_INTERVAL};
+use crate::mutant::{DiskMutant, DiskRules};
+use crate::service::Edge;
+
+/// `ok`, or the reason of a refusal.
+pub(crate) fn outcome<T>(result: &Result<T, Failure>) -> &'static str {
+    result
+        .as_ref()
+        .map_or_else(|failure| failure.reason, |_| "ok")
+}
+
+/// Tells the outcome of a request once, also when its caller hangs up: a write may be applied all the same.
+pub(crate) struct Ending<F: Fn(&'static str)> {
+    tell: F,
+    outcome: &'static str,
+}
+
+impl<F: Fn(&'static str)> Ending<F> {
+    pub(crate) fn of(tell: F) -> Ending<F> {
+        Ending {
+            tell,
+            outcome: "abandoned",
+        }
+    }
+
+    pub(crate) fn with<T>(mut self, result: &Result<T, Failure>) {
+        self.outcome = outcome(result);
+    }
+}
+
+impl<F: Fn(&'static str)> Drop for Ending<F> {
+    fn drop(&mut self) {
+        (self.tell)(self.outcome);
+    }
+}
+
+fn call(
+    asker: &Asker,
+    did: &'static str,
+    keyspace: Option<KeyspaceId>,
+    outcome: &'static str,
+) -> Call {
+    Call {
+        who: Arc::clone(&asker.name),
+        from: asker.region,
+        did,
+        keyspace,
+        outcome,
+    }
+}
+
+impl Edge {
+    /// Counts a call.
+    pub(crate) fn count(
+        &self,
+        asker: &Asker,
+        did: &'static str,
+        keyspace: Option<KeyspaceId>,
+        outcome: &'static str,
+    ) {
+        if let Some(audit) = &self.security.audit {
+            audit.count(call(asker, did, keyspace, outcome));
+        }
+    }
+
+    /// Does an operator's work between two durable lines. So nothing is done that the log does not have, also when the node ends
+    /// in the middle or the caller hangs up. `about` is no client's own text.
+    pub(in crate::service) async fn recorded<T>(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        (did, keyspace, about): (&'static str, Option<KeyspaceId>, String),
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let Some(audit) = &self.security.audit else {
+            return work.await;
+        };
+        let line = |outcome| {
+            vec![Event {
+                about: Some(about.clone()),
+                ..audit.event(&call(asker, did, keyspace, outcome))
+            }]
+        };
+        let begun = self.write_audit(line("begun")).await;
+        if !DiskRules::of_process().broken(DiskMutant::AuditNotAwaited) {
+            begun?;
+        }
+        let result = work.await;
+        self.write_audit(line(outcome(&result)))
+            .await
+            .map_err(|mut failure| {
+                failure.applied = Applied::Maybe;
+                failure
+            })?;
+        result
+    }
+
+    async fn write_audit(self: &Arc<Edge>, events: Vec<Event>) -> Result<(), Failure> {
+        let written = self.blocking(|edge| {
+            edge.security
+                .audit
+                .as_ref()
+                .map_or(Ok(()), |it| it.write(events))
+        });
+        written.await?.map_err(|error| {
+            let message = format!(
+                "cannot write this node's audit log: {error}; free disk space on this node, or \
+                 send the request to another node"
+            );
+            Failure::refused(Reason::StoreFailed, message)
+        })
+    }
+
+    /// Writes what was counted and what has changed, again and again, until the future is dropped.
+    pub(in crate::service) async fn keep_audit(self: Arc<Edge>) {
+        let (mut written, mut witnessed) = (Vec::new(), Instant::now());
+        while self.security.audit.is_some() {
+            let facts = self.facts();
+            let news = facts.iter().filter(|it| !written.contains(*it));
+            let mut events: Vec<Event> = news
+                .map(|(did, about)| Event::new(did, Some(about.clone())))
+                .collect();
+            if witnessed.elapsed() >= WITNESS_INTERVAL {
+                witnessed = Instant::now();
+                events.extend(self.witnessed());
+            }
+            // A failure is logged and counted, and all is said again.
+            if self.write_audit(events).await.is_ok() {
+                written = facts;
+            }
+            sleep(AUDIT_INTERVAL).await;
+        }
+    }
+
+    /// The last lines of a start.
+    pub(crate) async fn finish_audit(self: &Arc<Edge>) {
+        let mut events = self.witnessed();
+        events.push(Event::new("stop", None));
+        // As above.
+        let _ = self.write_audit(events).await;
+    }
+
+    /// What has a line whenever it changes.
+    fn facts(&self) -> Vec<(&'static str, String)> {
+        let refused = Some(self.border().refused()).filter(|it| *it > 0);
+        let identity = self
+            .security
+            .safeguards
+            .certs
+            .as_ref()
+            .and_then(|it| it.identity());
+        let certificate = identity.and_then(|it| {
+            let until = timestamp(it.ends_at.unsigned_abs());
+            Some(format!("{}, until {until}", fingerprint(it.certificate())?))
+        });
+        let names = self.names();
+        let configuration = names.configuration().map(|it| {
+            let sum = sha256(&it.description);
+            format!("epoch {}, sha256 {sum}", names.epoch())
+        });
+        let facts = [
+            (
+                "start",
+                Some(format!("version {}", env!("CARGO_PKG_VERSION"))),
+            ),
+            ("use_certificate", certificate),
+            ("use_configuration", configuration),
+            (
+                "use_access",
+                self.security
+                    .access
+                    .version()
+                    .map(|it| format!("version {it}")),
+            ),
+            (
+                "refuse_at_border",
+                refused.map(|it| format!("{it} messages since the start")),
+            ),
+        ];
+        facts
+            .into_iter()
+            .filter_map(|(did, about)| Some((did, about?)))
+            .collect()
+    }
+
+    /// Where the logs end of the other nodes of this region, and of those that are alone in theirs: a hash tells nothing.
+    fn witnessed(&self) -> Vec<Event> {
+        let names = self.names();
+        let regions = names.topology().regions.iter();
+        let near = regions.filter(|(region, nodes)| **region == self.region() || nodes.len() == 1);
+        near.flat_map(|(_, nodes)| nodes)
+            .filter_map(|node: &NodeId| {
+                let known = self
+                    .security
+                    .heard
+                    .of(*node)
+                    .filter(|it| it.audit_line > 0)?;
+                Some(Event::witness(
+                    names.node_name(*node),
+                    Head {
+                        n: known.audit_line,
+                        hash: known.audit_hash,
+                    },
+                ))
+            })
+            .collect()
+    }
+
+    pub(crate) async fn audit_page(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        request: v1::AuditRequest,
+    ) -> Result<v1::AuditReply, Failure> {
+        if asker.region != self.region() {
+            let refused = Failure::residency(
+                "this node's audit log",
+                vec![self.names().region_name(self.region()).to_owned()],
+            );
+            self.count(asker, "audit", None, refused.reason);
+            return Err(refused);
+        }
+        if request.file == 0 {
+            // What was counted up to now belongs into it. A full disk keeps nobody from reading.
+            let _ = self.write_audit(Vec::new()).await;
+        }
+        let from = (request.file, request.offset_bytes);
+        let page = self
+            .blocking(move |edge| edge.security.audit.as_ref().map(|it| it.page(from)))
+            .await?;
+        let page = page.ok_or_else(|| {
+            Failure::not_served(
+                "this node has no audit log because it runs without certificates; see `hansa \
+                 certs --help` to set them up",
+            )
+        })?;
+        let (lines, (file, offset_bytes)) = page.map_err(|error| {
+            Failure::refused(
+                Reason::StoreFailed,
+                format!("cannot read the audit log: {error}"),
+            )
+        })?;
+        Ok(v1::AuditReply {
+            lines: lines.into(),
+            file,
+            offset_bytes,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::audit::Audit;
+    use crate::defaults::DefaultLevels;
+    use crate::grpc::tests::{ALONE, anybody, run};
+    use crate::traces::Traces;
+
+    #[test]
+    fn a_request_is_counted_once_also_when_its_caller_hangs_up() {
+        let told = std::cell::RefCell::new(Vec::new());
+        let ending = || Ending::of(|outcome| told.borrow_mut().push(outcome));
+        ending().with(&Ok(()));
+        drop(ending());
+        assert_eq!(*told.borrow(), ["ok", "abandoned"]);
+    }
+
+    #[test]
+    fn nothing_is_done_that_the_log_does_not_have() {
+        let is_left_undone = async || {
+            let (node, no_folder) = (run(ALONE).await, tempfile::NamedTempFile::new().unwrap());
+            let names = &node.edge.names();
+            let Edge {
+                node,
+                opened,
+                driver,
+                metrics,
+                ..
+            } = &*node.edge;
+            let defaults = DefaultLevels::open(
+                Arc::clone(names),
+                no_folder.path().join("x"),
+                Default::default,
+            );
+            let mut edge = Edge::new(
+                Arc::clone(names),
+                *node,
+                *opened,
+                driver.clone(),
+                Arc::clone(metrics),
+                defaults,
+                Traces::default(),
+            );
+            Arc::get_mut(&mut edge).unwrap().security.audit = Some(Audit::new(
+                no_folder.path(),
+                crate::settings::LiveNames::new(Arc::clone(names)),
+                *node,
+                Arc::clone(metrics),
+            ));
+            let (asker, mut is_done) = (
+                edge.security.access.identify(&anybody(), driver.now()),
+                false,
+            );
+            let work = async {
+                is_done = true;
+                Ok(())
+            };
+            let refused = edge
+                .recorded(&asker, ("drain", None, String::new()), work)
+                .await
+                .unwrap_err();
+            refused.applied == Applied::No && !is_done
+        };
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        crate::mutant::holds_unless(DiskMutant::AuditNotAwaited, || {
+            runtime.block_on(is_left_undone())
+        });
+    }
+}

@@ -1,0 +1,166 @@
+//! Access rules, and the default levels of format 1. Each is one strong register in
+//! [`KeyspaceId::SYSTEM`] with a version, which every node reads again and again, and of which it keeps the newest on its disk.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hansa_consistency::key::{KeyspaceId, Row};
+use hansa_consistency::register::Expect;
+use hansa_consistency::request::{Answer, Command, Found, Level, Reason};
+use tokio::time::{MissedTickBehavior, interval};
+
+use crate::driver::plain;
+use crate::failure::Failure;
+use crate::limits::{DEFAULT_LEVEL_ROUNDS, DEFAULT_LEVELS_INTERVAL, DEFAULT_LEVELS_OLDER};
+use crate::service::Edge;
+use crate::wire;
+
+/// One of them. Its default is version 0, before the first change.
+pub(crate) trait Document: Clone + Default + Send + Sync + 'static {
+    /// The register's key.
+    const KEY: &str;
+
+    fn version(&self) -> u64;
+
+    fn decode(bytes: &[u8]) -> Result<Self, String>;
+
+    fn encode(&self) -> Bytes;
+
+    /// The version that a node applies.
+    fn applied(edge: &Edge) -> u64;
+
+    /// The whole of that one. May wait for the disk.
+    fn known(edge: &Edge) -> Self;
+
+    /// Has a node apply it, unless it knows a newer one, and keep it on its disk.
+    fn take(&self, edge: &Edge) -> io::Result<()>;
+
+    /// Whether a node takes it on the word of one replica.
+    fn is_believed(&self, _: &Edge) -> bool {
+        true
+    }
+}
+
+impl Edge {
+    /// Looks again and again for a newer version, until the future is dropped.
+    pub(in crate::service) async fn keep_document<D: Document>(self: Arc<Edge>) {
+        let mut ticks = interval(DEFAULT_LEVELS_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut last, mut older) = (None, 0);
+        loop {
+            ticks.tick().await;
+            let looked = match self
+                .document::<D>(Level::Eventual, DEFAULT_LEVELS_INTERVAL)
+                .await
+            {
+                // As a rule a change that is on its way to where this was read.
+                Ok((found, _)) if found.version() < D::applied(&self) => {
+                    older += 1;
+                    match older % DEFAULT_LEVELS_OLDER {
+                        0 => self.write_back::<D>().await,
+                        _ => Ok(()),
+                    }
+                }
+                Ok((found, _)) => {
+                    older = 0;
+                    if found.is_believed(&self) {
+                        self.take_over(found).await;
+                    }
+                    Ok(())
+                }
+                Err(failure) => Err(failure),
+            };
+            // Whoever holds it may be away. What is wrong with it is told once.
+            if let Err(Failure { message, .. }) = looked
+                && last.as_ref() != Some(&message)
+            {
+                tracing::debug!(
+                    message,
+                    document = D::KEY,
+                    "cannot refresh a cluster-wide setting; retrying"
+                );
+                last = Some(message);
+            }
+        }
+    }
+
+    /// The register may have gone with the disks of all that held it: then it gets back what this node knows.
+    pub(crate) async fn write_back<D: Document>(self: &Arc<Edge>) -> Result<(), Failure> {
+        self.change_document::<D>(Ok).await.map(drop)
+    }
+
+    /// Replaces the newest version by what `change` makes of it. Other nodes apply that a moment later.
+    pub(in crate::service) async fn change_document<D: Document>(
+        self: &Arc<Edge>,
+        change: impl Fn(D) -> Result<D, Failure>,
+    ) -> Result<D, Failure> {
+        let within = wire::budget(0, None)?;
+        for _ in 0..DEFAULT_LEVEL_ROUNDS {
+            let (found, expect) = self.document::<D>(Level::Strong, within).await?;
+            let stored = found.version();
+            // Nodes take nothing older than what they know.
+            let next = change(match D::applied(self) > stored {
+                true => self.blocking(D::known).await?,
+                false => found,
+            })?;
+            if next.version() != stored {
+                let write = Command::CompareAndSet(row::<D>()?, expect, Some(next.encode()));
+                match self
+                    .ask(plain(write, Level::Strong, 0, self.after(within)))
+                    .await
+                {
+                    // Somebody else changed something meanwhile.
+                    Err(failure) if failure.is(Reason::ConditionFailed) => continue,
+                    written => drop(written?),
+                }
+            }
+            self.take_over(next.clone()).await;
+            return Ok(next);
+        }
+        let message = format!(
+            "`{}` keeps being changed by concurrent requests; nothing was changed, so try again",
+            D::KEY
+        );
+        Err(Failure::refused(Reason::Overloaded, message))
+    }
+
+    /// What the register holds, and what a change must find.
+    pub(crate) async fn document<D: Document>(
+        &self,
+        level: Level,
+        within: Duration,
+    ) -> Result<(D, Expect), Failure> {
+        let read = plain(Command::Get(row::<D>()?), level, 0, self.after(within));
+        match self.ask(read).await?.answer {
+            Answer::Read {
+                found: Found::Value(value),
+                etag,
+                ..
+            } => {
+                let found = D::decode(&value).map_err(|why| {
+                    Failure::internal(format!("cannot decode `{}`: {why}", D::KEY))
+                })?;
+                Ok((found, Expect::Etag(etag)))
+            }
+            _ => Ok((D::default(), Expect::Absent)),
+        }
+    }
+
+    /// Applies it; `false` when the disk did not take it, which is tried again with the next look.
+    pub(in crate::service) async fn take_over<D: Document>(self: &Arc<Edge>, document: D) -> bool {
+        let taken = self.blocking(move |edge| document.take(edge)).await;
+        if let Ok(Err(error)) = &taken {
+            tracing::warn!(%error, document = D::KEY, "cannot save the latest version of a \
+                 cluster-wide setting to disk; after a restart, this node may briefly use an \
+                 older version");
+        }
+        matches!(taken, Ok(Ok(())))
+    }
+}
+
+fn row<D: Document>() -> Result<Row, Failure> {
+    let row = Row::new(KeyspaceId::SYSTEM, 1, D::KEY.as_bytes(), b"", None);
+    row.map_err(|error| Failure::internal(error.to_string()))
+}

@@ -1,0 +1,393 @@
+//! Keyspaces that are `encrypted_by` subjects' keys: values are encrypted on their way in and decrypted on their way out, at a node
+//! of a home region. The core, other regions and backups see ciphertext. A value whose key is gone is not there.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use hansa_consistency::key::{KeyspaceId, Row};
+use hansa_consistency::limits::VALUE_BYTES_MAX;
+use hansa_consistency::register::Expect;
+use hansa_consistency::request::{Answer, Command, Found, Level, Reason};
+use hansa_proto::v1;
+use hansa_proto::v1::pipe_reply::Body as Reply;
+use hansa_proto::v1::pipe_request::Body as Ask;
+
+use crate::driver::plain;
+use crate::failure::Failure;
+use crate::limits::SUBJECTS_AT_ONCE;
+use crate::service::Edge;
+use crate::subjects::{ADDED_BYTES, SubjectKey, is_encrypted};
+use crate::wire;
+
+/// A row of a subject: its keyspace or the whole of that, its partition key and its sort key.
+pub(crate) type Name<'a> = (KeyspaceId, &'a [u8], &'a [u8]);
+
+/// The subject of a write, and all values in it with their sort keys.
+fn values(body: &mut Ask) -> Option<(&Bytes, Vec<(&Bytes, &mut Bytes)>)> {
+    use v1::atomic_change::Change;
+    use v1::{atomic_condition, compare_and_set_request};
+    match body {
+        Ask::Put(it) => Some((&it.key, vec![(&it.sort, &mut it.value)])),
+        Ask::CompareAndSet(it) => {
+            let expected = match &mut it.expect {
+                Some(compare_and_set_request::Expect::ExpectValue(value)) => Some(value),
+                _ => None,
+            };
+            let both = it.value.iter_mut().chain(expected);
+            Some((&it.key, both.map(|value| (&it.sort, value)).collect()))
+        }
+        Ask::Atomic(it) => {
+            let written = it.changes.iter_mut().filter_map(|it| match &mut it.change {
+                Some(Change::Put(value)) => Some((&it.sort, value)),
+                _ => None,
+            });
+            let expected = it
+                .conditions
+                .iter_mut()
+                .filter_map(|it| match &mut it.expect {
+                    Some(atomic_condition::Expect::Value(value)) => Some((&it.sort, value)),
+                    _ => None,
+                });
+            Some((&it.key, written.chain(expected).collect()))
+        }
+        Ask::Get(_)
+        | Ask::Delete(_)
+        | Ask::Update(_)
+        | Ask::Scan(_)
+        | Ask::BatchGet(_)
+        | Ask::Changes(_)
+        | Ask::Pull(_)
+        | Ask::Ack(_)
+        | Ask::Consumers(_)
+        | Ask::Overlap(_)
+        | Ask::Members(_) => None,
+    }
+}
+
+/// Decrypts what a row holds, in each of the messages that say so; whether anything is left.
+macro_rules! decrypt_row {
+    ($edge:expr, $message:ident, $row:expr, $name:expr, $deadline:expr) => {{
+        use v1::$message::Content;
+        $row.content = match $row.content.take() {
+            Some(Content::Value(value)) => {
+                let mut values = $edge.decrypt($name, vec![value], $deadline).await?;
+                values.pop().map(Content::Value)
+            }
+            Some(Content::Siblings(it)) => {
+                let values = $edge.decrypt($name, it.values, $deadline).await?;
+                (!values.is_empty()).then_some(Content::Siblings(v1::Siblings { values }))
+            }
+            other => other,
+        };
+        $row.content.is_some()
+    }};
+}
+
+fn unreachable(cause: Failure) -> Failure {
+    match cause.is(Reason::Overloaded) {
+        true => cause,
+        false => Failure::key_unreachable(format!(
+            "the home regions cannot read or create the data subject's encryption key right now \
+             ({}); retry later",
+            cause.reason
+        )),
+    }
+}
+
+impl Edge {
+    /// Whether values of a keyspace, or of one of its parts, are encrypted.
+    pub(in crate::service) fn encrypts(&self, id: KeyspaceId) -> bool {
+        let names = self.names();
+        let mut all = names.parts(id).map(|(part, _)| part).chain([id]);
+        all.any(|it| names.keys_of(it).is_some())
+    }
+
+    /// Encrypts the values of a request to this keyspace or part. A new subject gets a key.
+    pub(in crate::service) async fn encrypt_request(
+        &self,
+        id: KeyspaceId,
+        body: &mut Ask,
+        deadline: Duration,
+    ) -> Result<(), Failure> {
+        let written = values(body).filter(|(_, values)| !values.is_empty());
+        let Some((keys, (subject, values))) = self.names().keys_of(id).zip(written) else {
+            return Ok(());
+        };
+        let most = VALUE_BYTES_MAX - ADDED_BYTES;
+        if let Some(is) = values.iter().map(|(_, it)| it.len()).find(|it| *it > most) {
+            let message = format!(
+                "the value is {is} bytes long, but at most {most} bytes are allowed in a \
+                 keyspace that is encrypted by subject"
+            );
+            return Err(Failure::invalid("value", message));
+        }
+        let key = self
+            .key_to_write(&self.key_row(keys, subject)?, deadline)
+            .await
+            .map_err(unreachable)?;
+        for (sort, value) in values {
+            *value = key.encrypt((self.names().keyspace_name(id), sort), value);
+        }
+        Ok(())
+    }
+
+    /// Decrypts the values of the reply to a request.
+    pub(in crate::service) async fn decrypt_reply(
+        &self,
+        id: KeyspaceId,
+        (asked, reply): (&Ask, &mut Reply),
+        deadline: Duration,
+    ) -> Result<(), Failure> {
+        match (asked, reply) {
+            (Ask::Get(it), Reply::Get(row)) => {
+                row.found = decrypt_row!(self, get_reply, row, (id, &it.key, &it.sort), deadline);
+            }
+            (Ask::BatchGet(asked), Reply::BatchGet(batch)) => {
+                try_join_all(
+                    asked
+                        .keys
+                        .iter()
+                        .zip(&mut batch.rows)
+                        .map(|(it, row)| async move {
+                            row.found = decrypt_row!(
+                                self,
+                                batch_row,
+                                row,
+                                (id, &it.key, &it.sort),
+                                deadline
+                            );
+                            Ok::<_, Failure>(())
+                        }),
+                )
+                .await?;
+            }
+            (_, Reply::Scan(page)) => {
+                for rows in page.rows.chunks_mut(SUBJECTS_AT_ONCE) {
+                    try_join_all(rows.iter_mut().map(|row| async move {
+                        Ok::<_, Failure>(decrypt_row!(
+                            self,
+                            scan_row,
+                            row,
+                            (id, &row.key, &row.sort),
+                            deadline
+                        ))
+                    }))
+                    .await?;
+                }
+                page.rows.retain(|row| row.content.is_some());
+            }
+            (_, Reply::Changes(page)) => {
+                let changes = page.changes.iter_mut().collect();
+                self.decrypt_changes(id, changes, deadline).await?;
+            }
+            (Ask::Pull(request), Reply::Pull(page)) => {
+                let unsent = self.unsent(request, page);
+                let changes = page
+                    .deliveries
+                    .iter_mut()
+                    .filter_map(|it| it.change.as_mut());
+                let outcome = self.decrypt_changes(id, changes.collect(), deadline).await;
+                // A damaged value must use up its tries, or it would make every later pull fail.
+                if outcome
+                    .as_ref()
+                    .err()
+                    .is_none_or(|it| it.is(Reason::Damaged))
+                {
+                    unsent.keep();
+                }
+                outcome?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn decrypt_changes(
+        &self,
+        id: KeyspaceId,
+        mut changes: Vec<&mut v1::Change>,
+        deadline: Duration,
+    ) -> Result<(), Failure> {
+        for some in changes.chunks_mut(SUBJECTS_AT_ONCE) {
+            try_join_all(
+                some.iter_mut()
+                    .map(|it| self.decrypt_change(id, it, deadline)),
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// A version whose subject is erased says that the row holds nothing.
+    async fn decrypt_change(
+        &self,
+        id: KeyspaceId,
+        change: &mut v1::Change,
+        deadline: Duration,
+    ) -> Result<(), Failure> {
+        let is_left = match &mut change.content {
+            None => true,
+            Some(v1::change::Content::Bundle(bundle)) => {
+                let mut left = Vec::new();
+                for register in std::mem::take(&mut bundle.registers) {
+                    let name = (id, &change.key[..], &register.sort[..]);
+                    let value = self
+                        .decrypt(name, vec![register.value.clone()], deadline)
+                        .await?
+                        .pop();
+                    left.extend(value.map(|value| v1::BundleRegister { value, ..register }));
+                }
+                bundle.registers = left;
+                !bundle.registers.is_empty()
+            }
+            Some(_) => decrypt_row!(
+                self,
+                change,
+                change,
+                (id, &change.key, &change.sort),
+                deadline
+            ),
+        };
+        if !is_left {
+            change.content = None;
+            change.set_kind(v1::ChangeKind::Delete);
+        }
+        Ok(())
+    }
+
+    /// Those of a row's stored values that are not erased, as they were written.
+    pub(in crate::service) async fn decrypt(
+        &self,
+        (id, subject, sort): Name<'_>,
+        stored: Vec<Bytes>,
+        deadline: Duration,
+    ) -> Result<Vec<Bytes>, Failure> {
+        let names = self.names();
+        let id = names.part_for(id, subject);
+        let Some(keys) = names.keys_of(id) else {
+            return Ok(stored);
+        };
+        let foreign = || {
+            Failure::refused(
+                Reason::Damaged,
+                "the stored value cannot be decrypted because it was not encrypted for this row; \
+                 overwrite or delete the row",
+            )
+        };
+        if !stored.iter().all(|it| is_encrypted(it)) {
+            return Err(foreign());
+        }
+        let row = self.key_row(keys, subject)?;
+        let mut key = self.local_key(&row, deadline).await.map_err(unreachable)?;
+        // A value may be here before its key. That it is erased only a majority can say.
+        if !key
+            .as_ref()
+            .is_some_and(|key| stored.iter().all(|it| key.is_of(it)))
+        {
+            key = self
+                .read_key(&row, Level::Strong, deadline)
+                .await
+                .map_err(unreachable)?;
+        }
+        let Some(key) = key else {
+            return Ok(Vec::new());
+        };
+        let place = (names.keyspace_name(id), sort);
+        let left = stored.iter().filter(|it| key.is_of(it));
+        left.map(|it| key.decrypt(place, it).ok_or_else(foreign))
+            .collect()
+    }
+
+    /// The row of a subject's key.
+    pub(super) fn key_row(&self, keys: KeyspaceId, subject: &[u8]) -> Result<Row, Failure> {
+        wire::target(&self.names(), self.names().keyspace_name(keys))?.any_row(subject, b"", None)
+    }
+
+    async fn key_to_write(
+        &self,
+        row: &Row,
+        deadline: Duration,
+    ) -> Result<Arc<SubjectKey>, Failure> {
+        if let Some(key) = self.local_key(row, deadline).await? {
+            return Ok(key);
+        }
+        let fresh = SubjectKey::fresh();
+        let create = Command::CompareAndSet(row.clone(), Expect::Absent, Some(fresh.clone()));
+        match self.ask(plain(create, Level::Strong, 0, deadline)).await {
+            Ok(_) => key_of(&fresh),
+            Err(lost) if lost.is(Reason::ConditionFailed) => self
+                .read_key(row, Level::Strong, deadline)
+                .await?
+                .ok_or(lost),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Whether another cluster's row of a subject's key is to be merged in. A key that is here stays: it is in no backup, and
+    /// values would be lost with it.
+    pub(in crate::service) async fn takes_key(
+        &self,
+        row: &Row,
+        theirs: Option<&Bytes>,
+        deadline: Duration,
+    ) -> Result<bool, Failure> {
+        match (self.read_key(row, Level::Strong, deadline).await?, theirs) {
+            (Some(ours), Some(theirs)) if !ours.is_in(theirs) => Err(Failure::invalid(
+                "page",
+                "the page contains the key of a data subject that already has a different key in \
+                 this cluster; restore into an empty cluster, then export and import the data",
+            )),
+            (ours, _) => Ok(ours.is_none()),
+        }
+    }
+
+    /// A key as this region knows it.
+    async fn local_key(
+        &self,
+        row: &Row,
+        deadline: Duration,
+    ) -> Result<Option<Arc<SubjectKey>>, Failure> {
+        match self
+            .security
+            .subject_keys
+            .get(row, self.driver.now().monotonic)
+        {
+            Some(key) => Ok(Some(key)),
+            None => self.read_key(row, Level::Eventual, deadline).await,
+        }
+    }
+
+    async fn read_key(
+        &self,
+        row: &Row,
+        level: Level,
+        deadline: Duration,
+    ) -> Result<Option<Arc<SubjectKey>>, Failure> {
+        let began = self.driver.now().monotonic;
+        let key = match self
+            .ask(plain(Command::Get(row.clone()), level, 0, deadline))
+            .await?
+            .answer
+        {
+            Answer::Read {
+                found: Found::Value(bytes),
+                ..
+            } => Some(key_of(&bytes)?),
+            _ => None,
+        };
+        self.security.subject_keys.note(row, key.as_ref(), began);
+        Ok(key)
+    }
+}
+
+fn key_of(row: &[u8]) -> Result<Arc<SubjectKey>, Failure> {
+    let key = SubjectKey::of(row).map(Arc::new);
+    key.ok_or_else(|| {
+        Failure::refused(
+            Reason::Damaged,
+            "the data subject's row does not contain a valid encryption key",
+        )
+    })
+}

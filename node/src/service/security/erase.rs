@@ -1,0 +1,151 @@
+//! `Security.Erase`: the steps by which a subject's key is destroyed. `security.proto` has their order, `hansa erase` takes them.
+//!
+//! Every node of the home regions has to confirm, not a majority: one that lags would go on decrypting, and would encrypt new values
+//! under a key that nobody else has.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use hansa_consistency::key::{KeyspaceId, Row};
+use hansa_consistency::request::{Answer, Command, Level, Request};
+use hansa_proto::v1;
+
+use crate::access::{Asker, Need, Verb};
+use crate::driver::plain;
+use crate::failure::Failure;
+use crate::limits::SUBJECT_KEY_LEASE;
+use crate::service::Edge;
+use crate::wire;
+
+impl Edge {
+    pub(crate) async fn erase(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        request: v1::EraseRequest,
+        within: Option<Duration>,
+    ) -> Result<v1::EraseReply, Failure> {
+        let keys = self.target(&request.keys).map_err(|it| it.at("keys"))?.id;
+        if !self.names().holds_keys(keys) {
+            return Err(Failure::invalid(
+                "keys",
+                "this is not a keyspace of type keys; run `hansa keyspace list` to see each \
+                 keyspace's type",
+            ));
+        }
+        self.require(
+            asker,
+            "erase",
+            Need::to(Verb::Erase).of(keys, &request.subject),
+        )?;
+        let row = self
+            .key_row(keys, &request.subject)
+            .map_err(|it| it.at("subject"))?;
+        let deadline = self.after(wire::budget(0, within)?);
+        let mut reply = v1::EraseReply {
+            keyspaces: self.encrypted_by(keys, &request.subject),
+            wait_ms: SUBJECT_KEY_LEASE.as_millis() as u32,
+            ..v1::EraseReply::default()
+        };
+        let step = async {
+            match request.step() {
+                v1::EraseStep::Destroy => self
+                    .ask(plain(Command::Delete(row), Level::Strong, 0, deadline))
+                    .await
+                    .map(drop),
+                v1::EraseStep::Confirm => self.catch_up(row, deadline).await,
+                v1::EraseStep::DeleteRows => self.delete_rows(&request, &mut reply, within).await,
+                v1::EraseStep::Unspecified => {
+                    Err(Failure::invalid("step", "an erasure step is required"))
+                }
+            }
+        };
+        let about = format!(
+            "receipt {:016x}, {}",
+            request.receipt,
+            request.step().as_str_name()
+        );
+        self.recorded(asker, ("erase", Some(keys), about), step)
+            .await?;
+        Ok(reply)
+    }
+
+    /// The keyspaces and parts in which a subject's values are under its key.
+    fn encrypted_by(&self, keys: KeyspaceId, subject: &[u8]) -> Vec<String> {
+        let names = self.names();
+        let all = names.named_keyspaces();
+        let own = all.filter(|(id, it)| {
+            it.encrypted_by == Some(keys) && names.part_for(*id, subject) == *id
+        });
+        own.map(|(_, it)| it.name.clone()).collect()
+    }
+
+    /// Returns when reads here show the row as a majority has it. A strong read leaves what it found in its coordinator's own copy,
+    /// durably, before it is answered; that is not taken on trust.
+    async fn catch_up(&self, row: Row, deadline: Duration) -> Result<(), Failure> {
+        let read = |level| -> Request { plain(Command::Get(row.clone()), level, 0, deadline) };
+        let decided = self.ask(read(Level::Strong)).await?.answer;
+        // A node without a copy asks those that have one, which confirm for themselves.
+        if !self.holds(row.shard()) {
+            return Ok(());
+        }
+        match (decided, self.ask(read(Level::Eventual)).await?.answer) {
+            (Answer::Read { found: there, .. }, Answer::Read { found: here, .. })
+                if here == there =>
+            {
+                Ok(())
+            }
+            _ => Err(Failure::key_unreachable(
+                "this node's copy of the subject's key has not caught up with the majority yet; \
+                 retry the request",
+            )),
+        }
+    }
+
+    /// Deletes a page of the subject's rows in one keyspace.
+    async fn delete_rows(
+        &self,
+        request: &v1::EraseRequest,
+        reply: &mut v1::EraseReply,
+        within: Option<Duration>,
+    ) -> Result<(), Failure> {
+        if !reply.keyspaces.contains(&request.keyspace) {
+            return Err(Failure::invalid(
+                "keyspace",
+                "this keyspace does not hold the subject's encrypted rows; use one of the \
+                 keyspaces that the first step returned",
+            ));
+        }
+        let scan = v1::ScanRequest {
+            keyspace: request.keyspace.clone(),
+            key: request.subject.clone(),
+            page_token: request.page_token.clone(),
+            ..v1::ScanRequest::default()
+        };
+        let page = self.scan(scan, within).await?;
+        (reply.rows_deleted, reply.next_page_token) =
+            (page.rows.len() as u32, page.next_page_token);
+        // Not strong where it need not be: that would beat the first writes after the erasure, in regions that have not seen it.
+        let level = match self.target(&request.keyspace)?.is_strong_only() {
+            true => v1::Level::Strong,
+            false => v1::Level::Eventual,
+        };
+        let delete = |row: v1::ScanRow| v1::DeleteRequest {
+            keyspace: request.keyspace.clone(),
+            key: row.key,
+            sort: row.sort,
+            options: Some(v1::RequestOptions {
+                level: level.into(),
+                ..v1::RequestOptions::default()
+            }),
+            ..v1::DeleteRequest::default()
+        };
+        try_join_all(
+            page.rows
+                .into_iter()
+                .map(|row| self.delete(delete(row), within)),
+        )
+        .await
+        .map(drop)
+    }
+}

@@ -1,0 +1,71 @@
+//! What nodes tell each other of their access rules, audit logs, configuration versions and lost keyspaces.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use hansa_consistency::key::NodeId;
+use hansa_proto::v1::PeerKnown;
+
+use crate::service::Edge;
+
+/// Digits of a SHA-256.
+const HASH_DIGITS: usize = 64;
+
+/// What each peer said last.
+#[derive(Debug, Default)]
+pub(crate) struct Heard(Mutex<BTreeMap<NodeId, PeerKnown>>);
+
+impl Heard {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerKnown>> {
+        // A panic elsewhere leaves whole entries.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A peer has greeted: it may run another version now, or with other settings.
+    pub(crate) fn greeted(&self, peer: NodeId) {
+        self.lock()
+            .entry(peer)
+            .and_modify(|it| (it.closed, it.configuration_version) = (false, 0));
+    }
+
+    pub(crate) fn said(&self, peer: NodeId, known: PeerKnown) {
+        if known.audit_hash.len() <= HASH_DIGITS {
+            self.lock().insert(peer, known);
+        }
+    }
+
+    pub(crate) fn of(&self, peer: NodeId) -> Option<PeerKnown> {
+        self.lock().get(&peer).cloned()
+    }
+
+    /// The newest version of the access rules that any applies.
+    pub(super) fn newest_rules(&self) -> u64 {
+        self.lock()
+            .values()
+            .map(|it| it.access_version)
+            .max()
+            .unwrap_or(0)
+    }
+}
+
+impl Edge {
+    /// What this node tells.
+    pub(crate) fn known(&self) -> PeerKnown {
+        let head = self
+            .security
+            .audit
+            .as_ref()
+            .map(|it| it.head())
+            .unwrap_or_default();
+        let lost = self.driver.unrecoverable_shards().into_iter();
+        let lost: BTreeSet<u32> = lost.map(|it| u32::from(it.keyspace.0)).collect();
+        PeerKnown {
+            lost_keyspaces: lost.into_iter().collect(),
+            access_version: self.security.access.version().unwrap_or(0),
+            closed: self.security.safeguards.is_closed,
+            audit_line: head.n,
+            audit_hash: head.hash,
+            configuration_version: self.names().version(),
+        }
+    }
+}

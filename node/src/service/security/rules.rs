@@ -1,0 +1,198 @@
+//! `Security.Access` and `SetAccess`, and how a node comes to know the access rules.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use hansa_consistency::request::{Level, Reason};
+use hansa_proto::v1;
+use tokio::time::sleep;
+
+use super::documents::Document;
+use crate::access::{Asker, Denial, Rules};
+use crate::cipher::sha256;
+use crate::failure::Failure;
+use crate::limits::{ACCESS_ASKED_EVERY, DEFAULT_LEVELS_INTERVAL};
+use crate::service::Edge;
+use crate::wire;
+
+impl Document for Rules {
+    const KEY: &str = "access";
+
+    fn version(&self) -> u64 {
+        self.version
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Rules, String> {
+        Rules::from_json(bytes)
+    }
+
+    fn encode(&self) -> Bytes {
+        self.to_json().into()
+    }
+
+    fn applied(edge: &Edge) -> u64 {
+        edge.security.access.version().unwrap_or(0)
+    }
+
+    fn known(edge: &Edge) -> Rules {
+        edge.security.access.rules().unwrap_or_default()
+    }
+
+    fn take(&self, edge: &Edge) -> io::Result<()> {
+        edge.security.access.take(self)
+    }
+
+    /// A replica on a new disk may hold none, or old ones: who has nothing to compare them with asks a majority.
+    fn is_believed(&self, edge: &Edge) -> bool {
+        self.version > 0 && !edge.misses_rules()
+    }
+}
+
+fn reply(rules: &Rules) -> v1::AccessReply {
+    v1::AccessReply {
+        version: rules.version,
+        rules: rules.to_json(),
+    }
+}
+
+impl Edge {
+    /// Whether users are refused because the rules are not known.
+    pub(in crate::service) fn misses_rules(&self) -> bool {
+        self.security
+            .access
+            .are_missed(self.security.safeguards.certs.is_some())
+    }
+
+    /// Asks a majority whenever users depend on that, until the future is dropped.
+    pub(in crate::service) async fn keep_rules_confirmed(self: Arc<Edge>) {
+        loop {
+            let is_wanted = self.misses_rules()
+                || self
+                    .security
+                    .access
+                    .want_confirmation(self.driver.now().monotonic);
+            let failed = is_wanted && self.confirm_rules().await.is_err();
+            sleep(if failed {
+                ACCESS_ASKED_EVERY
+            } else {
+                DEFAULT_LEVELS_INTERVAL
+            })
+            .await;
+        }
+    }
+
+    /// Applies the newest rules that there are, durably. The staleness of a read here would not do: it grows while any one region
+    /// is away.
+    async fn confirm_rules(self: &Arc<Edge>) -> Result<(), Failure> {
+        let began = self.driver.now().monotonic;
+        let (found, _) = self
+            .document::<Rules>(Level::Strong, wire::budget(0, None)?)
+            .await?;
+        // The register may have gone with the disks of all that held it. Who knows better writes it back.
+        if self.misses_rules() && found.version < self.security.heard.newest_rules() {
+            return Err(Denial::Unknown.into());
+        }
+        let is_durable = self.take_over(found).await;
+        self.security.access.confirm(began);
+        let message = "this node is enforcing the current access rules but could not save them \
+                       to disk; after a restart, it may use older rules";
+        is_durable
+            .then_some(())
+            .ok_or_else(|| Failure::refused(Reason::StoreFailed, message))
+    }
+
+    pub(crate) async fn access_rules(
+        self: &Arc<Edge>,
+        request: v1::AccessRequest,
+    ) -> Result<v1::AccessReply, Failure> {
+        if request.newest || self.misses_rules() {
+            self.confirm_rules().await?;
+        }
+        Ok(reply(&Rules::known(self)))
+    }
+
+    pub(crate) async fn set_access(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        request: v1::SetAccessRequest,
+    ) -> Result<v1::AccessReply, Failure> {
+        let wrong = |why: String| Failure::invalid("rules", why);
+        let mut next = Rules::from_json(request.rules.as_bytes()).map_err(wrong)?;
+        let replaced = next.version;
+        next.version = replaced.saturating_add(1);
+        let change = |newest: Rules| -> Result<Rules, Failure> {
+            let now = newest.version;
+            if now != replaced {
+                let message = format!(
+                    "the access rules were changed concurrently and are now at version {now}; \
+                     review them before you try again"
+                );
+                return Err(Failure::refused(Reason::ConditionFailed, message));
+            }
+            self.check_rules_change(&newest, &next)?;
+            Ok(next.clone())
+        };
+        let about = format!(
+            "version {}, sha256 {}",
+            next.version,
+            sha256(next.to_json().as_bytes())
+        );
+        let changed = self.recorded(
+            asker,
+            ("set_access", None, about),
+            self.change_document(change),
+        );
+        Ok(reply(&changed.await?))
+    }
+
+    /// Checks whether `next` may replace the `current` rules.
+    fn check_rules_change(&self, current: &Rules, next: &Rules) -> Result<(), Failure> {
+        let names = self.names();
+        if let Some(problem) = next.problems_added_to(current, &names).first() {
+            return Err(Failure::invalid("rules", problem.to_string()));
+        }
+        let now = self.driver.now().wall_ms / 1000;
+        let locks_out = self.security.safeguards.certs.is_none()
+            && !next.need_no_root(&names, self.region(), now);
+        // A leaked token is worse than a lockout, which an operator can end by giving one node a certificate.
+        if locks_out && !next.only_revokes_tokens_of(current) {
+            let why = "without certificates there is no root user, so these rules would lock \
+                       everyone out of changing them; grant `access` to `anonymous` until a user \
+                       with a token has that permission; to revoke a leaked token regardless, \
+                       use `hansa access token` with --revoke";
+            return Err(Failure::invalid("rules", why));
+        }
+        match current.version {
+            0 => self.all_closed(),
+            _ => Ok(()),
+        }
+    }
+
+    /// The first rules need the word of every node that it knows rules and speaks no plain text with other machines: any other
+    /// would be an open door.
+    fn all_closed(&self) -> Result<(), Failure> {
+        let names = self.names();
+        let is_closed = |node| match node == self.node {
+            true => self.security.safeguards.is_closed,
+            false => self.security.heard.of(node).is_some_and(|it| it.closed),
+        };
+        let nodes = names.members();
+        let open: Vec<&str> = nodes
+            .filter(|(id, _)| !is_closed(*id))
+            .map(|(_, it)| it.name.as_str())
+            .collect();
+        if open.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::invalid(
+            "rules",
+            format!(
+                "these nodes have not confirmed that they can enforce access rules: {}; before \
+                 you apply the first rules, every node must run this version with certificates \
+                 and without `plain = \"accept\"`",
+                open.join(", ")
+            ),
+        ))
+    }
+}

@@ -1,0 +1,384 @@
+//! `Kv.Changes`: what changed since a cursor, and waiting if nothing did. `changes/wire` has its messages, `changes/gather` asks other
+//! nodes for shards that this one cannot serve.
+
+mod gather;
+mod stalled;
+mod wire;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hansa_consistency::changes::{ChangesError, Cursor, Filter, Kind, Page, RowChange};
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::key::{NodeId, Row, ShardId};
+use hansa_consistency::replica::Resolved;
+use hansa_consistency::request::{Command, Found, Level, Reason, Refusal};
+use hansa_proto::v1;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use self::wire::Asked;
+pub(in crate::service) use self::wire::allow_for_waiting;
+use crate::driver::{Tip, plain};
+use crate::failure::Failure;
+use crate::feed::{Feed, Feeds};
+use crate::limits::{CHANGES_CALLS_MAX, CHANGES_COVERED_WITHIN, CHANGES_READS_MAX};
+use crate::service::Edge;
+use crate::service::kv::Within;
+use crate::wire::Served;
+
+/// What the calls for changes of one node share.
+pub(crate) struct Following {
+    feeds: Feeds,
+    neighbours: gather::Neighbours,
+    calls: Semaphore,
+    /// Of those that read the store themselves.
+    reads: Arc<Semaphore>,
+    /// Rung when the node takes no more clients.
+    pub(crate) closing: Notify,
+}
+
+impl Default for Following {
+    fn default() -> Following {
+        Following {
+            feeds: Feeds::default(),
+            neighbours: gather::Neighbours::default(),
+            calls: Semaphore::new(CHANGES_CALLS_MAX),
+            reads: Arc::new(Semaphore::new(CHANGES_READS_MAX)),
+            closing: Notify::new(),
+        }
+    }
+}
+
+/// Where a call begins.
+#[derive(Clone)]
+enum Start {
+    Now,
+    Rows,
+    Time(Hlc),
+    Cursor(Cursor),
+}
+
+/// What a call wants.
+#[derive(Clone)]
+struct Wanted {
+    start: Start,
+    filter: Filter,
+    /// A row of the only partition key that is followed.
+    key: Option<Row>,
+    current_only: bool,
+    /// Until when it waits for a change; for this node to have what the cursor names; for anything.
+    waits_until: Instant,
+    covered_by: Instant,
+    deadline: Instant,
+}
+
+/// What came of one look at the feed.
+enum Look {
+    Page(Page, Arc<Tip>),
+    /// This node lacks something that the cursor names.
+    Behind(Cursor, Arc<Tip>),
+    /// There is no tip to begin at yet; these nodes hold it up.
+    NoTip(Vec<NodeId>),
+}
+
+impl Edge {
+    pub(crate) async fn changes(
+        &self,
+        request: v1::ChangesRequest,
+        within: Within,
+    ) -> Result<v1::ChangesReply, Failure> {
+        let (asked, wanted) = self.changes_wanted(&request, within)?;
+        let served = match self.read_here(&asked, wanted.clone()).await {
+            // Boxed, or every call that waits would have room for it.
+            Err(failure) if is_specific_to_node(&failure) => {
+                Box::pin(self.gather(&request, (&asked, &wanted), failure)).await
+            }
+            served => served,
+        };
+        self.count_if_stalled(&asked, &wanted.start, &served);
+        let served = served?;
+        let told = served.page.changes.len();
+        self.metrics.streams.told.inc_by(told as u64);
+        self.changes_reply(&asked, served)
+    }
+
+    async fn read_here(&self, asked: &Asked, mut wanted: Wanted) -> Result<Served, Failure> {
+        let _call = self.streams.following.calls.try_acquire().map_err(|_| {
+            let why = format!(
+                "this node is already serving the maximum of {CHANGES_CALLS_MAX} change stream \
+                 calls; retry later or send the request to another node"
+            );
+            Failure::refused(Reason::Overloaded, why)
+        })?;
+        let (feed, _waiting) = (self.feed(asked), self.metrics.streams.follower());
+        let (page, tip) = match &asked.strong_read {
+            Some(row) => Box::pin(self.strong_row(&feed, &mut wanted, row)).await?,
+            None => self.next_page(&feed, &mut wanted).await?,
+        };
+        Ok(self.served(asked, page, &tip))
+    }
+
+    fn feed(&self, asked: &Asked) -> Arc<Feed> {
+        let feeds = &self.streams.following.feeds;
+        feeds.of((asked.source, asked.ends), &self.driver)
+    }
+
+    fn served(&self, asked: &Asked, mut page: Page, tip: &Tip) -> Served {
+        for change in page.changes.iter_mut().filter(|_| asked.keys_only) {
+            change.found = Found::Nothing;
+        }
+        Served {
+            page,
+            staleness: tip.staleness(self.driver.now()),
+            waits_for: tip.resolved.waits_for.clone(),
+        }
+    }
+
+    /// The first page that has something to say, or an empty one when the wait is over.
+    async fn next_page(
+        &self,
+        feed: &Arc<Feed>,
+        wanted: &mut Wanted,
+    ) -> Result<(Page, Arc<Tip>), Failure> {
+        loop {
+            // Made before the look, so that nothing rings unheard.
+            let (moved, changed) = (
+                feed.moved.notified(),
+                feed.bell(wanted.key.as_ref()).notified(),
+            );
+            let closing = self.streams.following.closing.notified();
+            self.takes_clients()?;
+            let (now, look) = (Instant::now(), self.look(feed, wanted).await?);
+            let (bell, until) = match look {
+                Look::NoTip(nodes) if now >= wanted.deadline => return Err(self.no_tip(&nodes)),
+                Look::NoTip(_) => (moved, wanted.deadline),
+                Look::Behind(cursor, tip) if !tip.resolved.is_stable => {
+                    wanted.start = Start::Cursor(cursor);
+                    (moved, wanted.covered_by)
+                }
+                Look::Behind(cursor, tip) if now >= wanted.waits_until => {
+                    return Ok((Page::empty(cursor), tip));
+                }
+                Look::Behind(..) => (moved, wanted.waits_until),
+                Look::Page(mut page, tip) => {
+                    page.changes.retain(|it| it.current || !wanted.current_only);
+                    let has_read_rows = wanted.start.reads_rows();
+                    if page.has_news() || has_read_rows || now >= wanted.waits_until {
+                        return Ok((page, tip));
+                    }
+                    wanted.start = Start::Cursor(page.cursor);
+                    (changed, if page.more { now } else { wanted.waits_until })
+                }
+            };
+            let (bell, closing) = (pin!(bell), pin!(closing));
+            tokio::select! {
+                () = bell => {}
+                () = closing => {}
+                () = sleep_until(until) => {}
+            }
+        }
+    }
+
+    /// A row as a strong read shows it, and a cursor behind the entry that carries that version: so no older one follows.
+    async fn strong_row(
+        &self,
+        feed: &Arc<Feed>,
+        wanted: &mut Wanted,
+        row: &Row,
+    ) -> Result<(Page, Arc<Tip>), Failure> {
+        (wanted.start, wanted.waits_until) = (Start::Now, Instant::now());
+        let (mut page, mut tip) = self.next_page(feed, wanted).await?;
+        let deadline = self.after(wanted.deadline.saturating_duration_since(Instant::now()));
+        let read = self.ask(plain(Command::Get(row.clone()), Level::Strong, 0, deadline));
+        let read = read.await?;
+        let mut shown = RowChange::of_read(row, read.answer, &tip.resolved);
+        loop {
+            let moved = feed.moved.notified();
+            wanted.start = Start::Cursor(page.cursor);
+            (page, tip) = self.next_page(feed, wanted).await?;
+            // Etags compare as their versions do.
+            let newer = page.changes.drain(..).filter(|it| it.row == *row);
+            shown = newer.chain(shown).max_by(|a, b| a.etag.cmp(&b.etag));
+            if page.cursor.has_told(&read.context) {
+                break;
+            }
+            if !page.more {
+                timeout_at(wanted.deadline, moved)
+                    .await
+                    .map_err(|_| late())?;
+            }
+        }
+        let shown = shown.filter(|it| it.kind == Kind::Put);
+        page.changes.extend(shown.map(|it| RowChange {
+            kind: Kind::Row,
+            ..it
+        }));
+        page.seen.join(&read.context);
+        Ok((page, tip))
+    }
+
+    async fn look(&self, feed: &Arc<Feed>, wanted: &Wanted) -> Result<Look, Failure> {
+        let (newest, tail) = feed.look(wanted.start.cursor());
+        let Some(tip) = newest else {
+            return Ok(Look::NoTip(Vec::new()));
+        };
+        let tip = tip.map_err(|it| self.stream_failure(&wanted.filter, it))?;
+        let (resolved, filter) = (&tip.resolved, &wanted.filter);
+        if filter
+            .shards
+            .iter()
+            .any(|it| resolved.shards.binary_search(it).is_err())
+        {
+            let why = "this node does not have all of the requested shards; send the request to \
+                       another node";
+            return Err(Failure::refused(Reason::NotHere, why));
+        }
+        if resolved.is_strong {
+            self.check_strong_stream(resolved, filter)?;
+        }
+        let cursor = match &wanted.start {
+            // From a time that is not known, all history would be told.
+            Start::Now | Start::Rows | Start::Time(_)
+                if resolved.is_stable && resolved.times.is_empty() =>
+            {
+                return Ok(Look::NoTip(resolved.waits_for.clone()));
+            }
+            Start::Now => return Ok(Look::Page(Page::empty(Cursor::now(resolved)), tip)),
+            Start::Rows => Cursor::rows(resolved),
+            Start::Time(moment) => Cursor::at(resolved, *moment),
+            Start::Cursor(cursor) => match cursor.predates_store(resolved) {
+                Some(oldest) => return Err(self.too_old(oldest)),
+                None => cursor.clone(),
+            },
+        };
+        if let Some(pages) = tail {
+            let mut page = Page::empty(cursor);
+            pages.iter().for_each(|it| page.append(it, filter));
+            page.more = page.cursor.times != resolved.times;
+            return Ok(Look::Page(page, tip));
+        }
+        if !cursor.is_covered(resolved)
+            && (resolved.is_stable || Instant::now() < wanted.covered_by)
+        {
+            return Ok(Look::Behind(cursor, tip));
+        }
+        let page = self.read_store(Arc::clone(feed), (Arc::clone(&tip), cursor, filter.clone()));
+        let page = timeout_at(wanted.deadline, page)
+            .await
+            .map_err(|_| late())??;
+        Ok(Look::Page(page, tip))
+    }
+
+    /// Converts the refusal of a whole feed, and names the keyspace if it is lost.
+    fn stream_failure(&self, filter: &Filter, refusal: Refusal) -> Failure {
+        let refusal = match filter.shards.first() {
+            Some(shard) => self.name_lost_keyspace(shard.keyspace, refusal),
+            None => refusal,
+        };
+        Failure::of(self.names().cluster(), refusal)
+    }
+
+    /// Rejects a request at level strong if this node could miss newly chosen versions. An empty page would tell the reader that
+    /// nothing has changed.
+    fn check_strong_stream(&self, resolved: &Resolved, filter: &Filter) -> Result<(), Failure> {
+        let is_requested = |it: &ShardId| filter.shards.binary_search(it).is_ok();
+        if resolved.without_quorum().iter().any(is_requested) {
+            let why = "this node cannot reach a quorum, so it may be missing strong writes and \
+                       the last delivered version may be out of date; resume from the same \
+                       cursor in another region";
+            return Err(Failure::refused(Reason::QuorumUnreachable, why));
+        }
+        if !self.disk_answers() {
+            let why = "this node's disk is not responding, so it may be missing strong writes; \
+                       resume from the same cursor at another node";
+            return Err(Failure::refused(Reason::StoreFailed, why));
+        }
+        Ok(())
+    }
+
+    fn no_tip(&self, waits_for: &[NodeId]) -> Failure {
+        let names = self.names();
+        let nodes: Vec<&str> = waits_for.iter().map(|it| names.node_name(*it)).collect();
+        if nodes.is_empty() {
+            return late();
+        }
+        let why = format!(
+            "this node cannot determine the stable time until it hears from {}; retry later or \
+             read at level eventual",
+            nodes.join(", ")
+        );
+        Failure::refused(Reason::TooStale, why)
+    }
+
+    fn too_old(&self, oldest: Hlc) -> Failure {
+        let ago = Duration::from_millis(self.driver.now().wall_ms.saturating_sub(oldest.ms()));
+        Failure::cursor_too_old(oldest.ms() + 1, ago)
+    }
+
+    async fn read_store(
+        &self,
+        feed: Arc<Feed>,
+        (tip, cursor, filter): (Arc<Tip>, Cursor, Filter),
+    ) -> Result<Page, Failure> {
+        let turn = Arc::clone(&self.streams.following.reads)
+            .acquire_owned()
+            .await;
+        let read =
+            tokio::task::spawn_blocking(move || (feed.read(&tip, (&cursor, &filter)), turn).0);
+        match read.await.map_err(|it| Failure::internal(it.to_string()))? {
+            Ok(page) => Ok(page),
+            Err(ChangesError::TooOld { oldest }) => Err(self.too_old(oldest)),
+            Err(damage) => Err(Failure::refused(
+                Reason::Damaged,
+                format!("{damage}; send the request to another node"),
+            )),
+        }
+    }
+}
+
+impl Start {
+    fn cursor(&self) -> Option<&Cursor> {
+        match self {
+            Start::Cursor(cursor) => Some(cursor),
+            Start::Now | Start::Rows | Start::Time(_) => None,
+        }
+    }
+
+    /// Whether its page is one of rows: the reader is told at once that it was the last, also where it is empty.
+    fn reads_rows(&self) -> bool {
+        matches!(self, Start::Rows) || self.cursor().is_some_and(|it| it.place.is_some())
+    }
+}
+
+impl Wanted {
+    fn new(start: Start, filter: Filter, (wait, budget): (Duration, Duration)) -> Wanted {
+        let now = Instant::now();
+        // What is found at the end of a wait has to be read and decrypted yet.
+        let most = budget - budget / 8;
+        Wanted {
+            start,
+            filter,
+            key: None,
+            current_only: false,
+            waits_until: now + wait.min(most),
+            covered_by: now + CHANGES_COVERED_WITHIN.min(most),
+            deadline: now + budget,
+        }
+    }
+}
+
+/// Whether another replica may be able to serve a request that failed at this node.
+fn is_specific_to_node(failure: &Failure) -> bool {
+    let reasons = [
+        Reason::NotHere,
+        Reason::AwaitingReadmission,
+        Reason::Damaged,
+    ];
+    failure.is_cursor_too_old() || reasons.into_iter().any(|it| failure.is(it))
+}
+
+pub(crate) fn late() -> Failure {
+    Failure::late(hansa_consistency::request::Applied::No)
+}

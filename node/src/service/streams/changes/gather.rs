@@ -1,0 +1,428 @@
+//! Changes of shards that this node cannot serve: it asks the nodes of its region that hold them, over the connections of its links, and
+//! [joins](hansa_consistency::changes::join) their pages. Each is asked twice: whether it has something, and then up to common times.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use futures_util::future::{select_all, try_join_all};
+use hansa_consistency::changes::{self, Cursor};
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::configuration::Stage;
+use hansa_consistency::key::{NodeId, ShardId};
+use hansa_consistency::request::Reason;
+use hansa_consistency::session::Context;
+use hansa_proto::v1;
+use hansa_proto::v1::peer_changes_reply::Outcome;
+use hansa_proto::v1::peer_client::PeerClient;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tonic::transport::Channel;
+
+use super::wire::Asked;
+use super::{Look, Start, Wanted, late};
+use crate::failure::Failure;
+use crate::limits::{
+    GATHERED_CALLS_MAX, GATHERED_ROUNDS, GATHERED_WITHIN, MESSAGE_BYTES_MAX, PAGE_BYTES_MAX,
+};
+use crate::lock::lock;
+use crate::mutant::core_rules;
+use crate::service::Edge;
+use crate::wire::Served;
+
+/// How long a request waits for the nodes of a region to agree on which replicas serve. They learn of a new rebalancing stage within
+/// a few round trips of each other.
+const HANDOVER_WAIT: Duration = Duration::from_secs(1);
+
+/// The pause between two attempts during that wait.
+const HANDOVER_PAUSE: Duration = Duration::from_millis(50);
+
+/// The peers to which a link stands.
+pub(crate) struct Neighbours {
+    channels: Mutex<BTreeMap<NodeId, Channel>>,
+    calls: Semaphore,
+}
+
+impl Default for Neighbours {
+    fn default() -> Neighbours {
+        Neighbours {
+            channels: Mutex::default(),
+            calls: Semaphore::new(GATHERED_CALLS_MAX),
+        }
+    }
+}
+
+impl Neighbours {
+    /// A link stands on this connection, or none does.
+    pub(crate) fn set(&self, peer: NodeId, channel: Option<Channel>) {
+        match channel {
+            Some(channel) => lock(&self.channels).insert(peer, channel),
+            None => lock(&self.channels).remove(&peer),
+        };
+    }
+}
+
+/// A failure, and the node to blame for it.
+type Failed = (Option<NodeId>, Failure);
+
+/// One call, with the shards that each node is asked for.
+struct Gathering<'a> {
+    edge: &'a Edge,
+    request: &'a v1::ChangesRequest,
+    asked: &'a Asked,
+    wanted: &'a Wanted,
+    shares: BTreeMap<NodeId, Vec<u32>>,
+}
+
+fn not_here(why: &str) -> Failure {
+    Failure::refused(
+        Reason::NotHere,
+        format!("{why}; send the request to another node"),
+    )
+}
+
+impl Edge {
+    pub(crate) fn neighbours(&self) -> &Neighbours {
+        &self.streams.following.neighbours
+    }
+
+    /// Serves a request that failed at this node with the error `local`. If another node also fails, tries the remaining replicas of
+    /// its shards.
+    pub(super) async fn gather(
+        &self,
+        request: &v1::ChangesRequest,
+        (asked, wanted): (&Asked, &Wanted),
+        local: Failure,
+    ) -> Result<Served, Failure> {
+        let _call = self.neighbours().calls.try_acquire().map_err(|_| {
+            let why = format!(
+                "this node is already gathering changes from other nodes for the maximum of \
+                 {GATHERED_CALLS_MAX} calls; retry later or send the request to another node"
+            );
+            Failure::refused(Reason::Overloaded, why)
+        })?;
+        let mut failed = BTreeSet::new();
+        let mut last = if local.is(Reason::NotHere) {
+            not_here("some of the requested shards have no reachable replica in this region")
+        } else {
+            failed.insert(self.node);
+            local
+        };
+        let (mut handover_ends, mut may_be_handover) = (None, false);
+        loop {
+            let Some(shares) = self.shares(&wanted.filter.shards, &failed) else {
+                // Between two stages, the old replica may have stopped serving before the new replica has started.
+                let retry_at = Instant::now() + HANDOVER_PAUSE;
+                let ends = *handover_ends.get_or_insert(retry_at + HANDOVER_WAIT);
+                if !std::mem::take(&mut may_be_handover) || retry_at >= ends.min(wanted.deadline) {
+                    return Err(last);
+                }
+                sleep(HANDOVER_PAUSE).await;
+                failed.clear();
+                continue;
+            };
+            let is_rebalancing = self.names().under_way().is_some();
+            let gathering = Gathering {
+                edge: self,
+                request,
+                asked,
+                wanted,
+                shares,
+            };
+            let closing = self.streams.following.closing.notified();
+            self.takes_clients()?;
+            let outcome = tokio::select! {
+                outcome = timeout_at(wanted.deadline, gathering.page()) => outcome,
+                () = closing => continue,
+            };
+            match outcome.map_err(|_| late())? {
+                Ok(served) => return Ok(served),
+                Err((None, failure)) => return Err(failure),
+                Err((Some(node), failure)) => {
+                    failed.insert(node);
+                    may_be_handover |= failure.is(Reason::NotHere)
+                        && (is_rebalancing || self.names().under_way().is_some());
+                    // Else a node that is down would hide it.
+                    if !last.is_cursor_too_old() {
+                        last = failure;
+                    }
+                }
+            }
+        }
+    }
+
+    /// As few nodes as come easily, and this one first.
+    fn shares(
+        &self,
+        shards: &[ShardId],
+        failed: &BTreeSet<NodeId>,
+    ) -> Option<BTreeMap<NodeId, Vec<u32>>> {
+        let (names, status) = (self.names(), self.driver.status());
+        let mut shares: BTreeMap<NodeId, Vec<u32>> = BTreeMap::new();
+        let answers = |node: &NodeId| {
+            let is_near = status
+                .peers
+                .iter()
+                .any(|it| it.node == *node && it.reachable);
+            (is_near || *node == self.node) && !failed.contains(node)
+        };
+        // The old replicas serve until the last stage of rebalancing.
+        let before_handover = names.under_way().filter(|it| it.stage < Stage::Moved);
+        let serving = before_handover.map_or(names.topology(), |it| &it.from);
+        for shard in shards {
+            let replicas = serving.replicas(*shard).remove(&self.region())?;
+            let replicas = replicas.into_iter().filter(answers);
+            let node = replicas.max_by_key(|it| (*it == self.node, shares.contains_key(it)))?;
+            shares.entry(node).or_default().push(shard.index.into());
+        }
+        Some(shares)
+    }
+
+    /// What a node is asked by a neighbour, or by itself.
+    pub(crate) async fn read_share(
+        &self,
+        share: v1::PeerChangesRequest,
+    ) -> Result<Served, Failure> {
+        let (asked, mut wanted) = self.changes_wanted(&share.request.unwrap_or_default(), None)?;
+        let shards = &mut wanted.filter.shards;
+        shards.retain(|it| share.shards.contains(&it.index.into()));
+        let Some(until) = share.until else {
+            return self.read_here(&asked, wanted).await;
+        };
+        let mut until = Context::from_record(&until)
+            .map_err(|_| Failure::invalid("until", "the value cannot be decoded"))?;
+        until.set_stage(share.until_stage);
+        let until = Cursor {
+            times: until,
+            place: None,
+        };
+        let cursor = wanted.start.cursor().cloned();
+        let cursor =
+            cursor.ok_or_else(|| Failure::invalid("until", "this field requires a cursor"))?;
+        let feed = self.feed(&asked);
+        let covered_by = Instant::now() + GATHERED_WITHIN;
+        wanted.start = Start::Now;
+        let tip = loop {
+            let (moved, is_over) = (feed.moved.notified(), Instant::now() >= covered_by);
+            match self.look(&feed, &wanted).await? {
+                Look::Page(_, tip) if is_over || until.is_covered(&tip.resolved) => break tip,
+                _ if is_over => return Err(late()),
+                _ => {}
+            }
+            tokio::select! {
+                () = moved => {}
+                () = sleep_until(covered_by) => {}
+            }
+        };
+        let room = (share.room as usize).min(PAGE_BYTES_MAX);
+        let tip = tip.between(&cursor.times, &until.times, room);
+        let page = self.read_store(feed, (tip.clone(), cursor, wanted.filter));
+        let mut page = page.await?;
+        page.changes.retain(|it| it.current || !wanted.current_only);
+        Ok(self.served(&asked, page, &tip))
+    }
+
+    async fn ask_for_share(
+        &self,
+        node: NodeId,
+        share: v1::PeerChangesRequest,
+        requested_stage: u64,
+    ) -> Result<Served, Failure> {
+        if node == self.node {
+            return self.read_share(share).await;
+        }
+        let names = self.names();
+        let failed = |why: &str| not_here(&format!("node `{}` {why}", names.node_name(node)));
+        let channel = lock(&self.neighbours().channels).get(&node).cloned();
+        let mut peer =
+            PeerClient::new(channel.ok_or_else(|| failed("is not connected to this node"))?)
+                .max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let reply = peer.changes(share).await;
+        let reply =
+            reply.map_err(|it| failed(&format!("did not return its changes ({})", it.code())))?;
+        match reply.into_inner().outcome {
+            Some(Outcome::Page(page)) => {
+                Served::from_wire(page, requested_stage).map_err(|it| failed(&it.to_string()))
+            }
+            Some(Outcome::Refusal(error)) => Err(Failure::of_neighbour(error)),
+            None => Err(failed("returned an empty reply")),
+        }
+    }
+}
+
+impl Gathering<'_> {
+    async fn page(&self) -> Result<Served, Failed> {
+        if let (1, Some(node)) = (self.shares.len(), self.shares.keys().next()) {
+            return self
+                .ask(*node, self.request.clone(), self.wanted.waits_until, None)
+                .await;
+        }
+        let cursor = match &self.wanted.start {
+            Start::Cursor(cursor) => cursor.clone(),
+            start => {
+                let mut now = self.all(&self.from(None), None).await?;
+                let times = self.meet(&now, &[]);
+                let cursor = Cursor { times, place: None };
+                match start {
+                    Start::Time(moment) => return self.page_since(cursor, *moment).await,
+                    Start::Rows => cursor.with_rows(),
+                    _ => {
+                        now.iter_mut()
+                            .for_each(|it| it.page.cursor = cursor.clone());
+                        return self.join(now).map_err(|_| (None, late()));
+                    }
+                }
+            }
+        };
+        self.page_after(cursor).await
+    }
+
+    /// The first page from a point in time, given the current position of the stream.
+    async fn page_since(&self, now: Cursor, moment: Hlc) -> Result<Served, Failed> {
+        match self.page_after(now.clone().before(moment)).await {
+            // A time before the cluster was created is valid, but a cursor from that time is not. Reading from the start of the
+            // history succeeds only if no entries have been discarded.
+            Err((_, failure)) if failure.is_cursor_too_old() => {
+                self.page_after(now.before(Hlc::ZERO)).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// The first page after a cursor that has something to report, or an empty page when the wait is over.
+    async fn page_after(&self, mut cursor: Cursor) -> Result<Served, Failed> {
+        loop {
+            let until = self.until(&cursor).await?;
+            let served = self.read(&cursor, until).await?;
+            if served.page.has_news()
+                || cursor.place.is_some()
+                || Instant::now() >= self.wanted.waits_until
+            {
+                return Ok(served);
+            }
+            cursor = served.page.cursor;
+        }
+    }
+
+    /// Up to when the next page is read. Waits until some node has something.
+    async fn until(&self, cursor: &Cursor) -> Result<Context, Failed> {
+        let times = Cursor {
+            place: None,
+            ..cursor.clone()
+        };
+        let request = v1::ChangesRequest {
+            keys_only: true,
+            ..self.from(Some(&times))
+        };
+        let mut looks = self.all(&request, None).await?;
+        if looks.iter().any(|it| it.page.again) {
+            return Ok(self.meet(&looks, &[&cursor.times]));
+        }
+        let is_quiet = !looks.iter().any(|it| it.page.has_news() || it.page.more);
+        if is_quiet && cursor.place.is_none() && Instant::now() < self.wanted.waits_until {
+            let wait = |it: &NodeId| self.ask(*it, request.clone(), self.wanted.waits_until, None);
+            let waits = self.shares.keys().map(|it| Box::pin(wait(it)));
+            looks.push(select_all(waits).await.0?);
+        }
+        let mut until = cursor.times.clone();
+        looks
+            .iter()
+            .for_each(|it| until.join(&it.page.cursor.times));
+        Ok(until)
+    }
+
+    /// Reads all shares until they end at the same times.
+    async fn read(&self, cursor: &Cursor, mut until: Context) -> Result<Served, Failed> {
+        let (request, mut more) = (self.from(Some(cursor)), false);
+        for _ in 0..GATHERED_ROUNDS {
+            let shares = self.all(&request, Some(&until)).await?;
+            more |= shares.iter().any(|it| it.page.more);
+            match self.join(shares) {
+                Ok(mut served) => {
+                    served.page.more = more;
+                    return Ok(served);
+                }
+                Err(sooner) => until = sooner,
+            }
+        }
+        Err((
+            None,
+            not_here(
+                "the nodes of this region could not align their changes to a common timestamp",
+            ),
+        ))
+    }
+
+    fn join(&self, shares: Vec<Served>) -> Result<Served, Context> {
+        let staleness = shares.iter().map(|it| it.staleness);
+        let staleness = staleness.reduce(|a, b| Some(a?.max(b?))).flatten();
+        let waits_for: BTreeSet<NodeId> =
+            shares.iter().flat_map(|it| it.waits_for.clone()).collect();
+        let pages = shares.into_iter().map(|it| it.page).collect();
+        Ok(Served {
+            page: changes::join(pages, core_rules())?,
+            staleness,
+            waits_for: waits_for.into_iter().collect(),
+        })
+    }
+
+    fn meet(&self, shares: &[Served], more: &[&Context]) -> Context {
+        let names = self.edge.names();
+        let ends = shares.iter().map(|it| &it.page.cursor.times);
+        let all: Vec<&Context> = ends.chain(more.iter().copied()).collect();
+        changes::meet(&all, |it| names.holders(self.asked.source.0).contains(&it))
+    }
+
+    /// The request from a cursor, or from now.
+    fn from(&self, cursor: Option<&Cursor>) -> v1::ChangesRequest {
+        let text = cursor.map(|it| self.edge.cursor_text(self.asked, it));
+        v1::ChangesRequest {
+            from: text.map(v1::changes_request::From::Cursor),
+            ..self.request.clone()
+        }
+    }
+
+    /// Asks every node, without a wait.
+    async fn all(
+        &self,
+        request: &v1::ChangesRequest,
+        until: Option<&Context>,
+    ) -> Result<Vec<Served>, Failed> {
+        let ask = |it: &NodeId| self.ask(*it, request.clone(), Instant::now(), until);
+        try_join_all(self.shares.keys().map(ask)).await
+    }
+
+    async fn ask(
+        &self,
+        node: NodeId,
+        mut request: v1::ChangesRequest,
+        waits_until: Instant,
+        until: Option<&Context>,
+    ) -> Result<Served, Failed> {
+        let left = |it: Instant| {
+            it.saturating_duration_since(Instant::now())
+                .as_micros()
+                .div_ceil(1000) as u32
+        };
+        request.wait_ms = left(waits_until).min(self.request.wait_ms);
+        request.options = Some(v1::RequestOptions {
+            level: self.request.options.as_ref().map_or(0, |it| it.level),
+            deadline_ms: left(self.wanted.deadline).max(1),
+            ..v1::RequestOptions::default()
+        });
+        let requested_stage = self.edge.cursor_stage(self.asked, &request);
+        let names = self.edge.names();
+        let share = v1::PeerChangesRequest {
+            cluster_id: names.cluster_id().to_owned(),
+            node: names.node_name(self.edge.node).to_owned(),
+            request: Some(request),
+            shards: self.shares.get(&node).cloned().unwrap_or_default(),
+            until: until.map(Context::to_record),
+            until_stage: until.map_or(0, Context::stage),
+            room: (PAGE_BYTES_MAX / self.shares.len()) as u32,
+        };
+        let served = self.edge.ask_for_share(node, share, requested_stage).await;
+        served.map_err(|it| (Some(node), it))
+    }
+}

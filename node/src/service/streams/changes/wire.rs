@@ -1,0 +1,328 @@
+//! What a request for changes means, and what its reply says.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use hansa_consistency::changes::{Cursor, Filter, RowChange};
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::key::{FieldType, Row, ShardId, key_prefix, sort_prefix};
+use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS};
+use hansa_consistency::replica::ChangeLevel;
+use hansa_consistency::request::{Found, Level, Receipt};
+use hansa_consistency::session::{Context, TokenError};
+use hansa_consistency::topology::ValueType;
+use hansa_proto::v1;
+use hansa_proto::v1::changes_request::From;
+use hansa_proto::v1::pipe_request::Body as Ask;
+use prost::Message as _;
+
+use super::{Start, Wanted};
+use crate::driver::Source;
+use crate::failure::Failure;
+use crate::limits::{CHANGES_WAIT_MAX_MS, CURSOR_BYTES_MAX, MESSAGE_BYTES_MAX, PIPE_REPLY_BYTES};
+use crate::service::Edge;
+use crate::service::kv::{Within, bundle};
+use crate::wire::{self, Served, Target};
+
+/// What of a request shapes its reply.
+pub(super) struct Asked {
+    pub(super) source: Source,
+    pub(super) ends: bool,
+    /// The row that it begins with, at level strong.
+    pub(super) strong_read: Option<Row>,
+    target: Target,
+    pub(super) keys_only: bool,
+    /// What its session had seen.
+    seen: Context,
+}
+
+/// A request that names no deadline has the usual one behind its wait.
+pub(in crate::service) fn allow_for_waiting(body: &mut Ask) {
+    let (wait_ms, options) = match body {
+        Ask::Changes(it) => (it.wait_ms, it.options.get_or_insert_default()),
+        Ask::Pull(it) => (it.wait_ms, it.options.get_or_insert_default()),
+        _ => return,
+    };
+    if options.deadline_ms == 0 {
+        let time = u64::from(wait_ms) + DEADLINE_DEFAULT_MS;
+        options.deadline_ms = time.min(DEADLINE_MAX_MS) as u32;
+    }
+}
+
+impl Edge {
+    pub(super) fn changes_wanted(
+        &self,
+        request: &v1::ChangesRequest,
+        within: Within,
+    ) -> Result<(Asked, Wanted), Failure> {
+        let target = self.target(&request.keyspace)?;
+        let mut options = request.options.clone().unwrap_or_default();
+        let level = level(target, request, std::mem::take(&mut options.level))?;
+        let now = self.driver.now();
+        let options = wire::options(&self.names(), now, Some(options), Level::Eventual, within)?;
+        if request.wait_ms > CHANGES_WAIT_MAX_MS {
+            let message = format!(
+                "the wait time is {} ms, but at most {CHANGES_WAIT_MAX_MS} ms are allowed",
+                request.wait_ms
+            );
+            return Err(Failure::invalid("wait_ms", message));
+        }
+        let wait = Duration::from_millis(request.wait_ms.into());
+        let times = (wait, options.deadline.saturating_sub(now.monotonic));
+        let start = self.start(target, request.from.as_ref())?;
+        let read = (level == ChangeLevel::Strong && matches!(start, Start::Rows))
+            .then(|| target.any_row(&request.key, &request.sort_prefix, None));
+        let wanted = Wanted {
+            key: target.any_row(&request.key, b"", None).ok(),
+            current_only: request.current_only,
+            ..Wanted::new(start, filter(target, request)?, times)
+        };
+        let asked = Asked {
+            source: (target.id, level),
+            ends: request.ends,
+            strong_read: read.transpose()?,
+            target,
+            keys_only: request.keys_only,
+            seen: options.context,
+        };
+        Ok((asked, wanted))
+    }
+
+    fn start(&self, target: Target, from: Option<&From>) -> Result<Start, Failure> {
+        let now = self.driver.now();
+        match from {
+            None | Some(From::Rows(false)) => Ok(Start::Now),
+            Some(From::Rows(true)) => Ok(Start::Rows),
+            Some(From::TimeMs(ms)) if *ms <= now.wall_ms + DEADLINE_MAX_MS => {
+                Ok(Start::Time(Hlc::from_ms(*ms)))
+            }
+            Some(From::TimeMs(_)) => {
+                let message = "the start time is in the future; give a past time in \
+                               milliseconds since the Unix epoch";
+                Err(Failure::invalid("time_ms", message))
+            }
+            Some(From::Cursor(text)) => {
+                let bytes =
+                    (text.len() <= CURSOR_BYTES_MAX).then(|| URL_SAFE_NO_PAD.decode(text).ok());
+                let of = (self.names().cluster(), target.id);
+                let cursor = match bytes.flatten() {
+                    Some(bytes) => Cursor::decode(of, now, &bytes),
+                    None => Err(TokenError::Malformed.into()),
+                };
+                cursor.map(Start::Cursor).map_err(|it| Failure::cursor(&it))
+            }
+        }
+    }
+
+    /// Returns the rebalancing stage of a request's cursor, or 0 if the request has no valid cursor.
+    pub(super) fn cursor_stage(&self, asked: &Asked, request: &v1::ChangesRequest) -> u64 {
+        match self.start(asked.target, request.from.as_ref()) {
+            Ok(Start::Cursor(cursor)) => cursor.times.stage(),
+            _ => 0,
+        }
+    }
+
+    /// A cursor at the same times, and before the first row.
+    pub(in crate::service::streams) fn with_rows(
+        &self,
+        keyspace: &str,
+        cursor: String,
+    ) -> Result<String, Failure> {
+        let target = self.target(keyspace)?;
+        let Start::Cursor(cursor) = self.start(target, Some(&From::Cursor(cursor)))? else {
+            return Err(Failure::internal(
+                "internal error: a cursor was decoded as a different kind of start position",
+            ));
+        };
+        let cursor = cursor.with_rows().encode(self.names().cluster(), target.id);
+        Ok(URL_SAFE_NO_PAD.encode(cursor))
+    }
+
+    pub(super) fn cursor_text(&self, asked: &Asked, cursor: &Cursor) -> String {
+        URL_SAFE_NO_PAD.encode(cursor.encode(self.names().cluster(), asked.target.id))
+    }
+
+    /// Of a reply that is made here, and of no one request to the core.
+    pub(in crate::service::streams) fn own_header(
+        &self,
+        level: v1::Level,
+        seen: &Context,
+        staleness: Option<Duration>,
+    ) -> v1::ReplyHeader {
+        let receipt = Receipt {
+            staleness,
+            replicas: vec![self.node],
+            regions: vec![self.region()],
+            ..Receipt::default()
+        };
+        let hlc = crate::service::now(&self.driver);
+        wire::header(&self.names(), self.node, level, seen, hlc, &receipt)
+    }
+
+    pub(super) fn changes_reply(
+        &self,
+        asked: &Asked,
+        served: Served,
+    ) -> Result<v1::ChangesReply, Failure> {
+        let (names, mut page) = (self.names(), served.page);
+        let level = match asked.source.1 {
+            ChangeLevel::Eventual => v1::Level::Eventual,
+            ChangeLevel::Stable => v1::Level::Stable,
+            ChangeLevel::Strong => v1::Level::Strong,
+        };
+        let staleness = served.staleness.filter(|_| !page.more);
+        page.seen.join(&asked.seen);
+        if !page.seen.is_empty() {
+            page.seen
+                .set_stage(page.seen.stage().max(page.cursor.times.stage()));
+        }
+        let change = |it: RowChange| {
+            let region = it.region.map_or("", |it| names.region_name(it)).to_owned();
+            Ok(v1::Change {
+                region,
+                ..change(asked, it)?
+            })
+        };
+        let lost = page.lost.iter().map(|(region, gap)| v1::Lost {
+            region: names.region_name(*region).to_owned(),
+            from_ms: gap.from.ms(),
+            to_ms: wire::unix_ms(gap.to),
+        });
+        let reply = v1::ChangesReply {
+            header: Some(self.own_header(level, &page.seen, staleness)),
+            changes: page
+                .changes
+                .into_iter()
+                .map(change)
+                .collect::<Result<_, Failure>>()?,
+            cursor: self.cursor_text(asked, &page.cursor),
+            more: page.more,
+            again: page.again,
+            waits_for: served
+                .waits_for
+                .iter()
+                .map(|it| names.node_name(*it).to_owned())
+                .collect(),
+            lost: lost.collect(),
+        };
+        match reply.encoded_len() + PIPE_REPLY_BYTES <= MESSAGE_BYTES_MAX {
+            true => Ok(reply),
+            false => Err(Failure::changes_too_large()),
+        }
+    }
+}
+
+fn level(target: Target, request: &v1::ChangesRequest, asked: i32) -> Result<ChangeLevel, Failure> {
+    let has_versions = matches!(
+        target.policy.value_type,
+        ValueType::Register | ValueType::Bundle
+    );
+    let refused = match v1::Level::try_from(asked) {
+        Ok(v1::Level::Unspecified | v1::Level::Eventual) => return Ok(ChangeLevel::Eventual),
+        Ok(v1::Level::Stable) => return Ok(ChangeLevel::Stable),
+        Ok(v1::Level::Strong) if !has_versions => {
+            "only registers and bundles support change streams at level strong; use level \
+             eventual or stable"
+        }
+        Ok(v1::Level::Strong) if request.ends => {
+            "change streams at level strong do not report expirations; omit `ends` or use \
+             another level"
+        }
+        Ok(v1::Level::Strong)
+            if request.from == Some(From::Rows(true)) && request.key.is_empty() =>
+        {
+            "level strong reads one row at a time, so it cannot start with the existing rows of \
+             a range; specify a key, or start from now"
+        }
+        Ok(v1::Level::Strong) => return Ok(ChangeLevel::Strong),
+        _ => "change streams support only the levels eventual, stable and strong",
+    };
+    Err(Failure::level_not_supported(refused))
+}
+
+/// The rows that a request follows.
+fn filter(target: Target, request: &v1::ChangesRequest) -> Result<Filter, Failure> {
+    let (keyspace, count) = (target.id, target.policy.shards);
+    let (slice, slices) = (request.slice, request.slices.max(1));
+    if slice >= slices || slices > u32::from(count) {
+        let message = format!(
+            "slice {slice} of {slices} is not valid; slices are numbered from 0, and `slices` \
+             cannot exceed the keyspace's {count} shards"
+        );
+        return Err(Failure::invalid("slice", message));
+    }
+    let first = ShardId { keyspace, index: 0 };
+    let (shards, prefix): (Vec<u16>, Bytes) = match (&request.key[..], &request.key_prefix[..]) {
+        ([], _) if !request.sort_prefix.is_empty() => {
+            return Err(Failure::invalid(
+                "sort_prefix",
+                "a sort key prefix requires a partition key; set `key` or omit `sort_prefix`",
+            ));
+        }
+        ([], prefix) => {
+            if !prefix.is_empty() {
+                target
+                    .any_row(prefix, b"", None)
+                    .map_err(|it| it.at("key_prefix"))?;
+            }
+            ((0..count).collect(), key_prefix(first, prefix))
+        }
+        (_, []) if target.is_bundle() && !request.sort_prefix.is_empty() => {
+            return Err(Failure::invalid(
+                "sort_prefix",
+                "a bundle changes as a whole, so its changes cannot be filtered by sort key; \
+                 omit `sort_prefix`",
+            ));
+        }
+        (key, []) => {
+            let row = target.any_row(key, &request.sort_prefix, None)?;
+            (
+                vec![row.shard().index],
+                sort_prefix(keyspace, count, key, &request.sort_prefix),
+            )
+        }
+        _ => {
+            return Err(Failure::invalid(
+                "key_prefix",
+                "`key` and `key_prefix` cannot be combined; set only one of them",
+            ));
+        }
+    };
+    let of_slice = shards
+        .into_iter()
+        .filter(|it| u32::from(*it) % slices == slice);
+    Ok(Filter {
+        shards: of_slice.map(|index| ShardId { keyspace, index }).collect(),
+        prefix: prefix.slice(first.prefix().len()..),
+    })
+}
+
+fn change(asked: &Asked, told: RowChange) -> Result<v1::Change, Failure> {
+    let parts = told.row.parts();
+    let parts = parts
+        .ok_or_else(|| Failure::internal("internal error: a changed row has an invalid key"))?;
+    let is_map = asked.target.policy.value_type == ValueType::Map;
+    let field = told.row.field().filter(|_| is_map);
+    let content = match told.found {
+        found @ Found::Value(_) if asked.target.is_bundle() => Some(bundle::content(&found)?),
+        found => wire::content!(change, found),
+    };
+    Ok(v1::Change {
+        kind: wire::kind_to_wire(told.kind),
+        key: parts.partition,
+        sort: parts.sort,
+        element: match &field {
+            None => parts.element,
+            Some(field) => (field.field_type == FieldType::Set).then(|| field.element.clone()),
+        },
+        field: field.map(wire::field_to_wire),
+        content,
+        etag: told.etag,
+        current: told.current,
+        expires_at_ms: wire::unix_ms(told.expires_at),
+        hlc: told.hlc.0,
+        region: String::new(),
+    })
+}

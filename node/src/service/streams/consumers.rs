@@ -1,0 +1,403 @@
+//! `Kv.Consumers`: named consumers are made, listed, rewound and deleted. [`state`] says how they work.
+//!
+//! | file | what |
+//! | --- | --- |
+//! | `pull` | `Kv.Pull` and `Kv.Ack` |
+//! | `member` | what a node does while it is pulled from: its lease, and the changes of its slices |
+//! | `letters` | dead letters |
+//! | `parked` | the stored copies of failing changes |
+
+mod dead_letters;
+mod member;
+mod parked;
+mod pull;
+mod state;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hansa_consistency::key::{KeyspaceId, Row, prefix_end, sort_prefix};
+use hansa_consistency::limits::SCAN_ROWS_MAX;
+use hansa_consistency::register::Expect;
+use hansa_consistency::request::{Answer, Command, Found, Level, Reason, Scan};
+use hansa_consistency::session::Context;
+use hansa_proto::v1;
+use hansa_proto::v1::consumers_request::Action;
+
+pub(crate) use self::member::Members;
+use self::state::{Place, Slice, Spec, Stored};
+use crate::access::{Asker, Need, Verb};
+use crate::driver::plain;
+use crate::failure::Failure;
+use crate::limits::{
+    CONSUMER_NAME_BYTES_MAX, CONSUMER_SLICES, CONSUMER_SLICES_MAX, CONSUMER_TRIES, CONSUMERS_MAX,
+    CONSUMERS_WATCHED_EVERY,
+};
+use crate::service::Edge;
+use crate::service::kv::Within;
+use crate::service::request::parts;
+use crate::wire;
+
+/// The partition key of all consumers in [`KeyspaceId::SYSTEM`]; their names are the sort keys.
+const KEY: &[u8] = b"consumer";
+
+impl Edge {
+    pub(in crate::service) async fn consumers(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        request: v1::ConsumersRequest,
+        within: Within,
+    ) -> Result<v1::ConsumersReply, Failure> {
+        let deadline_ms = request.options.as_ref().map_or(0, |it| it.deadline_ms);
+        let deadline = self.after(wire::budget(deadline_ms, within)?);
+        let name = &request.name;
+        let (level, found) = match &request.action {
+            None if name.is_empty() => (v1::Level::Eventual, self.all_consumers(deadline).await?),
+            action => {
+                let stored = match action {
+                    None => self.known_consumer(name, deadline).await.map(Some),
+                    Some(Action::Create(spec)) => {
+                        let from = (request.from.as_ref(), deadline);
+                        self.create(asker, name, spec, from).await.map(Some)
+                    }
+                    Some(action) => self.alter(asker, &request, action, deadline).await,
+                };
+                let found = stored?.map(|it| (name.clone(), it));
+                (v1::Level::Strong, found.into_iter().collect())
+            }
+        };
+        let now_ms = self.driver.now().wall_ms;
+        Ok(v1::ConsumersReply {
+            header: Some(self.own_header(level, &Context::new(), None)),
+            consumers: found.into_iter().map(|it| described(it, now_ms)).collect(),
+        })
+    }
+
+    /// Who only repeats what is there changes nothing, and needs no more rights than to pull.
+    async fn create(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        name: &str,
+        spec: &v1::ConsumerSpec,
+        (from, deadline): (Option<&v1::consumers_request::From>, Duration),
+    ) -> Result<Stored, Failure> {
+        let spec = self.checked(spec)?;
+        let same = |found: Stored| match found.spec == spec {
+            true => Ok(found),
+            false => Err(Failure::consumer_exists()),
+        };
+        if let Some((found, _)) = self.consumer(name, deadline).await? {
+            return same(found);
+        }
+        self.permit(asker, Need::to(Verb::Operate))?;
+        if self.all_consumers(deadline).await?.len() >= CONSUMERS_MAX {
+            let message = format!(
+                "the cluster already has the maximum of {CONSUMERS_MAX} consumers; delete a \
+                 consumer first"
+            );
+            return Err(Failure::invalid("name", message));
+        }
+        let place = self.first_place(&spec, from, deadline).await?;
+        let new = Stored::new(spec.clone(), &place, self.new_run());
+        let write = self.store_consumer(name, Expect::Absent, Some(&new), deadline);
+        let about = ("create_consumer", None, name.to_owned());
+        match self.recorded(asker, about, write).await? {
+            true => Ok(new),
+            false => same(self.known_consumer(name, deadline).await?),
+        }
+    }
+
+    fn new_run(&self) -> (u64, u64) {
+        (rand::random(), self.driver.now().wall_ms)
+    }
+
+    /// With its defaults filled in.
+    fn checked(&self, spec: &v1::ConsumerSpec) -> Result<Spec, Failure> {
+        let source = self.target(&spec.keyspace)?;
+        let most = CONSUMER_SLICES_MAX.min(source.policy.shards.into());
+        if spec.slices > most {
+            let message = format!(
+                "the consumer would have {} slices, but this keyspace allows {most} at most",
+                spec.slices
+            );
+            return Err(Failure::invalid("create.slices", message));
+        }
+        let or = |given: u32, default: u32| if given == 0 { default } else { given };
+        let checked = Spec {
+            keyspace: spec.keyspace.clone(),
+            key_prefix: spec.key_prefix.to_vec(),
+            without_parts: spec.without_parts,
+            current_only: spec.current_only,
+            level: match spec.level {
+                0 => v1::Level::Eventual.into(),
+                level => level,
+            },
+            slices: or(spec.slices, CONSUMER_SLICES.min(most)),
+            tries: or(spec.tries, CONSUMER_TRIES),
+            dead_letters: spec.dead_letters.clone(),
+        };
+        let mut routed = checked.changes(0, None);
+        parts::route_changes(&self.names(), &mut routed)?;
+        if routed.keyspace != spec.keyspace {
+            let message = format!(
+                "these keys are stored in part `{}`; use that part as the consumer's keyspace",
+                routed.keyspace
+            );
+            return Err(Failure::invalid("create.keyspace", message));
+        }
+        self.check_dead_letters(source.id, &spec.dead_letters)?;
+        Ok(checked)
+    }
+
+    /// Where all slices begin, if changes can be read from there.
+    async fn first_place(
+        &self,
+        spec: &Spec,
+        from: Option<&v1::consumers_request::From>,
+        deadline: Duration,
+    ) -> Result<Place, Failure> {
+        use v1::consumers_request::From as Asked;
+        let (names, source) = (self.names(), self.target(&spec.keyspace)?.id);
+        let is_restricted = names.keyspace_names(source).is_some_and(|it| it.restricted);
+        let with_rows = from == Some(&Asked::Rows(true));
+        let refused = match with_rows {
+            // While rows are read a cursor holds a key, and consumers are stored in other regions, too.
+            true if is_restricted => Some(
+                "a consumer of a restricted keyspace cannot start with the existing rows, \
+                 because its saved position would store keys outside the allowed regions",
+            ),
+            true if spec.level == v1::Level::Strong as i32 => Some(
+                "level strong reads one row at a time, so a strong consumer cannot start with \
+                 the existing rows",
+            ),
+            _ => None,
+        };
+        if let Some(why) = refused {
+            return Err(Failure::invalid(
+                "rows",
+                format!("{why}; start from now or from a point in time"),
+            ));
+        }
+        let time = match from {
+            Some(Asked::TimeMs(ms)) => Some(Place::Time(*ms)),
+            None | Some(Asked::Rows(_)) => None,
+        };
+        let mut request = spec.changes(0, time.as_ref());
+        (request.slices, request.keys_only) = (1, true);
+        let left = deadline.saturating_sub(self.driver.now().monotonic);
+        let mut cursor = self.changes(request, Some(left)).await?.cursor;
+        if with_rows {
+            cursor = self.with_rows(&spec.keyspace, cursor)?;
+        }
+        Ok(time.unwrap_or(Place::Cursor(cursor)))
+    }
+
+    /// Rewinds, retries or deletes; what is left of it.
+    async fn alter(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        request: &v1::ConsumersRequest,
+        action: &Action,
+        deadline: Duration,
+    ) -> Result<Option<Stored>, Failure> {
+        let name = &request.name;
+        let spec = self.known_consumer(name, deadline).await?.spec;
+        let (did, place) = match action {
+            Action::Rewind(true) => {
+                let place = self.first_place(&spec, request.from.as_ref(), deadline);
+                ("rewind_consumer", Some(place.await?))
+            }
+            Action::Retry(true) if spec.dead_letters.is_empty() => {
+                return Err(Failure::invalid(
+                    "retry",
+                    "the consumer has no dead-letter keyspace, so there is nothing to retry",
+                ));
+            }
+            Action::Retry(true) => ("retry_consumer", None),
+            Action::Delete(true) => ("delete_consumer", None),
+            _ => {
+                return Err(Failure::invalid(
+                    "action",
+                    "an action cannot be false; set it to true or omit it",
+                ));
+            }
+        };
+        let work = async {
+            loop {
+                let found = self.consumer(name, deadline).await?;
+                let found = found.filter(|it| it.0.spec == spec);
+                let (mut stored, expect) = found.ok_or_else(Failure::unknown_consumer)?;
+                match &place {
+                    Some(place) => stored.rewind(place, self.new_run()),
+                    None => stored.retries += 1,
+                }
+                let left = Some(stored).filter(|_| !matches!(action, Action::Delete(_)));
+                let write = self.store_consumer(name, expect, left.as_ref(), deadline);
+                if write.await? {
+                    return Ok(left);
+                }
+            }
+        };
+        self.recorded(asker, (did, None, name.clone()), work).await
+    }
+
+    /// By a strong read; with what a change of it must find.
+    async fn consumer(
+        &self,
+        name: &str,
+        deadline: Duration,
+    ) -> Result<Option<(Stored, Expect)>, Failure> {
+        let read = plain(Command::Get(row(name)?), Level::Strong, 0, deadline);
+        match self.ask(read).await?.answer {
+            Answer::Read {
+                found: Found::Value(value),
+                etag,
+                ..
+            } => Ok(Some((decode(name, &value)?, Expect::Etag(etag)))),
+            _ => Ok(None),
+        }
+    }
+
+    async fn known_consumer(&self, name: &str, deadline: Duration) -> Result<Stored, Failure> {
+        let found = self.consumer(name, deadline).await?;
+        found.map(|it| it.0).ok_or_else(Failure::unknown_consumer)
+    }
+
+    /// `false` where somebody else has changed it meanwhile.
+    async fn store_consumer(
+        &self,
+        name: &str,
+        expect: Expect,
+        stored: Option<&Stored>,
+        deadline: Duration,
+    ) -> Result<bool, Failure> {
+        let write = Command::CompareAndSet(row(name)?, expect, stored.map(Stored::encode));
+        match self.ask(plain(write, Level::Strong, 0, deadline)).await {
+            Err(failure) if failure.is(Reason::ConditionFailed) => Ok(false),
+            written => written.map(|_| true),
+        }
+    }
+
+    /// As this region knows them, by name.
+    async fn all_consumers(&self, deadline: Duration) -> Result<Vec<(String, Stored)>, Failure> {
+        let consumer = |(sort, value): (Bytes, Bytes)| {
+            let name = String::from_utf8_lossy(&sort).into_owned();
+            decode(&name, &value).map(|stored| (name, stored))
+        };
+        let rows = self.system_rows(KEY, deadline).await?;
+        rows.into_iter().map(consumer).collect()
+    }
+
+    /// Returns the sort keys and values under a partition key of the system keyspace, as this region knows them.
+    async fn system_rows(
+        &self,
+        key: &[u8],
+        deadline: Duration,
+    ) -> Result<Vec<(Bytes, Bytes)>, Failure> {
+        let first = sort_prefix(KeyspaceId::SYSTEM, 1, key, b"");
+        let to = prefix_end(&first).ok_or_else(|| {
+            Failure::internal(
+                "internal error: the key range of the consumer list has no upper bound",
+            )
+        })?;
+        let (mut all, mut from) = (Vec::new(), Some(first));
+        while let Some(at) = from.take() {
+            let scan = Command::Scan(Scan {
+                keyspace: KeyspaceId::SYSTEM,
+                from: at,
+                to: to.clone(),
+                limit: SCAN_ROWS_MAX,
+            });
+            let page = self.ask(plain(scan, Level::Eventual, 0, deadline)).await?;
+            let Answer::Page { rows, next } = page.answer else {
+                return Err(Failure::internal(
+                    "internal error: a scan returned an unexpected kind of reply",
+                ));
+            };
+            for row in rows {
+                if let (Some(parts), Found::Value(value)) = (row.row.parts(), row.found) {
+                    all.push((parts.sort, value));
+                }
+            }
+            from = next;
+        }
+        Ok(all)
+    }
+
+    /// Runs the maintenance of all consumers until the future is dropped. Every node does this, because an idle consumer has no member.
+    pub(in crate::service) async fn watch_consumers(&self) {
+        tokio::join!(self.update_consumer_metrics(), self.sweep_parked());
+    }
+
+    async fn update_consumer_metrics(&self) {
+        loop {
+            tokio::time::sleep(CONSUMERS_WATCHED_EVERY).await;
+            match self
+                .all_consumers(self.after(CONSUMERS_WATCHED_EVERY))
+                .await
+            {
+                Ok(all) => {
+                    let now_ms = self.driver.now().wall_ms;
+                    let measured = |it: (String, Stored)| {
+                        let position_lag_ms = it.1.position_lag_ms(now_ms);
+                        (described(it, now_ms), position_lag_ms)
+                    };
+                    let all: Vec<_> = all.into_iter().map(measured).collect();
+                    self.metrics.streams.consumers(&all);
+                }
+                Err(Failure { message, .. }) => {
+                    tracing::debug!(message, "cannot list consumers to update their metrics")
+                }
+            }
+        }
+    }
+}
+
+/// Names stand in metrics, logs and the keys of dead letters as they are.
+fn row(name: &str) -> Result<Row, Failure> {
+    let is_plain = |it: u8| it.is_ascii_alphanumeric() || b"-_.".contains(&it);
+    if !(1..=CONSUMER_NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_plain) {
+        let message = format!(
+            "invalid consumer name; use 1 to {CONSUMER_NAME_BYTES_MAX} characters: letters, \
+             digits, `-`, `_` and `.`"
+        );
+        return Err(Failure::invalid("", message));
+    }
+    let row = Row::new(KeyspaceId::SYSTEM, 1, KEY, name.as_bytes(), None);
+    row.map_err(|error| Failure::internal(error.to_string()))
+}
+
+fn decode(name: &str, value: &[u8]) -> Result<Stored, Failure> {
+    Stored::decode(value).map_err(|why| {
+        Failure::internal(format!(
+            "cannot decode the stored state of consumer `{name}`: {why}"
+        ))
+    })
+}
+
+fn described((name, stored): (String, Stored), now_ms: u64) -> v1::ConsumerStatus {
+    let slice = |it: &Slice| v1::ConsumerSlice {
+        node: stored.holder(it, now_ms).map_or("", |it| it.0).to_owned(),
+        lag_ms: stored.lag_ms(it, now_ms),
+        failing: it.progress.failing,
+        dead: it.progress.dead,
+        trouble: it.progress.trouble.clone(),
+    };
+    let slices = stored.slices.iter().map(slice).collect();
+    let spec = stored.spec;
+    v1::ConsumerStatus {
+        name,
+        spec: Some(v1::ConsumerSpec {
+            keyspace: spec.keyspace,
+            key_prefix: spec.key_prefix.into(),
+            without_parts: spec.without_parts,
+            current_only: spec.current_only,
+            level: spec.level,
+            slices: spec.slices,
+            tries: spec.tries,
+            dead_letters: spec.dead_letters,
+        }),
+        slices,
+    }
+}

@@ -1,0 +1,263 @@
+//! Dead letters: changes that failed too often, as rows of a keyspace of the user's choice. The key is the consumer's name, the sort key
+//! `SLICE/CLOCK/HASH`, the value a `DeadLetter` as JSON. What is encrypted stays so, and an erasure reaches it.
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::limits::VALUE_BYTES_MAX;
+use hansa_consistency::topology::ValueType;
+use hansa_proto::v1;
+use prost::Message as _;
+use tokio::time::sleep;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::member::Held;
+use super::state::Chore;
+use crate::failure::Failure;
+use crate::json::Messages;
+use crate::limits::{CONSUMER_SAVED_EVERY, DEAD_LETTERS_AT_ONCE, DEAD_LETTERS_LIVE};
+use crate::service::Edge;
+
+const MESSAGE: &str = "DeadLetter";
+
+static MESSAGES: LazyLock<Result<Messages, String>> =
+    LazyLock::new(|| Messages::new().map_err(|it| it.to_string()));
+
+impl Edge {
+    /// Whether a keyspace can take the dead letters of another one.
+    pub(super) fn check_dead_letters(&self, source: KeyspaceId, name: &str) -> Result<(), Failure> {
+        const FIELD: &str = "create.dead_letters";
+        if name.is_empty() {
+            return Ok(());
+        }
+        let (names, target) = (self.names(), self.target(name).map_err(|it| it.at(FIELD))?);
+        let is_restricted = |id| names.keyspace_names(id).is_some_and(|it| it.restricted);
+        let (home, holders) = (names.holders(source), names.holders(target.id));
+        let stays_home = is_restricted(target.id) && holders.iter().all(|it| home.contains(it));
+        let why = if names.whole_of(target.id) == names.whole_of(source) {
+            "dead letters cannot be stored in the keyspace that the consumer follows; choose \
+             another keyspace"
+        } else if target.policy.value_type != ValueType::Register || names.holds_keys(target.id) {
+            "dead letters must be stored in a keyspace of registers; choose a keyspace of type \
+             register"
+        } else if self.encrypts(target.id) || names.parts(names.whole_of(target.id)).count() > 0 {
+            "dead letters cannot be stored in a keyspace that has parts or is encrypted by \
+             subject; choose another keyspace"
+        } else if is_restricted(source) && !stays_home {
+            "dead letters would copy rows of a restricted keyspace out of its regions; choose a \
+             dead-letter keyspace that is restricted to those regions"
+        } else {
+            return Ok(());
+        };
+        Err(Failure::invalid(FIELD, why))
+    }
+
+    /// Writes and deletes them, until the future is dropped. A change counts as done only when its letter is chosen.
+    pub(super) async fn write_dead_letters(&self, held: Held<'_>) {
+        loop {
+            let chores = held.until(|_, window| {
+                let chores: Vec<Chore> = window.chores().take(DEAD_LETTERS_AT_ONCE).collect();
+                Some(chores).filter(|it| !it.is_empty())
+            });
+            let chores = chores.await;
+            let outcomes = join_all(chores.iter().map(|it| self.carry_out(held, it))).await;
+            let failure = outcomes.iter().find_map(|it| it.as_ref().err());
+            held.change(|window| {
+                let done = chores.iter().zip(&outcomes).filter(|it| it.1.is_ok());
+                done.for_each(|(chore, _)| window.finish(chore));
+                window.read.trouble = failure.map(trouble).unwrap_or_default();
+            });
+            held.member.send_modify(|it| it.is_busy = true);
+            if failure.is_some() {
+                sleep(CONSUMER_SAVED_EVERY).await;
+            }
+        }
+    }
+
+    async fn carry_out(&self, held: Held<'_>, chore: &Chore) -> Result<(), Failure> {
+        let (keyspace, key) = (held.spec.dead_letters.clone(), held.name.to_owned().into());
+        // The topology may have changed since the consumer was made.
+        self.check_dead_letters(self.target(&held.spec.keyspace)?.id, &keyspace)?;
+        let options = Some(v1::RequestOptions {
+            level: v1::Level::Strong.into(),
+            ..v1::RequestOptions::default()
+        });
+        let Some(letter) = &chore.letter else {
+            let request = v1::DeleteRequest {
+                keyspace,
+                key,
+                sort: chore.sort.clone().unwrap_or_default(),
+                options,
+                ..v1::DeleteRequest::default()
+            };
+            return self.delete(request, None).await.map(drop);
+        };
+        let request = v1::PutRequest {
+            keyspace,
+            key,
+            sort: (chore.sort.clone()).unwrap_or_else(|| sort_key(held.slice, letter)),
+            value: encode(letter).map_err(Failure::internal)?,
+            options,
+            ttl_ms: DEAD_LETTERS_LIVE.as_millis() as u64,
+            ..v1::PutRequest::default()
+        };
+        self.put(request, None).await.map(drop)
+    }
+
+    /// Hands them out once more whenever that is asked for, until the future is dropped.
+    pub(super) async fn retry_dead_letters(&self, held: Held<'_>) {
+        loop {
+            let asked = held.until(|state, window| {
+                (state.retries > window.read.retried && !window.has_letters())
+                    .then_some(state.retries)
+            });
+            let asked = asked.await;
+            match self.read_dead_letters(held).await {
+                Ok(()) => {
+                    held.until(|_, it| (!it.has_letters()).then_some(())).await;
+                    held.change(|it| it.read.retried = asked);
+                }
+                Err(failure) => {
+                    held.change(|it| it.read.trouble = trouble(&failure));
+                    sleep(CONSUMER_SAVED_EVERY).await;
+                }
+            }
+        }
+    }
+
+    async fn read_dead_letters(&self, held: Held<'_>) -> Result<(), Failure> {
+        let mut request = v1::ScanRequest {
+            keyspace: held.spec.dead_letters.clone(),
+            key: held.name.to_owned().into(),
+            sort_prefix: format!("{:02}/", held.slice).into(),
+            ..v1::ScanRequest::default()
+        };
+        loop {
+            held.until(|_, it| it.has_room().then_some(())).await;
+            let page = self.scan(request.clone(), None).await?;
+            held.change(|window| {
+                window.read.trouble.clear();
+                for row in page.rows {
+                    match decode(row.content) {
+                        Some(change) => window.add_letter(row.sort, change),
+                        None => {
+                            "a dead letter was not retried because it is truncated or cannot be \
+                             decoded"
+                                .clone_into(&mut window.read.trouble)
+                        }
+                    }
+                }
+            });
+            request.page_token = page.next_page_token;
+            if request.page_token.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+}
+
+fn trouble(failure: &Failure) -> String {
+    format!(
+        "cannot access the dead letters: {}: {}",
+        failure.reason, failure.message
+    )
+}
+
+/// The same where a change fails a second time, as after a fail-over.
+fn sort_key(slice: u32, letter: &v1::DeadLetter) -> Bytes {
+    let change = letter.change.clone().unwrap_or_default();
+    let name = v1::Change {
+        key: change.key,
+        sort: change.sort,
+        element: change.element,
+        field: change.field,
+        etag: change.etag,
+        ..v1::Change::default()
+    };
+    let hash = xxh3_64(&name.encode_to_vec());
+    format!("{slice:02}/{:016x}/{hash:016x}", change.hlc).into()
+}
+
+fn encode(letter: &v1::DeadLetter) -> Result<Bytes, String> {
+    let messages = MESSAGES.as_ref()?;
+    let text = messages.write(MESSAGE, letter)?.to_string();
+    if text.len() <= VALUE_BYTES_MAX {
+        return Ok(text.into());
+    }
+    let mut cut = letter.clone();
+    (cut.change.get_or_insert_default().content, cut.is_cut) = (None, true);
+    Ok(messages.write(MESSAGE, &cut)?.to_string().into())
+}
+
+/// Later changes of its row may have been done meanwhile: so it is not current.
+fn decode(content: Option<v1::scan_row::Content>) -> Option<v1::Change> {
+    let Some(v1::scan_row::Content::Value(text)) = content else {
+        return None;
+    };
+    let value = serde_json::from_slice(&text).ok()?;
+    let letter: v1::DeadLetter = MESSAGES.as_ref().ok()?.read(MESSAGE, value).ok()?;
+    let change = letter.change.filter(|_| !letter.is_cut)?;
+    Some(v1::Change {
+        current: false,
+        ..change
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use hansa_proto::v1::change::Content;
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
+    use super::*;
+
+    /// Returns text or binary data, which have different forms in JSON.
+    fn random_bytes(random: &mut StdRng) -> Bytes {
+        let (length, max) = match random.random::<bool>() {
+            true => (random.random_range(0..8_u8), 0x7f),
+            false => (8, u8::MAX),
+        };
+        (0..length).map(|_| random.random::<u8>() & max).collect()
+    }
+
+    fn random_change(random: &mut StdRng) -> v1::Change {
+        let content = match random.random_range(0..4_u8) {
+            0 => None,
+            1 => Some(Content::Value(random_bytes(random))),
+            2 => Some(Content::Total(random.random())),
+            _ => Some(Content::Siblings(v1::Siblings {
+                values: vec![random_bytes(random), random_bytes(random)],
+            })),
+        };
+        let of = Some(v1::field::Of::Set(random_bytes(random)));
+        v1::Change {
+            kind: v1::ChangeKind::Put.into(),
+            key: random_bytes(random),
+            sort: random_bytes(random),
+            element: random.random::<bool>().then(|| random_bytes(random)),
+            field: random.random::<bool>().then_some(v1::Field { of }),
+            content,
+            etag: random_bytes(random),
+            // A redelivered change is never current.
+            current: false,
+            expires_at_ms: random.random(),
+            hlc: random.random(),
+            region: random.random::<u32>().to_string(),
+        }
+    }
+
+    #[test]
+    fn random_dead_letters_round_trip() {
+        let mut random = StdRng::seed_from_u64(1);
+        for _ in 0..128 {
+            let letter = v1::DeadLetter {
+                change: Some(random_change(&mut random)),
+                ..v1::DeadLetter::default()
+            };
+            let row = v1::scan_row::Content::Value(encode(&letter).unwrap());
+            assert_eq!(decode(Some(row)), letter.change);
+        }
+    }
+}

@@ -1,0 +1,313 @@
+//! `Kv.Pull` and `Kv.Ack`: changes are handed out, and answered for.
+
+use std::time::Duration;
+
+use hansa_consistency::session::Context;
+use hansa_proto::v1;
+use prost::Message as _;
+use tokio::time::sleep;
+
+use super::member::{Member, State};
+use super::state::{Handle, Window};
+use crate::failure::Failure;
+use crate::limits::{
+    CHANGES_WAIT_MAX_MS, CONSUMER_ANSWER_MS, CONSUMER_OPEN_MAX, CONSUMER_WHY_BYTES, PAGE_BYTES_MAX,
+    PULLED_DEFAULT,
+};
+use crate::service::Edge;
+use crate::service::kv::Within;
+use crate::service::streams::changes;
+use crate::wire;
+
+/// A pull, for as long as it is open: it may also end by being dropped.
+struct Pulling<'a> {
+    edge: &'a Edge,
+    member: Member,
+    /// The ID that the client chose, or 0.
+    id: u64,
+    /// Distinguishes this attempt from other attempts with the same ID.
+    attempt: u64,
+}
+
+impl<'a> Pulling<'a> {
+    fn begin(edge: &'a Edge, member: Member, id: u64) -> Pulling<'a> {
+        let attempt = rand::random();
+        member.send_modify(|state| {
+            state.pulls += 1;
+            if id != 0 {
+                // A client repeats an ID only if it did not receive the earlier reply.
+                state.cancel(id);
+                state.waiting.insert(id, attempt);
+            }
+        });
+        Pulling {
+            edge,
+            member,
+            id,
+            attempt,
+        }
+    }
+
+    fn is_canceled(&self, state: &State) -> bool {
+        self.id != 0 && state.waiting.get(&self.id) != Some(&self.attempt)
+    }
+}
+
+impl Drop for Pulling<'_> {
+    fn drop(&mut self) {
+        self.member.send_if_modified(|state| {
+            (state.pulls, state.asked_at) = (state.pulls - 1, self.edge.driver.now().monotonic);
+            if !self.is_canceled(state) {
+                state.waiting.remove(&self.id);
+            }
+            false
+        });
+    }
+}
+
+/// The deliveries of a reply that is still being prepared. Dropping the guard releases them.
+pub(crate) struct Unsent {
+    member: Option<Member>,
+    handles: Vec<Handle>,
+}
+
+impl Unsent {
+    /// Makes the deliveries count as tries.
+    pub(crate) fn keep(mut self) {
+        self.member = None;
+    }
+}
+
+impl Drop for Unsent {
+    fn drop(&mut self) {
+        if let Some(member) = &self.member {
+            member.send_modify(|state| state.release(&self.handles));
+        }
+    }
+}
+
+/// What a pull wants, on the monotonic clock.
+struct Wanted {
+    id: u64,
+    most: usize,
+    answer: Duration,
+    /// Until when it waits for a change; for this node to have asked for its slices.
+    waits_until: Duration,
+    deadline: Duration,
+}
+
+/// 0 stands for the default.
+fn bounded(
+    field: &'static str,
+    given: u32,
+    [least, default, most]: [u32; 3],
+) -> Result<u32, Failure> {
+    match given {
+        0 => Ok(default),
+        _ if (least..=most).contains(&given) => Ok(given),
+        _ => Err(Failure::invalid(
+            field,
+            format!("{given} is out of range; the value must be between {least} and {most}"),
+        )),
+    }
+}
+
+impl Edge {
+    pub(in crate::service) async fn pull(
+        &self,
+        request: v1::PullRequest,
+        within: Within,
+    ) -> Result<v1::PullReply, Failure> {
+        self.target(&request.keyspace)?;
+        super::row(&request.consumer)?;
+        let wanted = self.pull_wanted(&request, within)?;
+        let name = (request.keyspace, request.consumer);
+        loop {
+            let pulling = Pulling::begin(self, self.streams.members.of(&name), wanted.id);
+            if let Some(reply) = self.pull_from(&pulling, &wanted).await? {
+                return Ok(reply);
+            }
+        }
+    }
+
+    /// Guards the deliveries of a pull, in case the call is dropped or fails before its reply is sent.
+    pub(in crate::service) fn unsent(
+        &self,
+        request: &v1::PullRequest,
+        reply: &v1::PullReply,
+    ) -> Unsent {
+        let name = (request.keyspace.clone(), request.consumer.clone());
+        let handles = reply
+            .deliveries
+            .iter()
+            .filter_map(|it| it.handle.parse().ok());
+        Unsent {
+            member: self.streams.members.known(&name),
+            handles: handles.collect(),
+        }
+    }
+
+    fn pull_wanted(&self, request: &v1::PullRequest, within: Within) -> Result<Wanted, Failure> {
+        let options = request.options.clone().unwrap_or_default();
+        if options.level != 0 {
+            let message = "a pull cannot set a level, because a consumer always uses the level \
+                           it was created with; omit the level";
+            return Err(Failure::level_not_supported(message));
+        }
+        let ms = |it: u32| Duration::from_millis(it.into());
+        let most = [1, PULLED_DEFAULT, CONSUMER_OPEN_MAX as u32];
+        let wait = bounded("wait_ms", request.wait_ms, [0, 0, CHANGES_WAIT_MAX_MS])?;
+        let budget = wire::budget(options.deadline_ms, within)?;
+        // What is found at the end of a wait has to be decrypted yet.
+        let budget = budget - budget / 8;
+        Ok(Wanted {
+            id: request.pull_id,
+            most: bounded("max", request.max, most)? as usize,
+            answer: ms(bounded("answer_ms", request.answer_ms, CONSUMER_ANSWER_MS)?),
+            waits_until: self.after(ms(wait).min(budget)),
+            deadline: self.after(budget),
+        })
+    }
+
+    /// `None` where the member has ended, and another one is to begin.
+    async fn pull_from(
+        &self,
+        pulling: &Pulling<'_>,
+        wanted: &Wanted,
+    ) -> Result<Option<v1::PullReply>, Failure> {
+        let member = &pulling.member;
+        let mut news = member.subscribe();
+        loop {
+            let closing = self.streams.following.closing.notified();
+            self.takes_clients()?;
+            let (now, mut deliveries) = (self.driver.now().monotonic, Vec::new());
+            news.mark_unchanged();
+            member.send_if_modified(|state| {
+                let any_late = state.expire(now);
+                if !pulling.is_canceled(state) {
+                    deliveries = state.hand_out(now, wanted);
+                }
+                any_late || !deliveries.is_empty()
+            });
+            let until = {
+                let state = member.borrow();
+                if deliveries.is_empty() && pulling.is_canceled(&state) {
+                    let header = Some(self.own_header(v1::Level::Eventual, &Context::new(), None));
+                    return Ok(Some(v1::PullReply { header, deliveries }));
+                }
+                if let Some(ended) = state.ended.clone().filter(|_| deliveries.is_empty()) {
+                    return ended.map(|()| None);
+                }
+                // Who waits for nothing is still told that there is no such consumer.
+                let (spec, turns) = (state.spec.as_ref(), state.windows.values());
+                let until = spec.map_or(wanted.deadline, |_| wanted.waits_until);
+                if !deliveries.is_empty() || now >= until {
+                    let level = spec.ok_or_else(changes::late)?.level;
+                    let level = v1::Level::try_from(level).unwrap_or(v1::Level::Eventual);
+                    let header = Some(self.own_header(level, &state.seen, None));
+                    return Ok(Some(v1::PullReply { header, deliveries }));
+                }
+                let turns = turns.filter_map(Window::next_turn);
+                turns.filter(|it| *it > now).fold(until, Duration::min)
+            };
+            tokio::select! {
+                _ = news.changed() => {}
+                () = closing => {}
+                () = sleep(until - now) => {}
+            }
+        }
+    }
+
+    pub(in crate::service) fn ack(&self, request: v1::AckRequest) -> Result<v1::AckReply, Failure> {
+        self.target(&request.keyspace)?;
+        super::row(&request.consumer)?;
+        if request.done.len() + request.failed.len() + request.released.len() > CONSUMER_OPEN_MAX {
+            let message = format!(
+                "the request has more than {CONSUMER_OPEN_MAX} handles; split it into several \
+                 requests"
+            );
+            return Err(Failure::invalid("done", message));
+        }
+        let failed = request.failed.iter().map(|it| {
+            let pause = it.after_ms.map(|ms| Duration::from_millis(ms.into()));
+            let why = &it.why[..it.why.floor_char_boundary(CONSUMER_WHY_BYTES)];
+            (&it.handle, Some((pause, why)))
+        });
+        let answers = request.done.iter().map(|it| (it, None)).chain(failed);
+        let answers = answers.map(|(text, failed)| Ok((text.parse::<Handle>()?, failed)));
+        let answers = answers.collect::<Result<_, ()>>();
+        let mut answers: Vec<_> = answers.map_err(|()| invalid_handle("done"))?;
+        let released = request.released.iter().map(|it| it.parse::<Handle>());
+        let released = released.collect::<Result<Vec<_>, ()>>();
+        let released = released.map_err(|()| invalid_handle("released"))?;
+        let now = self.driver.now().monotonic;
+        let name = (request.keyspace.clone(), request.consumer.clone());
+        if let Some(member) = self.streams.members.known(&name) {
+            member.send_modify(|state| {
+                (state.is_busy, state.asked_at) = (true, now);
+                answers.retain(|(handle, failed)| {
+                    let window = state.windows.values_mut().find(|it| it.id == handle.window);
+                    !window.is_some_and(|it| it.answer(*handle, now, *failed))
+                });
+                state.release(&released);
+                if request.cancel_pull != 0 {
+                    state.cancel(request.cancel_pull);
+                }
+            });
+        }
+        Ok(v1::AckReply {
+            header: Some(self.own_header(v1::Level::Eventual, &Context::new(), None)),
+            lost: answers.iter().map(|it| it.0.to_string()).collect(),
+        })
+    }
+}
+
+fn invalid_handle(field: &'static str) -> Failure {
+    Failure::invalid(
+        field,
+        "a handle is invalid, so none of the acknowledgments were applied; send the handles \
+         exactly as the pull returned them",
+    )
+}
+
+impl State {
+    fn release(&mut self, handles: &[Handle]) {
+        for handle in handles {
+            if let Some(window) = self.windows.values_mut().find(|it| it.id == handle.window) {
+                window.release(*handle);
+            }
+        }
+    }
+
+    /// Ends the pull with this ID if it is waiting, and releases the changes that it has taken.
+    fn cancel(&mut self, pull: u64) {
+        self.waiting.remove(&pull);
+        for window in self.windows.values_mut() {
+            window.release_pull(pull);
+        }
+    }
+
+    /// The oldest first, whatever their slice: so none starves.
+    fn hand_out(&mut self, now: Duration, wanted: &Wanted) -> Vec<v1::Delivery> {
+        if now >= self.lease_until {
+            return Vec::new();
+        }
+        let mut due = Vec::new();
+        for (slice, window) in &self.windows {
+            let oldest = window.due(now).take(wanted.most);
+            due.extend(oldest.map(|(number, it)| (it.hlc, *slice, number, it.encoded_len())));
+        }
+        due.sort_unstable();
+        let (mut deliveries, mut bytes) = (Vec::new(), 0);
+        for (_, slice, number, size) in due.into_iter().take(wanted.most) {
+            bytes += size;
+            if bytes > PAGE_BYTES_MAX && !deliveries.is_empty() {
+                break;
+            }
+            let window = self.windows.get_mut(&slice);
+            deliveries
+                .extend(window.and_then(|it| it.hand_out(number, wanted.id, now + wanted.answer)));
+        }
+        deliveries
+    }
+}

@@ -1,0 +1,361 @@
+//! The changes of one slice that are read and not done. Of each partition key only the oldest is handed out, so its order holds over
+//! failures, and other keys go on meanwhile. Times are those of the monotonic clock.
+
+mod parking;
+mod retries;
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hansa_consistency::clock::Hlc;
+use hansa_proto::v1;
+use prost::Message as _;
+
+pub(crate) use self::parking::Parking;
+use super::{Place, Progress};
+use crate::limits::{CONSUMER_OPEN_BYTES, CONSUMER_OPEN_MAX};
+use crate::mutant::{DiskMutant, DiskRules};
+
+/// A place in the change stream, and the Unix time in milliseconds up to which all changes lie before that place.
+type Position = (Arc<Place>, u64);
+
+/// Names one delivery of one change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Handle {
+    /// Drawn for each window: a node that takes a slice again knows none of the handles from before.
+    pub(crate) window: u64,
+    number: u64,
+    delivery: u32,
+}
+
+impl fmt::Display for Handle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}.{}.{}", self.window, self.number, self.delivery)
+    }
+}
+
+impl FromStr for Handle {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Handle, ()> {
+        let (window, rest) = text.split_once('.').ok_or(())?;
+        let (number, delivery) = rest.split_once('.').ok_or(())?;
+        Ok(Handle {
+            window: u64::from_str_radix(window, 16).map_err(drop)?,
+            number: number.parse().map_err(drop)?,
+            delivery: delivery.parse().map_err(drop)?,
+        })
+    }
+}
+
+/// What the oldest change of a key waits for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Turn {
+    /// To be handed out, from then on.
+    Due(Duration),
+    /// For its answer, until then.
+    Out(Duration),
+    /// For its dead letter, which says why.
+    Dead(String),
+    /// It was a dead letter and is done: for that to be deleted.
+    Revived,
+}
+
+/// Where a change is from.
+#[derive(Debug)]
+enum Source {
+    /// The page behind this place; all was done up to that time before it.
+    Page(Arc<Place>, u64),
+    /// The dead letter of this sort key.
+    Letter(Bytes),
+    /// The slice's snapshot of parked changes. The change was written at this time.
+    Parked(u64),
+}
+
+#[derive(Debug)]
+struct Open {
+    change: v1::Change,
+    source: Source,
+    /// The number of deliveries that count as tries, which excludes released deliveries.
+    attempt: u32,
+    /// The number of all deliveries.
+    delivery: u32,
+    /// The ID of the pull that received the last delivery, or 0 if that pull had no ID.
+    pull: u64,
+}
+
+/// A write to the dead letters that a change waits for.
+#[derive(Debug)]
+pub(crate) struct Chore {
+    pub(crate) number: u64,
+    /// The sort key of the letter that it came from.
+    pub(crate) sort: Option<Bytes>,
+    /// `None` deletes that.
+    pub(crate) letter: Option<v1::DeadLetter>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Window {
+    pub(crate) id: u64,
+    /// Attempts after which a change is dead; `None` where there is no keyspace for that.
+    tries: Option<u32>,
+    /// By numbers in the order in which they were read.
+    open: BTreeMap<u64, Open>,
+    numbered: u64,
+    bytes: usize,
+    keys: HashMap<Bytes, VecDeque<u64>>,
+    /// The oldest of each key.
+    turns: BTreeMap<u64, Turn>,
+    /// As it would be if all that is read were done.
+    pub(crate) read: Progress,
+    /// It is to be given back, and hands out nothing more.
+    pub(crate) is_surplus: bool,
+    /// Whether the window contains the changes that an earlier holder of the slice parked.
+    is_restored: bool,
+    /// The position at which the snapshot of parked changes became outdated. No later position may be saved with that snapshot.
+    stopped_at: Option<Position>,
+    /// The reason why changes cannot be parked or restored, or an empty string.
+    pub(crate) parking_trouble: String,
+}
+
+impl Window {
+    pub(crate) fn new(id: u64, saved: Progress, tries: Option<u32>) -> Window {
+        Window {
+            id,
+            tries,
+            open: BTreeMap::new(),
+            numbered: 0,
+            bytes: 0,
+            keys: HashMap::new(),
+            turns: BTreeMap::new(),
+            is_restored: saved.parked.is_none(),
+            stopped_at: None,
+            parking_trouble: String::new(),
+            read: Progress {
+                trouble: String::new(),
+                ..saved
+            },
+            is_surplus: false,
+        }
+    }
+
+    /// Whether one more page is read.
+    pub(crate) fn has_room(&self) -> bool {
+        self.is_restored && self.open.len() < CONSUMER_OPEN_MAX && self.bytes < CONSUMER_OPEN_BYTES
+    }
+
+    /// Takes the page behind what is read. `whole_ms`: all that was written until then is read with it.
+    pub(crate) fn add_page(&mut self, page: v1::ChangesReply, whole_ms: Option<u64>) {
+        let before = std::mem::replace(&mut self.read.place, Place::Cursor(page.cursor));
+        let before = Arc::new(before);
+        for change in page.changes {
+            // A row may have been written long ago.
+            if change.kind() != v1::ChangeKind::Row {
+                self.read.done_ms = Hlc(change.hlc).ms();
+            }
+            self.add(change, Source::Page(Arc::clone(&before), self.read.done_ms));
+        }
+        self.read.done_ms = whole_ms.unwrap_or(self.read.done_ms);
+    }
+
+    /// Takes a dead letter once more.
+    pub(crate) fn add_letter(&mut self, sort: Bytes, change: v1::Change) {
+        self.add(change, Source::Letter(sort));
+    }
+
+    pub(crate) fn has_letters(&self) -> bool {
+        let mut open = self.open.values();
+        open.any(|it| matches!(it.source, Source::Letter(_)))
+    }
+
+    fn add(&mut self, change: v1::Change, source: Source) {
+        self.numbered += 1;
+        self.bytes += change.encoded_len();
+        let of_key = self.keys.entry(change.key.clone()).or_default();
+        if of_key.is_empty() || DiskRules::of_process().broken(DiskMutant::KeyOvertaken) {
+            self.turns.insert(self.numbered, Turn::Due(Duration::ZERO));
+        }
+        of_key.push_back(self.numbered);
+        let open = Open {
+            change,
+            source,
+            attempt: 0,
+            delivery: 0,
+            pull: 0,
+        };
+        self.open.insert(self.numbered, open);
+    }
+
+    /// The changes whose turn it is, oldest first, with their numbers.
+    pub(crate) fn due(&self, now: Duration) -> impl Iterator<Item = (u64, &v1::Change)> {
+        let turns = self.turns.iter().filter(|_| !self.is_surplus);
+        let due = turns.filter(move |it| matches!(it.1, Turn::Due(at) if *at <= now));
+        due.filter_map(|(number, _)| Some((*number, &self.open.get(number)?.change)))
+    }
+
+    /// Delivers a change that is due to the pull with the ID `pull`. The change must be acknowledged by `until`.
+    pub(crate) fn hand_out(
+        &mut self,
+        number: u64,
+        pull: u64,
+        until: Duration,
+    ) -> Option<v1::Delivery> {
+        let open = self.open.get_mut(&number)?;
+        open.attempt = open.attempt.saturating_add(1);
+        (open.delivery, open.pull) = (open.delivery.saturating_add(1), pull);
+        self.turns.insert(number, Turn::Out(until));
+        let handle = Handle {
+            window: self.id,
+            number,
+            delivery: open.delivery,
+        };
+        Some(v1::Delivery {
+            handle: handle.to_string(),
+            attempt: open.attempt,
+            change: Some(open.change.clone()),
+        })
+    }
+
+    /// Undoes a delivery that reached no worker: the change is due again and has not used a try. Repeating the call has no effect.
+    pub(crate) fn release(&mut self, handle: Handle) {
+        let open = self.open.get(&handle.number);
+        if open.is_some_and(|it| it.delivery == handle.delivery) {
+            self.undo_delivery(handle.number);
+        }
+    }
+
+    /// Releases all unacknowledged deliveries of a pull.
+    pub(crate) fn release_pull(&mut self, pull: u64) {
+        let is_of_pull = |number: &u64| self.open.get(number).is_some_and(|it| it.pull == pull);
+        let numbers: Vec<u64> = self.turns.keys().copied().filter(is_of_pull).collect();
+        for number in numbers {
+            self.undo_delivery(number);
+        }
+    }
+
+    fn undo_delivery(&mut self, number: u64) {
+        if let Some(turn) = self.turns.get_mut(&number)
+            && matches!(turn, Turn::Out(_))
+            && let Some(open) = self.open.get_mut(&number)
+        {
+            *turn = Turn::Due(Duration::ZERO);
+            open.attempt = open.attempt.saturating_sub(1);
+        }
+    }
+
+    /// When a change is due, or late, next.
+    pub(crate) fn next_turn(&self) -> Option<Duration> {
+        let moment = |turn: &Turn| match turn {
+            Turn::Due(at) if !self.is_surplus => Some(*at),
+            Turn::Out(until) => Some(*until),
+            _ => None,
+        };
+        self.turns.values().filter_map(moment).min()
+    }
+
+    /// Whether somebody works on a change of it.
+    pub(crate) fn is_out(&self) -> bool {
+        self.turns.values().any(|it| matches!(it, Turn::Out(_)))
+    }
+
+    /// What has to be written to the dead letters, or deleted there.
+    pub(crate) fn chores(&self) -> impl Iterator<Item = Chore> {
+        self.turns.iter().filter_map(|(number, turn)| {
+            let why = match turn {
+                Turn::Dead(why) => Some(why),
+                Turn::Revived => None,
+                Turn::Due(_) | Turn::Out(_) => return None,
+            };
+            let open = self.open.get(number)?;
+            Some(Chore {
+                number: *number,
+                sort: match &open.source {
+                    Source::Letter(sort) => Some(sort.clone()),
+                    Source::Page(..) | Source::Parked(_) => None,
+                },
+                letter: why.map(|why| v1::DeadLetter {
+                    change: Some(open.change.clone()),
+                    attempts: open.attempt,
+                    why: why.clone(),
+                    is_cut: false,
+                }),
+            })
+        })
+    }
+
+    /// A chore is carried out.
+    pub(crate) fn finish(&mut self, chore: &Chore) {
+        self.read.dead += u64::from(chore.letter.is_some());
+        self.close(chore.number);
+    }
+
+    fn close(&mut self, number: u64) {
+        let open = self.open.get(&number);
+        let is_parked = open.is_some_and(|it| matches!(it.source, Source::Parked(_)));
+        if is_parked {
+            self.stopped_at = Some(self.position());
+        }
+        let Some(Open { change, .. }) = self.open.remove(&number) else {
+            return;
+        };
+        self.turns.remove(&number);
+        self.bytes -= change.encoded_len();
+        let next = self.keys.get_mut(&change.key).and_then(|it| {
+            it.pop_front();
+            it.front().copied()
+        });
+        match next {
+            Some(next) => drop(self.turns.insert(next, Turn::Due(Duration::ZERO))),
+            None => drop(self.keys.remove(&change.key)),
+        }
+        if is_parked {
+            self.drop_finished_snapshot();
+        }
+    }
+
+    /// The position after the last page that was read.
+    fn read_position(&self) -> Position {
+        (Arc::new(self.read.place.clone()), self.read.done_ms)
+    }
+
+    /// The position from which another node would have to read, after it has restored the parked changes.
+    fn position(&self) -> Position {
+        let oldest = || {
+            self.open.values().find_map(|it| match &it.source {
+                Source::Page(place, ms) => Some((Arc::clone(place), *ms)),
+                Source::Letter(_) | Source::Parked(_) => None,
+            })
+        };
+        let position = self.stopped_at.clone().or_else(oldest);
+        position.unwrap_or_else(|| self.read_position())
+    }
+
+    /// Whether a change is the oldest of its key and has failed at least once.
+    fn has_failed(&self, number: u64) -> bool {
+        let found = self.turns.get(&number).zip(self.open.get(&number));
+        found.is_some_and(|(turn, open)| {
+            open.attempt > u32::from(matches!(turn, Turn::Out(_) | Turn::Revived))
+        })
+    }
+
+    /// The progress that may be saved: the place before the oldest change that is neither done nor parked.
+    pub(crate) fn progress(&self) -> Progress {
+        let mut progress = self.read.clone();
+        if !DiskRules::of_process().broken(DiskMutant::SavedBeforeDone) {
+            let (place, done_ms) = self.position();
+            (progress.place, progress.done_ms) = (Arc::unwrap_or_clone(place), done_ms);
+        }
+        if self.is_restored {
+            let failing = self.turns.keys().filter(|it| self.has_failed(**it));
+            progress.failing = failing.count() as u32;
+        }
+        if progress.trouble.is_empty() && (!self.is_restored || self.obstacle().is_some()) {
+            progress.trouble.clone_from(&self.parking_trouble);
+        }
+        progress
+    }
+}

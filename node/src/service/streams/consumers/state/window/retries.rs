@@ -1,0 +1,59 @@
+//! Acknowledgements, retries with backoff, and the decision to make a change a dead letter.
+
+use std::time::Duration;
+
+use super::{Handle, Source, Turn, Window};
+use crate::limits::CONSUMER_PAUSES;
+
+impl Window {
+    /// Takes an answer: done, or failed with perhaps a pause. `false` where the change is in a later attempt: its key must not go on
+    /// beside that. An answer that was taken before changes nothing.
+    pub(crate) fn answer(
+        &mut self,
+        handle: Handle,
+        now: Duration,
+        failed: Option<(Option<Duration>, &str)>,
+    ) -> bool {
+        let Some(open) = self.open.get(&handle.number) else {
+            return handle.number <= self.numbered;
+        };
+        if open.delivery != handle.delivery || open.delivery == 0 {
+            return false;
+        }
+        let (is_letter, attempt) = (matches!(open.source, Source::Letter(_)), open.attempt);
+        match (self.turns.get(&handle.number), failed) {
+            (Some(Turn::Out(_)), Some((pause, why))) => {
+                let [first, longest] = CONSUMER_PAUSES;
+                let doubled = first.saturating_mul(1 << attempt.saturating_sub(1).min(20));
+                let again = now + pause.unwrap_or(doubled).min(longest);
+                self.fail(handle.number, again, why);
+            }
+            (Some(Turn::Out(_) | Turn::Due(_)), None) if is_letter => {
+                self.turns.insert(handle.number, Turn::Revived);
+            }
+            (Some(Turn::Out(_) | Turn::Due(_)), None) => self.close(handle.number),
+            _ => {}
+        }
+        true
+    }
+
+    /// Takes back what was not answered in time; whether there was any.
+    pub(crate) fn expire(&mut self, now: Duration) -> bool {
+        let late = self.turns.iter();
+        let late = late.filter(|it| matches!(it.1, Turn::Out(until) if *until <= now));
+        let late: Vec<u64> = late.map(|it| *it.0).collect();
+        for number in &late {
+            self.fail(*number, now, "the change was not acknowledged in time");
+        }
+        !late.is_empty()
+    }
+
+    fn fail(&mut self, number: u64, again: Duration, why: &str) {
+        let attempt = self.open.get(&number).map_or(0, |it| it.attempt);
+        let turn = match self.tries {
+            Some(tries) if attempt >= tries => Turn::Dead(why.to_owned()),
+            _ => Turn::Due(again),
+        };
+        self.turns.insert(number, turn);
+    }
+}

@@ -1,0 +1,527 @@
+//! `Cluster.ApplyTopology`: makes the next topology of the newest one, has the core decide it, and begins again where another one came
+//! first. And how a node without data comes to a configuration that does not fit its file.
+
+mod deciding;
+mod defaults;
+mod eviction;
+mod format1;
+mod joining;
+
+use std::collections::BTreeSet;
+use std::num::NonZeroU64;
+use std::path::Path;
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::configuration::{Change, Configuration, MoveRefused};
+use hansa_consistency::key::NodeId;
+use hansa_consistency::replica::{self, PeerStatus, Standing};
+use hansa_consistency::request::Reason;
+use hansa_proto::v1;
+use tokio::sync::watch;
+
+use self::deciding::undecided;
+use self::joining::Joining;
+use super::Edge;
+use crate::access::Asker;
+use crate::cipher::sha256;
+use crate::failure::Failure;
+use crate::greeting::Greeting;
+use crate::limits::{DROPPED_LOOK_EVERY, TOPOLOGY_BYTES_MAX, TOPOLOGY_VALUES_MAX};
+use crate::settings::{ChangeRefused, Described, Fleet, Names, Reuse, SettingsError};
+
+/// The part of an [`Edge`] that follows and changes the cluster's configuration.
+#[derive(Default)]
+pub(super) struct TopologyState {
+    /// The newest configuration that the names and default levels follow.
+    configuration: watch::Sender<Option<Arc<Configuration>>>,
+    /// Held while a change of it is proposed: the core takes one at a time.
+    change_turn: tokio::sync::Mutex<()>,
+    /// A peer's configuration that numbers things otherwise than this node's file.
+    offered: watch::Sender<Option<Arc<Configuration>>>,
+    /// Knows which formats the nodes read. Weak, since it holds the store, which has to close when the node stops.
+    greeting: OnceLock<Weak<Greeting>>,
+    joining: Joining,
+}
+
+/// A topology that is to follow another one.
+struct Next {
+    names: Names,
+    description: Bytes,
+    given_up: BTreeSet<NodeId>,
+    reply: v1::ApplyTopologyReply,
+}
+
+/// The nodes whose votes can not be counted on.
+#[derive(Default)]
+struct Unable {
+    lost: BTreeSet<NodeId>,
+    evicted: BTreeSet<NodeId>,
+}
+
+impl Unable {
+    /// As a node knows them. It is none of its own peers, and may have lost data like any of them.
+    fn of(status: &replica::Status) -> Unable {
+        let peers = |is: fn(&&PeerStatus) -> bool| status.peers.iter().filter(is).map(|it| it.node);
+        let own = (status.standing == Standing::Lost).then_some(status.node);
+        Unable {
+            lost: peers(|it| it.lost).chain(own).collect(),
+            evicted: peers(|it| it.evicted).collect(),
+        }
+    }
+}
+
+fn wrong(field: &'static str) -> impl Fn(SettingsError) -> Failure {
+    move |error| Failure::invalid(field, error.to_string())
+}
+
+/// What a request makes of the topology that runs.
+fn next_of(
+    (names, fleet): (&Names, &Fleet),
+    request: &v1::ApplyTopologyRequest,
+    (unable, now_ms): (&Unable, u64),
+    mut reuse: Reuse,
+) -> Result<Next, Failure> {
+    let wanted = wanted_by((names, fleet), request)?;
+    let number = |name: &String| {
+        names.node(name).ok_or_else(|| {
+            Failure::invalid(
+                "accept_loss",
+                format!("the topology has no node named `{name}`"),
+            )
+        })
+    };
+    reuse.given_up = request
+        .accept_loss
+        .iter()
+        .map(number)
+        .collect::<Result<_, _>>()?;
+    let (next, changes) = names
+        .applying(&wanted, (&request.purge, now_ms), &reuse)
+        .map_err(|it| Failure::change_refused(it.to_string()))?;
+    let given_up = reuse.given_up;
+    may_move((names, &next), &given_up, unable)?;
+    let is_kept = |names: &Names, name: &String| {
+        names.keyspace(name).is_some() || names.dropped().any(|(it, _)| it == name)
+    };
+    let purged = request
+        .purge
+        .iter()
+        .filter(|it| is_kept(names, it) && !is_kept(&next, it));
+    let purged = purged.map(|name| format!("- the data of keyspaces.{name}"));
+    let lost = given_up.iter().filter(|it| is_counted_on(names, **it));
+    let lost = lost.map(|it| format!("- data stored only on nodes.{}", names.node_name(*it)));
+    let rate = names.under_way().map(|it| it.max_rate.get());
+    let rate = rate.filter(|it| ![0, *it].contains(&request.max_rate));
+    let rate = rate.map(|it| format!("~ max_rate: {it} -> {} bytes per second", request.max_rate));
+    let reply = v1::ApplyTopologyReply {
+        epoch: next.epoch(),
+        changes: changes
+            .iter()
+            .map(ToString::to_string)
+            .chain(purged)
+            .chain(lost)
+            .chain(rate)
+            .collect(),
+        configuration_version: names.version(),
+    };
+    Ok(Next {
+        description: next.description().map_err(wrong("file"))?.into(),
+        names: next,
+        given_up,
+        reply,
+    })
+}
+
+/// Whether a node takes part, and is not given up.
+fn is_counted_on(names: &Names, node: NodeId) -> bool {
+    names.takes_part(node) && !names.moves().is_some_and(|it| it.gives_up(node))
+}
+
+/// Refuses by name what the core would not propose.
+fn may_move(
+    (names, next): (&Names, &Names),
+    given_up: &BTreeSet<NodeId>,
+    unable: &Unable,
+) -> Result<(), Failure> {
+    let (moves, both) = (
+        names.moves().cloned().unwrap_or_default(),
+        (&**names.topology(), &**next.topology()),
+    );
+    let moves = moves.followed_by(both, given_up, names.version() + 1);
+    let moves = moves.map_err(|refused| {
+        let why = ChangeRefused::of_move(refused, next).to_string();
+        match refused {
+            MoveRefused::UnderWay | MoveRefused::TooLateToGoBack => Failure::change_under_way(why),
+            _ => Failure::change_refused(why),
+        }
+    })?;
+    let is_evicted = |node| unable.evicted.contains(&node);
+    let is_lost = |node| unable.lost.contains(&node);
+    let gives_up_more = given_up
+        .iter()
+        .any(|node| !names.moves().is_some_and(|it| it.gives_up(*node)));
+    if gives_up_more && moves.strands_lost(both.1, is_lost, is_evicted, |_| false) {
+        return Err(Failure::change_refused(
+            "a node named in --accept-loss is still needed, because another node lost its data and must recover \
+             its votes from it; start the named node and keep it running until `hansa admin readmit` reports \
+             that the recovering node is voting, or see `hansa admin recover --help`"
+                .to_owned(),
+        ));
+    }
+    match moves.needs_evicted(both, given_up, is_evicted) {
+        true => Err(Failure::change_refused(
+            "after this change, the cluster or a keyspace would need an evicted region for its \
+             majority, and that region could then never rejoin; wait until the region is back, \
+             or remove it from the topology first"
+                .to_owned(),
+        )),
+        false => Ok(()),
+    }
+}
+
+/// The topology that a request asks for, if it may be made now.
+fn wanted_by(
+    (names, fleet): (&Names, &Fleet),
+    request: &v1::ApplyTopologyRequest,
+) -> Result<Described, Failure> {
+    if request.file.len() + request.set.iter().map(String::len).sum::<usize>() > TOPOLOGY_BYTES_MAX
+        || request.set.len() + request.accept_loss.len() + request.purge.len() + request.leave.len()
+            > TOPOLOGY_VALUES_MAX
+    {
+        let message = format!(
+            "the request is too large; the topology file and the values may have at most \
+             {TOPOLOGY_BYTES_MAX} bytes in total, and there may be at most {TOPOLOGY_VALUES_MAX} \
+             values"
+        );
+        return Err(Failure::invalid("file", message));
+    }
+    if request.if_epoch != 0 && request.if_epoch != names.epoch() {
+        let message = format!(
+            "the topology on this node is at epoch {}, not at the expected epoch; review the \
+             current topology before you try again",
+            names.epoch()
+        );
+        return Err(Failure::refused(Reason::ConditionFailed, message).at("if_epoch"));
+    }
+    let file = match (request.file.is_empty(), request.back) {
+        (true, false) => names.decided().clone(),
+        (true, true) => names.before_move(),
+        (false, false) => fleet
+            .parse(Path::new("file"), &request.file)
+            .map_err(wrong("file"))?,
+        (false, true) => {
+            return Err(Failure::invalid(
+                "back",
+                "a rollback cannot be combined with a topology file; set either `file` or `back`",
+            ));
+        }
+    };
+    fleet.with_values(&file, &request.set).map_err(wrong("set"))
+}
+
+/// The request that purges what has been dropped for long enough, unless somebody brings it back meanwhile.
+fn purge_due(names: &Names, now_ms: u64) -> Option<v1::ApplyTopologyRequest> {
+    let due = names.dropped().filter(|(_, until_ms)| now_ms >= *until_ms);
+    let purge: Vec<String> = due.map(|(name, _)| name.to_owned()).collect();
+    (!purge.is_empty() && names.under_way().is_none()).then(|| v1::ApplyTopologyRequest {
+        purge,
+        if_epoch: names.epoch(),
+        ..v1::ApplyTopologyRequest::default()
+    })
+}
+
+/// Those of some names that are of nodes, each once: a client's own text does not go into the audit log.
+fn known_nodes<'a>(names: &Names, named: &'a [String]) -> BTreeSet<&'a String> {
+    named.iter().filter(|it| names.node(it).is_some()).collect()
+}
+
+/// The nodes that a move does or did without, and that have not caught up.
+pub(crate) fn absent(names: &Names) -> Vec<String> {
+    let absences = names.moves().map(|it| &it.absences).into_iter();
+    let nodes = absences.flat_map(|it| it.absent.iter().chain(it.missed.keys()));
+    let names: BTreeSet<&str> = nodes.map(|it| names.node_name(*it)).collect();
+    names.into_iter().map(str::to_owned).collect()
+}
+
+impl Edge {
+    /// Returns the node's handshake state, or `None` if the peer port is not being served.
+    pub(crate) fn greeting(&self) -> Option<Arc<Greeting>> {
+        self.topology.greeting.get().and_then(Weak::upgrade)
+    }
+
+    /// Sets the node's handshake state. Only the first call has an effect.
+    pub(crate) fn set_greeting(&self, greeting: &Arc<Greeting>) {
+        self.topology
+            .greeting
+            .get_or_init(|| Arc::downgrade(greeting));
+    }
+
+    pub(super) fn joining(&self) -> &Joining {
+        &self.topology.joining
+    }
+
+    /// Changes the topology, or only says what would change.
+    pub(crate) async fn apply_topology(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        request: &v1::ApplyTopologyRequest,
+    ) -> Result<v1::ApplyTopologyReply, Failure> {
+        if request.plan_only {
+            return Ok(self.validate(&self.names(), request)?.reply);
+        }
+        // What came of it is in the log of every node, as `use_configuration`.
+        let asked = [request.file.as_str(), &request.set.join("\n")].concat();
+        let mut about = format!("sha256 {} of file and values", sha256(asked.as_bytes()));
+        if request.back {
+            about += ", back";
+        }
+        let names = self.names();
+        for node in known_nodes(&names, &request.accept_loss) {
+            about = format!("{about}, accepts the loss of {node}");
+        }
+        for node in known_nodes(&names, &request.leave) {
+            about = format!("{about}, lets {node} leave");
+        }
+        let is_known = |name: &&String| names.keyspaces().iter().any(|it| it.name == **name);
+        for name in request
+            .purge
+            .iter()
+            .filter(is_known)
+            .collect::<BTreeSet<_>>()
+        {
+            about = format!("{about}, purges {name}");
+        }
+        self.recorded(asker, ("apply_topology", None, about), self.decide(request))
+            .await
+    }
+
+    /// Runs every check of a change. Planning and applying share this function, so a plan fails whenever the change would be rejected.
+    fn validate(&self, names: &Names, request: &v1::ApplyTopologyRequest) -> Result<Next, Failure> {
+        let next = next_of(
+            (names, &self.fleet(names, &request.leave)),
+            request,
+            (
+                &Unable::of(&self.driver.status()),
+                self.driver.now().wall_ms,
+            ),
+            self.reuse(names),
+        )?;
+        self.may_decide()?;
+        self.may_give_up(names, &next.given_up)?;
+        self.reject_move_of_lost_keyspace(names, &next.names)?;
+        Ok(next)
+    }
+
+    /// Returns a warning if node numbers are running out.
+    pub(super) fn number_shortage(&self) -> Option<String> {
+        self.names().number_shortage(self.may_reuse_numbers())
+    }
+
+    /// Whether the cluster's stored format allows new nodes to get the numbers of removed nodes.
+    fn may_reuse_numbers(&self) -> bool {
+        let greeting = self.greeting();
+        greeting.is_some_and(|it| it.writes_format_3())
+    }
+
+    /// Collects the facts that decide which node numbers can be reused.
+    fn reuse(&self, names: &Names) -> Reuse {
+        // A stage that a member has done proves a version too, also while that member is down.
+        let known_to = |node: NodeId| {
+            let reported = self
+                .heard()
+                .of(node)
+                .map_or(0, |it| it.configuration_version);
+            reported.max(names.moves().map_or(0, |it| it.done_by(node)))
+        };
+        let members = names.members().map(|(node, _)| node);
+        let others = members.filter(|node| *node != self.node);
+        Reuse {
+            is_supported: self.may_reuse_numbers(),
+            known_to_all: others.map(known_to).fold(names.version(), u64::min),
+            given_up: BTreeSet::new(),
+        }
+    }
+
+    /// Purges dropped keyspaces when their time is over, until the future is dropped. Every node tries, and the first one does.
+    pub(super) async fn keep_purging(&self) {
+        loop {
+            tokio::time::sleep(DROPPED_LOOK_EVERY).await;
+            let due = purge_due(&self.names(), self.driver.now().wall_ms);
+            // A node that is ahead of the others takes no writes.
+            let Some(request) = due.filter(|_| self.driver.status().writable) else {
+                continue;
+            };
+            match self.decide(&request).await {
+                Ok(_) => {
+                    tracing::info!(keyspaces = ?request.purge, "purged the data of dropped keyspaces")
+                }
+                Err(why) => {
+                    tracing::warn!(keyspaces = ?request.purge, ?why, "cannot purge the data of dropped keyspaces yet; retrying")
+                }
+            }
+        }
+    }
+
+    /// Also what changes nothing is decided: only then is it sure that this node knew the newest topology.
+    async fn decide(
+        &self,
+        request: &v1::ApplyTopologyRequest,
+    ) -> Result<v1::ApplyTopologyReply, Failure> {
+        let mut turn = self.turn_to_change().await?;
+        let max_rate = NonZeroU64::new(request.max_rate);
+        loop {
+            let (known, before) = (turn.newest(), self.names());
+            let Next {
+                names: next,
+                description,
+                given_up,
+                reply,
+            } = self.validate(&before, request)?;
+            let change = Change::Topology {
+                topology: Arc::clone(next.topology()),
+                description,
+                given_up: given_up.clone(),
+                max_rate,
+            };
+            // The names have the version of an applied topology, and may be newer than `known`.
+            let unapplied = known.filter(|it| !it.is_applied());
+            let after = unapplied.map_or(before.version(), |it| it.version);
+            turn.propose(after, change).await?;
+            let now = self.names();
+            if now.version() > after
+                && (now.decided(), now.topology()) == (next.decided(), next.topology())
+                && !given_up.iter().any(|it| is_counted_on(&now, *it))
+                && now
+                    .under_way()
+                    .zip(max_rate)
+                    .is_none_or(|(it, rate)| it.max_rate == rate)
+            {
+                let configuration_version = now.version();
+                return Ok(v1::ApplyTopologyReply {
+                    configuration_version,
+                    ..reply
+                });
+            }
+            if !reply.changes.is_empty() && now.epoch() > reply.epoch {
+                // Nobody keeps the versions between, of which this may have been one.
+                return Err(undecided(
+                    Reason::UnknownOutcome,
+                    "the topology was changed several times during this request",
+                ));
+            }
+        }
+    }
+
+    /// Nothing has to be lost with a node that answers.
+    fn may_give_up(&self, names: &Names, nodes: &BTreeSet<NodeId>) -> Result<(), Failure> {
+        let status = self.driver.status();
+        let answers = |node: &&NodeId| {
+            **node == self.node
+                || status
+                    .peers
+                    .iter()
+                    .any(|it| it.node == **node && it.reachable)
+        };
+        let is_new = |node: &&NodeId| is_counted_on(names, **node);
+        match nodes.iter().filter(is_new).find(answers) {
+            Some(node) => Err(Failure::change_refused(format!(
+                "node `{}` is reachable, so it can leave without data loss; remove it without \
+                 accepting its loss",
+                names.node_name(*node)
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The move under way.
+    pub(super) fn moving(&self, names: &Names) -> Option<v1::TopologyMove> {
+        let (under_way, status) = (names.under_way()?, self.driver.status());
+        let named = |nodes: &mut dyn Iterator<Item = NodeId>| {
+            nodes.map(|it| names.node_name(it).to_owned()).collect()
+        };
+        Some(v1::TopologyMove {
+            stage: under_way.stage.name().to_owned(),
+            max_rate: under_way.max_rate.get(),
+            awaited: named(&mut status.moves.awaited.iter().copied()),
+            bytes_copied: status.moves.bytes_copied,
+            shards_left: status.moves.shards_left as u64,
+            leaving: named(
+                &mut under_way
+                    .from
+                    .nodes()
+                    .filter(|it| !names.topology().has(*it)),
+            ),
+            given_up: named(&mut under_way.given_up.iter().copied()),
+        })
+    }
+
+    /// Whether this node goes by its file, and nothing was written at it.
+    pub(crate) fn is_unused(&self) -> bool {
+        let status = self.driver.status();
+        let known = status.configuration.as_ref();
+        known.is_none_or(|it| !it.is_applied())
+            && self.names().version() == 0
+            && status.entries_applied == 0
+            && status.entries_uncommitted == 0
+    }
+
+    /// A peer has a configuration that this node's file does not fit. It is of use to a node that has none, and no data.
+    pub(crate) fn offer(&self, configuration: &Bytes) {
+        if self.is_unused()
+            && let Ok(offered) = Configuration::from_record(configuration)
+        {
+            self.topology.offered.send_replace(Some(Arc::new(offered)));
+        }
+    }
+
+    /// Returns the next configuration that is offered and `fits`.
+    pub(crate) async fn offered(
+        &self,
+        fits: impl Fn(&Arc<Configuration>) -> bool,
+    ) -> Option<Arc<Configuration>> {
+        let mut offered = self.topology.offered.subscribe();
+        let fitting = offered.wait_for(|it| it.as_ref().is_some_and(&fits)).await;
+        fitting.ok().and_then(|it| it.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::DROPPED_KEPT_FOR;
+    use crate::settings::TOPOLOGY_EXAMPLE;
+
+    #[test]
+    fn a_dropped_keyspace_is_purged_when_its_time_is_over() {
+        let file = Described::from_text(Path::new("t"), TOPOLOGY_EXAMPLE).unwrap();
+        let name = &file.topology.keyspaces[1].name;
+        let drop = v1::ApplyTopologyRequest {
+            set: vec![format!("keyspaces.{name}=none")],
+            ..v1::ApplyTopologyRequest::default()
+        };
+        let dropped = next_of(
+            (&file.names().unwrap(), &Fleet::default()),
+            &drop,
+            (&Unable::default(), 7),
+            Reuse::default(),
+        )
+        .unwrap()
+        .names;
+        let due_ms = 7 + DROPPED_KEPT_FOR.as_millis() as u64;
+        assert_eq!(purge_due(&dropped, due_ms - 1), None);
+        let purged = next_of(
+            (&dropped, &Fleet::default()),
+            &purge_due(&dropped, due_ms).unwrap(),
+            (&Unable::default(), due_ms),
+            Reuse::default(),
+        )
+        .unwrap();
+        assert_eq!(
+            purged.reply.changes,
+            [format!("- the data of keyspaces.{name}")]
+        );
+        assert_eq!(purge_due(&purged.names, due_ms), None);
+    }
+}

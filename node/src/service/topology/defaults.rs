@@ -1,0 +1,158 @@
+//! `Admin.SetDefaultLevel`: stores default levels in the cluster configuration, and applies them.
+
+use std::sync::Arc;
+
+use hansa_consistency::configuration::{Change, Configuration};
+use hansa_consistency::request::{Level, Reason};
+use hansa_proto::v1;
+
+use super::deciding::undecided;
+use crate::access::Asker;
+use crate::defaults::Chosen;
+use crate::failure::Failure;
+use crate::limits::DEFAULT_LEVELS_INTERVAL;
+use crate::service::Edge;
+use crate::settings::level_from;
+use crate::wire::Target;
+
+impl Edge {
+    /// Chooses the default level of a keyspace. Other nodes apply it a moment later.
+    pub(crate) async fn set_default_level(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        request: &v1::SetDefaultLevelRequest,
+    ) -> Result<v1::SetDefaultLevelReply, Failure> {
+        let target = self.target(&request.keyspace)?;
+        let level = wanted(target, &request.level)?;
+        let what = (
+            "set_default_level",
+            Some(target.id),
+            level.map_or("topology", Level::name).to_owned(),
+        );
+        let set = |newest: Chosen| match newest.level(&request.keyspace) == level {
+            true => Ok(newest),
+            false => Ok(newest.with(&request.keyspace, level)),
+        };
+        let change = |newest: Chosen| match request.if_version {
+            Some(version) if version != newest.version => Err(changed(newest.version)),
+            _ => set(newest),
+        };
+        let chosen = async {
+            if self.configuration().is_some() || self.may_decide().is_ok() {
+                return self.change_levels(change).await;
+            }
+            let chosen = self.change_document(change).await?;
+            match self.driver.status().configuration {
+                // It may have taken over the register before this change.
+                Some(_) => self.change_levels(set).await,
+                None => Ok(chosen),
+            }
+        };
+        let version = self.recorded(asker, what, chosen).await?.version;
+        Ok(v1::SetDefaultLevelReply { version })
+    }
+
+    /// Replaces what was chosen by what `change` makes of it. Also what changes nothing is decided: only then is it sure that this
+    /// node knew the newest.
+    async fn change_levels(
+        self: &Arc<Edge>,
+        change: impl Fn(Chosen) -> Result<Chosen, Failure>,
+    ) -> Result<Chosen, Failure> {
+        let mut turn = self.turn_to_change().await?;
+        loop {
+            let known = turn.newest();
+            self.may_decide()?;
+            let decided = match known.as_deref().and_then(levels_in) {
+                Some(decided) => decided?,
+                None => self.levels_of_format_1().await?,
+            };
+            // This node may have taken a later choice from the register, before it heard of the first version.
+            let own = self.blocking(|edge| edge.default_levels().chosen()).await?;
+            let next = change(if own.version > decided.version {
+                own
+            } else {
+                decided
+            })?;
+            let after = known.map_or(0, |it| it.version);
+            turn.propose(after, Change::DefaultLevels(next.to_bytes().into()))
+                .await?;
+            match turn.newest().as_deref().and_then(levels_in).transpose()? {
+                Some(now) if now == next => return Ok(next),
+                Some(now) if now.version > next.version => {
+                    let why = "the default levels were changed several times during this request";
+                    return Err(undecided(Reason::UnknownOutcome, why));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Applies the default levels of a version, unless later ones are known.
+    pub(super) async fn take_decided_levels(self: &Arc<Edge>, version: &Configuration) {
+        match levels_in(version) {
+            Some(Ok(decided)) => drop(self.take_over(decided).await),
+            Some(Err(Failure { message, .. })) => tracing::error!(message),
+            None => {}
+        }
+    }
+
+    /// Sees to it that the configuration has the default levels, until the future is dropped. So the first node of a cluster begins the
+    /// configuration, as soon as all read format 2.
+    pub async fn keep_default_levels(self: Arc<Edge>) {
+        loop {
+            tokio::time::sleep(DEFAULT_LEVELS_INTERVAL).await;
+            let is_due = match self.configuration().as_deref().and_then(levels_in) {
+                Some(Ok(decided)) if decided.version < self.default_levels().version() => true,
+                Some(Ok(decided)) => {
+                    // The disk may have refused them before.
+                    self.take_over(decided).await;
+                    false
+                }
+                Some(Err(_)) => false,
+                None => self.names().topology().nodes().min() == Some(self.node),
+            };
+            if is_due
+                && self.may_decide().is_ok()
+                && let Err(Failure { message, .. }) = self.change_levels(Ok).await
+            {
+                tracing::debug!(
+                    message,
+                    "cannot store the default levels in the cluster configuration yet; retrying"
+                );
+            }
+        }
+    }
+}
+
+/// The default levels of a version, if it has any.
+fn levels_in(version: &Configuration) -> Option<Result<Chosen, Failure>> {
+    let unread = |why| Failure::internal(format!("cannot decode the default levels: {why}"));
+    let levels = &version.default_levels;
+    (!levels.is_empty()).then(|| Chosen::from_bytes(levels).map_err(unread))
+}
+
+/// The level that a request names; `None` for that of the topology file.
+fn wanted(target: Target, word: &str) -> Result<Option<Level>, Failure> {
+    if word.is_empty() {
+        return Ok(None);
+    }
+    let Some(level) = level_from(word) else {
+        let message = "invalid default level; use eventual, session or strong, or omit the \
+                       level to restore the default from the topology";
+        return Err(Failure::invalid("level", message));
+    };
+    if target.is_strong_only() && level != Level::Strong {
+        let message = "this keyspace accepts only strong writes, so its default level must be \
+                       strong; to read at a weaker level, set the level in the read request";
+        return Err(Failure::invalid("level", message));
+    }
+    Ok(Some(level))
+}
+
+fn changed(version: u64) -> Failure {
+    let message = format!(
+        "the default levels were changed concurrently and are now at version {version}; review \
+         them before you try again"
+    );
+    Failure::refused(Reason::ConditionFailed, message).at("if_version")
+}

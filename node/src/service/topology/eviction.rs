@@ -1,0 +1,116 @@
+//! `Admin.EvictRegion`: a region that will not be back soon is given up.
+
+use std::sync::Arc;
+
+use hansa_consistency::key::{KeyspaceId, RegionId};
+use hansa_consistency::quorum::majority;
+use hansa_consistency::replica::{PeerStatus, Status};
+use hansa_consistency::request::Applied;
+use hansa_consistency::topology::Topology;
+use hansa_proto::v1;
+
+use crate::access::Asker;
+use crate::failure::Failure;
+use crate::limits::{EVICTED_WITHIN, STATUS_INTERVAL};
+use crate::service::Edge;
+
+impl Edge {
+    /// Evicts a region and records the request in the audit log.
+    pub(crate) async fn serve_evict_region(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        request: &v1::EvictRegionRequest,
+    ) -> Result<(), Failure> {
+        let names = self.names();
+        let known = names.regions().iter().find(|it| **it == request.region);
+        let what = ("evict_region", None, known.cloned().unwrap_or_default());
+        self.recorded(asker, what, self.evict_region(request)).await
+    }
+
+    /// Returns when this node goes on without the region.
+    async fn evict_region(&self, request: &v1::EvictRegionRequest) -> Result<(), Failure> {
+        let names = self.names();
+        let refused = |message: String| Err(Failure::invalid("region", message));
+        let Some(region) = names.region(&request.region) else {
+            return refused("the topology has no region with this name".to_owned());
+        };
+        let driver = &self.driver;
+        let status = driver.status();
+        if region == status.region {
+            return refused(
+                "a node cannot evict its own region; send the request to a node in another region"
+                    .to_owned(),
+            );
+        }
+        let of_it = |peer: &&PeerStatus| peer.region == region;
+        if !status.peers.iter().any(|it| of_it(&it)) {
+            let message = "the region has left the cluster, so it does not need to be evicted";
+            return refused(message.to_owned());
+        }
+        let answering = status.peers.iter().filter(of_it).filter(|it| it.reachable);
+        let answering: Vec<&str> = answering.map(|it| names.node_name(it.node)).collect();
+        if !answering.is_empty() {
+            let nodes = answering.join(", ");
+            return refused(format!(
+                "the region still has reachable nodes ({nodes}); stop all of its nodes before \
+                 you evict it"
+            ));
+        }
+        if names.under_way().is_some() {
+            let message = "a region cannot be evicted during rebalancing; wait for the \
+                           rebalancing to finish, or roll back the topology change";
+            return Err(Failure::change_under_way(message));
+        }
+        if !status.strong_available || !leaves_majorities(names.topology(), &status, region) {
+            let message = "without this region, the cluster or at least one keyspace would have \
+                           no majority of regions that this node can reach; bring the other \
+                           regions back first";
+            return refused(message.to_owned());
+        }
+        let is_evicted = || {
+            let status = driver.status();
+            status.peers.iter().filter(of_it).all(|it| it.evicted)
+        };
+        let mut turn = self.turn_to_change().await?;
+        // Where another change comes first it is proposed again.
+        while let Some(known) = turn.newest().filter(|_| !is_evicted()) {
+            self.may_decide()?;
+            driver.evict(region);
+            turn.version_after(known.version).await?;
+        }
+        let told = async {
+            while !is_evicted() {
+                driver.evict(region);
+                tokio::time::sleep(STATUS_INTERVAL).await;
+            }
+        };
+        let late = |_| {
+            let message = "the eviction did not finish in time and may still take effect; check \
+                           `hansa status`";
+            let mut failure = Failure::invalid("region", message);
+            failure.applied = Applied::Maybe;
+            failure
+        };
+        tokio::time::timeout(EVICTED_WITHIN, told)
+            .await
+            .map_err(late)
+    }
+}
+
+/// Whether each keyspace that is not purged keeps a majority of the regions that vote on it.
+fn leaves_majorities(topology: &Topology, status: &Status, region: RegionId) -> bool {
+    let is_evicted = |it: &RegionId| {
+        status
+            .peers
+            .iter()
+            .any(|peer| peer.region == *it && peer.evicted)
+    };
+    (0..)
+        .map(KeyspaceId)
+        .zip(&topology.keyspaces)
+        .all(|(id, keyspace)| {
+            let voting = || topology.voting_regions(id);
+            let left = voting().filter(|it| *it != region && !is_evicted(it));
+            keyspace.regions.is_empty() || left.count() >= majority(voting().count())
+        })
+}

@@ -1,0 +1,63 @@
+//! Default levels while a cluster has no configuration: a strong register, as nodes of format 1 read it.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use hansa_consistency::configuration::Configuration;
+use hansa_consistency::request::Level;
+
+use crate::defaults::Chosen;
+use crate::failure::Failure;
+use crate::service::security::documents::Document;
+use crate::service::{Edge, now};
+use crate::wire;
+
+impl Document for Chosen {
+    const KEY: &str = "default-levels";
+
+    fn version(&self) -> u64 {
+        self.version
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Chosen, String> {
+        Chosen::from_bytes(bytes)
+    }
+
+    fn encode(&self) -> Bytes {
+        self.to_bytes().into()
+    }
+
+    fn applied(edge: &Edge) -> u64 {
+        edge.default_levels().version()
+    }
+
+    fn known(edge: &Edge) -> Chosen {
+        edge.default_levels().chosen()
+    }
+
+    fn take(&self, edge: &Edge) -> io::Result<()> {
+        edge.default_levels().take(self, || now(&edge.driver))
+    }
+}
+
+impl Edge {
+    /// Reads the register again and again, until a version has the default levels.
+    pub(in crate::service) async fn keep_levels_of_format_1(self: Arc<Edge>) {
+        let mut versions = self.topology.configuration.subscribe();
+        let has_them = |it: &Option<Arc<Configuration>>| {
+            it.as_ref().is_some_and(|it| !it.default_levels.is_empty())
+        };
+        let taken_over = async { drop(versions.wait_for(has_them).await) };
+        tokio::select! {
+            () = self.keep_document::<Chosen>() => {}
+            () = taken_over => {}
+        }
+    }
+
+    /// What the register holds.
+    pub(super) async fn levels_of_format_1(&self) -> Result<Chosen, Failure> {
+        let read = self.document(Level::Strong, wire::budget(0, None)?);
+        Ok(read.await?.0)
+    }
+}

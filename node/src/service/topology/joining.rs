@@ -1,0 +1,209 @@
+//! `Cluster.Join`: nodes that wait to join. Each tells every node of itself again and again, so nothing of this is stored or decided.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use hansa_proto::v1;
+
+use crate::access::Credentials;
+use crate::failure::Failure;
+use crate::limits::{JOINING_KEPT_FOR, NAME_BYTES_MAX, NODES_MAX};
+use crate::service::Edge;
+use crate::settings::{Fleet, Names, NodeSettings, RegionSettings, address_problem, is_name};
+
+/// The longest address: a DNS name (RFC 1035, 2.3.4) and a port.
+const ADDRESS_BYTES_MAX: usize = 255 + ":65535".len();
+
+/// Those that have told this node, by name.
+#[derive(Default)]
+pub(crate) struct Joining(Mutex<BTreeMap<String, Waiting>>);
+
+struct Waiting {
+    region: String,
+    node: NodeSettings,
+    heard: Instant,
+}
+
+impl Joining {
+    /// Those that were heard lately, and take no part in the cluster yet.
+    fn waiting(&self, names: &Names, now: Instant) -> MutexGuard<'_, BTreeMap<String, Waiting>> {
+        // A panic elsewhere leaves a whole map.
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|name, it| now < it.heard + JOINING_KEPT_FOR && !takes_part(names, name));
+        all
+    }
+
+    /// The same by regions.
+    pub(in crate::service) fn by_region(&self, names: &Names, now: Instant) -> Vec<RegionSettings> {
+        let mut regions = BTreeMap::<String, Vec<NodeSettings>>::new();
+        for it in self.waiting(names, now).values() {
+            let nodes = regions.entry(it.region.clone()).or_default();
+            nodes.push(it.node.clone());
+        }
+        let regions = regions.into_iter();
+        regions
+            .map(|(name, nodes)| RegionSettings { name, nodes })
+            .collect()
+    }
+
+    fn hear(&self, names: &Names, new: Waiting) -> Result<(), Failure> {
+        let mut all = self.waiting(names, new.heard);
+        match all.get(&new.node.name) {
+            Some(first) if (&first.region, &first.node) != (&new.region, &new.node) => {
+                let (name, at) = (&first.node.name, &first.node.client_address);
+                let message = format!(
+                    "another node named `{name}` is already waiting to join, at {at}; stop that \
+                     node or choose another name"
+                );
+                Err(Failure::change_refused(message))
+            }
+            None if all.len() >= NODES_MAX => Err(Failure::change_refused(format!(
+                "the maximum of {NODES_MAX} nodes are already waiting to join; stop some of them"
+            ))),
+            _ => {
+                all.insert(new.node.name.clone(), new);
+                Ok(())
+            }
+        }
+    }
+}
+
+fn takes_part(names: &Names, node: &str) -> bool {
+    names.node(node).is_some_and(|it| names.takes_part(it))
+}
+
+/// Who a request says that it is.
+fn asking(request: &v1::JoinRequest, heard: Instant) -> Result<Waiting, Failure> {
+    let v1::NodeInfo {
+        name,
+        peer_address,
+        client_address,
+    } = request.node.clone().unwrap_or_default();
+    for (field, name) in [("region", &request.region), ("node.name", &name)] {
+        if !is_name(name) {
+            let message = format!(
+                "invalid name; use 1 to {NAME_BYTES_MAX} characters from a-z, 0-9, `-`, `_` and \
+                 `.`"
+            );
+            return Err(Failure::invalid(field, message));
+        }
+    }
+    for (field, it) in [
+        ("node.peer_address", &peer_address),
+        ("node.client_address", &client_address),
+    ] {
+        let is_word = it.len() <= ADDRESS_BYTES_MAX && it.bytes().all(|it| it.is_ascii_graphic());
+        if !is_word || address_problem(field, it).is_some() {
+            return Err(Failure::invalid(
+                field,
+                "invalid address; expected host:port",
+            ));
+        }
+    }
+    let node = NodeSettings {
+        name,
+        peer_address,
+        client_address,
+    };
+    let region = request.region.clone();
+    Ok(Waiting {
+        region,
+        node,
+        heard,
+    })
+}
+
+impl Edge {
+    /// Takes note of a node that waits to join. Whoever could name any address here would get the cluster's rows with the next `apply`.
+    pub(crate) async fn join(
+        &self,
+        shown: &Credentials,
+        request: &v1::JoinRequest,
+    ) -> Result<(), Failure> {
+        let (names, name) = (
+            self.names(),
+            request.node.as_ref().map_or("", |it| &it.name),
+        );
+        // The certificate of a node that has left counts again when an operator names that node, not by a number.
+        let has_left = names.node(name).is_some_and(|it| !names.takes_part(it));
+        let may_be_denied = self.access().version().is_none() || self.access().denies(shown);
+        if !shown.proves_node(name, names.cluster_id()) || has_left || may_be_denied {
+            self.admit(shown, "join").await?;
+        } else {
+            self.count(&self.identify(shown).await, "join", None, "admitted");
+        }
+        if self.is_joining() || self.driver.status().moves.is_removed {
+            return Err(Failure::closed("not a member of the cluster"));
+        }
+        self.topology
+            .joining
+            .hear(&names, asking(request, Instant::now())?)
+    }
+
+    /// The nodes that a number chooses among.
+    pub(super) fn fleet(&self, names: &Names, leaving: &[String]) -> Fleet {
+        Fleet {
+            leaving: leaving.to_vec(),
+            running: names.decided().topology.regions.clone(),
+            joining: self.topology.joining.by_region(names, Instant::now()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::residency::tests::names;
+
+    fn request(name: &str, host: &str) -> v1::JoinRequest {
+        v1::JoinRequest {
+            region: "new".to_owned(),
+            node: Some(v1::NodeInfo {
+                name: name.to_owned(),
+                peer_address: format!("{host}:1"),
+                client_address: format!("{host}:2"),
+            }),
+        }
+    }
+
+    #[test]
+    fn a_name_is_kept_for_who_was_first_while_that_goes_on_telling() {
+        let (names, joining, now) = (names(), Joining::default(), Instant::now());
+        let hear = |name: &str, host, at| joining.hear(&names, asking(&request(name, host), at)?);
+        let waiting = |at| {
+            joining
+                .by_region(&names, at)
+                .iter()
+                .map(|it| it.nodes.len())
+                .sum::<usize>()
+        };
+        hear("n", "first", now).unwrap();
+        hear(&names.nodes()[0].name, "member", now).unwrap();
+        assert!(hear("n", "second", now).is_err());
+        assert_eq!(waiting(now), 1);
+        let later = now + JOINING_KEPT_FOR;
+        assert_eq!(waiting(later), 0);
+        hear("n", "second", later).unwrap();
+        (1..NODES_MAX).for_each(|it| hear(&format!("n{it}"), "host", later).unwrap());
+        assert!(hear("one-more", "host", later).is_err());
+    }
+
+    #[test]
+    fn what_is_no_name_or_address_is_refused() {
+        let long = "h".repeat(ADDRESS_BYTES_MAX);
+        for (name, host) in [
+            ("", "h"),
+            ("N", "h"),
+            ("n", ""),
+            ("n", "a\nb"),
+            ("n", &long),
+        ] {
+            assert!(
+                asking(&request(name, host), Instant::now()).is_err(),
+                "{name} {host}"
+            );
+        }
+        assert!(asking(&v1::JoinRequest::default(), Instant::now()).is_err());
+    }
+}

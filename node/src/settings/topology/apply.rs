@@ -1,0 +1,479 @@
+//! The topology that follows the one that runs, by what an operator wants, and what a running cluster refuses.
+
+use std::collections::BTreeSet;
+
+use hansa_consistency::configuration::{MoveRefused, Moves};
+use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::limits::REGIONS_MAX;
+use hansa_consistency::request::Level;
+use hansa_consistency::topology::Mixing;
+
+use super::dropped::Dropped;
+use super::names::layout;
+use super::numbers::Reuse;
+use crate::limits::{KEYSPACES_MAX, NODES_MAX, SHARDS_ADDED_MAX, TOPOLOGY_BYTES_MAX};
+use crate::settings::{Change, Described, KEYS_TYPE, Names, SettingsError};
+
+/// Fields that may change while the cluster serves.
+const CHANGING: [&str; 9] = [
+    "regions",
+    "read_only",
+    "replicas",
+    "peer_address",
+    "client_address",
+    "ttl",
+    "default_level",
+    "mixing",
+    "residency",
+];
+
+/// A change that a running cluster does not make: what it is, and what would do.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ChangeRefused(String);
+
+impl Described {
+    /// How a file differs from this configuration, for which its order and its epoch do not count.
+    pub fn drift_of(&self, file: &Described) -> Vec<Change> {
+        let mut changes = self.changes_to(&file.in_order_of(self));
+        changes.retain(|it| !it.is_of_order());
+        changes
+    }
+
+    /// The same with the order and the epoch of the topology that runs: what is new comes last, so that numbers stay.
+    fn in_order_of(&self, running: &Described) -> Described {
+        let (mut next, old) = (self.clone(), &running.topology);
+        next.topology.epoch = old.epoch;
+        sort_like(&mut next.topology.regions, &old.regions, |it| &it.name);
+        for region in &mut next.topology.regions {
+            if let Some(old) = old.regions.iter().find(|it| it.name == region.name) {
+                sort_like(&mut region.nodes, &old.nodes, |it| &it.name);
+            }
+        }
+        sort_like(&mut next.topology.keyspaces, &old.keyspaces, |it| &it.name);
+        for keyspace in &mut next.topology.keyspaces {
+            if let Some(old) = old.keyspaces.iter().find(|it| it.name == keyspace.name) {
+                sort_like(&mut keyspace.regions, &old.regions, |it| it);
+            }
+        }
+        next
+    }
+
+    /// The topology that follows this one where `wanted` is applied, and what differs. Its epoch is the next one if anything does.
+    ///
+    /// # Errors
+    /// [`ChangeRefused`] when data could not follow, or would be less protected.
+    pub fn followed_by(
+        &self,
+        wanted: &Described,
+    ) -> Result<(Described, Vec<Change>), ChangeRefused> {
+        let mut next = wanted.in_order_of(self);
+        let changes = self.drift_of(&next);
+        let refused = |error: SettingsError| ChangeRefused(error.to_string());
+        if self.topology.cluster_id != next.topology.cluster_id {
+            return Err(not_made(&changes));
+        }
+        let kept = self.without_dropped(&next)?;
+        let old = kept.names().map_err(refused)?;
+        if !next.keeps_keyspaces_of(&kept) {
+            return Err(not_made(&changes));
+        }
+        let new = old
+            .followed_by(&next, Dropped::default(), &Reuse::default())
+            .map_err(refused)?;
+        let moved =
+            Moves::default().followed_by((old.topology(), new.topology()), &BTreeSet::new(), 1);
+        moved.map_err(|it| ChangeRefused::of_move(it, &new))?;
+        keeps_borders(&old, &new)?;
+        let mut both = old.keyspaces().iter().zip(new.keyspaces());
+        if let Some((it, _)) = both.find(|(old, new)| old.restricted && !new.restricted) {
+            return Err(ChangeRefused(format!(
+                "keyspace `{}` has restricted residency, which cannot be lifted on a running cluster; keep `residency`, \
+                 or restore a backup into another keyspace",
+                it.name
+            )));
+        }
+        if let Some(it) = new
+            .keyspaces()
+            .iter()
+            .skip(old.keyspaces().len())
+            .find(|it| it.holds_keys)
+        {
+            return Err(ChangeRefused(format!(
+                "cannot add keyspace `{}` of type `{KEYS_TYPE}` to a running cluster, because nodes check their disk \
+                 encryption for this type at startup; create a new cluster, or, if `hansa topology apply` was never \
+                 used on this cluster, add the keyspace to the topology file and restart all nodes",
+                it.name
+            )));
+        }
+        fits((&old, &new), &next)?;
+        next.topology.epoch += u64::from(!changes.is_empty());
+        Ok((next, changes))
+    }
+
+    /// Whether it begins with the keyspaces of another one, and stores their rows alike, wherever they lie.
+    fn keeps_keyspaces_of(&self, running: &Described) -> bool {
+        let mut unmoved = self.clone();
+        let topology = &running.topology;
+        unmoved.topology.regions.clone_from(&topology.regions);
+        for (it, old) in unmoved
+            .topology
+            .keyspaces
+            .iter_mut()
+            .zip(&topology.keyspaces)
+        {
+            (it.regions, it.replicas) = (old.regions.clone(), old.replicas);
+        }
+        for old in &topology.keyspaces {
+            unmoved.set_read_only(&old.name, &running.protection(&old.name).read_only);
+        }
+        layout(&unmoved.topology, &unmoved.protections)
+            .starts_with(&layout(&running.topology, &running.protections))
+    }
+}
+
+impl Names {
+    /// The names of the topology that follows this one where `wanted` is applied at this time and these dropped keyspaces are purged,
+    /// and what differs.
+    pub(crate) fn applying(
+        &self,
+        wanted: &Described,
+        (purge, now_ms): (&[String], u64),
+        reuse: &Reuse,
+    ) -> Result<(Names, Vec<Change>), ChangeRefused> {
+        let (mut next, changes) = self.decided().followed_by(wanted)?;
+        let dropped = self.numbers().dropped;
+        let dropped = dropped.followed_by((self.decided(), &mut next), (purge, now_ms))?;
+        let next = self
+            .followed_by(&next, dropped, reuse)
+            .map_err(|it| ChangeRefused(it.to_string()))?;
+        // Also of keyspaces that are dropped, or come back.
+        keeps_borders(self, &next)?;
+        if next.keyspaces().len() > KEYSPACES_MAX {
+            return Err(ChangeRefused(format!(
+                "a cluster can have at most {KEYSPACES_MAX} keyspaces over its lifetime, including dropped keyspaces; use \
+                 an existing keyspace"
+            )));
+        }
+        if next.regions().len() > REGIONS_MAX {
+            return Err(ChangeRefused(format!(
+                "a cluster can have at most {REGIONS_MAX} region names over its lifetime, including removed regions; reuse \
+                 the name of a removed region"
+            )));
+        }
+        if next.nodes().len() > NODES_MAX {
+            let remedy = match reuse.is_supported {
+                true => {
+                    "a removed node's number is reused in the same region once all nodes know of the removal, unless the \
+                         node was force-removed, so start any stopped nodes and try again"
+                }
+                false => {
+                    "upgrade all nodes to stored format 3, which reuses the numbers of removed nodes"
+                }
+            };
+            return Err(ChangeRefused(format!(
+                "the change needs more than the {NODES_MAX} node numbers that a cluster has; {remedy}. To replace a node without \
+                 a new number, start it under the same name with an empty data directory"
+            )));
+        }
+        Ok((next, changes))
+    }
+}
+
+impl ChangeRefused {
+    pub(super) fn new(why: String) -> ChangeRefused {
+        ChangeRefused(why)
+    }
+
+    /// What the core refuses, in the names of the topology that was wanted.
+    pub(crate) fn of_move(refused: MoveRefused, next: &Names) -> ChangeRefused {
+        ChangeRefused(match refused {
+            MoveRefused::Unrelated => "a node cannot move to another region; remove the node, and add a node with a \
+                different name".to_owned(),
+            MoveRefused::UnderWay => "another topology change is still rebalancing data; wait for it to finish (`hansa \
+                topology status`), or roll it back (`hansa topology back`)".to_owned(),
+            MoveRefused::TooLateToGoBack => "it is too late to roll back, because the new replicas are already serving or \
+                a node was force-removed; wait for the rebalancing to finish, then apply the previous topology".to_owned(),
+            MoveRefused::Purges => "a single change cannot both purge keyspaces and move data; apply them as two separate \
+                changes".to_owned(),
+            MoveRefused::OnlyInNewRegions => "a new keyspace needs at least one voting region that is already part of the \
+                cluster; add the keyspace after the rebalancing has finished".to_owned(),
+            MoveRefused::Stays(node) => format!("cannot force-remove node `{}` while the topology still lists it; remove \
+                it from the topology, or start it with an empty data directory", next.node_name(node)),
+            MoveRefused::MinorityLeft => "a region would be left with too few replicas of a shard to commit its pending \
+                writes; stop all nodes of that region, and accept the loss of all of them".to_owned(),
+            MoveRefused::NoQuorumLeft => "without the force-removed nodes, the cluster or one of its shards would not \
+                have a majority of regions; start those nodes, with empty data directories if necessary, or see `hansa \
+                admin recover`".to_owned(),
+        })
+    }
+}
+
+/// Refuses other regions for a restricted keyspace: nothing of it crosses its border, so its move would never end.
+fn keeps_borders(old: &Names, new: &Names) -> Result<(), ChangeRefused> {
+    let established = old.under_way().map_or(old.topology(), |it| &it.from);
+    let numbered = (0..).map(KeyspaceId).zip(new.keyspaces());
+    for (id, it) in numbered.skip(old.keyspaces().len()) {
+        let is_there = |region| established.regions.contains_key(region);
+        if it.restricted && !new.holders(id).iter().all(is_there) {
+            return Err(ChangeRefused(format!(
+                "keyspace `{}` would be restricted to a region that is still being added, which would make a rollback \
+                 impossible; add the keyspace after the rebalancing has finished",
+                it.name
+            )));
+        }
+    }
+    let both = old.keyspaces().iter().zip(new.keyspaces());
+    for (id, (was, is)) in (0..).map(KeyspaceId).zip(both) {
+        let moves = !new.holders(id).is_empty() && old.holders(id) != new.holders(id);
+        if moves && (was.restricted || is.restricted) {
+            let way_out = match old.keyspace(&was.name).and(new.keyspace(&was.name)) {
+                _ if !was.restricted => "restrict the keyspace after it has moved",
+                Some(_) => "restore a backup into another keyspace",
+                None => "drop and purge the keyspace first",
+            };
+            return Err(ChangeRefused(format!(
+                "cannot change the regions of keyspace `{}` because its residency is restricted; keep its regions, or {way_out}",
+                was.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses what nodes could not serve or carry.
+fn fits((old, new): (&Names, &Names), next: &Described) -> Result<(), ChangeRefused> {
+    let (before, after) = (&old.topology().keyspaces, &new.topology().keyspaces);
+    let added = after.iter().skip(before.len());
+    let added: usize = added.map(|it| usize::from(it.shards)).sum();
+    if added > SHARDS_ADDED_MAX {
+        return Err(ChangeRefused(format!(
+            "a single change can add at most {SHARDS_ADDED_MAX} shards, but this change adds {added}; add fewer keyspaces \
+             at a time"
+        )));
+    }
+    if next.to_text().is_ok_and(|it| it.len() > TOPOLOGY_BYTES_MAX) {
+        return Err(ChangeRefused(format!(
+            "the topology would exceed the size limit of {TOPOLOGY_BYTES_MAX} bytes"
+        )));
+    }
+    for ((before, after), it) in before.iter().zip(after).zip(new.keyspaces()) {
+        let becomes = before.mixing != after.mixing && after.mixing == Mixing::StrongOnly;
+        if becomes && it.default_level != Level::Strong {
+            return Err(ChangeRefused(format!(
+                "keyspace `{}` would become strong_only and reject every write that uses the default level; also set its \
+                 `default_level` to `strong`",
+                it.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn not_made(changes: &[Change]) -> ChangeRefused {
+    let is_made = |change: &&Change| {
+        let (path, text) = (change.path(), change.to_string());
+        let field = path.rsplit('.').next().unwrap_or_default();
+        let is_added = change.is_new()
+            && path.starts_with("keyspaces.")
+            && text.contains("type=")
+            && !text.contains("part_of=");
+        CHANGING.contains(&field)
+            || !(path.starts_with("keyspaces.") || path == "cluster_id")
+            || is_added
+            || change.dropped_keyspace().is_some()
+    };
+    let refused: Vec<String> = changes
+        .iter()
+        .filter(|it| !is_made(it))
+        .map(Change::to_string)
+        .collect();
+    ChangeRefused(format!(
+        "a cluster that holds data does not support these changes: {}. Leave them out, or restore a backup into a cluster \
+         with a new cluster_id",
+        refused.join("; ")
+    ))
+}
+
+/// Puts things into the order that those of their names have in `like`, and the others behind them.
+fn sort_like<T>(things: &mut [T], like: &[T], name: impl Fn(&T) -> &String) {
+    let place = |thing: &T| like.iter().position(|it| name(it) == name(thing));
+    things.sort_by_cached_key(|it| place(it).unwrap_or(usize::MAX));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    const FILE: &str = r#"cluster_id = "c"
+        epoch = 4
+        regions = [{ name = "eu", nodes = [{ name = "a", peer_address = "a:1", client_address = "a:2" }] },
+                   { name = "us", nodes = [{ name = "b", peer_address = "b:1", client_address = "b:2" }] }]
+        keyspaces = [{ name = "carts.v2", type = "register", ttl = "2m" },
+                     { name = "people", type = "set", regions = ["eu"], residency = "restricted" }]"#;
+
+    fn read(text: &str) -> Described {
+        Described::from_text(Path::new("t"), text).unwrap()
+    }
+
+    /// The epoch and the changes that come of some values, or why nothing does.
+    fn applied(set: &str) -> String {
+        let (running, set): (_, Vec<String>) =
+            (read(FILE), set.split(' ').map(str::to_owned).collect());
+        let next = running
+            .with_values(&set)
+            .map_err(|it| format!("invalid {it}"));
+        let next = next.and_then(|it| {
+            running
+                .followed_by(&it)
+                .map_err(|it| format!("refused {it}"))
+        });
+        match next {
+            Ok((next, changes)) => {
+                let changes: Vec<String> = changes.iter().map(Change::to_string).collect();
+                format!("{} {}", next.topology.epoch, changes.join("; "))
+            }
+            Err(why) => why,
+        }
+    }
+
+    #[test]
+    fn values_are_applied_or_refused_by_name() {
+        #[rustfmt::skip]
+        let cases = [
+            ("keyspaces.carts.v2.ttl=120s", "4 ", ""),
+            ("keyspaces.carts.v2.ttl=none", "5 - keyspaces.carts.v2.ttl: 2m", ""),
+            ("nodes.b.peer_address=[::1]:7", "5 ~ nodes.b.peer_address: b:1 -> [::1]:7", ""),
+            ("keyspaces.n.shards=8 keyspaces.n.type=map keyspaces.n.regions=us", "5 + keyspaces.n", "regions=us replicas=1 shards=8"),
+            ("keyspaces.carts.v2.residency=restricted", "5 + keyspaces.carts.v2.residency", ""),
+            ("keyspaces.people.residency=none", "refused", "cannot be lifted"),
+            ("keyspaces.people.mixing=strong_only", "refused", "`default_level`"),
+            ("keyspaces.people.mixing=strong_only keyspaces.people.default_level=strong", "5", "strong_only"),
+            ("keyspaces.n.type=keys", "refused", "check their disk"),
+            ("keyspaces.n.type=set keyspaces.people.shards=2", "refused", "changes: ~ keyspaces.people.shards: 64 -> 2. Leave"),
+            ("keyspaces.n.type=set keyspaces.n.part_of=people keyspaces.n.prefix=x keyspaces.n.regions=eu keyspaces.n.residency=restricted", "refused", "+ keyspaces.n"),
+            ("keyspaces.cart.ttl=1h", "invalid", "type"),
+            ("keyspaces.people.ttl=1h", "invalid", "is not of type register"),
+            ("keyspaces.people.colour=red", "invalid", "colour"),
+            ("keyspaces.people.shards=-1", "invalid", "not a valid number"),
+            ("keyspaces.people.name=x", "invalid", "not a valid assignment"),
+            ("nodes.z.peer_address=z:1", "invalid", "`nodes.z` does not exist"),
+            ("regions.eu.nodes=2", "invalid", "accept a node count"),
+            ("regions.eu.nodes=many", "invalid", "not a valid number"),
+            ("regions.eu.colour=red", "invalid", "colour"),
+            ("regions.ap.serves=false", "invalid", "`regions.ap` does not exist"),
+            ("regions.us.serves=no", "invalid", "not true or false"),
+            ("regions.us.serves=false", "5 + regions.us.serves: false", ""),
+            ("regions.us.serves=true", "4 ", ""),
+            ("regions.us.serves=false regions.eu.serves=false", "invalid", "every region is a witness"),
+            ("regions.us.serves=false nodes.y.region=eu nodes.y.peer_address=y:1 nodes.y.client_address=y:2 keyspaces.carts.v2.replicas=2", "5", "replicas: 1 -> 2"),
+            ("regions.us=none", "5 - regions.us", "regions: eu,us -> eu"),
+            ("regions.gone=none", "4 ", ""),
+            ("keyspaces.carts.v2.read_only=us", "5 + keyspaces.carts.v2.read_only: us", ""),
+            ("keyspaces.carts.v2.read_only=us keyspaces.carts.v2.read_only=none", "4 ", ""),
+            ("keyspaces.carts.v2.read_only=us,eu", "invalid", "all regions of the keyspace are read-only"),
+            ("keyspaces.people.read_only=us", "invalid", "`us` is not one of"),
+            ("keyspaces.cart.read_only=us", "invalid", "`cart` does not exist"),
+            ("things.eu.nodes=5", "invalid", "`things` is not a section"),
+            ("nodes.z.region=us nodes.z.peer_address=z:1 nodes.z.client_address=z:2", "5 + nodes.z: region=us", ""),
+            ("nodes.z.region=us nodes.z.peer_address=z:1 nodes.z.client_address=z:2 \
+              nodes.y.region=eu nodes.y.peer_address=y:1 nodes.y.client_address=y:2 keyspaces.carts.v2.replicas=2", "5 + nodes.y", "replicas: 1 -> 2"),
+            ("nodes.b=none", "5 - regions.us", "regions: eu,us -> eu"),
+            ("nodes.b=none keyspaces.n.type=set", "5", "+ keyspaces.n"),
+            ("nodes.c.region=ap nodes.c.peer_address=c:1 nodes.c.client_address=c:2 keyspaces.n.type=set keyspaces.n.regions=ap", "refused", "already part of the cluster"),
+            ("nodes.c.region=ap nodes.c.peer_address=c:1 nodes.c.client_address=c:2 keyspaces.n.type=set keyspaces.n.residency=restricted", "refused", "make a rollback impossible"),
+            ("nodes.gone=none", "4 ", ""),
+            ("keyspaces.people=none", "5 - keyspaces.people", ""),
+            ("keyspaces.people=none keyspaces.carts.v2.shards=2", "refused", "changes: ~ keyspaces.carts.v2.shards: 64 -> 2. Leave"),
+            ("nodes.b.region=eu", "invalid", "another region"),
+            ("keyspaces.people.regions=eu,us", "refused", "cannot change the regions"),
+            ("keyspaces.carts.v2.regions=eu keyspaces.carts.v2.residency=restricted", "refused", "after it has moved"),
+            ("ttl", "invalid", "not a valid assignment"),
+        ];
+        for (set, begins, says) in cases {
+            let told = applied(set);
+            assert!(
+                told.starts_with(begins) && told.contains(says),
+                "{set}: {told}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_change_is_bounded_in_shards_and_bytes() {
+        let keyspaces = |count: usize| {
+            let one = |n| format!("keyspaces.n{n}.type=set keyspaces.n{n}.shards=4096");
+            applied(&(0..count).map(one).collect::<Vec<_>>().join(" "))
+        };
+        assert!(keyspaces(SHARDS_ADDED_MAX / 4096).starts_with("5 +"));
+        assert!(keyspaces(SHARDS_ADDED_MAX / 4096 + 1).contains("fewer keyspaces"));
+        let host = "h".repeat(TOPOLOGY_BYTES_MAX);
+        let told = applied(&format!("nodes.b.peer_address={host}:1"));
+        assert!(told.starts_with("refused the topology would exceed the size limit"));
+    }
+
+    #[test]
+    fn a_node_that_comes_back_gets_a_new_number_and_its_region_the_old_one() {
+        let first = read(FILE).names().unwrap();
+        let without = first
+            .decided()
+            .with_values(&["nodes.b=none".to_owned()])
+            .unwrap();
+        let (without, _) = first
+            .applying(&without, (&[], 0), &Reuse::default())
+            .unwrap();
+        let (again, _) = without
+            .applying(&read(FILE), (&[], 0), &Reuse::default())
+            .unwrap();
+        let (old, new) = (first.node("b").unwrap(), again.node("b").unwrap());
+        assert!(old != new && !again.takes_part(old) && again.takes_part(new));
+        assert_eq!(again.region_of(new), first.region_of(old));
+        assert_eq!(again.layout(), first.layout());
+    }
+
+    #[test]
+    fn roles_outlive_other_changes_and_come_back_with_a_move_that_is_taken_back() {
+        let set = |from: &Described, values: &[&str]| {
+            let values: Vec<String> = values.iter().map(|it| (*it).to_owned()).collect();
+            from.with_values(&values).unwrap()
+        };
+        let first = set(
+            &read(FILE),
+            &["keyspaces.carts.v2.read_only=us", "regions.us.serves=false"],
+        );
+        assert_eq!(read(&first.to_text().unwrap()), first);
+        let other_ttl = set(&first, &["keyspaces.carts.v2.ttl=1h"]);
+        assert_eq!(first.drift_of(&other_ttl).len(), 1);
+
+        let first = first.names().unwrap();
+        let without = set(first.decided(), &["regions.us=none"]);
+        let (without, _) = first
+            .applying(&without, (&[], 0), &Reuse::default())
+            .unwrap();
+        assert!(without.topology().read_only.is_empty());
+        assert!(without.is_witness(first.region("us").unwrap()));
+        let back = without
+            .numbers()
+            .placed_as(without.decided(), first.topology());
+        assert_eq!(first.decided().drift_of(&back), []);
+    }
+
+    #[test]
+    fn order_and_epoch_of_a_file_do_not_count() {
+        let running = read(FILE);
+        let mut file = running
+            .with_values(&["keyspaces.a.type=set".to_owned()])
+            .unwrap();
+        file.topology.epoch = 1;
+        file.topology.regions.reverse();
+        file.topology.keyspaces.reverse();
+        file.topology.keyspaces[2].regions.reverse();
+        let (next, changes) = running.followed_by(&file).unwrap();
+        assert_eq!((next.topology.epoch, changes.len()), (5, 1));
+        assert_eq!(next.topology.keyspaces[..2], running.topology.keyspaces);
+        assert_eq!(next.followed_by(&file).unwrap(), (next.clone(), Vec::new()));
+        assert_eq!(read(&next.to_text().unwrap()), next);
+    }
+}

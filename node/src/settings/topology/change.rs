@@ -1,0 +1,287 @@
+//! How one topology differs from another, by names, and what it takes to get from there to here.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::Serialize;
+
+use crate::settings::units::Span;
+use crate::settings::{Described, KeyspaceSettings, RegionSettings, SettingsError, ttl_from};
+
+/// One difference.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+pub struct Change {
+    /// What differs: `nodes.eu-1`, `keyspaces.carts.replicas`.
+    path: String,
+    /// `None` where there is no such thing yet.
+    from: Option<String>,
+    /// `None` where it goes.
+    to: Option<String>,
+}
+
+/// What an operator has to do for a change, the least first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Procedure {
+    /// Nothing differs.
+    Nothing,
+    /// It can be applied while the cluster serves.
+    Apply,
+    /// Nodes with either file work together.
+    RollingRestart,
+    /// They refuse each other, and their data fits both.
+    Restart,
+    /// Stored data does not fit the new file.
+    NewCluster,
+}
+
+/// Regions, nodes or keyspaces in the order of their file: the name of each, and its fields.
+type Things<'a> = Vec<(&'a str, Fields)>;
+
+type Fields = Vec<(&'static str, Option<String>)>;
+
+impl Described {
+    /// Everything that `next` has otherwise.
+    pub fn changes_to(&self, next: &Described) -> Vec<Change> {
+        let mut changes: Vec<Change> = of_fields("", &self.head(), &next.head()).collect();
+        changes.extend(of_things("regions", &self.regions(), &next.regions()));
+        changes.extend(of_things("nodes", &self.nodes(), &next.nodes()));
+        changes.extend(of_things("keyspaces", &self.keyspaces(), &next.keyspaces()));
+        changes
+    }
+
+    /// What it takes to get to `next`, by the checks that nodes make of their data and of their peers.
+    ///
+    /// # Errors
+    /// [`SettingsError`] when either has problems.
+    pub fn procedure_to(&self, next: &Described) -> Result<Procedure, SettingsError> {
+        let (old, new) = (self.names()?, next.names()?);
+        Ok(
+            if old.cluster_id() != new.cluster_id() || !new.layout().starts_with(old.layout()) {
+                Procedure::NewCluster
+            } else if old.digest() != new.digest() {
+                Procedure::Restart
+            } else if old.nodes() != new.nodes() {
+                Procedure::RollingRestart
+            } else {
+                Procedure::Nothing
+            },
+        )
+    }
+
+    fn head(&self) -> Fields {
+        vec![
+            field("cluster_id", &self.topology.cluster_id),
+            field("epoch", self.topology.epoch),
+        ]
+    }
+
+    fn regions(&self) -> Things<'_> {
+        let serves = |it: &RegionSettings| {
+            let is_witness = self.witnesses.contains(&it.name);
+            vec![("serves", is_witness.then(|| "false".to_owned()))]
+        };
+        let regions = self.topology.regions.iter();
+        regions.map(|it| (&*it.name, serves(it))).collect()
+    }
+
+    fn nodes(&self) -> Things<'_> {
+        let nodes = self.topology.nodes().map(|(region, node)| {
+            let fields = vec![
+                field("region", &self.topology.regions[region].name),
+                field("peer_address", &node.peer_address),
+                field("client_address", &node.client_address),
+            ];
+            (&*node.name, fields)
+        });
+        nodes.collect()
+    }
+
+    fn keyspaces(&self) -> Things<'_> {
+        self.topology
+            .keyspaces
+            .iter()
+            .map(|it| (&*it.name, self.fields_of(it)))
+            .collect()
+    }
+
+    fn fields_of(&self, keyspace: &KeyspaceSettings) -> Fields {
+        let own = self.protection(&keyspace.name);
+        let read_only = Vec::from_iter(own.read_only).join(",");
+        let ttl = keyspace.ttl.as_deref().and_then(ttl_from);
+        vec![
+            field("type", &keyspace.value_type),
+            field("regions", keyspace.regions.join(",")),
+            ("read_only", Some(read_only).filter(|it| !it.is_empty())),
+            field("replicas", keyspace.replicas),
+            field("shards", keyspace.shards),
+            field("default_level", &keyspace.default_level),
+            field("mixing", &keyspace.mixing),
+            ("ttl", ttl.map(|it| Span(it).to_string())),
+            ("residency", own.restricted.then(|| "restricted".to_owned())),
+            // Quoted: it alone may be any text.
+            (
+                "prefix",
+                own.part_of.is_some().then(|| format!("{:?}", own.prefix)),
+            ),
+            ("part_of", own.part_of),
+            ("encrypted_by", own.encrypted_by),
+        ]
+    }
+}
+
+fn field(name: &'static str, value: impl fmt::Display) -> (&'static str, Option<String>) {
+    (name, Some(value.to_string()))
+}
+
+fn change(path: String, from: Option<String>, to: Option<String>) -> Option<Change> {
+    (from != to).then_some(Change { path, from, to })
+}
+
+fn of_fields(parent: &str, old: &Fields, new: &Fields) -> impl Iterator<Item = Change> {
+    old.iter()
+        .zip(new)
+        .filter_map(move |((name, from), (_, to))| {
+            change(format!("{parent}{name}"), from.clone(), to.clone())
+        })
+}
+
+fn of_things(kind: &str, old: &Things<'_>, new: &Things<'_>) -> Vec<Change> {
+    let mut both = BTreeMap::<&str, [Option<&Fields>; 2]>::new();
+    for (side, things) in [old, new].into_iter().enumerate() {
+        for (name, fields) in things {
+            both.entry(name).or_default()[side] = Some(fields);
+        }
+    }
+    let mut changes = Vec::new();
+    for (name, sides) in &both {
+        match sides {
+            [Some(old), Some(new)] => {
+                changes.extend(of_fields(&format!("{kind}.{name}."), old, new))
+            }
+            [old, new] => changes.extend(change(
+                format!("{kind}.{name}"),
+                old.map(summary),
+                new.map(summary),
+            )),
+        }
+    }
+    // Data is stored under positions. Behind the first one that shifts most others do, which tells nothing more.
+    let shifted = (1..).zip(old).find_map(|(from, (name, _)): (usize, _)| {
+        let to = 1 + new.iter().position(|(it, _)| it == name)?;
+        change(
+            format!("{kind}.{name}.position"),
+            Some(from.to_string()),
+            Some(to.to_string()),
+        )
+    });
+    changes.extend(shifted);
+    changes
+}
+
+fn summary(fields: &Fields) -> String {
+    let given = fields
+        .iter()
+        .filter_map(|(name, value)| Some(format!("{name}={}", value.as_ref()?)));
+    given.collect::<Vec<_>>().join(" ")
+}
+
+impl Change {
+    /// What differs.
+    pub(super) fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// Whether it says no more than that something stands at another place in the file.
+    pub(super) fn is_of_order(&self) -> bool {
+        self.path.ends_with(".position") && self.from.is_some() && self.to.is_some()
+    }
+
+    /// The keyspace that it drops, if it does.
+    pub fn dropped_keyspace(&self) -> Option<&str> {
+        let is_whole = self.from.as_ref()?.starts_with("type=") && self.to.is_none();
+        self.path.strip_prefix("keyspaces.").filter(|_| is_whole)
+    }
+
+    /// Whether it is about where data lies: a region or a node comes or goes, or a keyspace gets other replicas.
+    pub fn moves_data(&self) -> bool {
+        let is_of = |kind| self.path.starts_with(kind);
+        let is = |field| self.path.ends_with(field);
+        // A region that comes, goes or changes its nodes shows in those.
+        let node = self
+            .from
+            .iter()
+            .chain(&self.to)
+            .any(|it| it.starts_with("region="));
+        (is_of("nodes.") && node)
+            || (is_of("keyspaces.") && [".regions", ".read_only", ".replicas"].into_iter().any(is))
+    }
+
+    /// Whether something comes that was not there.
+    pub(super) fn is_new(&self) -> bool {
+        self.from.is_none()
+    }
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (sign, what) = match (&self.from, &self.to) {
+            (Some(from), Some(to)) => ('~', format!("{from} -> {to}")),
+            (Some(from), None) => ('-', from.clone()),
+            (None, to) => ('+', to.clone().unwrap_or_default()),
+        };
+        let colon = if what.is_empty() { "" } else { ": " };
+        write!(f, "{sign} {}{colon}{what}", self.path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Procedure::{NewCluster, Nothing, Restart, RollingRestart};
+    use super::*;
+
+    const FILE: &str = r#"cluster_id = "c"
+        epoch = 1
+        regions = [{ name = "eu", nodes = [{ name = "a", peer_address = "a:1", client_address = "a:2" }] },
+                   { name = "us", nodes = [{ name = "b", peer_address = "b:1", client_address = "b:2" }] }]
+        keyspaces = [#first
+            { name = "carts", type = "register", ttl = "2m" },
+            { name = "people", type = "keys" },
+            #last
+        ]"#;
+
+    const NEW: &str = r#"{ name = "n", type = "set" },"#;
+
+    /// What is replaced in the file, by what, what that takes, and a part of what is told.
+    #[rustfmt::skip]
+    const CASES: [(&str, &str, Procedure, &str); 15] = [
+        ("2m", "120s", Nothing, ""),
+        ("ttl =", "shards = 64, ttl =", Nothing, ""),
+        (r#""keys""#, r#""keys", residency = "restricted""#, Nothing, ""),
+        ("a:1", "c:1", RollingRestart, "~ nodes.a.peer_address: a:1 -> c:1"),
+        ("epoch = 1", "epoch = 2", Restart, "~ epoch: 1 -> 2"),
+        (r#", ttl = "2m""#, "", Restart, "- keyspaces.carts.ttl: 2m"),
+        ("ttl =", r#"residency = "restricted", ttl ="#, Restart, "+ keyspaces.carts.residency: restricted"),
+        ("#last", NEW, Restart, "+ keyspaces.n: type=set regions=eu,us replicas=1 shards=64"),
+        ("#first", NEW, NewCluster, "~ keyspaces.carts.position: 1 -> 2"),
+        ("#last", r#"{ name = "n", type = "register", part_of = "carts", prefix = "d\n" }"#, NewCluster, r#"prefix="d\n" part_of=carts"#),
+        ("ttl =", r#"regions = ["us", "eu"], ttl ="#, NewCluster, "~ keyspaces.carts.regions: eu,us -> us,eu"),
+        (r#""us""#, r#""ap""#, NewCluster, "+ regions.ap\n- regions.us\n~ nodes.b.region: us -> ap"),
+        (r#""us", nodes"#, r#""us", serves = false, nodes"#, Restart, "+ regions.us.serves: false"),
+        ("ttl =", r#"regions = ["eu", { name = "us", read_only = true }], ttl ="#, NewCluster, "+ keyspaces.carts.read_only: us"),
+        (r#""c""#, r#""d""#, NewCluster, "~ cluster_id: c -> d"),
+    ];
+
+    #[test]
+    fn every_difference_is_told_with_what_it_takes() {
+        let described = |text: &str| Described::from_text("t".as_ref(), text).unwrap();
+        for (was, is, procedure, says) in CASES {
+            assert!(FILE.contains(was), "{was}");
+            let (old, new) = (described(FILE), described(&FILE.replace(was, is)));
+            let told: Vec<String> = old.changes_to(&new).iter().map(Change::to_string).collect();
+            assert_eq!(old.procedure_to(&new).unwrap(), procedure, "{is}");
+            assert_eq!(told.is_empty(), procedure == Nothing, "{is}");
+            assert!(told.join("\n").contains(says), "{is}: {told:?}");
+        }
+    }
+}

@@ -1,0 +1,348 @@
+//! Keyspaces that a topology names no more. Each keeps its number. Until it is *purged* its replicas keep its data, too, and a
+//! topology that names it again brings it back.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::limits::DROPPED_KEPT_FOR;
+use crate::settings::{ChangeRefused, Described, KEYS_TYPE, KeyspaceSettings, Protection};
+
+/// One of them, as it was.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct Keyspace {
+    number: usize,
+    settings: KeyspaceSettings,
+    restricted: bool,
+    encrypted_by: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    read_only: BTreeSet<String>,
+    /// When it is to be purged, milliseconds since 1970; `None` once it is.
+    kept_until_ms: Option<u64>,
+}
+
+impl Keyspace {
+    fn is_kept_as(&self, name: &str) -> bool {
+        self.kept_until_ms.is_some() && self.settings.name == name
+    }
+
+    fn protection(&self) -> Option<(String, Protection)> {
+        let protection = Protection {
+            restricted: self.restricted,
+            encrypted_by: self.encrypted_by.clone(),
+            ..Protection::default()
+        };
+        (protection != Protection::default()).then(|| (self.settings.name.clone(), protection))
+    }
+}
+
+/// All of them, in the order of their numbers.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Dropped(Vec<Keyspace>);
+
+impl Dropped {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether the keyspace of this number is one.
+    pub(super) fn has(&self, number: usize) -> bool {
+        self.0.iter().any(|it| it.number == number)
+    }
+
+    /// Those that are not purged, and when they are to be.
+    pub(super) fn kept(&self) -> impl Iterator<Item = (&str, u64)> {
+        let all = self.0.iter();
+        all.filter_map(|it| Some((&*it.settings.name, it.kept_until_ms?)))
+    }
+
+    /// A topology with these, too, so that each keyspace stands at the place of its number. One that is purged lies nowhere, and has a
+    /// name that no file can give.
+    pub(super) fn among(&self, named: &Described) -> Described {
+        let mut all = named.clone();
+        for it in &self.0 {
+            let mut settings = it.settings.clone();
+            let is_there = |name: &String| named.topology.regions.iter().any(|it| it.name == *name);
+            settings.regions.retain(is_there);
+            if it.kept_until_ms.is_some() {
+                all.protections.extend(it.protection());
+            } else {
+                settings.name += &format!("#{}", it.number);
+                settings.regions.clear();
+            }
+            // Where all that voted have left, the others do.
+            let is_voted_on = settings
+                .regions
+                .iter()
+                .any(|name| !it.read_only.contains(name));
+            let keyspaces = &mut all.topology.keyspaces;
+            keyspaces.insert(it.number.min(keyspaces.len()), settings);
+            if is_voted_on {
+                all.set_read_only(&it.settings.name, &it.read_only);
+            }
+        }
+        all
+    }
+
+    /// Those that there are where `next` follows `running`. Keyspaces that come back get their places in `next`.
+    ///
+    /// # Errors
+    /// [`ChangeRefused`] when one comes back as another, or data that is kept would lie nowhere.
+    pub(super) fn followed_by(
+        &self,
+        (running, next): (&Described, &mut Described),
+        (purge, now_ms): (&[String], u64),
+    ) -> Result<Dropped, ChangeRefused> {
+        let all = self.among(running);
+        let number = |name: &String| {
+            all.topology
+                .keyspaces
+                .iter()
+                .position(|it| it.name == *name)
+        };
+        let keyspaces = &mut next.topology.keyspaces;
+        keyspaces.sort_by_key(|it| number(&it.name).unwrap_or(usize::MAX));
+        let mut dropped = Vec::new();
+        for (number, settings) in all.topology.keyspaces.iter().enumerate() {
+            let known = self.0.iter().find(|it| it.number == number);
+            let named = keyspaces.iter().find(|it| it.name == settings.name);
+            let protection = all.protection(&settings.name);
+            match (known, named) {
+                (Some(known), None) => dropped.push(known.clone()),
+                (None, None) => dropped.push(Keyspace {
+                    number,
+                    settings: settings.clone(),
+                    restricted: protection.restricted,
+                    encrypted_by: protection.encrypted_by,
+                    read_only: protection.read_only,
+                    kept_until_ms: Some(now_ms + DROPPED_KEPT_FOR.as_millis() as u64),
+                }),
+                (Some(_), Some(named)) => {
+                    let wanted = next
+                        .protections
+                        .get(&named.name)
+                        .cloned()
+                        .unwrap_or_default();
+                    let mut parts = next.protections.values();
+                    let gets_parts = parts.any(|it| it.part_of.as_ref() == Some(&named.name));
+                    may_return((settings, &protection), (named, &wanted), gets_parts)?;
+                }
+                (None, Some(_)) => {}
+            }
+        }
+        let mut dropped = Dropped(dropped);
+        purge
+            .iter()
+            .try_for_each(|name| dropped.purge(name, next))?;
+        dropped.must_lie_somewhere(next)?;
+        Ok(dropped)
+    }
+
+    /// Repeated, it changes nothing more. A name that `next` has means that keyspace, not an earlier one that was purged.
+    fn purge(&mut self, name: &str, next: &Described) -> Result<(), ChangeRefused> {
+        let stays = next.topology.keyspaces.iter().any(|it| it.name == name);
+        if stays || !self.0.iter().any(|it| it.settings.name == name) {
+            return Err(ChangeRefused::new(format!(
+                "cannot purge `{name}` because it is not a dropped keyspace; to purge a keyspace, remove it from the topology"
+            )));
+        }
+        for it in self.0.iter_mut().filter(|it| it.is_kept_as(name)) {
+            it.kept_until_ms = None;
+        }
+        Ok(())
+    }
+
+    fn must_lie_somewhere(&self, named: &Described) -> Result<(), ChangeRefused> {
+        let all = self.among(named).topology.keyspaces;
+        let is_nowhere = |name: &&str| {
+            all.iter()
+                .any(|it| it.name == *name && it.regions.is_empty())
+        };
+        match self.kept().map(|(name, _)| name).find(is_nowhere) {
+            Some(name) => Err(ChangeRefused::new(format!(
+                "no region would be left to hold the data of the dropped keyspace `{name}`; run `hansa topology apply \
+                 --purge {name}` first"
+            ))),
+            None => Ok(()),
+        }
+    }
+}
+
+/// A keyspace comes back only as one that its rows fit, and that protects them as well. A new part would hide some.
+fn may_return(
+    (was, protected): (&KeyspaceSettings, &Protection),
+    (is, wanted): (&KeyspaceSettings, &Protection),
+    gets_parts: bool,
+) -> Result<(), ChangeRefused> {
+    let fits = (&was.value_type, was.shards) == (&is.value_type, is.shards)
+        && (&protected.encrypted_by, &None) == (&wanted.encrypted_by, &wanted.part_of)
+        && protected.restricted <= wanted.restricted
+        && !gets_parts;
+    fits.then_some(()).ok_or_else(|| {
+        ChangeRefused::new(format!(
+            "the dropped keyspace `{name}` still has data; to restore the keyspace, define it as before (type {}, {} \
+             shards, the same residency and encryption, no parts), or to reuse the name, run `hansa topology apply \
+             --purge {name}` first",
+            was.value_type,
+            was.shards,
+            name = was.name
+        ))
+    })
+}
+
+impl Described {
+    /// The same without the keyspaces that another one lacks.
+    ///
+    /// # Errors
+    /// [`ChangeRefused`] when others depend on one of those.
+    pub(super) fn without_dropped(&self, next: &Described) -> Result<Described, ChangeRefused> {
+        let stays = |name: &String| next.topology.keyspaces.iter().any(|it| it.name == *name);
+        let is_in_parts = |name: &String| {
+            let mut parts = self
+                .protections
+                .iter()
+                .filter(|(_, it)| it.part_of.is_some());
+            parts.any(|(part, it)| part == name || it.part_of.as_ref() == Some(name))
+        };
+        for (number, it) in self.topology.keyspaces.iter().enumerate() {
+            let why = match number {
+                _ if stays(&it.name) => continue,
+                0 => {
+                    "it is the first keyspace, whose replicas also store the cluster's own settings"
+                }
+                _ if it.value_type == KEYS_TYPE => "it holds the encryption keys of data subjects",
+                _ if is_in_parts(&it.name) => "it has parts or is a part of another keyspace",
+                _ => continue,
+            };
+            return Err(ChangeRefused::new(format!(
+                "cannot drop keyspace `{}` because {why}; keep it in the topology and delete its rows instead",
+                it.name
+            )));
+        }
+        let mut kept = self.clone();
+        kept.topology.keyspaces.retain(|it| stays(&it.name));
+        kept.protections.retain(|name, _| stays(name));
+        Ok(kept)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use hansa_consistency::key::KeyspaceId;
+
+    use super::*;
+    use crate::settings::Names;
+
+    const FILE: &str = r#"cluster_id = "c"
+        epoch = 1
+        regions = [{ name = "eu", nodes = [{ name = "a", peer_address = "a:1", client_address = "a:2" }] },
+                   { name = "us", nodes = [{ name = "b", peer_address = "b:1", client_address = "b:2" }] }]
+        keyspaces = [{ name = "first", type = "register" },
+                     { name = "carts", type = "set", regions = ["us"], residency = "restricted" },
+                     { name = "people", type = "keys", regions = ["eu"] },
+                     { name = "last", type = "counter" },
+                     { name = "last-x", type = "counter", part_of = "last", prefix = "x" }]"#;
+
+    const BACK: &str =
+        "keyspaces.carts.type=set keyspaces.carts.regions=us keyspaces.carts.residency=restricted";
+
+    fn file() -> Described {
+        Described::from_text(Path::new("t"), FILE).unwrap()
+    }
+
+    fn apply(names: &Names, set: &str, purge: &str) -> Result<Names, String> {
+        let words =
+            |it: &str| -> Vec<String> { it.split_whitespace().map(str::to_owned).collect() };
+        let wanted = names.decided().with_values(&words(set)).unwrap();
+        let next = names.applying(
+            &wanted,
+            (&words(purge), 5),
+            &crate::settings::Reuse::default(),
+        );
+        next.map(|(names, _)| names).map_err(|it| it.to_string())
+    }
+
+    fn number(names: &Names, name: &str) -> Option<u16> {
+        names.keyspace(name).map(|(id, ..)| id.0)
+    }
+
+    #[test]
+    fn a_dropped_keyspace_keeps_its_number_and_place_until_it_is_purged() {
+        let first = file().names().unwrap();
+        let dropped = apply(&first, "keyspaces.carts=none", "").unwrap();
+        assert_eq!(
+            [number(&dropped, "carts"), number(&dropped, "last")],
+            [None, Some(3)]
+        );
+        assert_eq!(dropped.topology(), first.topology());
+        assert!(dropped.keyspaces()[1].restricted);
+        let until_ms = 5 + DROPPED_KEPT_FOR.as_millis() as u64;
+        assert_eq!(dropped.dropped().collect::<Vec<_>>(), [("carts", until_ms)]);
+        assert_eq!(
+            apply(&dropped, "keyspaces.carts=none", "").unwrap().epoch(),
+            2
+        );
+
+        let back = apply(&dropped, BACK, "").unwrap();
+        assert_eq!(back.decided().topology.keyspaces, file().topology.keyspaces);
+        assert_eq!(
+            (back.topology(), back.layout()),
+            (first.topology(), first.layout())
+        );
+
+        let purged = apply(&dropped, "", "carts").unwrap();
+        assert!(purged.holders(KeyspaceId(1)).is_empty() && purged.dropped().next().is_none());
+        assert_eq!(
+            apply(&purged, "", "carts").unwrap().topology(),
+            purged.topology()
+        );
+        let anew = apply(&purged, "keyspaces.carts.type=map", "").unwrap();
+        assert_eq!(number(&anew, "carts"), Some(5));
+        assert!(anew.layout().starts_with(first.layout()) && !anew.keyspaces()[5].restricted);
+    }
+
+    #[test]
+    fn a_name_that_was_purged_before_is_no_reason_to_pass_over_a_purge() {
+        let purged = apply(&file().names().unwrap(), "keyspaces.carts=none", "carts").unwrap();
+        let second = apply(&purged, BACK, "").unwrap();
+        let dropped = apply(&second, "keyspaces.carts=none", "").unwrap();
+        for names in [&second, &dropped] {
+            let said = apply(names, BACK, "carts").map(drop).unwrap_err();
+            assert!(said.contains("remove it from the topology"), "{said}");
+        }
+        let twice = apply(&dropped, "", "carts").unwrap();
+        assert!(twice.dropped().next().is_none());
+    }
+
+    #[test]
+    fn what_others_need_or_would_be_less_protected_is_refused() {
+        let first = file().names().unwrap();
+        let dropped = apply(&first, "keyspaces.carts=none", "").unwrap();
+        let abroad = BACK.replace("=us", "=us,eu");
+        let part = BACK.replace("carts", "x") + " keyspaces.x.part_of=carts keyspaces.x.prefix=x";
+        let with_part = format!("{BACK} {part}");
+        let in_both = apply(
+            &first,
+            "keyspaces.y.type=set keyspaces.y.residency=restricted keyspaces.carts=none",
+            "",
+        );
+        let dropped_in_both = apply(&in_both.unwrap(), "keyspaces.y=none", "carts").unwrap();
+        for (names, set, purge, says) in [
+            (&first, "keyspaces.first=none", "", "own settings"),
+            (&first, "keyspaces.people=none", "", "data subjects"),
+            (&first, "keyspaces.last-x=none", "", "has parts"),
+            (&first, "", "carts", "`carts` because it is not a dropped"),
+            (&dropped, "keyspaces.carts.type=map", "", "still has data"),
+            (&dropped, "keyspaces.carts.type=set", "", "still has data"),
+            (&dropped, &abroad, "", "drop and purge"),
+            (&dropped, &with_part, "", "no parts"),
+            (&dropped_in_both, "nodes.b=none", "", "drop and purge"),
+            (&dropped, "nodes.b=none", "", "no region would be left"),
+        ] {
+            let said = apply(names, set, purge).unwrap_err();
+            assert!(said.contains(says), "{set} {purge}: {said}");
+        }
+    }
+}

@@ -1,0 +1,439 @@
+//! `topology.toml` as it is written, with what may be left out, and as it is printed.
+//!
+//! The comments on the fields of the serde structs are for users: `docs/reference/settings.md` is generated from them.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::Path;
+
+use hansa_consistency::request::Level;
+use hansa_consistency::topology::Mixing;
+use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
+use serde::de::{self, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
+
+use super::protection;
+use super::protection::{KEYS_TYPE, Protection, Protections};
+use crate::settings::lines::{self, text_of};
+use crate::settings::{
+    Fleet, KeyspaceSettings, Names, NodeSettings, Place, Problem, RegionSettings, SettingsError,
+    TopologySettings, mixing_name,
+};
+
+/// All that a topology file says.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Described {
+    /// Who there is, and what is kept where.
+    pub topology: TopologySettings,
+    /// What protects its keyspaces, and which regions only read them.
+    pub protections: Protections,
+    /// The regions that vote, and serve no client: `serves = false`.
+    pub witnesses: BTreeSet<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TopologyFile {
+    /// Name of the cluster. Choose a name that no other cluster has: nodes reject peers, data directories and session
+    /// tokens from a cluster with a different name.
+    cluster_id: String,
+    /// Version number of the topology, starting at 1. `hansa topology apply` increments the epoch for you. If you
+    /// change the topology by editing the file and restarting all nodes, increment it yourself.
+    epoch: u64,
+    /// The regions of the cluster. At least one region is required.
+    #[serde(default)]
+    regions: Vec<RegionFile>,
+    /// The keyspaces of the cluster.
+    ///
+    /// Default: no keyspaces
+    #[serde(default)]
+    keyspaces: Vec<KeyspaceFile>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RegionFile {
+    /// Name of the region, unique in the cluster.
+    name: String,
+    /// Whether the region serves clients. `false` makes the region a witness, which stores data and votes but does not
+    /// serve clients.
+    ///
+    /// Default: `true`
+    serves: Option<bool>,
+    /// The nodes of the region. At least one node is required. A file that you pass to `hansa topology plan` or `hansa
+    /// topology apply` can give a node count instead; a node cannot start with such a file.
+    nodes: Option<Nodes>,
+}
+
+/// A region's nodes, or how many it is to have.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Nodes {
+    Listed(Vec<NodeSettings>),
+    Counted(usize),
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct KeyspaceFile {
+    /// Name of the keyspace, unique in the cluster.
+    name: String,
+    /// Name of a keyspace of type `keys`. Values are then encrypted with one key per data subject (partition key), so
+    /// that you can erase a subject by destroying its key. Only for the types `register`, `multi` and `bundle`.
+    ///
+    /// Default: no per-subject encryption
+    encrypted_by: Option<String>,
+    /// Makes this keyspace a part of the named parent keyspace, which must come earlier in the file. The part stores
+    /// the parent's keys that start with `prefix`, and can have its own regions. Its `type`, `mixing` and
+    /// `default_level` must match the parent's.
+    ///
+    /// Default: not a part
+    part_of: Option<String>,
+    /// Key prefix of a part. Required with `part_of`. If several parts match a key, the longest prefix wins.
+    ///
+    /// Default: none
+    prefix: Option<String>,
+    /// `restricted` keeps all data of the keyspace inside its `regions`. A keyspace of type `keys` is always
+    /// restricted.
+    ///
+    /// Default: unrestricted
+    residency: Option<Residency>,
+    /// Data type of the keyspace: `register`, `counter`, `quota`, `set`, `distinct`, `multi`, `map` or `bundle`. The
+    /// special type `keys` holds the encryption keys for `encrypted_by`.
+    #[serde(rename = "type")]
+    value_type: String,
+    /// The regions that hold the keyspace. Each entry is a region name, or a table that can mark the region as
+    /// read-only.
+    ///
+    /// Default: all regions
+    regions: Option<Vec<Holder>>,
+    /// Replication factor within each region: the number of nodes in the region that store each shard. It cannot exceed
+    /// the number of nodes in any region of the keyspace, except in a witness region.
+    ///
+    /// Default: `1`
+    replicas: Option<u16>,
+    /// Number of shards that the keyspace is split into. It cannot be changed after the keyspace is created.
+    ///
+    /// Default: `64`
+    shards: Option<u16>,
+    /// Consistency level for requests that do not specify a level: `eventual`, `session` or `strong`.
+    ///
+    /// Default: `eventual` (`strong` if `mixing` is `strong_only` or `type` is `bundle`)
+    default_level: Option<String>,
+    /// How strong writes and weaker writes interact. `strong_wins` accepts writes at every level, and a strong write
+    /// wins over concurrent weaker writes. `strong_only` rejects writes at the levels `eventual` and `session`.
+    ///
+    /// Default: `strong_wins` (`strong_only` if `type` is `keys`)
+    mixing: Option<String>,
+    /// Time to live for values whose write does not specify one. Use a whole number with `s`, `m`, `h` or `d`, from
+    /// `1s` to `3650d`. Only for the type `register`.
+    ///
+    /// Default: values do not expire
+    ttl: Option<String>,
+}
+
+/// A region that holds a keyspace.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Holder {
+    Named(String),
+    WithRole(Role),
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Role {
+    /// Name of a region of the cluster.
+    name: String,
+    /// Whether the region is read-only for this keyspace. A read-only region holds the data and serves `eventual` and
+    /// `session` reads. It does not vote, and it forwards writes and strong operations to a voting region.
+    ///
+    /// Default: `false`
+    #[serde(default)]
+    read_only: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Residency {
+    Restricted,
+}
+
+impl Described {
+    /// Reads and checks a topology file.
+    ///
+    /// # Errors
+    /// [`SettingsError`] with every problem found.
+    pub fn read(path: &Path) -> Result<Described, SettingsError> {
+        Described::from_text(path, &Described::text_of(path)?)
+    }
+
+    /// The text of a topology file, not checked yet.
+    ///
+    /// # Errors
+    /// [`SettingsError`] when it can not be read.
+    pub fn text_of(path: &Path) -> Result<String, SettingsError> {
+        let advice = "pass the path of a topology file; `hansa config init` creates an example";
+        Ok(text_of(path, |what| {
+            Problem::new("topology", what, advice)
+        })?)
+    }
+
+    /// As [`Self::read`], for a node's own file. `named` is where its path was given.
+    pub(in crate::settings) fn read_own(
+        path: &Path,
+        named: Place,
+    ) -> Result<Described, SettingsError> {
+        let advice = "set the path of the topology file with --topology, HANSA_TOPOLOGY or `topology` in node.toml; \
+            `hansa config init` creates an example";
+        let unread = |what| Problem::new("topology", what, advice).at(named);
+        Described::from_text(path, &text_of(path, unread)?)
+    }
+
+    /// Takes and checks the text of one; `path` is used in messages.
+    ///
+    /// # Errors
+    /// [`SettingsError`] with every problem found.
+    pub fn from_text(path: &Path, text: &str) -> Result<Described, SettingsError> {
+        Fleet::default().parse(path, text)
+    }
+
+    /// The text of a file that says the same.
+    ///
+    /// # Errors
+    /// [`SettingsError`] for values that TOML has no form for; a checked topology has none.
+    pub fn to_text(&self) -> Result<String, SettingsError> {
+        let region = |it: &RegionSettings| RegionFile {
+            name: it.name.clone(),
+            serves: self.witnesses.contains(&it.name).then_some(false),
+            nodes: Some(Nodes::Listed(it.nodes.clone())),
+        };
+        let keyspace = |it: &KeyspaceSettings| KeyspaceFile::of(it, self.protection(&it.name));
+        let text = toml::to_string(&TopologyFile {
+            cluster_id: self.topology.cluster_id.clone(),
+            epoch: self.topology.epoch,
+            regions: self.topology.regions.iter().map(region).collect(),
+            keyspaces: self.topology.keyspaces.iter().map(keyspace).collect(),
+        });
+        Ok(text.map_err(|error| {
+            Problem::new("topology", error.to_string(), "check the topology file")
+        })?)
+    }
+
+    /// The same as nodes work with it.
+    ///
+    /// # Errors
+    /// [`SettingsError`] when it has problems.
+    pub fn names(&self) -> Result<Names, SettingsError> {
+        Names::numbered(self, None)
+    }
+
+    /// Everything that is wrong.
+    pub fn problems(&self) -> Vec<Problem> {
+        let mut problems = self.topology.problems_beside(&self.witnesses);
+        problems.extend(protection::problems(&self.topology, &self.protections));
+        let mut regions = self.topology.regions.iter();
+        if !self.witnesses.is_empty() && regions.all(|it| self.witnesses.contains(&it.name)) {
+            let what = "every region is a witness";
+            problems.push(Problem::new(
+                "regions[0].serves",
+                what,
+                "remove `serves = false` from at least one region",
+            ));
+        }
+        problems
+    }
+
+    /// That of a keyspace; the default where it has none.
+    pub(super) fn protection(&self, keyspace: &str) -> Protection {
+        self.protections.get(keyspace).cloned().unwrap_or_default()
+    }
+
+    /// Has a keyspace be read-only in those of its regions that are among these, and in no other.
+    pub fn set_read_only(&mut self, keyspace: &str, regions: &BTreeSet<String>) {
+        let named = self
+            .topology
+            .keyspaces
+            .iter()
+            .filter(|it| it.name == keyspace);
+        let held = named.flat_map(|it| &it.regions);
+        let mut protection = self.protections.remove(keyspace).unwrap_or_default();
+        protection.read_only = held.filter(|it| regions.contains(*it)).cloned().collect();
+        if protection != Protection::default() {
+            self.protections.insert(keyspace.to_owned(), protection);
+        }
+    }
+}
+
+impl From<TopologySettings> for Described {
+    /// One without protections and witnesses.
+    fn from(topology: TopologySettings) -> Described {
+        Described {
+            topology,
+            protections: Protections::new(),
+            witnesses: BTreeSet::new(),
+        }
+    }
+}
+
+impl Fleet {
+    /// Takes and checks the text of a topology file, in which regions may have a number for their nodes; `path` is used in messages.
+    ///
+    /// # Errors
+    /// [`SettingsError`] with every problem found.
+    pub fn parse(&self, path: &Path, text: &str) -> Result<Described, SettingsError> {
+        let (file, lines) = lines::read::<TopologyFile>(path, text)?;
+        let located = |problem: Problem| {
+            let place = lines.place(&problem.field);
+            problem.at(place)
+        };
+        let described = file.described(self).map_err(located)?;
+        SettingsError::none_of(described.problems().into_iter().map(located).collect())?;
+        Ok(described)
+    }
+}
+
+impl TopologyFile {
+    fn described(self, fleet: &Fleet) -> Result<Described, Problem> {
+        let all: Vec<String> = self.regions.iter().map(|it| it.name.clone()).collect();
+        let witnesses = self.regions.iter().filter(|it| it.serves == Some(false));
+        let witnesses = witnesses.map(|it| it.name.clone()).collect();
+        let protections = self.keyspaces.iter().filter_map(KeyspaceFile::protection);
+        let protections = protections.collect();
+        let mut regions = Vec::new();
+        for (at, RegionFile { name, nodes, .. }) in self.regions.into_iter().enumerate() {
+            let nodes = match nodes {
+                None => Vec::new(),
+                Some(Nodes::Listed(nodes)) => nodes,
+                Some(Nodes::Counted(count)) => {
+                    let field = format!("regions[{at}].nodes");
+                    let nodes = fleet.counted(&name, fleet.running_in(&name), count);
+                    nodes.map_err(|it| Problem { field, ..it })?
+                }
+            };
+            regions.push(RegionSettings { name, nodes });
+        }
+        let keyspaces = self.keyspaces.into_iter().map(|it| it.settings(&all));
+        Ok(Described {
+            topology: TopologySettings {
+                cluster_id: self.cluster_id,
+                epoch: self.epoch,
+                regions,
+                keyspaces: keyspaces.collect(),
+            },
+            protections,
+            witnesses,
+        })
+    }
+}
+
+impl KeyspaceFile {
+    fn of(keyspace: &KeyspaceSettings, own: Protection) -> KeyspaceFile {
+        let holder = |name: &String| match own.read_only.contains(name) {
+            false => Holder::Named(name.clone()),
+            read_only => Holder::WithRole(Role {
+                name: name.clone(),
+                read_only,
+            }),
+        };
+        KeyspaceFile {
+            name: keyspace.name.clone(),
+            value_type: keyspace.value_type.clone(),
+            regions: Some(keyspace.regions.iter().map(holder).collect()),
+            replicas: Some(keyspace.replicas),
+            shards: Some(keyspace.shards),
+            default_level: Some(keyspace.default_level.clone()),
+            mixing: Some(keyspace.mixing.clone()),
+            ttl: keyspace.ttl.clone(),
+            residency: own.restricted.then_some(Residency::Restricted),
+            prefix: own.part_of.is_some().then_some(own.prefix),
+            part_of: own.part_of,
+            encrypted_by: own.encrypted_by,
+        }
+    }
+
+    fn protection(&self) -> Option<(String, Protection)> {
+        let read_only = self.regions.iter().flatten().filter_map(|it| match it {
+            Holder::WithRole(role) if role.read_only => Some(role.name.clone()),
+            _ => None,
+        });
+        let protection = Protection {
+            // Keys are restricted anyway: saying so must not make a file another one.
+            restricted: self.residency.is_some() && self.value_type != KEYS_TYPE,
+            part_of: self.part_of.clone(),
+            prefix: self.prefix.clone().unwrap_or_default(),
+            encrypted_by: self.encrypted_by.clone(),
+            read_only: read_only.collect(),
+        };
+        (protection != Protection::default()).then(|| (self.name.clone(), protection))
+    }
+
+    /// With what is left out, in a cluster of `all` these regions.
+    fn settings(self, all: &[String]) -> KeyspaceSettings {
+        let usual = match self.value_type.as_str() {
+            KEYS_TYPE => Mixing::StrongOnly,
+            _ => Mixing::StrongWins,
+        };
+        let mixing = self.mixing.unwrap_or_else(|| mixing_name(usual).to_owned());
+        // Eventual writes would all be refused there.
+        let level = match (mixing.as_str(), self.value_type.as_str()) {
+            ("strong_only", _) | (_, "bundle") => Level::Strong,
+            _ => Level::Eventual,
+        };
+        let name = |(Holder::Named(name) | Holder::WithRole(Role { name, .. }))| name;
+        let regions = self.regions.map(|it| it.into_iter().map(name).collect());
+        KeyspaceSettings {
+            name: self.name,
+            value_type: self.value_type,
+            regions: regions.unwrap_or_else(|| all.to_vec()),
+            replicas: self.replicas.unwrap_or(1),
+            shards: self.shards.unwrap_or(64),
+            default_level: self
+                .default_level
+                .unwrap_or_else(|| level.name().to_owned()),
+            mixing,
+            ttl: self.ttl,
+        }
+    }
+}
+
+// Derived with `untagged`, the next two would tell neither the line nor the field of what is wrong within a node or a role.
+
+impl<'de> Deserialize<'de> for Nodes {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Nodes, D::Error> {
+        struct Either;
+        impl<'de> Visitor<'de> for Either {
+            type Value = Nodes;
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a list of nodes or a node count")
+            }
+            fn visit_i64<E: de::Error>(self, count: i64) -> Result<Nodes, E> {
+                let wrong = |_| E::invalid_value(de::Unexpected::Signed(count), &self);
+                usize::try_from(count).map(Nodes::Counted).map_err(wrong)
+            }
+            fn visit_seq<A: SeqAccess<'de>>(self, nodes: A) -> Result<Nodes, A::Error> {
+                Vec::deserialize(SeqAccessDeserializer::new(nodes)).map(Nodes::Listed)
+            }
+        }
+        input.deserialize_any(Either)
+    }
+}
+
+impl<'de> Deserialize<'de> for Holder {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Holder, D::Error> {
+        struct Either;
+        impl<'de> Visitor<'de> for Either {
+            type Value = Holder;
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a region name or { name = \"...\", read_only = true }")
+            }
+            fn visit_str<E: de::Error>(self, name: &str) -> Result<Holder, E> {
+                Ok(Holder::Named(name.to_owned()))
+            }
+            fn visit_map<A: MapAccess<'de>>(self, role: A) -> Result<Holder, A::Error> {
+                Role::deserialize(MapAccessDeserializer::new(role)).map(Holder::WithRole)
+            }
+        }
+        input.deserialize_any(Either)
+    }
+}

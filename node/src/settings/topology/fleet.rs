@@ -1,0 +1,180 @@
+//! Which nodes a region has when a topology says only how many: those that it has now, and those that wait to join it.
+
+use crate::limits::NODES_MAX;
+use crate::settings::{
+    NodeSettings, Place, Problem, RegionSettings, SettingsError, TopologySettings,
+};
+
+const LIST_THEM: &str = "list the nodes, or start the node with `--join URL`";
+const START_MORE: &str = "start more nodes with `hansa serve --join URL --region REGION`";
+
+/// The nodes that a number chooses among. The default has none, and refuses every number.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Fleet {
+    /// Those of the topology that runs.
+    pub running: Vec<RegionSettings>,
+    /// Those that wait to join.
+    pub joining: Vec<RegionSettings>,
+    /// The names of those that leave first.
+    pub leaving: Vec<String>,
+}
+
+impl Fleet {
+    pub(super) fn running_in(&self, region: &str) -> Vec<NodeSettings> {
+        nodes_in(&self.running, region)
+    }
+
+    /// So many nodes for a region that has these. Of too many the last by name leave, unless some are named; for too few the first by name join.
+    pub(super) fn counted(
+        &self,
+        region: &str,
+        mut nodes: Vec<NodeSettings>,
+        count: usize,
+    ) -> Result<Vec<NodeSettings>, Problem> {
+        if self.running.is_empty() {
+            let what =
+                "only `hansa topology` commands accept a node count instead of a list of nodes";
+            return Err(Problem::new("", what, LIST_THEM));
+        }
+        if !(1..=NODES_MAX).contains(&count) {
+            let advice = format!("use a number from 1 to {NODES_MAX}, or remove the region");
+            return Err(Problem::new(
+                "",
+                format!("{count} is not a valid node count"),
+                advice,
+            ));
+        }
+        let mut joining = nodes_in(&self.joining, region);
+        joining.retain(|it| nodes.iter().all(|known| known.name != it.name));
+        let (there, waiting) = (nodes.len(), joining.len());
+        if there + waiting < count {
+            let what = format!(
+                "region `{region}` needs {count} nodes, but it has {there}, with {waiting} more waiting to join"
+            );
+            return Err(Problem::new("", what, START_MORE));
+        }
+        for some in [&mut nodes, &mut joining] {
+            some.sort_by_cached_key(|it| (self.leaving.contains(&it.name), by_number(&it.name)));
+        }
+        Ok(nodes.into_iter().chain(joining).take(count).collect())
+    }
+
+    /// Refuses a topology that keeps a node which was named to leave: a misspelt name would let another one go.
+    ///
+    /// # Errors
+    /// [`SettingsError`] that names the node.
+    pub(super) fn check_leaving(&self, next: &TopologySettings) -> Result<(), SettingsError> {
+        let stays = |name: &String| next.nodes().any(|(_, it)| it.name == *name);
+        let running = self.running.iter().flat_map(|it| &it.nodes);
+        let running: Vec<&String> = running.map(|it| &it.name).collect();
+        let another_leaves = running
+            .iter()
+            .any(|it| !stays(it) && !self.leaving.contains(it));
+        let problem = |name: &String| {
+            let what = match stays(name) {
+                true => format!("node `{name}` would stay in the cluster"),
+                // Where nobody else leaves, the command is repeated.
+                false if another_leaves && !running.contains(&name) => {
+                    format!("node `{name}` does not exist")
+                }
+                false => return None,
+            };
+            let advice = "name existing nodes, and lower the node count of their region by the number of nodes that leave";
+            Some(Problem::new("", what, advice).at(Place::Flag("--leave".into())))
+        };
+        SettingsError::none_of(self.leaving.iter().filter_map(problem).collect())
+    }
+}
+
+impl SettingsError {
+    /// Whether a topology was not read because it has numbers of nodes, and no [`Fleet`] was there to fill them.
+    pub fn has_numbers(&self) -> bool {
+        self.problems.iter().all(|it| it.advice == LIST_THEM)
+    }
+
+    /// Whether nothing is wrong but that too few nodes wait to join.
+    pub fn awaits_nodes(&self) -> bool {
+        self.problems.iter().all(|it| it.advice == START_MORE)
+    }
+}
+
+fn nodes_in(regions: &[RegionSettings], name: &str) -> Vec<NodeSettings> {
+    let named = regions.iter().filter(|it| it.name == name);
+    named.flat_map(|it| it.nodes.clone()).collect()
+}
+
+/// Sorts `us-10` behind `us-9`.
+fn by_number(name: &str) -> (String, usize, String) {
+    let stem = name.trim_end_matches(|it: char| it.is_ascii_digit());
+    (stem.to_owned(), name.len(), name.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn region(nodes: &[&str]) -> Vec<RegionSettings> {
+        let node = |name: &&str| NodeSettings {
+            name: (*name).to_owned(),
+            peer_address: format!("{name}:1"),
+            client_address: format!("{name}:2"),
+        };
+        let (name, nodes) = ("us".to_owned(), nodes.iter().map(node).collect());
+        vec![RegionSettings { name, nodes }]
+    }
+
+    #[test]
+    fn a_node_that_is_named_leaves_first_and_a_wrong_name_lets_none_go() {
+        let left = |leaving: &str, count: usize| {
+            let fleet = Fleet {
+                running: region(&["us-1", "us-2", "us-3"]),
+                leaving: vec![leaving.to_owned()],
+                ..Fleet::default()
+            };
+            let file = "cluster_id = \"c\"\nepoch = 1\nregions = [{ name = \"us\", nodes = 3 }]";
+            let file = fleet.parse("t".as_ref(), file).unwrap();
+            match fleet.with_values(&file, &[format!("regions.us.nodes={count}")]) {
+                Ok(it) => it.topology.nodes().map(|(_, it)| &*it.name).collect(),
+                Err(error) => error.to_string(),
+            }
+        };
+        assert_eq!(left("us-1", 2), "us-2us-3");
+        assert!(left("us-1", 3).contains("`us-1` would stay"));
+        assert!(left("us1", 2).contains("node `us1` does not exist"));
+        assert_eq!(left("us-4", 3), "us-1us-2us-3");
+    }
+
+    #[test]
+    fn a_number_keeps_the_nodes_that_there_are_and_takes_the_first_that_wait() {
+        let fleet = Fleet {
+            running: region(&["us-10", "us-9"]),
+            joining: region(&["us-11", "us-2", "us-9"]),
+            leaving: Vec::new(),
+        };
+        let file = |count: &str| {
+            let text = format!(
+                "cluster_id = \"c\"\nepoch = 1\n[[regions]]\nname = \"us\"\nnodes = {count}"
+            );
+            let nodes = |it: crate::settings::Described| {
+                let names = it.topology.nodes().map(|(_, it)| it.name.clone());
+                names.collect::<Vec<_>>().join(" ")
+            };
+            fleet.parse("t".as_ref(), &text).map(nodes)
+        };
+        assert_eq!(file("1").unwrap(), "us-9");
+        assert_eq!(file("3").unwrap(), "us-9 us-10 us-2");
+        let too_few = file("5").unwrap_err();
+        assert!(too_few.awaits_nodes());
+        let said =
+            "t, line 5, regions[0].nodes: region `us` needs 5 nodes, but it has 2, with 2 more";
+        assert!(too_few.to_string().starts_with(said), "{too_few}");
+        for wrong in ["0", "-1", "1025", "1.5", "\"3\"", "[3]"] {
+            let error = file(wrong).unwrap_err();
+            assert!(
+                !error.awaits_nodes() && error.to_string().starts_with("t, line 5"),
+                "{error}"
+            );
+        }
+        assert!(Fleet::default().counted("us", Vec::new(), 1).is_err());
+    }
+}

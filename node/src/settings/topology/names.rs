@@ -1,0 +1,648 @@
+//! Names and numbers: people and clients use names, the core uses numbers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+
+use hansa_consistency::codec::Encoder;
+use hansa_consistency::configuration::{Configuration, Move, Moves, same_places};
+use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, RegionId};
+use hansa_consistency::request::Level;
+use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
+
+use super::dropped::Dropped;
+use super::file::Described;
+use super::numbers::{Numbers, Reuse};
+use super::protection::{KEYS_TYPE, Protections};
+use super::{TopologySettings, level_from, mixing_from, ttl_from, value_type_from};
+use crate::settings::problem::{Problem, SettingsError};
+
+/// A node's names.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NodeNames {
+    /// Its own.
+    pub name: String,
+    /// Its region.
+    pub region: RegionId,
+    /// host:port its peers dial.
+    pub peer_address: String,
+    /// host:port clients dial.
+    pub client_address: String,
+}
+
+/// A keyspace's name, and what only the edge of the node needs to know of it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct KeyspaceNames {
+    /// Its own.
+    pub name: String,
+    /// The level of requests that name none, unless operators chose another one: [`crate::defaults`].
+    pub default_level: Level,
+    /// Whether nothing of it leaves its regions.
+    pub restricted: bool,
+    /// Whether it holds the keys of data subjects, and is none for clients.
+    pub holds_keys: bool,
+    /// The keyspace of the keys under which its values are encrypted.
+    pub encrypted_by: Option<KeyspaceId>,
+    /// The keyspace of which it is a part.
+    pub part_of: Option<KeyspaceId>,
+    /// What the keys of a part begin with; else empty.
+    pub prefix: String,
+    /// Its own parts, in order.
+    pub parts: Vec<KeyspaceId>,
+}
+
+/// Stands between the topology and its [`Numbers`] in the description of a configuration. No TOML text has it.
+const NUMBERS_FOLLOW: char = '\0';
+
+/// The topology by name and by number. Numbers are positions in the file, until nodes have come or gone.
+#[derive(Clone, Debug)]
+pub struct Names {
+    described: Described,
+    /// The same without what only this node's file restricts.
+    decided: Described,
+    configuration: Option<Arc<Configuration>>,
+    /// `None` while they are the positions.
+    numbers: Option<Numbers>,
+    digest: u128,
+    layout: Vec<u64>,
+    topology: Arc<Topology>,
+    regions: Vec<String>,
+    nodes: Vec<NodeNames>,
+    /// The number of the newest node of each name.
+    node_ids: BTreeMap<String, NodeId>,
+    keyspaces: Vec<KeyspaceNames>,
+    keyspace_ids: BTreeMap<String, KeyspaceId>,
+}
+
+impl Names {
+    /// Numbers everything in file order.
+    ///
+    /// # Errors
+    /// [`SettingsError`] when the topology has problems.
+    pub fn new(settings: &TopologySettings) -> Result<Names, SettingsError> {
+        Described::from(settings.clone()).names()
+    }
+
+    pub(super) fn numbered(
+        described: &Described,
+        numbers: Option<Numbers>,
+    ) -> Result<Names, SettingsError> {
+        SettingsError::none_of(described.problems())?;
+        let settings = &described.topology;
+        let all = numbers.clone().unwrap_or_else(|| Numbers::of(described));
+        let node_ids = all.newest_by_name();
+        let (mut nodes, mut regions, mut former) =
+            (Vec::new(), BTreeMap::<_, Vec<_>>::new(), BTreeMap::new());
+        for (id, it) in (0..).map(NodeId).zip(all.nodes) {
+            let region = RegionId(it.region);
+            match it.former {
+                true => drop(former.insert(id, region)),
+                false => regions.entry(region).or_default().push(id),
+            }
+            nodes.push(NodeNames {
+                name: it.node.name,
+                region,
+                peer_address: it.node.peer_address,
+                client_address: it.node.client_address,
+            });
+        }
+        let stored = all.dropped.among(described);
+        let (policies, keyspaces): (Vec<_>, Vec<_>) = (stored.topology.keyspaces.iter())
+            .map(|it| policy((&stored.topology, &all.regions), &stored.protections, it))
+            .collect::<Option<Vec<_>>>()
+            .ok_or_else(|| {
+                Problem::new(
+                    "keyspaces",
+                    "a keyspace setting has an unknown value",
+                    "check the topology file",
+                )
+            })?
+            .into_iter()
+            .unzip();
+        let ids = keyspaces
+            .iter()
+            .map(|it| it.name.clone())
+            .zip((0..).map(KeyspaceId));
+        let keyspace_ids = ids
+            .filter(|(_, id)| !all.dropped.has(id.0.into()))
+            .collect();
+        let later = layout(&stored.topology, &stored.protections)
+            .into_iter()
+            .skip(all.layout.len());
+        Ok(Names {
+            decided: described.clone(),
+            described: described.clone(),
+            configuration: None,
+            digest: digest(described),
+            layout: all.layout.iter().copied().chain(later).collect(),
+            numbers,
+            topology: Arc::new(Topology {
+                cluster: ClusterId::of(&settings.cluster_id),
+                regions,
+                system: policies.first().map(system),
+                former,
+                read_only: read_only(&stored, &all.regions),
+                keyspaces: policies,
+            }),
+            regions: all.regions,
+            nodes,
+            node_ids,
+            keyspace_ids,
+            keyspaces,
+        })
+    }
+
+    /// Those of a configuration. What the node's own file restricts stays restricted, whatever other nodes have decided.
+    pub(crate) fn configured(
+        configuration: &Arc<Configuration>,
+        own: &Protections,
+    ) -> Result<Names, SettingsError> {
+        let text = String::from_utf8_lossy(&configuration.description);
+        let (text, numbers) = text
+            .split_once(NUMBERS_FOLLOW)
+            .map_or((&*text, None), |(text, numbers)| (text, Some(numbers)));
+        let numbers = numbers
+            .map(serde_json::from_str)
+            .transpose()
+            .map_err(unreadable)?;
+        let decided = Described::from_text(Path::new("configuration"), text)?;
+        let mut described = decided.clone();
+        let is_restricted = |name: &String| own.get(name).is_some_and(|it| it.restricted);
+        for keyspace in described
+            .topology
+            .keyspaces
+            .iter()
+            .filter(|it| is_restricted(&it.name))
+        {
+            described
+                .protections
+                .entry(keyspace.name.clone())
+                .or_default()
+                .restricted = true;
+        }
+        Ok(Names {
+            configuration: Some(Arc::clone(configuration)),
+            decided,
+            ..Names::numbered(&described, numbers)?
+        })
+    }
+
+    /// What a configuration with these names says of them.
+    pub(crate) fn description(&self) -> Result<String, SettingsError> {
+        let mut text = self.decided.to_text()?;
+        if let Some(numbers) = &self.numbers {
+            text.push(NUMBERS_FOLLOW);
+            text += &serde_json::to_string(numbers).map_err(unreadable)?;
+        }
+        Ok(text)
+    }
+
+    /// The names of a topology that follows this one, in its order.
+    pub(super) fn followed_by(
+        &self,
+        next: &Described,
+        dropped: Dropped,
+        reuse: &Reuse,
+    ) -> Result<Names, SettingsError> {
+        let are_positions = self.numbers.is_none() && dropped.is_empty();
+        let numbers = Numbers {
+            layout: self.layout.clone(),
+            dropped,
+            ..self.numbers()
+        };
+        let numbers = numbers.followed_by(
+            next,
+            &|node| self.takes_part(node),
+            (self.version(), self.moves()),
+            reuse,
+        );
+        let names = Names::numbered(next, Some(numbers))?;
+        match are_positions && same_places(&self.topology, &names.topology) {
+            true => next.names(),
+            false => Ok(names),
+        }
+    }
+
+    /// The dropped keyspaces whose data is kept, and until when, in milliseconds since 1970.
+    pub(crate) fn dropped(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.numbers.iter().flat_map(|it| it.dropped.kept())
+    }
+
+    pub(super) fn numbers(&self) -> Numbers {
+        self.numbers
+            .clone()
+            .unwrap_or_else(|| Numbers::of(&self.described))
+    }
+
+    /// What its configuration says of moves.
+    pub(crate) fn moves(&self) -> Option<&Moves> {
+        self.configuration.as_ref().map(|it| &it.moves)
+    }
+
+    /// The move that leads to this topology, while it is under way.
+    pub(crate) fn under_way(&self) -> Option<&Move> {
+        self.moves()?.under_way.as_ref()
+    }
+
+    /// The topology that was decided, with the places that it had before the move under way.
+    pub(crate) fn before_move(&self) -> Described {
+        match self.under_way() {
+            Some(under_way) => self.numbers().placed_as(&self.decided, &under_way.from),
+            None => self.decided.clone(),
+        }
+    }
+
+    /// Whether a region serves no client. One that is leaving stays what it was.
+    pub(crate) fn is_witness(&self, region: RegionId) -> bool {
+        let numbers = self.numbers.as_ref();
+        let witnesses = numbers.map_or(&self.described.witnesses, |it| &it.witnesses);
+        witnesses.contains(self.region_name(region))
+    }
+
+    /// Whether a node is one of the topology, or is leaving for it.
+    pub(crate) fn takes_part(&self, node: NodeId) -> bool {
+        self.topology.has(node) || self.under_way().is_some_and(|it| it.from.has(node))
+    }
+
+    /// All those.
+    pub(crate) fn members(&self) -> impl Iterator<Item = (NodeId, &NodeNames)> {
+        let all = (0..).map(NodeId).zip(&self.nodes);
+        all.filter(|(node, _)| self.takes_part(*node))
+    }
+
+    /// The configuration that they are of; `None` for those of a file.
+    pub(crate) fn configuration(&self) -> Option<&Arc<Configuration>> {
+        self.configuration.as_ref()
+    }
+
+    /// Its version; 0 without one.
+    pub(crate) fn version(&self) -> u64 {
+        self.configuration.as_ref().map_or(0, |it| it.version)
+    }
+
+    /// The same in the words of a file.
+    pub(crate) fn described(&self) -> &Described {
+        &self.described
+    }
+
+    /// The same as the cluster has decided it: what the next change begins with.
+    pub(crate) fn decided(&self) -> &Described {
+        &self.decided
+    }
+
+    /// The cluster's textual id.
+    pub fn cluster_id(&self) -> &str {
+        &self.described.topology.cluster_id
+    }
+
+    /// The short form of it.
+    pub fn cluster(&self) -> ClusterId {
+        self.topology.cluster
+    }
+
+    /// The epoch of the topology.
+    pub fn epoch(&self) -> u64 {
+        self.described.topology.epoch
+    }
+
+    /// A digest of everything nodes must agree on: cluster id, epoch, names, order and policies. Addresses
+    /// are left out: a node may be dialled differently from elsewhere, and may move.
+    pub fn digest(&self) -> u128 {
+        self.digest
+    }
+
+    /// What data is stored under: a digest of the regions and nodes in their order, then one of each
+    /// keyspace (name, type, regions and their roles, replicas, shards, parts, encryption) in order. Policies, levels and addresses may change
+    /// under stored data; in a file these may not, but for keyspaces appended to the end. A move leaves it as it is.
+    pub fn layout(&self) -> &[u64] {
+        &self.layout
+    }
+
+    /// What the core works with.
+    pub fn topology(&self) -> &Arc<Topology> {
+        &self.topology
+    }
+
+    /// The regions' names, also of former ones, in order of their numbers.
+    pub fn regions(&self) -> &[String] {
+        &self.regions
+    }
+
+    /// The nodes, in order of their numbers. Includes former nodes whose numbers have not been reused.
+    pub fn nodes(&self) -> &[NodeNames] {
+        &self.nodes
+    }
+
+    /// The keyspaces, also dropped ones, in order of their numbers.
+    pub fn keyspaces(&self) -> &[KeyspaceNames] {
+        &self.keyspaces
+    }
+
+    /// Those that the topology names, with their numbers.
+    pub(crate) fn named_keyspaces(&self) -> impl Iterator<Item = (KeyspaceId, &KeyspaceNames)> {
+        let all = (0..).map(KeyspaceId).zip(&self.keyspaces);
+        all.filter(|(_, it)| self.keyspace_ids.contains_key(&it.name))
+    }
+
+    /// A region's number.
+    pub fn region(&self, name: &str) -> Option<RegionId> {
+        let at = self.regions.iter().position(|region| region == name)?;
+        Some(RegionId(at as u8))
+    }
+
+    /// A region's name; `?` for a number the topology does not know.
+    pub fn region_name(&self, region: RegionId) -> &str {
+        self.regions
+            .get(usize::from(region.0))
+            .map_or("?", String::as_str)
+    }
+
+    /// The number of the newest node of this name.
+    pub fn node(&self, name: &str) -> Option<NodeId> {
+        self.node_ids.get(name).copied()
+    }
+
+    /// Tells the holders of a node number apart. A later holder has a higher value.
+    pub(crate) fn holder(&self, node: NodeId) -> u64 {
+        let numbers = self.numbers.as_ref();
+        let numbered = numbers.and_then(|it| it.nodes.get(usize::from(node.0)));
+        numbered.map_or(0, |it| it.joined)
+    }
+
+    /// Whether one side of a connection uses a number that the other side knows to have a later holder. This side is node `me`, and the
+    /// other side has the name `peer` in the topology `theirs`.
+    pub(crate) fn has_superseded_side(&self, me: NodeId, (theirs, peer): (&Names, &str)) -> bool {
+        let is_superseded = |node| self.holder(node) > theirs.holder(node);
+        theirs.holder(me) > self.holder(me) || theirs.node(peer).is_some_and(is_superseded)
+    }
+
+    /// A node's name; `?` for a number the topology does not know.
+    pub fn node_name(&self, node: NodeId) -> &str {
+        self.node_names(node).map_or("?", |node| &node.name)
+    }
+
+    /// A node's names.
+    pub fn node_names(&self, node: NodeId) -> Option<&NodeNames> {
+        self.nodes.get(usize::from(node.0))
+    }
+
+    /// The region of a node of the topology.
+    pub fn region_of(&self, node: NodeId) -> RegionId {
+        self.node_names(node)
+            .map_or(RegionId(u8::MAX), |it| it.region)
+    }
+
+    /// A keyspace by number; `None` for Hansa's own.
+    pub fn keyspace_names(&self, id: KeyspaceId) -> Option<&KeyspaceNames> {
+        self.keyspaces.get(usize::from(id.0))
+    }
+
+    /// A keyspace's name; `?` for a number the topology does not know.
+    pub fn keyspace_name(&self, id: KeyspaceId) -> &str {
+        self.keyspace_names(id).map_or("?", |it| &it.name)
+    }
+
+    /// The regions that hold a keyspace.
+    pub fn holders(&self, id: KeyspaceId) -> &[RegionId] {
+        self.topology.keyspace(id).map_or(&[], |it| &it.regions)
+    }
+
+    /// Their names.
+    pub fn holder_names(&self, id: KeyspaceId) -> Vec<String> {
+        self.holders(id)
+            .iter()
+            .map(|it| self.region_name(*it).to_owned())
+            .collect()
+    }
+
+    /// The same as the file lists them.
+    pub(crate) fn listed_holders(&self, id: KeyspaceId) -> Vec<String> {
+        let mut all = self.described.topology.keyspaces.iter();
+        let listed = all.find(|it| it.name == self.keyspace_name(id));
+        listed.map(|it| it.regions.clone()).unwrap_or_default()
+    }
+
+    /// The keyspace of which this is a part, or itself.
+    pub(crate) fn whole_of(&self, id: KeyspaceId) -> KeyspaceId {
+        self.keyspace_names(id)
+            .and_then(|it| it.part_of)
+            .unwrap_or(id)
+    }
+
+    /// Whether a keyspace is of type `keys`.
+    pub(crate) fn holds_keys(&self, id: KeyspaceId) -> bool {
+        self.keyspace_names(id).is_some_and(|it| it.holds_keys)
+    }
+
+    /// Whether a region holds keys of data subjects.
+    pub(crate) fn is_home(&self, region: RegionId) -> bool {
+        let mut all = self.keyspaces().iter().zip(&self.topology().keyspaces);
+        all.any(|(it, policy)| it.holds_keys && policy.regions.contains(&region))
+    }
+
+    /// The keyspace of the keys under which a keyspace's values are encrypted.
+    pub fn keys_of(&self, id: KeyspaceId) -> Option<KeyspaceId> {
+        self.keyspace_names(id)?.encrypted_by
+    }
+
+    /// The parts of a keyspace, in order, with their prefixes.
+    pub fn parts(&self, id: KeyspaceId) -> impl Iterator<Item = (KeyspaceId, &[u8])> {
+        let parts = self.keyspace_names(id).map_or(&[][..], |it| &it.parts);
+        parts
+            .iter()
+            .filter_map(|part| Some((*part, self.keyspace_names(*part)?.prefix.as_bytes())))
+    }
+
+    /// Where a key of a keyspace, or of one of its parts, lives: in the part with the longest prefix of it, else in the keyspace.
+    pub fn part_for(&self, id: KeyspaceId, key: &[u8]) -> KeyspaceId {
+        let whole = self.whole_of(id);
+        let fitting = self
+            .parts(whole)
+            .filter(|(_, prefix)| key.starts_with(prefix));
+        fitting
+            .max_by_key(|(_, prefix)| prefix.len())
+            .map_or(whole, |(part, _)| part)
+    }
+
+    /// A keyspace by name: its number, its policy and its default level.
+    pub fn keyspace(&self, name: &str) -> Option<(KeyspaceId, &Keyspace, Level)> {
+        let id = *self.keyspace_ids.get(name)?;
+        let at = usize::from(id.0);
+        Some((
+            id,
+            self.topology.keyspace(id)?,
+            self.keyspaces.get(at)?.default_level,
+        ))
+    }
+}
+
+fn unreadable(error: serde_json::Error) -> Problem {
+    Problem::new(
+        "configuration",
+        error.to_string(),
+        "upgrade this node to the newest version of Hansa",
+    )
+}
+
+/// What Hansa keeps for itself, with the first keyspace. Files can not change it, so it is in no digest.
+fn system(first: &Keyspace) -> Keyspace {
+    Keyspace {
+        value_type: ValueType::Register,
+        shards: 1,
+        mixing: Mixing::StrongOnly,
+        ttl: None,
+        ..first.clone()
+    }
+}
+
+/// The read-only regions of each keyspace, by their numbers.
+fn read_only(stored: &Described, regions: &[String]) -> BTreeSet<(KeyspaceId, RegionId)> {
+    let mut all = BTreeSet::new();
+    for (id, keyspace) in (0..).map(KeyspaceId).zip(&stored.topology.keyspaces) {
+        let own = stored.protection(&keyspace.name).read_only;
+        let regions = (0..).map(RegionId).zip(regions);
+        all.extend(regions.filter(|it| own.contains(it.1)).map(|it| (id, it.0)));
+    }
+    all
+}
+
+fn policy(
+    (settings, regions): (&TopologySettings, &[String]),
+    protections: &Protections,
+    keyspace: &super::KeyspaceSettings,
+) -> Option<(Keyspace, KeyspaceNames)> {
+    let number = |name: &String| {
+        let at = regions.iter().position(|it| it == name)?;
+        Some(RegionId(at as u8))
+    };
+    let mut regions: Vec<RegionId> = keyspace.regions.iter().map(number).collect::<Option<_>>()?;
+    regions.sort_unstable();
+    let policy = Keyspace {
+        value_type: value_type_from(&keyspace.value_type)?,
+        regions,
+        replicas: keyspace.replicas,
+        shards: keyspace.shards,
+        mixing: mixing_from(&keyspace.mixing)?,
+        ttl: match &keyspace.ttl {
+            Some(word) => Some(ttl_from(word)?),
+            None => None,
+        },
+    };
+    let own = protections.get(&keyspace.name).cloned().unwrap_or_default();
+    let all = || {
+        (0..)
+            .map(KeyspaceId)
+            .zip(settings.keyspaces.iter().map(|it| &it.name))
+    };
+    let id_of = |name: String| all().find_map(|(id, it)| (*it == name).then_some(id));
+    let is_part = |name| {
+        protections
+            .get(name)
+            .is_some_and(|it| it.part_of.as_ref() == Some(&keyspace.name))
+    };
+    let holds_keys = keyspace.value_type == KEYS_TYPE;
+    let names = KeyspaceNames {
+        name: keyspace.name.clone(),
+        default_level: level_from(&keyspace.default_level)?,
+        restricted: own.restricted || holds_keys,
+        holds_keys,
+        encrypted_by: own.encrypted_by.and_then(id_of),
+        part_of: own.part_of.and_then(id_of),
+        prefix: own.prefix,
+        parts: all()
+            .filter_map(|(id, name)| is_part(name).then_some(id))
+            .collect(),
+    };
+    Some((policy, names))
+}
+
+pub(super) fn layout(settings: &TopologySettings, protections: &Protections) -> Vec<u64> {
+    let hash = |out: Encoder| xxhash_rust::xxh3::xxh3_64(&out.finish());
+    let mut places = Encoder::record();
+    for region in &settings.regions {
+        places.bytes(region.name.as_bytes());
+        places.number(region.nodes.len() as u64);
+        for node in &region.nodes {
+            places.bytes(node.name.as_bytes());
+        }
+    }
+    let keyspaces = settings.keyspaces.iter().map(|keyspace| {
+        let mut out = Encoder::record();
+        out.bytes(keyspace.name.as_bytes());
+        out.bytes(keyspace.value_type.as_bytes());
+        for region in &keyspace.regions {
+            out.bytes(region.as_bytes());
+        }
+        out.number(u64::from(keyspace.replicas));
+        out.number(u64::from(keyspace.shards));
+        // A new part would hide the rows under its prefix, and other keys all values.
+        for (name, it) in protections {
+            if it.part_of.as_ref() == Some(&keyspace.name) {
+                out.bytes(name.as_bytes());
+                out.bytes(it.prefix.as_bytes());
+            }
+            if let Some(keys) = it.encrypted_by.as_ref().filter(|_| *name == keyspace.name) {
+                out.bytes(keys.as_bytes());
+            }
+            // Other voters would not know what was decided.
+            for region in it.read_only.iter().filter(|_| *name == keyspace.name) {
+                out.bytes(region.as_bytes());
+            }
+        }
+        hash(out)
+    });
+    std::iter::once(hash(places)).chain(keyspaces).collect()
+}
+
+/// Over the core's canonical encoding, so that it does not depend on how a file is laid out.
+fn digest(described: &Described) -> u128 {
+    let settings = &described.topology;
+    let mut out = Encoder::record();
+    out.bytes(settings.cluster_id.as_bytes());
+    out.number(settings.epoch);
+    out.number(settings.regions.len() as u64);
+    for region in &settings.regions {
+        out.bytes(region.name.as_bytes());
+        out.number(region.nodes.len() as u64);
+        for node in &region.nodes {
+            out.bytes(node.name.as_bytes());
+        }
+    }
+    out.number(settings.keyspaces.len() as u64);
+    for keyspace in &settings.keyspaces {
+        out.bytes(keyspace.name.as_bytes());
+        out.bytes(keyspace.value_type.as_bytes());
+        out.number(keyspace.regions.len() as u64);
+        for region in &keyspace.regions {
+            out.bytes(region.as_bytes());
+        }
+        out.number(u64::from(keyspace.replicas));
+        out.number(u64::from(keyspace.shards));
+        out.bytes(keyspace.default_level.as_bytes());
+        out.bytes(keyspace.mixing.as_bytes());
+    }
+    // Behind everything else: a topology without any has the digest it had before there were such.
+    for (at, keyspace) in settings.keyspaces.iter().enumerate() {
+        if let Some(ttl) = keyspace.ttl.as_deref().and_then(ttl_from) {
+            out.number(at as u64);
+            out.number(ttl.as_millis() as u64);
+        }
+    }
+    for (name, it) in &described.protections {
+        out.bool(it.restricted);
+        for text in [
+            Some(name),
+            it.part_of.as_ref(),
+            Some(&it.prefix),
+            it.encrypted_by.as_ref(),
+        ] {
+            out.bytes(text.map_or(&[], |it| it.as_bytes()));
+        }
+        it.read_only.iter().for_each(|it| out.bytes(it.as_bytes()));
+    }
+    described
+        .witnesses
+        .iter()
+        .for_each(|it| out.bytes(it.as_bytes()));
+    xxhash_rust::xxh3::xxh3_128(&out.finish())
+}

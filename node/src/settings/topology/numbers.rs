@@ -1,0 +1,309 @@
+//! The numbers under which regions and nodes stand in stored data. They begin as the positions in the first topology file. Once nodes
+//! have come or gone the configuration lists them: a region that comes back gets its own number again.
+//!
+//! From stored format 3 on, a new node can get the number of a removed node, so the list does not grow with the number of joins. For
+//! the rest of the cluster, this is like a shard that returns to a former replica. These conditions make it safe:
+//!
+//! - The number stays in its region, because rows and logs derive a write's region from the node number.
+//! - The former node handed over all its writes. The number of a force-removed node is never reused, because the ends of its logs
+//!   are unknown.
+//! - Every member knows a configuration without the former node, so no member confuses the two nodes.
+//! - The list records when each node joined, and the handshake rejects a node whose number has a later holder.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use hansa_consistency::configuration::Moves;
+use hansa_consistency::key::{NodeId, RegionId};
+use hansa_consistency::topology::Topology;
+use serde::{Deserialize, Serialize};
+
+use super::dropped::Dropped;
+use crate::limits::NODES_MAX;
+use crate::settings::{Described, Names, NodeSettings, RegionSettings};
+
+/// A new node gets an unused number while the list has fewer nodes than this. Until its number is reused, a removed node keeps its
+/// name in conflicts and changes. The remaining numbers stay available for regions that have none to reuse.
+const NODES_BEFORE_REUSE: usize = 256;
+
+/// The status warns when a region has fewer numbers left than this.
+const WARN_BELOW: usize = 128;
+
+/// The same limit before format 3. It is higher, because every join uses up a number and an upgrade takes time.
+const WARN_BELOW_WITHOUT_REUSE: usize = 512;
+
+/// The facts about a running cluster that decide which node numbers a change may reuse.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Reuse {
+    /// Whether all nodes have agreed on stored format 3.
+    pub(crate) is_supported: bool,
+    /// The newest configuration version that every member is known to have.
+    pub(crate) known_to_all: u64,
+    /// The nodes that the change force-removes.
+    pub(crate) given_up: BTreeSet<NodeId>,
+}
+
+/// Whether the number of a former node can be reused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Release {
+    /// The node is a member, or left before format 3.
+    #[default]
+    Unrecorded,
+    /// The node is handing over its data, or has done so since the last change.
+    Leaving,
+    /// The node takes no part in this configuration version.
+    Since(u64),
+    /// The node was force-removed, or may have been.
+    Never,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// All regions that a cluster ever had, and the latest holder of each node number, each at the place of its number.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Numbers {
+    pub(super) regions: Vec<String>,
+    pub(super) nodes: Vec<Numbered>,
+    /// What [`Names::layout`] was when each of its parts was first stored under.
+    pub(super) layout: Vec<u64>,
+    /// The other keyspaces have the numbers between theirs, in the order of the topology.
+    #[serde(default, skip_serializing_if = "Dropped::is_empty")]
+    pub(super) dropped: Dropped,
+    /// The regions that were witnesses when a topology named them last.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) witnesses: BTreeSet<String>,
+}
+
+/// A node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Numbered {
+    pub(super) node: NodeSettings,
+    pub(super) region: u8,
+    /// Whether it has left, or is leaving.
+    pub(super) former: bool,
+    /// Orders the holders of a number, and the nodes of one name: one more than the configuration version to which the node was added.
+    /// 0 for a node that joined before format 3.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) joined: u64,
+    #[serde(default, skip_serializing_if = "is_default")]
+    release: Release,
+}
+
+impl Numbers {
+    /// Those of a file.
+    pub(super) fn of(file: &Described) -> Numbers {
+        let none = Numbers {
+            regions: Vec::new(),
+            nodes: Vec::new(),
+            layout: Vec::new(),
+            dropped: Dropped::default(),
+            witnesses: BTreeSet::new(),
+        };
+        none.assigned(file, &|_| false, (0, 0))
+    }
+
+    /// The numbers after a change of the configuration with this version and these moves. `takes_part` tells which nodes are members of
+    /// that configuration, or are still leaving it.
+    pub(super) fn followed_by(
+        mut self,
+        next: &Described,
+        takes_part: &dyn Fn(NodeId) -> bool,
+        (version, moves): (u64, Option<&Moves>),
+        reuse: &Reuse,
+    ) -> Numbers {
+        let is_recorded = |it: &Numbered| it.joined > 0 || it.release != Release::Unrecorded;
+        if !reuse.is_supported && !self.nodes.iter().any(is_recorded) {
+            return self.assigned(next, takes_part, (0, 0));
+        }
+        for (id, it) in (0..).map(NodeId).zip(&mut self.nodes) {
+            let had_loss = moves.is_some_and(|all| all.losses.contains_key(&RegionId(it.region)));
+            it.release = match it.release {
+                release if takes_part(id) => release,
+                Release::Unrecorded if had_loss => Release::Never,
+                Release::Unrecorded | Release::Leaving => Release::Since(version),
+                release => release,
+            };
+        }
+        self = self.assigned(next, takes_part, (version + 1, reuse.known_to_all));
+        for (id, it) in (0..).map(NodeId).zip(&mut self.nodes) {
+            if it.former && takes_part(id) {
+                let is_given_up =
+                    reuse.given_up.contains(&id) || moves.is_some_and(|all| all.gives_up(id));
+                it.release = match is_given_up {
+                    true => Release::Never,
+                    false => Release::Leaving,
+                };
+            }
+        }
+        self
+    }
+
+    /// The number for a new node of a region: the one that has been free for longest, or else the first unused number.
+    fn free_number(&self, region: u8, known_to_all: u64) -> usize {
+        let free = |(at, it): (usize, &Numbered)| match it.release {
+            Release::Since(version) if it.region == region && version <= known_to_all => {
+                Some((version, at))
+            }
+            _ => None,
+        };
+        let oldest = self.nodes.iter().enumerate().filter_map(free).min();
+        let reused = oldest.filter(|_| self.nodes.len() >= NODES_BEFORE_REUSE);
+        reused.map_or(self.nodes.len(), |(_, at)| at)
+    }
+
+    /// The same where these are the nodes. A node that `is_leaving` and is named again stays, with its number.
+    fn assigned(
+        mut self,
+        next: &Described,
+        is_leaving: &dyn Fn(NodeId) -> bool,
+        (joined, known_to_all): (u64, u64),
+    ) -> Numbers {
+        let numbered = (0..).map(NodeId).zip(&self.nodes);
+        let members: BTreeMap<String, usize> = numbered
+            .filter(|(id, it)| !it.former || is_leaving(*id))
+            .map(|(id, it)| (it.node.name.clone(), usize::from(id.0)))
+            .collect();
+        let mut stay = BTreeSet::new();
+        for RegionSettings { name, nodes } in &next.topology.regions {
+            self.witnesses.remove(name);
+            self.witnesses.extend(next.witnesses.get(name).cloned());
+            if !self.regions.contains(name) {
+                self.regions.push(name.clone());
+            }
+            let region = self
+                .regions
+                .iter()
+                .position(|it| it == name)
+                .unwrap_or_default() as u8;
+            for node in nodes {
+                let known = members.get(&node.name).copied();
+                let at = known.unwrap_or_else(|| self.free_number(region, known_to_all));
+                let numbered = Numbered {
+                    node: node.clone(),
+                    region,
+                    former: false,
+                    joined: known.map_or(joined, |at| self.nodes[at].joined),
+                    release: Release::Unrecorded,
+                };
+                stay.insert(at);
+                match self.nodes.get_mut(at) {
+                    Some(place) => *place = numbered,
+                    None => self.nodes.push(numbered),
+                }
+            }
+        }
+        for (at, node) in self.nodes.iter_mut().enumerate() {
+            node.former = !stay.contains(&at);
+        }
+        self
+    }
+
+    /// The number of the newest node of each name.
+    pub(super) fn newest_by_name(&self) -> BTreeMap<String, NodeId> {
+        let mut all: Vec<_> = (0..).map(NodeId).zip(&self.nodes).collect();
+        all.sort_by_key(|(id, it)| (it.joined, *id));
+        let mut newest = BTreeMap::new();
+        for (id, it) in all {
+            newest.insert(it.node.name.clone(), id);
+        }
+        newest
+    }
+
+    /// A file with the nodes of an earlier topology, and its keyspaces where that has them.
+    pub(super) fn placed_as(&self, file: &Described, earlier: &Topology) -> Described {
+        let name = |region: &RegionId| self.regions.get(usize::from(region.0)).cloned();
+        let node = |node: &NodeId| Some(self.nodes.get(usize::from(node.0))?.node.clone());
+        let region = |(region, nodes): (&RegionId, &Vec<NodeId>)| {
+            let nodes = nodes.iter().filter_map(node).collect();
+            Some(RegionSettings {
+                name: name(region)?,
+                nodes,
+            })
+        };
+        let mut placed = file.clone();
+        placed.topology.regions = earlier.regions.iter().filter_map(region).collect();
+        // One that had fewer nodes than replicas was a witness, whatever the change has made it.
+        let was_small = |(region, nodes): (&RegionId, &Vec<NodeId>)| {
+            let mut held = earlier
+                .keyspaces
+                .iter()
+                .filter(|it| it.regions.contains(region));
+            name(region).filter(|_| held.any(|it| usize::from(it.replicas) > nodes.len()))
+        };
+        let regions = placed.topology.regions.iter();
+        placed.witnesses = regions
+            .filter_map(|it| self.witnesses.get(&it.name).cloned())
+            .chain(earlier.regions.iter().filter_map(was_small))
+            .collect();
+        let named = earlier.keyspaces.iter().enumerate();
+        let named = named.filter(|(number, _)| !self.dropped.has(*number));
+        for (at, (number, was)) in named.enumerate() {
+            let Some(keyspace) = placed.topology.keyspaces.get_mut(at) else {
+                break;
+            };
+            keyspace.regions = was.regions.iter().filter_map(name).collect();
+            keyspace.replicas = was.replicas;
+            let read_only = earlier.read_only.iter();
+            let read_only = read_only.filter(|(id, _)| usize::from(id.0) == number);
+            let read_only = read_only.filter_map(|(_, region)| name(region)).collect();
+            placed.set_read_only(&file.topology.keyspaces[at].name, &read_only);
+        }
+        placed
+    }
+}
+
+impl Names {
+    /// The node that a retry names as the receiver of its first attempt.
+    ///
+    /// The name of a removed node is forgotten when its number is reused. Rejecting the retry as invalid would tell the client that
+    /// nothing was applied. An unknown name therefore gets a number that no node has, which the core treats like an unreachable node.
+    pub(crate) fn first_node_of_retry(&self, name: &str) -> Option<NodeId> {
+        let may_be_forgotten = !name.is_empty() && self.nodes().len() >= NODES_BEFORE_REUSE;
+        self.node(name)
+            .or(may_be_forgotten.then_some(NodeId(NODES_MAX as u16)))
+    }
+
+    /// Returns a warning if node numbers are running out. `may_reuse` tells whether the cluster writes format 3.
+    pub(crate) fn number_shortage(&self, may_reuse: bool) -> Option<String> {
+        let unused = NODES_MAX.saturating_sub(self.nodes().len());
+        if !may_reuse {
+            return (unused < WARN_BELOW_WITHOUT_REUSE).then(|| {
+                format!(
+                    "only {unused} more nodes can join the cluster; upgrade all nodes to stored format 3, which reuses the \
+                     numbers of removed nodes"
+                )
+            });
+        }
+        if unused >= WARN_BELOW {
+            return None;
+        }
+        let numbers = self.numbers();
+        let available = |region: &RegionId| {
+            let had_loss = self
+                .moves()
+                .is_some_and(|it| it.losses.contains_key(region));
+            let is_reusable = |it: &&Numbered| match it.release {
+                _ if !it.former || it.region != region.0 => false,
+                Release::Unrecorded => !had_loss,
+                Release::Leaving | Release::Since(_) => true,
+                Release::Never => false,
+            };
+            let reusable = numbers.nodes.iter().filter(is_reusable).count();
+            (unused + reusable, *region)
+        };
+        let (left, region) = self.topology().regions.keys().map(available).min()?;
+        (left < WARN_BELOW).then(|| {
+            format!(
+                "only {left} more nodes can join region {}, because a node number is reused only in its region and never \
+                 after --accept-loss; replace failed nodes under their own names with empty data directories, and restore a \
+                 backup into a new cluster before the numbers run out",
+                self.region_name(region)
+            )
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

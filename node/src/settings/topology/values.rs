@@ -1,0 +1,236 @@
+//! Single values on top of a topology: `--set PATH=VALUE`. They change the tables of its file, which is then read as any other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use toml::{Table, Value};
+
+use crate::settings::{Described, Fleet, NodeSettings, Place, Problem, SettingsError};
+
+impl Described {
+    /// The same with single values set, each `PATH=VALUE`.
+    ///
+    /// # Errors
+    /// [`SettingsError`] when one is no such thing, or what comes of them has problems.
+    pub fn with_values(&self, set: &[String]) -> Result<Described, SettingsError> {
+        Fleet::default().with_values(self, set)
+    }
+}
+
+impl Fleet {
+    /// As [`Described::with_values`], where a value may be the number of a region's nodes.
+    ///
+    /// # Errors
+    /// The same, and when too few nodes wait to join, or one stays that was named to leave.
+    pub fn with_values(
+        &self,
+        topology: &Described,
+        set: &[String],
+    ) -> Result<Described, SettingsError> {
+        // Lines of a text that nobody has seen tell nothing.
+        let flag = Place::Flag("--set".into());
+        let next = self.assigned(topology, set).map_err(|it| it.at(&flag))?;
+        self.check_leaving(&next.topology)?;
+        Ok(next)
+    }
+
+    fn assigned(&self, topology: &Described, set: &[String]) -> Result<Described, SettingsError> {
+        // Roles are kept aside, so that they stay where a keyspace gets other regions.
+        let mut plain = topology.clone();
+        for name in topology.protections.keys() {
+            plain.set_read_only(name, &BTreeSet::new());
+        }
+        let mut file: Table = plain.to_text()?.parse().map_err(unreadable)?;
+        let mut read_only = BTreeMap::new();
+        for assignment in set {
+            match parts(assignment) {
+                _ if leaves_out(&mut file, assignment) => {}
+                Some(("keyspaces", name, "read_only", value)) => {
+                    let regions = list(value).filter(|_| value != "none").map(str::to_owned);
+                    read_only.insert(name, regions.collect());
+                }
+                Some(("regions", name, "nodes", value)) => self.count(&mut file, name, value)?,
+                Some(parts) => assign(&mut file, parts)?,
+                None => {
+                    return Err(wrong(format!("`{assignment}` is not a valid assignment")).into());
+                }
+            }
+        }
+        let text = toml::to_string(&file).map_err(unreadable)?;
+        let mut next = Described::from_text(Path::new("set"), &text)?;
+        for (name, it) in &topology.protections {
+            next.set_read_only(name, &it.read_only);
+        }
+        for (name, regions) in &read_only {
+            next.protections
+                .entry((*name).to_owned())
+                .or_default()
+                .read_only
+                .clone_from(regions);
+        }
+        SettingsError::none_of(next.problems())?;
+        next.protections.retain(|_, it| *it != Default::default());
+        Ok(next)
+    }
+
+    /// Gives a region so many nodes.
+    fn count(&self, file: &mut Table, name: &str, value: &str) -> Result<(), Problem> {
+        let count = value.parse();
+        let count =
+            count.map_err(|_| wrong(format!("`{value}` is not a valid number of nodes")))?;
+        let region = named(file, "regions", name).ok_or_else(|| unreadable(name))?;
+        let nodes = region
+            .remove("nodes")
+            .map(Value::try_into::<Vec<NodeSettings>>);
+        let nodes = nodes.transpose().map_err(unreadable)?.unwrap_or_default();
+        let field = format!("regions.{name}.nodes");
+        let nodes = self
+            .counted(name, nodes, count)
+            .map_err(|it| Problem { field, ..it })?;
+        region.insert(
+            "nodes".to_owned(),
+            Value::try_from(nodes).map_err(unreadable)?,
+        );
+        Ok(())
+    }
+}
+
+fn wrong(what: String) -> Problem {
+    let advice = "use keyspaces.NAME.FIELD=VALUE, regions.NAME.FIELD=VALUE or nodes.NAME.FIELD=VALUE. A new keyspace \
+                  needs a `type`, and a new node needs its `region` to be set first";
+    Problem::new("", what, advice)
+}
+
+fn unreadable(error: impl ToString) -> Problem {
+    Problem::new("", error.to_string(), "check the values passed to --set")
+}
+
+/// Kind, name, field and value. Names may have dots, kinds and fields have none.
+fn parts(assignment: &str) -> Option<(&str, &str, &str, &str)> {
+    let (path, value) = assignment.split_once('=')?;
+    let (kind, rest) = path.split_once('.')?;
+    let (name, field) = rest.rsplit_once('.')?;
+    (field != "name").then_some((kind, name, field, value))
+}
+
+fn list(value: &str) -> impl Iterator<Item = &str> {
+    value.split(',').map(str::trim)
+}
+
+/// Whether an assignment takes a whole thing out of a file, which is done then. Also one that is not there: a command may be repeated.
+fn leaves_out(file: &mut Table, assignment: &str) -> bool {
+    let path = assignment.strip_suffix("=none");
+    let (name, removed) = match path.and_then(|it| it.split_once('.')) {
+        Some(("nodes", name)) => (name, remove_node(file, name)),
+        Some(("regions", name)) => (name, remove_region(file, name)),
+        Some(("keyspaces", name)) => (name, remove(file, "keyspaces", name)),
+        _ => return false,
+    };
+    removed.is_some() || !name.contains('.')
+}
+
+/// Sets one value of a file.
+fn assign(
+    file: &mut Table,
+    (kind, name, field, value): (&str, &str, &str, &str),
+) -> Result<(), Problem> {
+    let thing = match kind {
+        "keyspaces" => named(file, "keyspaces", name),
+        "regions" => named(file, "regions", name).filter(|it| it.contains_key("nodes")),
+        "nodes" if field == "region" => {
+            return add_node(file, name, value)
+                .ok_or_else(|| wrong(format!("node `{name}` already belongs to another region")));
+        }
+        "nodes" => node_named(file, name),
+        _ => return Err(wrong(format!("`{kind}` is not a section of the topology"))),
+    };
+    let thing = thing.ok_or_else(|| wrong(format!("`{kind}.{name}` does not exist")))?;
+    let value = match field {
+        _ if value == "none" => None,
+        "regions" => Some(list(value).collect::<Vec<_>>().into()),
+        "replicas" | "shards" => {
+            let no_number = |_| wrong(format!("`{value}` is not a valid number of {field}"));
+            Some(Value::Integer(
+                value.parse::<u16>().map_err(no_number)?.into(),
+            ))
+        }
+        "serves" => {
+            let neither = |_| wrong(format!("`{value}` is not true or false"));
+            Some(Value::Boolean(value.parse().map_err(neither)?))
+        }
+        _ => Some(value.into()),
+    };
+    match value {
+        Some(value) => thing.insert(field.to_owned(), value),
+        None => thing.remove(field),
+    };
+    Ok(())
+}
+
+fn is_named(thing: &Value, name: &str) -> bool {
+    thing.get("name").and_then(Value::as_str) == Some(name)
+}
+
+/// One of a list of a table; a new one where it has none of that name.
+fn named<'a>(table: &'a mut Table, list: &str, name: &str) -> Option<&'a mut Table> {
+    let all = table
+        .entry(list)
+        .or_insert_with(|| Value::Array(Vec::new()));
+    let all = all.as_array_mut()?;
+    if !all.iter().any(|it| is_named(it, name)) {
+        all.push(Table::from_iter([("name".to_owned(), name.into())]).into());
+    }
+    all.iter_mut().find(|it| is_named(it, name))?.as_table_mut()
+}
+
+/// Sees to it that a region has a node; `None` where another one has it.
+fn add_node(file: &mut Table, name: &str, region: &str) -> Option<()> {
+    let is_known = node_named(file, name).is_some();
+    let region = named(file, "regions", region)?;
+    let nodes = region.get("nodes").and_then(Value::as_array);
+    if is_known && !nodes.is_some_and(|nodes| nodes.iter().any(|it| is_named(it, name))) {
+        return None;
+    }
+    named(region, "nodes", name).map(drop)
+}
+
+/// Takes a node out of a file, and its region with the last one; `None` where there is no such node.
+fn remove_node(file: &mut Table, name: &str) -> Option<()> {
+    let mut regions = file.get_mut("regions")?.as_array_mut()?.iter_mut();
+    let (region, is_empty) = regions.find_map(|region| {
+        let nodes = region.get_mut("nodes")?.as_array_mut()?;
+        nodes.remove(nodes.iter().position(|it| is_named(it, name))?);
+        let is_empty = nodes.is_empty();
+        Some((region.get("name")?.as_str()?.to_owned(), is_empty))
+    })?;
+    if is_empty {
+        remove_region(file, &region);
+    }
+    Some(())
+}
+
+/// Takes a region out of a file and of its keyspaces; `None` where there is no such region.
+fn remove_region(file: &mut Table, name: &str) -> Option<()> {
+    remove(file, "regions", name)?;
+    let keyspaces = file.get_mut("keyspaces").and_then(Value::as_array_mut);
+    let keyspaces = keyspaces.into_iter().flatten();
+    for regions in keyspaces.filter_map(|it| it.get_mut("regions")?.as_array_mut()) {
+        regions.retain(|it| it.as_str() != Some(name));
+    }
+    Some(())
+}
+
+/// Takes one out of a list of a file; `None` where it has none of that name.
+fn remove(file: &mut Table, list: &str, name: &str) -> Option<()> {
+    let all = file.get_mut(list)?.as_array_mut()?;
+    all.remove(all.iter().position(|it| is_named(it, name))?);
+    Some(())
+}
+
+fn node_named<'a>(file: &'a mut Table, name: &str) -> Option<&'a mut Table> {
+    let regions = file.get_mut("regions")?.as_array_mut()?.iter_mut();
+    let mut nodes = regions
+        .filter_map(|it| it.get_mut("nodes")?.as_array_mut())
+        .flatten();
+    nodes.find(|it| is_named(it, name))?.as_table_mut()
+}

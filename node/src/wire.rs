@@ -1,0 +1,589 @@
+//! Wire messages and core types, both ways, as functions: both kinds are foreign here, so `From` is no choice.
+//!
+//! * this file: what requests and replies of clients have in common;
+//! * `envelope`: messages between nodes; `forward`: client requests on their way between nodes.
+
+mod changes;
+mod envelope;
+mod forward;
+mod handover;
+mod heartbeat;
+pub(crate) mod request_ids;
+mod snapshot;
+mod wanted;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use hansa_consistency::clock::{Hlc, Now};
+use hansa_consistency::key::{Field, FieldType, KeyspaceId, NodeId, Row};
+use hansa_consistency::limits::{
+    DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS, TTL_MS_MAX, TTL_MS_MIN, VALUE_BYTES_MAX,
+};
+use hansa_consistency::record::RequestId;
+use hansa_consistency::request::{Command, Level, Path, Receipt, Request, usage, usage_of_field};
+use hansa_consistency::session::{Context, SessionToken, TokenError};
+use hansa_consistency::topology::{Mixing, ValueType};
+use hansa_consistency::value::Seen;
+use hansa_proto::v1;
+
+pub(crate) use self::changes::{Served, kind_to_wire};
+pub use self::envelope::{envelope_from_wire, envelope_to_wire};
+use self::request_ids::told;
+pub(crate) use self::wanted::Wish;
+use self::wanted::wanted;
+use crate::failure::Failure;
+use crate::limits::ETAG_BYTES_MAX;
+use crate::settings::Names;
+
+/// A peer's message that can not be understood. Nothing was taken over.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("invalid peer message: missing or malformed {what}")]
+pub struct WireError {
+    /// What is wrong with it.
+    pub what: &'static str,
+}
+
+/// What a request's options mean here.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Options {
+    /// The level to serve at.
+    pub(crate) level: Level,
+    pub(crate) context: Context,
+    request_id: Option<RequestId>,
+    retry_of: Option<(NodeId, Level)>,
+    ack_regions: u8,
+    /// Reads at level eventual: how stale the answer may be.
+    pub(crate) max_staleness: Option<Duration>,
+    /// Reads: ranked wishes that take the place of the level; empty where there is one level.
+    pub(crate) wishes: Vec<Wish>,
+    /// How long a new value lives; not an option on the wire, but part of the writes that have it.
+    pub(crate) ttl: Option<Duration>,
+    /// When the node took the request, on its monotonic clock.
+    began: Duration,
+    /// On the same clock.
+    pub(crate) deadline: Duration,
+}
+
+/// Where a request wants to go.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Target {
+    /// The keyspace's number.
+    pub(crate) id: KeyspaceId,
+    /// Its policy.
+    pub(crate) policy: Policy,
+    /// The level of requests that name none.
+    pub(crate) default_level: Level,
+}
+
+/// What a request has to know of a keyspace's policy. A copy: the topology may change while the request is served.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Policy {
+    pub(crate) value_type: ValueType,
+    pub(crate) shards: u16,
+    pub(crate) mixing: Mixing,
+}
+
+/// Finds a keyspace by name.
+pub(crate) fn target(names: &Names, keyspace: &str) -> Result<Target, Failure> {
+    if keyspace.is_empty() {
+        return Err(Failure::invalid("keyspace", "a keyspace name is required"));
+    }
+    let (id, policy, default_level) = names
+        .keyspace(keyspace)
+        .ok_or_else(Failure::unknown_keyspace)?;
+    Ok(Target {
+        id,
+        policy: Policy {
+            value_type: policy.value_type,
+            shards: policy.shards,
+            mixing: policy.mixing,
+        },
+        default_level,
+    })
+}
+
+impl Target {
+    /// The row that a key names, with an element exactly for sets, and with a field exactly in maps.
+    pub(crate) fn row(
+        &self,
+        key: &[u8],
+        sort: &[u8],
+        element: Option<&[u8]>,
+        field: Option<&v1::Field>,
+    ) -> Result<Row, Failure> {
+        let refuse = |field, message: &str| Err(Failure::wrong_type(field, message));
+        let map = self.policy.value_type == ValueType::Map;
+        let field = match field {
+            Some(_) if !map => {
+                let message = format!(
+                    "fields exist only in keyspaces of type map; {}",
+                    usage(self.policy.value_type)
+                );
+                return refuse("field", &message);
+            }
+            None if map => {
+                let message = "this keyspace holds maps, so the request must specify a field \
+                               (--field, or `field` in the API); to list the fields, use `hansa \
+                               kv fields` or Scan. A whole map cannot be written, compared or \
+                               read at level strong, because each field is a separate row";
+                return refuse("field", message);
+            }
+            field => field.map(field_from_wire).transpose()?,
+        };
+        let set = field
+            .as_ref()
+            .map_or(self.policy.value_type == ValueType::Set, |field| {
+                field.field_type == FieldType::Set
+            });
+        match element {
+            element if element.is_some() != set => {
+                let of_keyspace = usage(self.policy.value_type);
+                let usage = field.as_ref().map(|field| usage_of_field(field.field_type));
+                refuse("element", usage.unwrap_or(of_keyspace))
+            }
+            element => match field {
+                // Its registers are all in one row.
+                None if self.is_bundle() => {
+                    self.any_row(key, sort, None)?;
+                    self.any_row(key, b"", None)
+                }
+                None => self.any_row(key, sort, element),
+                Some(mut field) => {
+                    field.element = Bytes::copy_from_slice(element.unwrap_or_default());
+                    self.any_row(key, sort, Some(&field.encode()))
+                }
+            },
+        }
+    }
+
+    /// What a client had read that gives back the etag of that read.
+    pub(crate) fn seen(&self, context: &Bytes) -> Result<Seen, Failure> {
+        if self.policy.value_type != ValueType::Multi {
+            let message = "a context applies only to keyspaces of type multi, which keep \
+                           concurrent values; omit it, or use compare-and-set for a conditional \
+                           write";
+            return Err(Failure::wrong_type("context", message));
+        }
+        let seen = (context.len() <= ETAG_BYTES_MAX).then(|| Seen::of_etag(context));
+        seen.flatten().ok_or_else(|| {
+            let message = "the context is not an etag from a read; read the key and pass the \
+                           etag from that reply";
+            Failure::invalid("context", message)
+        })
+    }
+
+    /// What an add does here: it puts an element into a set, or counts an item.
+    pub(crate) fn add(
+        &self,
+        key: &[u8],
+        sort: &[u8],
+        added: &Bytes,
+        field: Option<&v1::Field>,
+    ) -> Result<Command, Failure> {
+        if self.policy.value_type == ValueType::Distinct {
+            let row = self.row(key, sort, None, field)?;
+            return Ok(Command::AddItem(row, detach(added)));
+        }
+        let row = self.row(key, sort, Some(added), field)?;
+        Ok(Command::AddElement(row))
+    }
+
+    /// A row's name, whatever the keyspace's type.
+    pub(crate) fn any_row(
+        &self,
+        key: &[u8],
+        sort: &[u8],
+        element: Option<&[u8]>,
+    ) -> Result<Row, Failure> {
+        use hansa_consistency::key::KeyError;
+        Row::new(self.id, self.policy.shards, key, sort, element).map_err(|error| {
+            let field = match error {
+                KeyError::Empty | KeyError::KeyTooLong { .. } => "key",
+                KeyError::ElementTooLong { .. } => "element",
+            };
+            Failure::invalid(field, error.to_string())
+        })
+    }
+}
+
+/// One change of an atomic write.
+pub(crate) fn change(
+    target: &Target,
+    key: &[u8],
+    change: v1::AtomicChange,
+) -> Result<Command, Failure> {
+    use v1::atomic_change::Change;
+    let row = |element| target.row(key, &change.sort, element, None);
+    Ok(match change.change {
+        Some(Change::Put(bytes)) => Command::Put(row(None)?, value("changes.put", bytes)?),
+        Some(Change::Delete(true)) => Command::Delete(row(None)?),
+        Some(Change::Increment(amount)) => Command::Increment(row(None)?, amount),
+        Some(Change::Add(added)) => target.add(key, &change.sort, &added, None)?,
+        Some(Change::Remove(element)) => Command::RemoveElement(row(Some(&element))?),
+        Some(Change::Delete(false)) | None => {
+            let message = "each change requires an operation; set `put`, `increment`, `add` or \
+                           `remove`, or set `delete` to true";
+            return Err(Failure::invalid("changes", message));
+        }
+    })
+}
+
+fn field_from_wire(field: &v1::Field) -> Result<Field, Failure> {
+    use v1::field::Of;
+    let (field_type, name) = match &field.of {
+        Some(Of::Register(name)) => (FieldType::Register, name),
+        Some(Of::Counter(name)) => (FieldType::Counter, name),
+        Some(Of::Set(name)) => (FieldType::Set, name),
+        Some(Of::Flag(name)) => (FieldType::Flag, name),
+        None => {
+            return Err(Failure::invalid(
+                "field",
+                "the field has no type; set `register`, `counter`, `set` or `flag` to the \
+                 field's name",
+            ));
+        }
+    };
+    Ok(Field {
+        name: name.clone(),
+        field_type,
+        element: Bytes::new(),
+    })
+}
+
+/// A field without its element.
+pub(crate) fn field_to_wire(field: Field) -> v1::Field {
+    use v1::field::Of;
+    let of = match field.field_type {
+        FieldType::Register => Of::Register(field.name),
+        FieldType::Counter => Of::Counter(field.name),
+        FieldType::Set => Of::Set(field.name),
+        FieldType::Flag => Of::Flag(field.name),
+    };
+    v1::Field { of: Some(of) }
+}
+
+/// Copies bytes out of a received message. They are a slice of the connection's receive buffer, which may hold megabytes of other
+/// messages. A slice that the node keeps would keep the whole buffer alive, while the node's limits count only the slice.
+fn detach(bytes: &Bytes) -> Bytes {
+    Bytes::copy_from_slice(bytes)
+}
+
+/// Checks a register's bytes, and copies them out of the request.
+pub(crate) fn value(field: &'static str, bytes: Bytes) -> Result<Bytes, Failure> {
+    if bytes.len() > VALUE_BYTES_MAX {
+        let (is, most) = (bytes.len(), VALUE_BYTES_MAX);
+        let message = format!("the value is {is} bytes long, but at most {most} bytes are allowed");
+        return Err(Failure::invalid(field, message));
+    }
+    Ok(detach(&bytes))
+}
+
+/// A time to live; 0 names none.
+pub(crate) fn ttl_from_ms(ms: u64) -> Option<Duration> {
+    (ms > 0).then(|| Duration::from_millis(ms))
+}
+
+/// Checks the time to live that a write names. Whether its keyspace has such a thing is the core's to say.
+pub(crate) fn ttl(ms: u64) -> Result<Option<Duration>, Failure> {
+    if ms > 0 && !(TTL_MS_MIN..=TTL_MS_MAX).contains(&ms) {
+        let message = format!(
+            "the time to live is {ms} ms, but must be between {TTL_MS_MIN} and {TTL_MS_MAX} ms; \
+             omit it to use the keyspace's default"
+        );
+        return Err(Failure::invalid("ttl_ms", message));
+    }
+    Ok(ttl_from_ms(ms))
+}
+
+/// The unix time of a clock value, milliseconds, rounded up; 0 stays 0.
+pub(crate) fn unix_ms(hlc: Hlc) -> u64 {
+    hlc.0.div_ceil(Hlc::from_ms(1).0)
+}
+
+/// Checks an etag that a client gives back.
+pub(crate) fn etag(bytes: Bytes) -> Result<Bytes, Failure> {
+    if bytes.len() > ETAG_BYTES_MAX {
+        let is = bytes.len();
+        let message = format!(
+            "the etag is {is} bytes long, but a valid etag has at most {ETAG_BYTES_MAX} bytes; \
+             pass the etag exactly as it was returned"
+        );
+        return Err(Failure::invalid("expect_etag", message));
+    }
+    Ok(bytes)
+}
+
+/// How long a request may take: the smaller of the field and what the transport says.
+pub(crate) fn budget(deadline_ms: u32, transport: Option<Duration>) -> Result<Duration, Failure> {
+    let ms = u64::from(deadline_ms);
+    if ms > DEADLINE_MAX_MS {
+        let message =
+            format!("the deadline is {ms} ms, but at most {DEADLINE_MAX_MS} ms are allowed");
+        return Err(Failure::invalid("options.deadline_ms", message));
+    }
+    let field = match ms {
+        0 => Duration::from_millis(DEADLINE_DEFAULT_MS),
+        ms => Duration::from_millis(ms),
+    };
+    Ok(transport.map_or(field, |time| in_time(time).min(field)))
+}
+
+/// When to answer a caller who gives a transport's deadline: it stops listening when that is over, so a little
+/// earlier.
+pub(crate) fn in_time(transport: Duration) -> Duration {
+    transport.saturating_sub((transport / 10).min(EARLIER))
+}
+
+/// How much earlier than its caller the node gives up, at most.
+const EARLIER: Duration = Duration::from_millis(10);
+
+/// Takes the options of a request apart.
+pub(crate) fn options(
+    names: &Names,
+    now: Now,
+    options: Option<v1::RequestOptions>,
+    default_level: Level,
+    transport: Option<Duration>,
+) -> Result<Options, Failure> {
+    let options = options.unwrap_or_default();
+    if options.epoch != 0 && options.epoch != names.epoch() {
+        return Err(Failure::epoch_differs(options.epoch, names.epoch()));
+    }
+    let wanted = wanted(&options, default_level)?;
+    let others = names.regions().len() - 1;
+    let ack_regions = u8::try_from(options.ack_regions)
+        .ok()
+        .filter(|regions| usize::from(*regions) <= others)
+        .ok_or_else(|| {
+            let message = format!(
+                "the value cannot exceed the number of other regions in the cluster, which is \
+                 {others}"
+            );
+            Failure::invalid("options.ack_regions", message)
+        })?;
+    let budget = budget(options.deadline_ms, transport)?;
+    let (request_id, retry_of) = match options.request_id {
+        None => (None, None),
+        Some(id) => request_id(names, &id, default_level).map(|(id, retry)| (Some(id), retry))?,
+    };
+    Ok(Options {
+        level: wanted.level,
+        context: context(names, now, &options.session_token)?,
+        request_id,
+        retry_of,
+        ack_regions,
+        ttl: None,
+        max_staleness: wanted.max_staleness,
+        wishes: wanted.wishes,
+        began: now.monotonic,
+        deadline: now.monotonic + budget,
+    })
+}
+
+impl Options {
+    /// The core's request for a command.
+    pub(crate) fn request(&self, command: Command) -> Request {
+        Request {
+            command,
+            level: self.level,
+            context: self.context.clone(),
+            request_id: self.request_id,
+            retry_of: self.retry_of,
+            ack_regions: self.ack_regions,
+            ttl: self.ttl,
+            max_staleness: self.max_staleness,
+            deadline: self.deadline,
+        }
+    }
+
+    /// Whether the answer may be worth less than the best that was asked for.
+    pub(crate) fn is_lowered(&self) -> bool {
+        self.max_staleness.is_some() || !self.wishes.is_empty()
+    }
+
+    /// The same options for the wish of this rank.
+    pub(crate) fn wished(&self, rank: usize) -> Options {
+        let wish = &self.wishes[rank];
+        let deadline = match rank + 1 < self.wishes.len() {
+            // The next one needs some time, too.
+            true => self.began + in_time(self.deadline.saturating_sub(self.began)),
+            false => self.deadline,
+        };
+        let latest = wish.within.map(|within| self.began + within);
+        Options {
+            level: wish.level,
+            max_staleness: wish.max_staleness,
+            wishes: Vec::new(),
+            deadline: latest.map_or(deadline, |latest| latest.min(deadline)),
+            ..self.clone()
+        }
+    }
+
+    /// The same options for a later part of the same request, which has seen more.
+    pub(crate) fn having_seen(&self, context: &Context) -> Options {
+        let mut options = self.clone();
+        options.context.join(context);
+        options
+    }
+}
+
+/// A token's context; it may name no region the topology does not know.
+fn context(names: &Names, now: Now, token: &Bytes) -> Result<Context, Failure> {
+    let context = SessionToken::decode(names.cluster(), now, token)
+        .map_err(|error| Failure::token(&error))?;
+    let known = |region: u8| usize::from(region) < names.regions().len();
+    if !context.iter().all(|(region, _)| known(region.0)) {
+        return Err(Failure::token(&TokenError::OtherCluster));
+    }
+    Ok(context)
+}
+
+/// A request id, and what it retries.
+fn request_id(
+    names: &Names,
+    id: &v1::RequestId,
+    default_level: Level,
+) -> Result<(RequestId, Option<(NodeId, Level)>), Failure> {
+    let zero = |field| Failure::invalid(field, "the value is required and must not be 0");
+    if id.session == 0 {
+        return Err(zero("options.request_id.session"));
+    }
+    if id.seq == 0 {
+        return Err(zero("options.request_id.seq"));
+    }
+    if id.issued_hlc == 0 {
+        return Err(zero("options.request_id.issued_hlc"));
+    }
+    let retry_of = match id.attempt {
+        0 => None,
+        _ => {
+            let node = names.first_node_of_retry(&id.first_node).ok_or_else(|| {
+                let message = "the node name is missing or unknown; a retry must name the node \
+                               that received the first attempt";
+                Failure::invalid("options.request_id.first_node", message)
+            })?;
+            let field = "options.request_id.first_level";
+            // As `options.level`: none named is the default, then and now.
+            let level = level_from_wire(id.first_level, field)?;
+            Some((node, level.unwrap_or(default_level)))
+        }
+    };
+    let known = RequestId {
+        session: id.session,
+        seq: id.seq,
+        issued: Hlc(id.issued_hlc),
+    };
+    Ok((known, retry_of))
+}
+
+/// A level; `None` when none was named.
+fn level_from_wire(level: i32, field: &'static str) -> Result<Option<Level>, Failure> {
+    match v1::Level::try_from(level) {
+        Ok(v1::Level::Unspecified) => Ok(None),
+        Ok(v1::Level::Eventual) => Ok(Some(Level::Eventual)),
+        Ok(v1::Level::Session) => Ok(Some(Level::Session)),
+        Ok(v1::Level::Strong) => Ok(Some(Level::Strong)),
+        Ok(v1::Level::Bounded | v1::Level::Sla) => {
+            let message =
+                "the levels bounded and sla are not valid here; use eventual, session or strong";
+            Err(Failure::invalid(field, message))
+        }
+        Ok(v1::Level::Stable) => {
+            let message =
+                "level stable applies only to change streams; use eventual, session or strong";
+            Err(Failure::invalid(field, message))
+        }
+        Err(_) => Err(Failure::invalid(
+            field,
+            format!("{level} is not a consistency level"),
+        )),
+    }
+}
+
+/// The level that a reply reached, as clients name it: an eventual read with a bound of staleness is a bounded one.
+pub(crate) fn reached(level: Level, max_staleness: Option<Duration>) -> v1::Level {
+    match level {
+        Level::Eventual if max_staleness.is_some() => v1::Level::Bounded,
+        Level::Eventual => v1::Level::Eventual,
+        Level::Session => v1::Level::Session,
+        Level::Strong => v1::Level::Strong,
+    }
+}
+
+/// What every reply carries, out of what the core's reply carries beside its answer.
+pub(crate) fn header(
+    names: &Names,
+    node: NodeId,
+    level: v1::Level,
+    context: &Context,
+    hlc: Hlc,
+    receipt: &Receipt,
+) -> v1::ReplyHeader {
+    v1::ReplyHeader {
+        level: level.into(),
+        session_token: SessionToken::encode(names.cluster(), context),
+        receipt: Some(receipt_to_wire(names, node, receipt)),
+        server_hlc: told(hlc, node).0,
+        epoch: names.epoch(),
+    }
+}
+
+fn receipt_to_wire(names: &Names, node: NodeId, receipt: &Receipt) -> v1::Receipt {
+    let node_name = |node: &NodeId| names.node_name(*node).to_owned();
+    let region = names.node_names(node).map(|node| node.region);
+    v1::Receipt {
+        // Rounded up: the bound must hold.
+        staleness_ms: receipt
+            .staleness
+            .map(|age| age.as_nanos().div_ceil(1_000_000) as u64),
+        served_by: node_name(&node),
+        served_in: region.map_or(String::new(), |r| names.region_name(r).to_owned()),
+        replicas: receipt.replicas.iter().map(node_name).collect(),
+        regions: region_names(names, &receipt.regions),
+        durable_regions: region_names(names, &receipt.durable_regions),
+        wan_round_trips: u32::from(receipt.wan_round_trips),
+        absorbed: receipt.absorbed,
+        merged: receipt.merged,
+        forwarded_to: receipt
+            .forwarded_to
+            .map_or(String::new(), |n| node_name(&n)),
+        path: receipt.path.map_or(v1::Path::Unspecified, path_to_wire) as i32,
+        wish: None,
+        missed_wishes: Vec::new(),
+    }
+}
+
+fn path_to_wire(path: Path) -> v1::Path {
+    match path {
+        Path::Proven => v1::Path::Proven,
+        Path::Helped => v1::Path::Helped,
+        Path::Delegated => v1::Path::Delegated,
+        Path::Combined => v1::Path::Combined,
+        Path::Repeated => v1::Path::Repeated,
+        Path::Prepared => v1::Path::Prepared,
+    }
+}
+
+fn region_names(names: &Names, regions: &[hansa_consistency::key::RegionId]) -> Vec<String> {
+    let name = |region: &hansa_consistency::key::RegionId| names.region_name(*region).to_owned();
+    regions.iter().map(name).collect()
+}
+
+/// What a row holds, in each of the messages that say so; `None` for nothing, and for an element, which is its name.
+macro_rules! content {
+    ($message:ident, $found:expr) => {{
+        use hansa_consistency::request::Found;
+        use hansa_proto::v1::{self, $message::Content};
+        match $found {
+            Found::Nothing | Found::Member => None,
+            Found::Value(bytes) => Some(Content::Value(bytes)),
+            Found::Total(total) => Some(Content::Total(total)),
+            Found::Siblings(values) => Some(Content::Siblings(v1::Siblings { values })),
+        }
+    }};
+}
+pub(crate) use content;
+
+#[cfg(test)]
+mod tests;
