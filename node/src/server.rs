@@ -243,8 +243,10 @@ pub async fn serve_on(
             None => Certs::of(&settings, &names)?,
         };
         next = serve_store(
-            (&settings, certs.as_ref()),
-            (&names, me),
+            &settings,
+            certs.as_ref(),
+            &names,
+            me,
             listeners,
             shutdown.as_mut(),
         )
@@ -282,8 +284,10 @@ impl End {
 
 /// Serves from the store in the data directory. When that is outdated, the sockets come back, for the next one.
 async fn serve_store(
-    (settings, certs): (&Settings, Option<&Arc<Certs>>),
-    (names, me): (&LiveNames, NodeId),
+    settings: &Settings,
+    certs: Option<&Arc<Certs>>,
+    names: &LiveNames,
+    me: NodeId,
     listeners: Listeners,
     mut shutdown: impl Future<Output = ()> + Unpin,
 ) -> Result<Option<Listeners>, ServeError> {
@@ -333,7 +337,7 @@ async fn serve_store(
     };
     let mut running = served.start(listeners, &handle, outboxes, metrics).await?;
     let end = running
-        .end((settings, &*store), &mut maintenance, shutdown)
+        .end(settings, &*store, &mut maintenance, shutdown)
         .await;
     // Dropped now, so that connections are refused as soon as the listeners close.
     let sockets = end.announce(&settings.node).then_some(sockets);
@@ -415,7 +419,8 @@ impl Served<'_> {
                 &edge,
                 greeting,
                 metrics,
-                (self.settings, self.certs),
+                self.settings,
+                self.certs,
             )
             .await?;
         let late = Late {
@@ -457,7 +462,8 @@ impl Served<'_> {
         let (names, metrics) = (self.names.clone(), Arc::clone(metrics));
         Edge::guarded(
             names,
-            (self.me, self.opened),
+            self.me,
+            self.opened,
             handle.clone(),
             metrics,
             defaults,
@@ -481,7 +487,8 @@ impl Running {
     /// Returns when the node has to stop, and why.
     async fn end(
         &mut self,
-        (settings, store): (&Settings, &dyn Store),
+        settings: &Settings,
+        store: &dyn Store,
         maintenance: &mut Maintenance,
         shutdown: impl Future<Output = ()>,
     ) -> End {

@@ -63,7 +63,8 @@ impl Edge {
     ) -> Arc<Edge> {
         Edge::guarded(
             LiveNames::new(names),
-            (node, opened),
+            node,
+            opened,
             driver,
             metrics,
             defaults,
@@ -75,7 +76,8 @@ impl Edge {
     /// The same with certificates or keys.
     pub(crate) fn guarded(
         names: LiveNames,
-        (node, opened): (NodeId, Opened),
+        node: NodeId,
+        opened: Opened,
         driver: DriverHandle,
         metrics: Arc<Metrics>,
         defaults: DefaultLevels,

@@ -242,10 +242,11 @@ impl Rules {
         };
         found.bound(
             "users",
-            (self.to_json().len(), "bytes of rules"),
+            self.to_json().len(),
+            "bytes of rules",
             ACCESS_BYTES_MAX,
         );
-        found.bound("roles", (self.roles.len(), "roles"), ROLES_MAX);
+        found.bound("roles", self.roles.len(), "roles", ROLES_MAX);
         for wrong in self.denied.iter().filter(|it| !is_sha256(it)) {
             found.add(
                 "denied",
@@ -257,7 +258,7 @@ impl Rules {
         for (name, grants) in &self.roles {
             let field = format!("roles.{name}");
             found.name(&field, name);
-            found.bound(&field, (grants.len(), "grants"), GRANTS_MAX);
+            found.bound(&field, grants.len(), "grants", GRANTS_MAX);
             for (at, grant) in grants.iter().enumerate() {
                 found.grant(&format!("{field}[{at}]"), grant);
             }
@@ -321,7 +322,7 @@ impl Found<'_> {
         self.problems.push(Problem::new(field, what, advice));
     }
 
-    fn bound(&mut self, field: &str, (count, what): (usize, &str), most: usize) {
+    fn bound(&mut self, field: &str, count: usize, what: &str, most: usize) {
         if count > most {
             self.add(
                 field,
@@ -432,7 +433,7 @@ impl Found<'_> {
                 ),
             );
         }
-        self.bound(&field(".tokens"), (user.tokens.len(), "tokens"), TOKENS_MAX);
+        self.bound(&field(".tokens"), user.tokens.len(), "tokens", TOKENS_MAX);
         if !user
             .tokens
             .iter()

@@ -32,7 +32,9 @@ type Request = Map<String, Value>;
 pub(super) async fn follow(
     State(gateway): State<Arc<Gateway>>,
     Path(keyspace): Path<String>,
-    (uri, extensions, headers): (Uri, Extensions, HeaderMap),
+    uri: Uri,
+    extensions: Extensions,
+    headers: HeaderMap,
 ) -> Response {
     let shown = Arc::new(Credentials::of(&extensions, &headers));
     let mut request = match request(keyspace, uri.query().unwrap_or_default()) {

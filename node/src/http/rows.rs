@@ -18,7 +18,9 @@ use crate::service::request::serve::Asked;
 pub(super) async fn get(
     State(gateway): State<Arc<Gateway>>,
     Path((keyspace, key)): Path<(String, String)>,
-    (uri, extensions, headers): (Uri, Extensions, HeaderMap),
+    uri: Uri,
+    extensions: Extensions,
+    headers: HeaderMap,
 ) -> Response {
     let shown = Credentials::of(&extensions, &headers);
     let got = async {

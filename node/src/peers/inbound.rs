@@ -175,7 +175,7 @@ fn is_superseded(names: &Names, me: NodeId, hello: &PeerHello) -> bool {
     }
     let theirs = Configuration::from_record(&hello.configuration).ok();
     let theirs = theirs.and_then(|it| Names::configured(&Arc::new(it), &Protections::new()).ok());
-    theirs.is_some_and(|it| names.has_superseded_side(me, (&it, &hello.node)))
+    theirs.is_some_and(|it| names.has_superseded_side(me, &it, &hello.node))
 }
 
 /// Whether a configuration has a node of this name.

@@ -131,7 +131,8 @@ impl Rpc {
         edge: &Arc<Edge>,
         greeting: Arc<Greeting>,
         metrics: Arc<Metrics>,
-        (settings, certs): (&Settings, Option<&Arc<Certs>>),
+        settings: &Settings,
+        certs: Option<&Arc<Certs>>,
     ) -> Result<Health, ServeError> {
         let (reporter, health) = health::service().await;
         let clients = client_routes(edge, health, settings.reflection).map_err(undescribed)?;
@@ -161,7 +162,7 @@ impl Rpc {
         }
         if let Some(listener) = for_metrics {
             let pages = pages(settings, edge)?;
-            self.show(listener, (metrics, pages), Arc::clone(edge));
+            self.show(listener, metrics, pages, Arc::clone(edge));
         }
         let reporter = Arc::new(reporter);
         let (keeper, kept) = (Arc::clone(&reporter), Arc::clone(edge));
@@ -195,12 +196,7 @@ impl Rpc {
     }
 
     /// Serves metrics and other pages over HTTP.
-    fn show(
-        &mut self,
-        listener: Bounded,
-        (metrics, pages): (Arc<Metrics>, Router),
-        edge: Arc<Edge>,
-    ) {
+    fn show(&mut self, listener: Bounded, metrics: Arc<Metrics>, pages: Router, edge: Arc<Edge>) {
         let gate = from_fn_with_state(Arc::clone(&edge), http::metrics_gate);
         let pages = metrics::pages(metrics, edge).route_layer(gate).merge(pages);
         let pages = pages.into_make_service_with_connect_info::<Credentials>();

@@ -88,7 +88,8 @@ impl Edge {
     async fn write(
         &self,
         target: Target,
-        (command, ttl): (Command, Option<Duration>),
+        command: Command,
+        ttl: Option<Duration>,
         options: Option<v1::RequestOptions>,
         default_level: Level,
         within: Within,
@@ -162,7 +163,7 @@ impl Edge {
             None => target.within(&request.sort, Command::Put(row, value)),
         };
         let (default, ttl) = (target.write_level(), wire::ttl(request.ttl_ms)?);
-        let done = self.write(target, (command, ttl), request.options, default, within);
+        let done = self.write(target, command, ttl, request.options, default, within);
         done.await.map(|done| v1::PutReply {
             header: Some(done.header),
             etag: done.etag,
@@ -181,7 +182,7 @@ impl Edge {
             None => target.within(&request.sort, Command::Delete(row)),
         };
         let default = target.write_level();
-        let done = self.write(target, (command, None), request.options, default, within);
+        let done = self.write(target, command, None, request.options, default, within);
         done.await.map(|done| v1::DeleteReply {
             header: Some(done.header),
             etag: done.etag,
@@ -212,7 +213,7 @@ impl Edge {
         let command = target.within(&request.sort, command);
         let (options, ttl) = (request.options, wire::ttl(request.ttl_ms)?);
         // There is only one level it makes sense at, so it need not be said.
-        let done = self.write(target, (command, ttl), options, Level::Strong, within);
+        let done = self.write(target, command, ttl, options, Level::Strong, within);
         done.await.map(|done| v1::CompareAndSetReply {
             header: Some(done.header),
             etag: done.etag,
@@ -244,7 +245,7 @@ impl Edge {
         };
         let default = target.default_level;
         let counts = matches!(command, Command::Increment(..) | Command::AddItem(..));
-        let done = self.write(target, (command, None), request.options, default, within);
+        let done = self.write(target, command, None, request.options, default, within);
         done.await.map(|done| v1::UpdateReply {
             header: Some(done.header),
             etag: done.etag,
@@ -279,7 +280,7 @@ impl Edge {
             }
         };
         let (default, ttl) = (target.write_level(), wire::ttl(request.ttl_ms)?);
-        let done = self.write(target, (command, ttl), request.options, default, within);
+        let done = self.write(target, command, ttl, request.options, default, within);
         done.await.map(|done| v1::AtomicReply {
             header: Some(done.header),
             etag: done.etag,

@@ -87,8 +87,8 @@ impl Edge {
             let open_requests = self.requests.serving.load(Ordering::SeqCst) as u64;
             Ok(v1::DrainReply { open_requests })
         };
-        let what = ("drain", None, if drained { "on" } else { "off" }.to_owned());
-        self.recorded(asker, what, drain).await
+        let about = if drained { "on" } else { "off" }.to_owned();
+        self.recorded(asker, "drain", None, about, drain).await
     }
 
     /// Sends what is left to say of traced requests.

@@ -224,7 +224,7 @@ impl Edge {
                 Failure::key_unreachable(format!("{error}; the existing keys remain in use"))
             })
         };
-        self.recorded(asker, ("rotate_keys", keyspace, about.to_owned()), rotated)
+        self.recorded(asker, "rotate_keys", keyspace, about.to_owned(), rotated)
             .await
     }
 }

@@ -78,12 +78,14 @@ fn wrong(field: &'static str) -> impl Fn(SettingsError) -> Failure {
 
 /// What a request makes of the topology that runs.
 fn next_of(
-    (names, fleet): (&Names, &Fleet),
+    names: &Names,
+    fleet: &Fleet,
     request: &v1::ApplyTopologyRequest,
-    (unable, now_ms): (&Unable, u64),
+    unable: &Unable,
+    now_ms: u64,
     mut reuse: Reuse,
 ) -> Result<Next, Failure> {
-    let wanted = wanted_by((names, fleet), request)?;
+    let wanted = wanted_by(names, fleet, request)?;
     let number = |name: &String| {
         names.node(name).ok_or_else(|| {
             Failure::invalid(
@@ -98,10 +100,10 @@ fn next_of(
         .map(number)
         .collect::<Result<_, _>>()?;
     let (next, changes) = names
-        .applying(&wanted, (&request.purge, now_ms), &reuse)
+        .applying(&wanted, &request.purge, now_ms, &reuse)
         .map_err(|it| Failure::change_refused(it.to_string()))?;
     let given_up = reuse.given_up;
-    may_move((names, &next), &given_up, unable)?;
+    may_move(names, &next, &given_up, unable)?;
     let is_kept = |names: &Names, name: &String| {
         names.keyspace(name).is_some() || names.dropped().any(|(it, _)| it == name)
     };
@@ -141,7 +143,8 @@ fn is_counted_on(names: &Names, node: NodeId) -> bool {
 
 /// Refuses by name what the core would not propose.
 fn may_move(
-    (names, next): (&Names, &Names),
+    names: &Names,
+    next: &Names,
     given_up: &BTreeSet<NodeId>,
     unable: &Unable,
 ) -> Result<(), Failure> {
@@ -183,7 +186,8 @@ fn may_move(
 
 /// The topology that a request asks for, if it may be made now.
 fn wanted_by(
-    (names, fleet): (&Names, &Fleet),
+    names: &Names,
+    fleet: &Fleet,
     request: &v1::ApplyTopologyRequest,
 ) -> Result<Described, Failure> {
     if request.file.len() + request.set.iter().map(String::len).sum::<usize>() > TOPOLOGY_BYTES_MAX
@@ -293,19 +297,18 @@ impl Edge {
         {
             about = format!("{about}, purges {name}");
         }
-        self.recorded(asker, ("apply_topology", None, about), self.decide(request))
+        self.recorded(asker, "apply_topology", None, about, self.decide(request))
             .await
     }
 
     /// Runs every check of a change. Planning and applying share this function, so a plan fails whenever the change would be rejected.
     fn validate(&self, names: &Names, request: &v1::ApplyTopologyRequest) -> Result<Next, Failure> {
         let next = next_of(
-            (names, &self.fleet(names, &request.leave)),
+            names,
+            &self.fleet(names, &request.leave),
             request,
-            (
-                &Unable::of(&self.driver.status()),
-                self.driver.now().wall_ms,
-            ),
+            &Unable::of(&self.driver.status()),
+            self.driver.now().wall_ms,
             self.reuse(names),
         )?;
         self.may_decide()?;
@@ -502,9 +505,11 @@ mod tests {
             ..v1::ApplyTopologyRequest::default()
         };
         let dropped = next_of(
-            (&file.names().unwrap(), &Fleet::default()),
+            &file.names().unwrap(),
+            &Fleet::default(),
             &drop,
-            (&Unable::default(), 7),
+            &Unable::default(),
+            7,
             Reuse::default(),
         )
         .unwrap()
@@ -512,9 +517,11 @@ mod tests {
         let due_ms = 7 + DROPPED_KEPT_FOR.as_millis() as u64;
         assert_eq!(purge_due(&dropped, due_ms - 1), None);
         let purged = next_of(
-            (&dropped, &Fleet::default()),
+            &dropped,
+            &Fleet::default(),
             &purge_due(&dropped, due_ms).unwrap(),
-            (&Unable::default(), due_ms),
+            &Unable::default(),
+            due_ms,
             Reuse::default(),
         )
         .unwrap();

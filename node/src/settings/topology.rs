@@ -214,7 +214,7 @@ impl TopologySettings {
                 &keyspace.name,
                 &mut names,
             );
-            self.holder_problems((&field, keyspace), witnesses, problems);
+            self.holder_problems(&field, keyspace, witnesses, problems);
             problems.extend(word_problems(&field, keyspace));
             problems.extend(ttl_problem(&field, keyspace));
             if !(1..=SHARDS_MAX).contains(&keyspace.shards) {
@@ -230,7 +230,8 @@ impl TopologySettings {
     /// What is wrong with the regions that hold a keyspace.
     fn holder_problems(
         &self,
-        (field, keyspace): (&str, &KeyspaceSettings),
+        field: &str,
+        keyspace: &KeyspaceSettings,
         witnesses: &BTreeSet<String>,
         problems: &mut Vec<Problem>,
     ) {

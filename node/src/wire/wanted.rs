@@ -49,8 +49,12 @@ pub(super) fn wanted(
     }
     if !sla {
         let (level, staleness) = (options.level, options.max_staleness_ms);
-        let names = ("options.level", "options.max_staleness_ms");
-        let (level, max_staleness) = one(names, level, staleness)?;
+        let (level, max_staleness) = one(
+            "options.level",
+            "options.max_staleness_ms",
+            level,
+            staleness,
+        )?;
         return Ok(Wanted {
             level: level.unwrap_or(default_level),
             max_staleness,
@@ -86,10 +90,10 @@ pub(super) fn wanted(
 }
 
 fn wish(wish: &v1::Wish) -> Result<Wish, Failure> {
-    let names = ("options.wishes.level", "options.wishes.max_staleness_ms");
-    let (level, max_staleness) = one(names, wish.level, wish.max_staleness_ms)?;
+    let (level_field, field) = ("options.wishes.level", "options.wishes.max_staleness_ms");
+    let (level, max_staleness) = one(level_field, field, wish.level, wish.max_staleness_ms)?;
     let level =
-        level.ok_or_else(|| Failure::invalid(names.0, "each preference requires a level"))?;
+        level.ok_or_else(|| Failure::invalid(level_field, "each preference requires a level"))?;
     let within = (wish.within_ms > 0).then(|| Duration::from_millis(wish.within_ms.into()));
     Ok(Wish {
         level,
@@ -100,7 +104,8 @@ fn wish(wish: &v1::Wish) -> Result<Wish, Failure> {
 
 /// A level and its bound of staleness, which level bounded has and no other; `None` when none was named.
 fn one(
-    (level_field, field): (&'static str, &'static str),
+    level_field: &'static str,
+    field: &'static str,
     level: i32,
     staleness_ms: u32,
 ) -> Result<(Option<Level>, Option<Duration>), Failure> {

@@ -179,8 +179,15 @@ impl Edge {
         request: v1::ReadShardRequest,
     ) -> Result<Pages, Failure> {
         let id = self.may_back_up(asker, "read_shard", &request.keyspace)?;
-        let what = ("read_shard", Some(id), format!("shard {}", request.shard));
-        self.recorded(asker, what, self.read_shard(request)).await
+        let about = format!("shard {}", request.shard);
+        self.recorded(
+            asker,
+            "read_shard",
+            Some(id),
+            about,
+            self.read_shard(request),
+        )
+        .await
     }
 
     /// Authorizes, audits and serves `Admin.MergePage`.
@@ -191,13 +198,15 @@ impl Edge {
         within: Option<Duration>,
     ) -> Result<v1::MergePageReply, Failure> {
         let id = self.may_back_up(asker, "merge_page", &request.keyspace)?;
-        let what = (
+        let about = format!("{} bytes", request.page.len());
+        self.recorded(
+            asker,
             "merge_page",
             Some(id),
-            format!("{} bytes", request.page.len()),
-        );
-        self.recorded(asker, what, self.merge_page(request, within))
-            .await
+            about,
+            self.merge_page(request, within),
+        )
+        .await
     }
 
     /// Whether this node holds a whole replica of a shard.
@@ -333,7 +342,7 @@ impl Edge {
         let within = within.map_or(Duration::from_millis(DEADLINE_DEFAULT_MS), wire::in_time);
         let deadline = self.driver.now().monotonic + within.min(most);
         let _room = self.admin.backup_room.acquire().await;
-        let merge = |(row, state)| self.merge_row(policy, deadline, (row, cluster, state));
+        let merge = |(row, state)| self.merge_row(policy, deadline, row, cluster, state);
         let mut merging: FuturesUnordered<_> = rows.into_iter().map(merge).collect();
         // One row that can not come in keeps no other one out.
         let mut failed = None;
@@ -354,7 +363,9 @@ impl Edge {
         &self,
         policy: &Keyspace,
         deadline: Duration,
-        (row, cluster, state): (Row, ClusterId, State),
+        row: Row,
+        cluster: ClusterId,
+        state: State,
     ) -> Result<(), Failure> {
         if self.names().holds_keys(row.shard().keyspace)
             && !self.takes_key(&row, state.bytes(), deadline).await?

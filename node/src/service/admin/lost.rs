@@ -61,7 +61,7 @@ fn describe(names: &Names, node: NodeId, shards: &[ShardId]) -> Vec<v1::LostKeys
 }
 
 /// Whether the change from `names` to `next` starts to move a shard of a keyspace of which `node` is the only voter.
-fn moves_lost_shard((names, next): (&Names, &Names), node: NodeId, keyspace: KeyspaceId) -> bool {
+fn moves_lost_shard(names: &Names, next: &Names, node: NodeId, keyspace: KeyspaceId) -> bool {
     // Rebalancing that is in progress must remain free to finish or to be rolled back.
     if names.under_way().is_some() {
         return false;
@@ -95,7 +95,7 @@ impl Edge {
                 .iter()
                 .filter_map(|it| u16::try_from(*it).ok().map(KeyspaceId))
                 .filter(|it| *it != KeyspaceId::SYSTEM)
-                .find(|it| moves_lost_shard((names, next), node, *it));
+                .find(|it| moves_lost_shard(names, next, node, *it));
             if let Some(keyspace) = moved {
                 return Err(Failure::change_refused(format!(
                     "this change would move shards of keyspace {}, which were lost with the data of \
@@ -170,9 +170,9 @@ mod tests {
         let values: Vec<String> = set.split(' ').map(str::to_owned).collect();
         let (names, wanted) = (file.names().unwrap(), file.with_values(&values).unwrap());
         let (next, _) = names
-            .applying(&wanted, (purge, 0), &Reuse::default())
+            .applying(&wanted, purge, 0, &Reuse::default())
             .unwrap();
-        moves_lost_shard((&names, &next), NodeId(0), KeyspaceId(1))
+        moves_lost_shard(&names, &next, NodeId(0), KeyspaceId(1))
     }
 
     #[test]

@@ -26,12 +26,8 @@ impl Edge {
                 self.begin_repair(start == v1::RepairStart::Mend).await;
                 Ok(())
             };
-            self.recorded(
-                asker,
-                ("repair", None, start.as_str_name().to_owned()),
-                begin,
-            )
-            .await?;
+            self.recorded(asker, "repair", None, start.as_str_name().to_owned(), begin)
+                .await?;
         }
         let mut reply = self.repair_reply();
         for pair in &mut reply.pairs {

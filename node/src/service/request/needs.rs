@@ -16,8 +16,10 @@ use crate::settings::Names;
 /// Keys and wishes beyond their bounds are not looked at: such a request is refused anyway.
 pub(super) fn each_need<E>(
     names: &Names,
-    (id, body): (Option<KeyspaceId>, &Ask),
-    (level, wishes): (&str, &[v1::Wish]),
+    id: Option<KeyspaceId>,
+    body: &Ask,
+    level: &str,
+    wishes: &[v1::Wish],
     mut each: impl FnMut(Need<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
     let needs = |verb, key: &[u8]| {
@@ -156,8 +158,10 @@ mod tests {
             };
             each_need(
                 &crate::residency::tests::names(),
-                (Some(KeyspaceId(0)), &batch),
-                ("eventual", &[]),
+                Some(KeyspaceId(0)),
+                &batch,
+                "eventual",
+                &[],
                 refuse,
             )
             .is_err()

@@ -85,7 +85,7 @@ impl Edge {
         let mut within = asked.within;
         let served = async {
             let wishes = options.as_ref().map_or(&[][..], |it| &it.wishes);
-            each_need(&names, (id, &body), (level, wishes), |need| {
+            each_need(&names, id, &body, level, wishes, |need| {
                 self.permit(&asker, need)
             })?;
             asker.spend(self.driver.now().monotonic)?;
@@ -97,7 +97,7 @@ impl Edge {
             let mut reply = match body {
                 // Boxed, or every request would have room for it.
                 Ask::Changes(_) | Ask::Pull(_) | Ask::Consumers(_) | Ask::Overlap(_) => {
-                    Box::pin(self.call_long(&asker, (id, level), body, &asked)).await?
+                    Box::pin(self.call_long(&asker, id, level, body, &asked)).await?
                 }
                 _ => self.call_in(id, body, within, room).await?,
             };
@@ -112,7 +112,9 @@ impl Edge {
         // Handed on by value, the future would lie twice in each that wraps it, and all of that be copied for every request.
         let served = pin!(served);
         let counted = self.counted(
-            (command, id, level),
+            command,
+            id,
+            level,
             options.as_ref(),
             asked.traceparent,
             served,
@@ -136,7 +138,8 @@ impl Edge {
     async fn call_long(
         self: &Arc<Edge>,
         asker: &Asker,
-        (id, level): (Option<KeyspaceId>, &str),
+        id: Option<KeyspaceId>,
+        level: &str,
         body: Ask,
         asked: &Asked<'_>,
     ) -> Result<Reply, Failure> {
@@ -153,7 +156,7 @@ impl Edge {
             body => self.call_in(id, body, within, self.batch_room()).await?,
         };
         let asker = self.identify(asked.shown).await;
-        each_need(&self.names(), (id, &body), (level, &[]), |need| {
+        each_need(&self.names(), id, &body, level, &[], |need| {
             self.permit(&asker, need)
         })?;
         Ok(reply)
@@ -187,8 +190,7 @@ impl Edge {
         self.encrypt_request(id, &mut body, deadline).await?;
         spend(began.elapsed(), repeated::options(&mut body), &mut within);
         let mut reply = self.call(body.clone(), within, room).await?;
-        self.decrypt_reply(id, (&body, &mut reply), deadline)
-            .await?;
+        self.decrypt_reply(id, &body, &mut reply, deadline).await?;
         Ok(reply)
     }
 
@@ -219,7 +221,9 @@ impl Edge {
     /// Runs one client request and counts its outcome. `header` is the trace context that came beside it.
     async fn counted(
         &self,
-        (command, id, level): (&'static str, Option<KeyspaceId>, &'static str),
+        command: &'static str,
+        id: Option<KeyspaceId>,
+        level: &'static str,
         options: Option<&v1::RequestOptions>,
         header: Option<&str>,
         request: impl Future<Output = Result<Reply, Failure>>,

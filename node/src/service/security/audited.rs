@@ -82,7 +82,9 @@ impl Edge {
     pub(in crate::service) async fn recorded<T>(
         self: &Arc<Edge>,
         asker: &Asker,
-        (did, keyspace, about): (&'static str, Option<KeyspaceId>, String),
+        did: &'static str,
+        keyspace: Option<KeyspaceId>,
+        about: String,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
         let Some(audit) = &self.security.audit else {
@@ -318,7 +320,7 @@ mod tests {
                 Ok(())
             };
             let refused = edge
-                .recorded(&asker, ("drain", None, String::new()), work)
+                .recorded(&asker, "drain", None, String::new(), work)
                 .await
                 .unwrap_err();
             refused.applied == Applied::No && !is_done

@@ -137,7 +137,8 @@ impl Edge {
     pub(in crate::service) async fn decrypt_reply(
         &self,
         id: KeyspaceId,
-        (asked, reply): (&Ask, &mut Reply),
+        asked: &Ask,
+        reply: &mut Reply,
         deadline: Duration,
     ) -> Result<(), Failure> {
         match (asked, reply) {

@@ -65,7 +65,7 @@ impl Edge {
             request.receipt,
             request.step().as_str_name()
         );
-        self.recorded(asker, ("erase", Some(keys), about), step)
+        self.recorded(asker, "erase", Some(keys), about, step)
             .await?;
         Ok(reply)
     }

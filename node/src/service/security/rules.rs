@@ -140,7 +140,9 @@ impl Edge {
         );
         let changed = self.recorded(
             asker,
-            ("set_access", None, about),
+            "set_access",
+            None,
+            about,
             self.change_document(change),
         );
         Ok(reply(&changed.await?))

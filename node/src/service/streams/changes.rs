@@ -93,7 +93,7 @@ impl Edge {
         let served = match self.read_here(&asked, wanted.clone()).await {
             // Boxed, or every call that waits would have room for it.
             Err(failure) if is_specific_to_node(&failure) => {
-                Box::pin(self.gather(&request, (&asked, &wanted), failure)).await
+                Box::pin(self.gather(&request, &asked, &wanted, failure)).await
             }
             served => served,
         };
@@ -264,7 +264,7 @@ impl Edge {
         {
             return Ok(Look::Behind(cursor, tip));
         }
-        let page = self.read_store(Arc::clone(feed), (Arc::clone(&tip), cursor, filter.clone()));
+        let page = self.read_store(Arc::clone(feed), Arc::clone(&tip), cursor, filter.clone());
         let page = timeout_at(wanted.deadline, page)
             .await
             .map_err(|_| late())??;
@@ -320,7 +320,9 @@ impl Edge {
     async fn read_store(
         &self,
         feed: Arc<Feed>,
-        (tip, cursor, filter): (Arc<Tip>, Cursor, Filter),
+        tip: Arc<Tip>,
+        cursor: Cursor,
+        filter: Filter,
     ) -> Result<Page, Failure> {
         let turn = Arc::clone(&self.streams.following.reads)
             .acquire_owned()
@@ -353,7 +355,7 @@ impl Start {
 }
 
 impl Wanted {
-    fn new(start: Start, filter: Filter, (wait, budget): (Duration, Duration)) -> Wanted {
+    fn new(start: Start, filter: Filter, wait: Duration, budget: Duration) -> Wanted {
         let now = Instant::now();
         // What is found at the end of a wait has to be read and decrypted yet.
         let most = budget - budget / 8;

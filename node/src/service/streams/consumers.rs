@@ -58,8 +58,10 @@ impl Edge {
                 let stored = match action {
                     None => self.known_consumer(name, deadline).await.map(Some),
                     Some(Action::Create(spec)) => {
-                        let from = (request.from.as_ref(), deadline);
-                        self.create(asker, name, spec, from).await.map(Some)
+                        let from = request.from.as_ref();
+                        self.create(asker, name, spec, from, deadline)
+                            .await
+                            .map(Some)
                     }
                     Some(action) => self.alter(asker, &request, action, deadline).await,
                 };
@@ -70,7 +72,10 @@ impl Edge {
         let now_ms = self.driver.now().wall_ms;
         Ok(v1::ConsumersReply {
             header: Some(self.own_header(level, &Context::new(), None)),
-            consumers: found.into_iter().map(|it| described(it, now_ms)).collect(),
+            consumers: found
+                .into_iter()
+                .map(|(name, stored)| described(name, stored, now_ms))
+                .collect(),
         })
     }
 
@@ -80,7 +85,8 @@ impl Edge {
         asker: &Asker,
         name: &str,
         spec: &v1::ConsumerSpec,
-        (from, deadline): (Option<&v1::consumers_request::From>, Duration),
+        from: Option<&v1::consumers_request::From>,
+        deadline: Duration,
     ) -> Result<Stored, Failure> {
         let spec = self.checked(spec)?;
         let same = |found: Stored| match found.spec == spec {
@@ -99,17 +105,20 @@ impl Edge {
             return Err(Failure::invalid("name", message));
         }
         let place = self.first_place(&spec, from, deadline).await?;
-        let new = Stored::new(spec.clone(), &place, self.new_run());
+        let new = Stored::new(
+            spec.clone(),
+            &place,
+            rand::random(),
+            self.driver.now().wall_ms,
+        );
         let write = self.store_consumer(name, Expect::Absent, Some(&new), deadline);
-        let about = ("create_consumer", None, name.to_owned());
-        match self.recorded(asker, about, write).await? {
+        match self
+            .recorded(asker, "create_consumer", None, name.to_owned(), write)
+            .await?
+        {
             true => Ok(new),
             false => same(self.known_consumer(name, deadline).await?),
         }
-    }
-
-    fn new_run(&self) -> (u64, u64) {
-        (rand::random(), self.driver.now().wall_ms)
     }
 
     /// With its defaults filled in.
@@ -229,7 +238,7 @@ impl Edge {
                 let found = found.filter(|it| it.0.spec == spec);
                 let (mut stored, expect) = found.ok_or_else(Failure::unknown_consumer)?;
                 match &place {
-                    Some(place) => stored.rewind(place, self.new_run()),
+                    Some(place) => stored.rewind(place, rand::random(), self.driver.now().wall_ms),
                     None => stored.retries += 1,
                 }
                 let left = Some(stored).filter(|_| !matches!(action, Action::Delete(_)));
@@ -239,7 +248,7 @@ impl Edge {
                 }
             }
         };
-        self.recorded(asker, (did, None, name.clone()), work).await
+        self.recorded(asker, did, None, name.clone(), work).await
     }
 
     /// By a strong read; with what a change of it must find.
@@ -339,9 +348,9 @@ impl Edge {
             {
                 Ok(all) => {
                     let now_ms = self.driver.now().wall_ms;
-                    let measured = |it: (String, Stored)| {
-                        let position_lag_ms = it.1.position_lag_ms(now_ms);
-                        (described(it, now_ms), position_lag_ms)
+                    let measured = |(name, stored): (String, Stored)| {
+                        let position_lag_ms = stored.position_lag_ms(now_ms);
+                        (described(name, stored, now_ms), position_lag_ms)
                     };
                     let all: Vec<_> = all.into_iter().map(measured).collect();
                     self.metrics.streams.consumers(&all);
@@ -376,7 +385,7 @@ fn decode(name: &str, value: &[u8]) -> Result<Stored, Failure> {
     })
 }
 
-fn described((name, stored): (String, Stored), now_ms: u64) -> v1::ConsumerStatus {
+fn described(name: String, stored: Stored, now_ms: u64) -> v1::ConsumerStatus {
     let slice = |it: &Slice| v1::ConsumerSlice {
         node: stored.holder(it, now_ms).map_or("", |it| it.0).to_owned(),
         lag_ms: stored.lag_ms(it, now_ms),

@@ -24,11 +24,7 @@ impl Edge {
     ) -> Result<v1::SetDefaultLevelReply, Failure> {
         let target = self.target(&request.keyspace)?;
         let level = wanted(target, &request.level)?;
-        let what = (
-            "set_default_level",
-            Some(target.id),
-            level.map_or("topology", Level::name).to_owned(),
-        );
+        let about = level.map_or("topology", Level::name).to_owned();
         let set = |newest: Chosen| match newest.level(&request.keyspace) == level {
             true => Ok(newest),
             false => Ok(newest.with(&request.keyspace, level)),
@@ -48,7 +44,10 @@ impl Edge {
                 None => Ok(chosen),
             }
         };
-        let version = self.recorded(asker, what, chosen).await?.version;
+        let version = self
+            .recorded(asker, "set_default_level", Some(target.id), about, chosen)
+            .await?
+            .version;
         Ok(v1::SetDefaultLevelReply { version })
     }
 

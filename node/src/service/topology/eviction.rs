@@ -23,8 +23,15 @@ impl Edge {
     ) -> Result<(), Failure> {
         let names = self.names();
         let known = names.regions().iter().find(|it| **it == request.region);
-        let what = ("evict_region", None, known.cloned().unwrap_or_default());
-        self.recorded(asker, what, self.evict_region(request)).await
+        let about = known.cloned().unwrap_or_default();
+        self.recorded(
+            asker,
+            "evict_region",
+            None,
+            about,
+            self.evict_region(request),
+        )
+        .await
     }
 
     /// Returns when this node goes on without the region.

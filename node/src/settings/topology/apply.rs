@@ -106,7 +106,7 @@ impl Described {
                 it.name
             )));
         }
-        fits((&old, &new), &next)?;
+        fits(&old, &new, &next)?;
         next.topology.epoch += u64::from(!changes.is_empty());
         Ok((next, changes))
     }
@@ -138,12 +138,13 @@ impl Names {
     pub(crate) fn applying(
         &self,
         wanted: &Described,
-        (purge, now_ms): (&[String], u64),
+        purge: &[String],
+        now_ms: u64,
         reuse: &Reuse,
     ) -> Result<(Names, Vec<Change>), ChangeRefused> {
         let (mut next, changes) = self.decided().followed_by(wanted)?;
         let dropped = self.numbers().dropped;
-        let dropped = dropped.followed_by((self.decided(), &mut next), (purge, now_ms))?;
+        let dropped = dropped.followed_by(self.decided(), &mut next, purge, now_ms)?;
         let next = self
             .followed_by(&next, dropped, reuse)
             .map_err(|it| ChangeRefused(it.to_string()))?;
@@ -242,7 +243,7 @@ fn keeps_borders(old: &Names, new: &Names) -> Result<(), ChangeRefused> {
 }
 
 /// Refuses what nodes could not serve or carry.
-fn fits((old, new): (&Names, &Names), next: &Described) -> Result<(), ChangeRefused> {
+fn fits(old: &Names, new: &Names, next: &Described) -> Result<(), ChangeRefused> {
     let (before, after) = (&old.topology().keyspaces, &new.topology().keyspaces);
     let added = after.iter().skip(before.len());
     let added: usize = added.map(|it| usize::from(it.shards)).sum();
@@ -421,11 +422,9 @@ mod tests {
             .decided()
             .with_values(&["nodes.b=none".to_owned()])
             .unwrap();
-        let (without, _) = first
-            .applying(&without, (&[], 0), &Reuse::default())
-            .unwrap();
+        let (without, _) = first.applying(&without, &[], 0, &Reuse::default()).unwrap();
         let (again, _) = without
-            .applying(&read(FILE), (&[], 0), &Reuse::default())
+            .applying(&read(FILE), &[], 0, &Reuse::default())
             .unwrap();
         let (old, new) = (first.node("b").unwrap(), again.node("b").unwrap());
         assert!(old != new && !again.takes_part(old) && again.takes_part(new));
@@ -449,9 +448,7 @@ mod tests {
 
         let first = first.names().unwrap();
         let without = set(first.decided(), &["regions.us=none"]);
-        let (without, _) = first
-            .applying(&without, (&[], 0), &Reuse::default())
-            .unwrap();
+        let (without, _) = first.applying(&without, &[], 0, &Reuse::default()).unwrap();
         assert!(without.topology().read_only.is_empty());
         assert!(without.is_witness(first.region("us").unwrap()));
         let back = without

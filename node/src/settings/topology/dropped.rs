@@ -90,8 +90,10 @@ impl Dropped {
     /// [`ChangeRefused`] when one comes back as another, or data that is kept would lie nowhere.
     pub(super) fn followed_by(
         &self,
-        (running, next): (&Described, &mut Described),
-        (purge, now_ms): (&[String], u64),
+        running: &Described,
+        next: &mut Described,
+        purge: &[String],
+        now_ms: u64,
     ) -> Result<Dropped, ChangeRefused> {
         let all = self.among(running);
         let number = |name: &String| {
@@ -125,7 +127,7 @@ impl Dropped {
                         .unwrap_or_default();
                     let mut parts = next.protections.values();
                     let gets_parts = parts.any(|it| it.part_of.as_ref() == Some(&named.name));
-                    may_return((settings, &protection), (named, &wanted), gets_parts)?;
+                    may_return(settings, &protection, named, &wanted, gets_parts)?;
                 }
                 (None, Some(_)) => {}
             }
@@ -170,8 +172,10 @@ impl Dropped {
 
 /// A keyspace comes back only as one that its rows fit, and that protects them as well. A new part would hide some.
 fn may_return(
-    (was, protected): (&KeyspaceSettings, &Protection),
-    (is, wanted): (&KeyspaceSettings, &Protection),
+    was: &KeyspaceSettings,
+    protected: &Protection,
+    is: &KeyspaceSettings,
+    wanted: &Protection,
     gets_parts: bool,
 ) -> Result<(), ChangeRefused> {
     let fits = (&was.value_type, was.shards) == (&is.value_type, is.shards)
@@ -258,7 +262,8 @@ mod tests {
         let wanted = names.decided().with_values(&words(set)).unwrap();
         let next = names.applying(
             &wanted,
-            (&words(purge), 5),
+            &words(purge),
+            5,
             &crate::settings::Reuse::default(),
         );
         next.map(|(names, _)| names).map_err(|it| it.to_string())

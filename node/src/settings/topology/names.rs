@@ -108,7 +108,7 @@ impl Names {
         }
         let stored = all.dropped.among(described);
         let (policies, keyspaces): (Vec<_>, Vec<_>) = (stored.topology.keyspaces.iter())
-            .map(|it| policy((&stored.topology, &all.regions), &stored.protections, it))
+            .map(|it| policy(&stored.topology, &all.regions, &stored.protections, it))
             .collect::<Option<Vec<_>>>()
             .ok_or_else(|| {
                 Problem::new(
@@ -213,7 +213,8 @@ impl Names {
         let numbers = numbers.followed_by(
             next,
             &|node| self.takes_part(node),
-            (self.version(), self.moves()),
+            self.version(),
+            self.moves(),
             reuse,
         );
         let names = Names::numbered(next, Some(numbers))?;
@@ -371,7 +372,7 @@ impl Names {
 
     /// Whether one side of a connection uses a number that the other side knows to have a later holder. This side is node `me`, and the
     /// other side has the name `peer` in the topology `theirs`.
-    pub(crate) fn has_superseded_side(&self, me: NodeId, (theirs, peer): (&Names, &str)) -> bool {
+    pub(crate) fn has_superseded_side(&self, me: NodeId, theirs: &Names, peer: &str) -> bool {
         let is_superseded = |node| self.holder(node) > theirs.holder(node);
         theirs.holder(me) > self.holder(me) || theirs.node(peer).is_some_and(is_superseded)
     }
@@ -507,7 +508,8 @@ fn read_only(stored: &Described, regions: &[String]) -> BTreeSet<(KeyspaceId, Re
 }
 
 fn policy(
-    (settings, regions): (&TopologySettings, &[String]),
+    settings: &TopologySettings,
+    regions: &[String],
     protections: &Protections,
     keyspace: &super::KeyspaceSettings,
 ) -> Option<(Keyspace, KeyspaceNames)> {

@@ -101,7 +101,7 @@ impl Numbers {
             dropped: Dropped::default(),
             witnesses: BTreeSet::new(),
         };
-        none.assigned(file, &|_| false, (0, 0))
+        none.assigned(file, &|_| false, 0, 0)
     }
 
     /// The numbers after a change of the configuration with this version and these moves. `takes_part` tells which nodes are members of
@@ -110,12 +110,13 @@ impl Numbers {
         mut self,
         next: &Described,
         takes_part: &dyn Fn(NodeId) -> bool,
-        (version, moves): (u64, Option<&Moves>),
+        version: u64,
+        moves: Option<&Moves>,
         reuse: &Reuse,
     ) -> Numbers {
         let is_recorded = |it: &Numbered| it.joined > 0 || it.release != Release::Unrecorded;
         if !reuse.is_supported && !self.nodes.iter().any(is_recorded) {
-            return self.assigned(next, takes_part, (0, 0));
+            return self.assigned(next, takes_part, 0, 0);
         }
         for (id, it) in (0..).map(NodeId).zip(&mut self.nodes) {
             let had_loss = moves.is_some_and(|all| all.losses.contains_key(&RegionId(it.region)));
@@ -126,7 +127,7 @@ impl Numbers {
                 release => release,
             };
         }
-        self = self.assigned(next, takes_part, (version + 1, reuse.known_to_all));
+        self = self.assigned(next, takes_part, version + 1, reuse.known_to_all);
         for (id, it) in (0..).map(NodeId).zip(&mut self.nodes) {
             if it.former && takes_part(id) {
                 let is_given_up =
@@ -158,7 +159,8 @@ impl Numbers {
         mut self,
         next: &Described,
         is_leaving: &dyn Fn(NodeId) -> bool,
-        (joined, known_to_all): (u64, u64),
+        joined: u64,
+        known_to_all: u64,
     ) -> Numbers {
         let numbered = (0..).map(NodeId).zip(&self.nodes);
         let members: BTreeMap<String, usize> = numbered

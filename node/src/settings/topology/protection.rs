@@ -113,7 +113,7 @@ fn of_part(
     }
     if let Some(field) = all
         .get(name)
-        .and_then(|theirs| laxer((part, own), (whole, theirs)))
+        .and_then(|theirs| laxer(part, own, whole, theirs))
     {
         return Some((
             field,
@@ -137,8 +137,10 @@ fn of_part(
 
 /// The field by which keys of a part would escape what is promised of the whole keyspace: its erasures, or its border.
 fn laxer(
-    (part, own): (&KeyspaceSettings, &Protection),
-    (whole, theirs): (&KeyspaceSettings, &Protection),
+    part: &KeyspaceSettings,
+    own: &Protection,
+    whole: &KeyspaceSettings,
+    theirs: &Protection,
 ) -> Option<&'static str> {
     let is_within = part.regions.iter().all(|it| whole.regions.contains(it));
     let fields = [

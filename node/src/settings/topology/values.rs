@@ -50,7 +50,7 @@ impl Fleet {
                     read_only.insert(name, regions.collect());
                 }
                 Some(("regions", name, "nodes", value)) => self.count(&mut file, name, value)?,
-                Some(parts) => assign(&mut file, parts)?,
+                Some((kind, name, field, value)) => assign(&mut file, kind, name, field, value)?,
                 None => {
                     return Err(wrong(format!("`{assignment}` is not a valid assignment")).into());
                 }
@@ -132,7 +132,10 @@ fn leaves_out(file: &mut Table, assignment: &str) -> bool {
 /// Sets one value of a file.
 fn assign(
     file: &mut Table,
-    (kind, name, field, value): (&str, &str, &str, &str),
+    kind: &str,
+    name: &str,
+    field: &str,
+    value: &str,
 ) -> Result<(), Problem> {
     let thing = match kind {
         "keyspaces" => named(file, "keyspaces", name),

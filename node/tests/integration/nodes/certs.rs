@@ -70,15 +70,24 @@ impl Authority {
     }
 
     /// Makes a certificate for a node or user, good until so many days from now, in the folder.
-    fn make(&self, file: &str, whose: (Kind, &str, &str), days: i32) {
-        self.make_for(&KeyPair::generate().unwrap(), file, whose, days);
+    fn make(&self, file: &str, kind: Kind, name: &str, cluster: &str, days: i32) {
+        self.make_for(
+            &KeyPair::generate().unwrap(),
+            file,
+            kind,
+            name,
+            cluster,
+            days,
+        );
     }
 
     fn make_for(
         &self,
         key: &KeyPair,
         file: &str,
-        (kind, name, cluster): (Kind, &str, &str),
+        kind: Kind,
+        name: &str,
+        cluster: &str,
         days: i32,
     ) {
         let names = [
@@ -107,12 +116,12 @@ impl Authority {
 fn certificates() -> Authority {
     let authority = Authority::new();
     for node in ["node-0", "node-1", "node-2"] {
-        authority.make(node, (Kind::Node, node, CLUSTER), 30);
+        authority.make(node, Kind::Node, node, CLUSTER, 30);
     }
-    authority.make("user", (Kind::User, "ada", CLUSTER), 30);
-    authority.make("ended", (Kind::User, "ada", CLUSTER), -1);
-    authority.make("elsewhere", (Kind::User, "ada", "other"), 30);
-    authority.make("node-elsewhere", (Kind::Node, "node-1", "other"), 30);
+    authority.make("user", Kind::User, "ada", CLUSTER, 30);
+    authority.make("ended", Kind::User, "ada", CLUSTER, -1);
+    authority.make("elsewhere", Kind::User, "ada", "other", 30);
+    authority.make("node-elsewhere", Kind::Node, "node-1", "other", 30);
     authority
 }
 
@@ -235,7 +244,7 @@ async fn every_call_is_refused_to_who_shows_no_certificate_of_the_cluster() {
     }
 
     let other = Authority::new();
-    other.make("other-authority", (Kind::User, "ada", CLUSTER), 30);
+    other.make("other-authority", Kind::User, "ada", CLUSTER, 30);
     fs::copy(authority.path().join("ca.crt"), other.path().join("ca.crt")).unwrap();
     for shown in UNBELIEVED {
         let folder = if shown == "ended" { &authority } else { &other };
@@ -293,7 +302,7 @@ async fn every_call_is_refused_to_who_has_no_grant() {
 async fn a_denied_key_gets_in_with_no_certificate_of_it() {
     let (authority, key) = (certificates(), KeyPair::generate().unwrap());
     for file in ["stolen", "twin"] {
-        authority.make_for(&key, file, (Kind::User, "root", CLUSTER), 30);
+        authority.make_for(&key, file, Kind::User, "root", CLUSTER, 30);
     }
     let mut cluster = secured(1, authority.path().to_owned());
     let address = cluster.settings(0).listen;
@@ -319,7 +328,7 @@ async fn a_denied_key_gets_in_with_no_certificate_of_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_dials_a_node_believes_no_other_certificate_and_a_renewed_one_at_once() {
     let authority = certificates();
-    authority.make("node-0", (Kind::Node, "node-0", CLUSTER), -1);
+    authority.make("node-0", Kind::Node, "node-0", CLUSTER, -1);
     let mut cluster = secured(1, authority.path().to_owned());
     let address = format!("http://{}", cluster.settings(0).peer_listen);
     let dial = async |kind, name, cluster| {
@@ -335,7 +344,7 @@ async fn who_dials_a_node_believes_no_other_certificate_and_a_renewed_one_at_onc
     let why = dial(Kind::Node, "node-0", CLUSTER).await.unwrap_err();
     assert!(why.to_lowercase().contains("expired"), "{why}");
 
-    authority.make("node-0", (Kind::Node, "node-0", CLUSTER), 30);
+    authority.make("node-0", Kind::Node, "node-0", CLUSTER, 30);
     let begun = Instant::now();
     while let Err(why) = dial(Kind::Node, "node-0", CLUSTER).await {
         assert!(begun.elapsed() < PATIENCE, "{why}");
@@ -425,7 +434,7 @@ async fn new_certificates_are_taken_without_a_restart_and_broken_ones_are_not() 
     assert_eq!(ends_at().await, first);
     fs::write(&key, kept).unwrap();
 
-    authority.make("node-0", (Kind::Node, "node-0", CLUSTER), 60);
+    authority.make("node-0", Kind::Node, "node-0", CLUSTER, 60);
     let begun = Instant::now();
     while ends_at().await == first {
         assert!(begun.elapsed() < PATIENCE, "the new one is not taken");

@@ -46,7 +46,7 @@ async fn page(
 }
 
 /// Reads from a cursor until the stream has delivered this many keys that start with `key-`. Only temporary errors are allowed.
-async fn follow(cluster: &Cluster, (node, level): (usize, Level), cursor: String, count: usize) {
+async fn follow(cluster: &Cluster, node: usize, level: Level, cursor: String, count: usize) {
     let progress = std::sync::Mutex::new((cursor, BTreeSet::new()));
     until(async || {
         let from = From::Cursor(progress.lock().unwrap().0.clone());
@@ -75,7 +75,7 @@ async fn a_new_stable_watch_advances_after_a_node_is_removed_with_accept_loss() 
     doomed.put_when_there_is_a_quorum("before", "value").await;
     first.get_when_it_came("before", "value").await;
     for node in 0..4 {
-        until_metric(&cluster, node, ("hansa_notes_total", "\"configured\""), 1).await;
+        until_metric(&cluster, node, "hansa_notes_total", "\"configured\"", 1).await;
     }
     cluster.stop(2).await;
     give_up(&cluster, "node-2").await;
@@ -89,7 +89,7 @@ async fn a_new_stable_watch_advances_after_a_node_is_removed_with_accept_loss() 
         client.put("key-after", "value", Level::Eventual).await
     })
     .await;
-    follow(&cluster, (3, Level::Stable), rows.cursor, 1).await;
+    follow(&cluster, 3, Level::Stable, rows.cursor, 1).await;
     cluster.stop_all().await;
 }
 
@@ -103,16 +103,16 @@ async fn a_cursor_stays_valid_when_the_only_region_loses_a_node() {
         client.put_when_there_is_a_quorum(&key, "value").await;
     }
     // Waiting for the stable time gives the nodes time to truncate their logs.
-    follow(&cluster, (0, Level::Stable), start.cursor.clone(), 20).await;
+    follow(&cluster, 0, Level::Stable, start.cursor.clone(), 20).await;
     until(async || apply(&cluster, 0, &setting(&["nodes.node-1=none"])).await).await;
     until(async || {
-        follow(&cluster, (0, Level::Eventual), start.cursor.clone(), 20).await;
+        follow(&cluster, 0, Level::Eventual, start.cursor.clone(), 20).await;
         let mut admin = cluster.client(0).await.admin;
         let topology = admin.topology(TopologyRequest {}).await.unwrap();
         topology.into_inner().moving.map_or(Ok(()), Err)
     })
     .await;
-    follow(&cluster, (0, Level::Eventual), start.cursor, 20).await;
+    follow(&cluster, 0, Level::Eventual, start.cursor, 20).await;
     cluster.stop_all().await;
 }
 
@@ -159,7 +159,7 @@ async fn the_stream_error_for_a_lost_keyspace_names_the_keyspace() {
     let mut client = cluster.client(0).await;
     client.put_when_there_is_a_quorum("key", "value").await;
     for node in 0..3 {
-        until_metric(&cluster, node, ("hansa_notes_total", "\"configured\""), 1).await;
+        until_metric(&cluster, node, "hansa_notes_total", "\"configured\"", 1).await;
     }
     cluster.stop(0).await;
     std::fs::remove_dir_all(&cluster.settings(0).data_dir).unwrap();

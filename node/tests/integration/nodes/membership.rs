@@ -32,7 +32,7 @@ async fn configured(regions: usize) -> Cluster {
         }
     });
     for node in 0..regions {
-        until_metric(&cluster, node, ("hansa_notes_total", "\"configured\""), 1).await;
+        until_metric(&cluster, node, "hansa_notes_total", "\"configured\"", 1).await;
     }
     cluster
 }
@@ -40,7 +40,8 @@ async fn configured(regions: usize) -> Cluster {
 pub(super) async fn until_metric(
     cluster: &Cluster,
     node: usize,
-    (name, label): (&str, &str),
+    name: &str,
+    label: &str,
     least: u64,
 ) {
     until(async || match cluster.counter(node, name, label).await {
@@ -170,7 +171,7 @@ async fn a_node_that_has_left_unheard_does_not_hold_the_format_back() {
     cluster.stop(0).await;
     cluster.restart(0).await;
     give_up(&cluster, "node-2").await;
-    until_metric(&cluster, 0, ("hansa_format_written", ""), 3).await;
+    until_metric(&cluster, 0, "hansa_format_written", "", 3).await;
     cluster.stop_all().await;
 }
 

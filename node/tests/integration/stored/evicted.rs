@@ -110,8 +110,15 @@ pub(crate) async fn make(program: &str) {
     let dir = tempfile::tempdir().unwrap();
     let at = |node| address(MADE_ON, node);
     let start = |node: usize| {
-        let own = (NODES[node], 21 + node as u16);
-        Node::start_with(program, (dir.path(), "evicted.toml"), Engine::Fjall, own)
+        let (name, port) = (NODES[node], 21 + node as u16);
+        Node::start_with(
+            program,
+            dir.path(),
+            "evicted.toml",
+            Engine::Fjall,
+            name,
+            port,
+        )
     };
     let mut nodes: Vec<Node> = (0..NEW).map(start).collect();
     for node in 0..NEW {

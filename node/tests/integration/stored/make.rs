@@ -37,15 +37,17 @@ const NODES: [(&str, u16); 3] = [("a", 1), ("b", 2), ("c", 3)];
 pub(crate) struct Node(Child);
 
 impl Node {
-    fn start(program: &str, dir: &Path, engine: Engine, node: (&str, u16)) -> Node {
-        Node::start_with(program, (dir, "topology.toml"), engine, node)
+    fn start(program: &str, dir: &Path, engine: Engine, name: &str, port: u16) -> Node {
+        Node::start_with(program, dir, "topology.toml", engine, name, port)
     }
 
     pub(crate) fn start_with(
         program: &str,
-        (dir, topology): (&Path, &str),
+        dir: &Path,
+        topology: &str,
         engine: Engine,
-        (name, port): (&str, u16),
+        name: &str,
+        port: u16,
     ) -> Node {
         let node = Command::new(program)
             .env_clear()
@@ -110,7 +112,7 @@ async fn it_is_made_again_when_that_is_asked_for() {
 
 /// What format 2 brings: the first node pauses until its neighbours close its log, and continues it; a keyspace is added.
 async fn continue_and_configure(program: &str, dir: &Path, engine: Engine, format: u8) {
-    let nodes = NODES.map(|node| Node::start(program, dir, engine, node));
+    let nodes = NODES.map(|(name, port)| Node::start(program, dir, engine, name, port));
     let mut client = Client::connect().await;
     let cluster = ClusterClient::connect("http://127.0.0.1:21911").await;
     let added = ApplyTopologyRequest {
@@ -139,7 +141,7 @@ async fn continue_and_configure(program: &str, dir: &Path, engine: Engine, forma
 /// Years in a minute. Returns what the nodes show at the end.
 async fn cluster_life(program: &str, dir: &Path, engine: Engine) -> String {
     let start = |nodes: &[(&str, u16)]| -> Vec<Node> {
-        let start = |node: &(&str, u16)| Node::start(program, dir, engine, *node);
+        let start = |&(name, port): &(&str, u16)| Node::start(program, dir, engine, name, port);
         nodes.iter().map(start).collect()
     };
     for round in 0..RESTARTS {

@@ -92,7 +92,8 @@ impl Edge {
     pub(super) async fn gather(
         &self,
         request: &v1::ChangesRequest,
-        (asked, wanted): (&Asked, &Wanted),
+        asked: &Asked,
+        wanted: &Wanted,
         local: Failure,
     ) -> Result<Served, Failure> {
         let _call = self.neighbours().calls.try_acquire().map_err(|_| {
@@ -217,7 +218,7 @@ impl Edge {
         };
         let room = (share.room as usize).min(PAGE_BYTES_MAX);
         let tip = tip.between(&cursor.times, &until.times, room);
-        let page = self.read_store(feed, (tip.clone(), cursor, wanted.filter));
+        let page = self.read_store(feed, tip.clone(), cursor, wanted.filter);
         let mut page = page.await?;
         page.changes.retain(|it| it.current || !wanted.current_only);
         Ok(self.served(&asked, page, &tip))

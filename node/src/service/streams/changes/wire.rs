@@ -70,14 +70,14 @@ impl Edge {
             return Err(Failure::invalid("wait_ms", message));
         }
         let wait = Duration::from_millis(request.wait_ms.into());
-        let times = (wait, options.deadline.saturating_sub(now.monotonic));
+        let budget = options.deadline.saturating_sub(now.monotonic);
         let start = self.start(target, request.from.as_ref())?;
         let read = (level == ChangeLevel::Strong && matches!(start, Start::Rows))
             .then(|| target.any_row(&request.key, &request.sort_prefix, None));
         let wanted = Wanted {
             key: target.any_row(&request.key, b"", None).ok(),
             current_only: request.current_only,
-            ..Wanted::new(start, filter(target, request)?, times)
+            ..Wanted::new(start, filter(target, request)?, wait, budget)
         };
         let asked = Asked {
             source: (target.id, level),

@@ -193,7 +193,7 @@ impl Edge {
         });
         try_join_all(first_pages).await?;
         member.send_modify(|it| it.spec = Some(spec.clone()));
-        let slices = (0..spec.slices).map(|it| Box::pin(self.keep_slice(member, (name, spec), it)));
+        let slices = (0..spec.slices).map(|it| Box::pin(self.keep_slice(member, name, spec, it)));
         let outcome = tokio::select! {
             outcome = self.keep_lease(name, member, run) => outcome,
             (failure, ..) = select_all(slices) => Err(failure),
@@ -290,12 +290,7 @@ impl Edge {
     }
 
     /// Works for a slice whenever it is held; ends only by a failure that does not pass.
-    async fn keep_slice(
-        &self,
-        member: &Member,
-        (name, spec): (&str, &Spec),
-        slice: u32,
-    ) -> Failure {
+    async fn keep_slice(&self, member: &Member, name: &str, spec: &Spec, slice: u32) -> Failure {
         loop {
             let window = until(member, |it| Some(it.windows.get(&slice)?.id)).await;
             let held = Held {

@@ -58,7 +58,7 @@ impl Edge {
         let begun =
             held.until(|state, it| Some((it.begin_parking(), state.run, state.seen.clone())));
         let (mut parking, run, seen) = begun.await;
-        let written = self.write_snapshot(held, &mut parking, (run, &seen)).await;
+        let written = self.write_snapshot(held, &mut parking, run, &seen).await;
         held.change(|it| it.finish_parking(parking, written.as_ref().ok().cloned()));
         held.member.send_modify(|it| it.is_busy = true);
         // Limits a slice to writing one chunk per second on average.
@@ -71,7 +71,8 @@ impl Edge {
         &self,
         held: Held<'_>,
         parking: &mut Parking,
-        (run, seen): (u64, &Context),
+        run: u64,
+        seen: &Context,
     ) -> Result<Parked, Failure> {
         let (names, deadline) = (self.names(), self.after(PARKED_WRITTEN_WITHIN));
         let target = self.target(&held.spec.keyspace)?;

@@ -29,7 +29,7 @@ fn founded() -> Names {
 /// Applies values, and reads the result back from its configuration.
 fn applied(names: &Names, values: &[String], reuse: &Reuse) -> Names {
     let wanted = names.decided().with_values(values).unwrap();
-    let (next, _) = names.applying(&wanted, (&[], 0), reuse).unwrap();
+    let (next, _) = names.applying(&wanted, &[], 0, reuse).unwrap();
     let configuration = Configuration {
         version: names.version() + 1,
         description: next.description().unwrap().into(),
@@ -39,7 +39,7 @@ fn applied(names: &Names, values: &[String], reuse: &Reuse) -> Names {
 }
 
 /// Adds the nodes `x0`, `x1` and so on to a region.
-fn joined(names: &Names, (region, count): (&str, usize), reuse: &Reuse) -> Names {
+fn joined(names: &Names, region: &str, count: usize, reuse: &Reuse) -> Names {
     let node = |n| {
         [
             format!("nodes.x{n}.region={region}"),
@@ -58,19 +58,19 @@ fn left(names: &Names, count: usize, reuse: &Reuse) -> Names {
 
 /// A cluster whose next node reuses a number, if `eu` has one that is free.
 fn after_many_joins(reuse: &Reuse) -> Names {
-    let many = joined(&founded(), ("eu", NODES_BEFORE_REUSE), reuse);
+    let many = joined(&founded(), "eu", NODES_BEFORE_REUSE, reuse);
     left(&many, NODES_BEFORE_REUSE, reuse)
 }
 
 fn number_of_next(names: &Names, region: &str, reuse: &Reuse) -> usize {
-    usize::from(joined(names, (region, 1), reuse).node("x0").unwrap().0)
+    usize::from(joined(names, region, 1, reuse).node("x0").unwrap().0)
 }
 
 #[test]
 fn node_list_stops_growing_and_names_resolve_to_their_newest_node() {
     let (mut names, reuse) = (founded(), supported());
     for _ in 0..12 {
-        names = joined(&names, ("eu", 100), &reuse);
+        names = joined(&names, "eu", 100, &reuse);
         let newest = names.node("x99").unwrap();
         assert!(names.takes_part(newest));
         names = left(&names, 100, &reuse);
@@ -119,15 +119,15 @@ fn nothing_is_recorded_or_reused_before_format_3() {
 #[test]
 fn former_holder_is_recognized_by_both_sides_of_a_handshake() {
     let reuse = supported();
-    let stale = joined(&founded(), ("eu", NODES_BEFORE_REUSE), &reuse);
-    let current = joined(&left(&stale, NODES_BEFORE_REUSE, &reuse), ("eu", 1), &reuse);
+    let stale = joined(&founded(), "eu", NODES_BEFORE_REUSE, &reuse);
+    let current = joined(&left(&stale, NODES_BEFORE_REUSE, &reuse), "eu", 1, &reuse);
     let (a, x0) = (NodeId(0), NodeId(2));
     assert_eq!([stale.node("x0"), current.node("x0")], [Some(x0); 2]);
-    assert!(stale.has_superseded_side(x0, (&current, "a")));
-    assert!(current.has_superseded_side(a, (&stale, "x0")));
+    assert!(stale.has_superseded_side(x0, &current, "a"));
+    assert!(current.has_superseded_side(a, &stale, "x0"));
     // A member that merely lags can still connect.
-    assert!(!stale.has_superseded_side(a, (&current, "b")));
-    assert!(!current.has_superseded_side(a, (&stale, "b")));
+    assert!(!stale.has_superseded_side(a, &current, "b"));
+    assert!(!current.has_superseded_side(a, &stale, "b"));
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn retry_may_name_a_node_whose_name_is_forgotten() {
 #[test]
 fn shortage_is_reported_early_before_format_3_and_then_by_region() {
     let old = Reuse::default();
-    let churn = |names: &Names| left(&joined(names, ("eu", 225), &old), 225, &old);
+    let churn = |names: &Names| left(&joined(names, "eu", 225, &old), 225, &old);
     let names = churn(&churn(&founded()));
     assert_eq!(names.number_shortage(false), None);
     let names = churn(&names);
@@ -159,7 +159,7 @@ fn shortage_counts_the_numbers_of_force_removed_nodes_as_used() {
     let mut names = founded();
     for _ in 0..4 {
         assert_eq!(names.number_shortage(true), None);
-        names = joined(&names, ("eu", 225), &supported());
+        names = joined(&names, "eu", 225, &supported());
         let added = names.members().map(|(node, _)| node);
         let forced = Reuse {
             given_up: added.filter(|it| it.0 > 1).collect(),

@@ -89,7 +89,7 @@ mod tests {
             slices: 1,
             ..Spec::default()
         };
-        let mut stored = Stored::new(spec, &Place::Time(0), (5, 0));
+        let mut stored = Stored::new(spec, &Place::Time(0), 5, 0);
         stored.renew("a", 0);
         let manifest = Manifest {
             consumer: "mails".into(),
@@ -125,7 +125,7 @@ mod tests {
         stored.save("a", 0, progress, false);
         stored.leave("a");
         assert_eq!(manifest.usage(Some(&stored)), Usage::Needed);
-        stored.rewind(&Place::Time(0), (6, 0));
+        stored.rewind(&Place::Time(0), 6, 0);
         assert_eq!(stored.slices[0].progress.parked, None);
         assert_eq!(manifest.usage(Some(&stored)), Usage::Abandoned);
     }

@@ -111,7 +111,7 @@ impl Spec {
 }
 
 impl Stored {
-    pub(crate) fn new(spec: Spec, place: &Place, (run, now_ms): (u64, u64)) -> Stored {
+    pub(crate) fn new(spec: Spec, place: &Place, run: u64, now_ms: u64) -> Stored {
         let slice = Slice {
             holder: None,
             progress: Progress {
@@ -133,7 +133,7 @@ impl Stored {
             retries: 0,
             members: BTreeMap::new(),
         };
-        stored.rewind(place, (run, now_ms));
+        stored.rewind(place, run, now_ms);
         stored
     }
 
@@ -154,7 +154,7 @@ impl Stored {
     }
 
     /// All slices go on at this place. Their holders keep them, and so hand out nothing beside somebody else.
-    pub(crate) fn rewind(&mut self, place: &Place, (run, now_ms): (u64, u64)) {
+    pub(crate) fn rewind(&mut self, place: &Place, run: u64, now_ms: u64) {
         self.run = run;
         for Slice { progress, .. } in &mut self.slices {
             (progress.place, progress.failing, progress.parked) = (place.clone(), 0, None);
@@ -279,7 +279,7 @@ mod tests {
                 true => Place::Time(random.random()),
                 false => Place::Cursor(text.clone()),
             };
-            let mut stored = Stored::new(spec, &place, (random.random(), random.random()));
+            let mut stored = Stored::new(spec, &place, random.random(), random.random());
             stored.retries = random.random();
             stored.members.insert(text.clone(), random.random());
             for slice in &mut stored.slices {

@@ -20,7 +20,7 @@ fn stored(slices: u32) -> Stored {
         slices,
         ..Spec::default()
     };
-    Stored::new(spec, &Place::Cursor("0".into()), (1, 0))
+    Stored::new(spec, &Place::Cursor("0".into()), 1, 0)
 }
 
 fn window(tries: Option<u32>) -> Window {
