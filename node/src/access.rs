@@ -41,7 +41,7 @@ pub(crate) struct Access {
     names: LiveNames,
     node: NodeId,
     path: PathBuf,
-    known: watch::Sender<Known>,
+    known: watch::Sender<KnownRules>,
     /// When the last read began in which a majority confirmed them, on the driver's monotonic clock.
     confirmed: RwLock<Option<Duration>>,
     /// The version that the file holds. Held while rules are taken.
@@ -49,7 +49,7 @@ pub(crate) struct Access {
 }
 
 /// What a node knows of the rules.
-enum Known {
+enum KnownRules {
     /// Its data directory is new, or it never had to know.
     Nothing,
     /// There are some: its copy can not be read, or it has none and a peer has.
@@ -69,16 +69,16 @@ impl Access {
             ),
         };
         let (on_disk, known) = match read {
-            None => (None, Known::Nothing),
+            None => (None, KnownRules::Nothing),
             Some(Ok(rules)) => (
                 Some(rules.version),
-                Known::Rules(Arc::new(Users::of(rules))),
+                KnownRules::Rules(Arc::new(Users::of(rules))),
             ),
             Some(Err(why)) => {
                 tracing::warn!(file = %path.display(), why, "cannot load the saved access rules; \
                      user requests are rejected until this node has fetched the rules from a \
                      majority of regions");
-                (None, Known::Missed)
+                (None, KnownRules::Missed)
             }
         };
         Access {
@@ -93,8 +93,8 @@ impl Access {
 
     fn users(&self) -> Option<Arc<Users>> {
         match &*self.known.borrow() {
-            Known::Rules(users) => Some(Arc::clone(users)),
-            Known::Nothing | Known::Missed => None,
+            KnownRules::Rules(users) => Some(Arc::clone(users)),
+            KnownRules::Nothing | KnownRules::Missed => None,
         }
     }
 
@@ -111,18 +111,18 @@ impl Access {
     /// Whether somebody is refused until the rules are known. Without certificates nobody is, on a new disk.
     pub(crate) fn are_missed(&self, has_certs: bool) -> bool {
         match *self.known.borrow() {
-            Known::Nothing => has_certs,
-            Known::Missed => true,
-            Known::Rules(_) => false,
+            KnownRules::Nothing => has_certs,
+            KnownRules::Missed => true,
+            KnownRules::Rules(_) => false,
         }
     }
 
     /// A peer applies rules: having none here does not let anybody in any more.
     pub(crate) fn note_that_there_are_some(&self) {
         self.known.send_if_modified(|known| {
-            let is_news = matches!(known, Known::Nothing);
+            let is_news = matches!(known, KnownRules::Nothing);
             if is_news {
-                *known = Known::Missed;
+                *known = KnownRules::Missed;
             }
             is_news
         });
@@ -134,13 +134,13 @@ impl Access {
         let _ = self
             .known
             .subscribe()
-            .wait_for(|it| matches!(it, Known::Rules(_)))
+            .wait_for(|it| matches!(it, KnownRules::Rules(_)))
             .await;
     }
 
     /// Whether the rules deny the certificate that was shown.
     pub(crate) fn denies(&self, shown: &Credentials) -> bool {
-        matches!(&*self.known.borrow(), Known::Rules(users) if users.deny(shown))
+        matches!(&*self.known.borrow(), KnownRules::Rules(users) if users.deny(shown))
     }
 
     /// For how long no majority has confirmed them; `None` when none did since the start.
@@ -177,7 +177,7 @@ impl Access {
         let mut on_disk = self.on_disk.lock().unwrap_or_else(PoisonError::into_inner);
         if Some(rules.version) > self.version() {
             let users = Users::of(rules.clone());
-            self.known.send_replace(Known::Rules(Arc::new(users)));
+            self.known.send_replace(KnownRules::Rules(Arc::new(users)));
         }
         if let Some(users) = self.users().filter(|it| Some(it.rules.version) > *on_disk) {
             replace_file(&self.path, users.rules.to_json().as_bytes())?;

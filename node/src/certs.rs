@@ -29,12 +29,12 @@ pub struct Certs {
     plain: Plain,
     /// The nodes by what their certificates name them.
     nodes: Derived<BTreeMap<String, NodeId>>,
-    ready: RwLock<Ready>,
+    ready: RwLock<LoadedCerts>,
 }
 
 /// What a new connection begins with.
 #[derive(Clone)]
-struct Ready {
+struct LoadedCerts {
     /// When the files were written.
     written: Vec<Option<SystemTime>>,
     identity: Identity,
@@ -67,7 +67,7 @@ impl Certs {
         let Some(dir) = &settings.certs else {
             return Ok(None);
         };
-        let ready = Ready::read(dir, &settings.node, names.get().cluster_id())?;
+        let ready = LoadedCerts::read(dir, &settings.node, names.get().cluster_id())?;
         if let Err(error) = ready.validity.check(SystemTime::now()) {
             tracing::error!(%error, "the node's certificate chain is not valid at this time, so clients and peers may \
                 reject the node; it loads new certificate files without a restart");
@@ -94,7 +94,7 @@ impl Certs {
         })
     }
 
-    fn ready(&self) -> Ready {
+    fn ready(&self) -> LoadedCerts {
         let ready = self.ready.read();
         ready.unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -148,8 +148,8 @@ impl Certs {
     }
 }
 
-impl Ready {
-    fn read(dir: &Path, node: &str, cluster: &str) -> Result<Ready, CertsError> {
+impl LoadedCerts {
+    fn read(dir: &Path, node: &str, cluster: &str) -> Result<LoadedCerts, CertsError> {
         let written = written(dir, node);
         let folder = Folder::read(dir, Some(node))?;
         let unusable = |error: rustls::Error| CertsError::Unusable {
@@ -161,7 +161,7 @@ impl Ready {
         let validity = identity
             .chain()
             .verify_node(node, Some(cluster), SystemTime::now())?;
-        Ok(Ready {
+        Ok(LoadedCerts {
             written,
             identity,
             validity,

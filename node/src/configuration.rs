@@ -155,7 +155,7 @@ pub(crate) fn begin_anew(
 }
 
 /// Applies each new configuration to a running node. No other task publishes to the node's `LiveNames`.
-pub(crate) struct Follower {
+pub(crate) struct ConfigurationFollower {
     pub(crate) settings: Settings,
     pub(crate) me: NodeId,
     pub(crate) driver: DriverHandle,
@@ -167,7 +167,7 @@ pub(crate) struct Follower {
     pub(crate) versions: (u64, u64),
 }
 
-impl Follower {
+impl ConfigurationFollower {
     /// Catches up with the store, which may hold a newer configuration than its copy, and follows until the driver ends.
     pub(crate) async fn start(mut self, names: &Arc<Names>, runtime: &tokio::runtime::Handle) {
         self.tell_drift(names);

@@ -89,7 +89,7 @@ impl Chosen {
 }
 
 /// One keyspace's level.
-struct Current {
+struct KeyspaceLevel {
     /// Its position in [`LEVELS`].
     level: AtomicU8,
     /// Whoever saw a later clock value than this, at any node, came to this one after it had taken the level over. At its start at the
@@ -101,13 +101,13 @@ struct Current {
 pub struct DefaultLevels {
     path: PathBuf,
     /// By the keyspace's number; there is a place for each that may come.
-    current: Vec<Current>,
-    chosen: Mutex<Kept>,
+    current: Vec<KeyspaceLevel>,
+    chosen: Mutex<StoredLevels>,
     /// That of what was chosen: asked without waiting for the disk.
     version: AtomicU64,
 }
 
-struct Kept {
+struct StoredLevels {
     names: Arc<Names>,
     chosen: Chosen,
     is_on_disk: bool,
@@ -128,7 +128,7 @@ impl DefaultLevels {
                  settings");
             Chosen::default()
         });
-        let none = |_| Current {
+        let none = |_| KeyspaceLevel {
             level: AtomicU8::new(0),
             since: AtomicU64::new(behind_all(clock()).0),
         };
@@ -136,7 +136,7 @@ impl DefaultLevels {
             path,
             current: (0..KEYSPACES_MAX).map(none).collect(),
             version: AtomicU64::new(0),
-            chosen: Mutex::new(Kept {
+            chosen: Mutex::new(StoredLevels {
                 names,
                 is_on_disk: true,
                 chosen,
@@ -198,7 +198,7 @@ impl DefaultLevels {
         Ok(())
     }
 
-    fn apply(&self, Kept { names, chosen, .. }: &Kept, clock: impl Fn() -> Hlc) {
+    fn apply(&self, StoredLevels { names, chosen, .. }: &StoredLevels, clock: impl Fn() -> Hlc) {
         for (keyspace, current) in names.keyspaces().iter().zip(&self.current) {
             let level = chosen
                 .level(&keyspace.name)
@@ -216,7 +216,7 @@ impl DefaultLevels {
         self.version.store(chosen.version, Ordering::Relaxed);
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn kept(&self) -> MutexGuard<'_, StoredLevels> {
         // A panic elsewhere leaves what was there before.
         self.chosen.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -58,8 +58,8 @@ use hansa_consistency::request::{Applied, Command, Level, Reason, Refusal, Reply
 use tokio::sync::{oneshot, watch};
 
 use self::caller::Shares;
-use self::mailbox::{Mail, Mailbox, Refused};
-use self::pipeline::{Pipeline, Progress, Surroundings};
+use self::mailbox::{Mail, Mailbox, MailboxError};
+use self::pipeline::{GroupProgress, Pipeline, PipelineShared};
 use self::turns::Turns;
 use crate::limits::{DISK_SILENT_MAX, MAILBOX_PEER_BYTES_MAX, MAILBOX_REQUEST_BYTES_MAX};
 use crate::mutant::DiskRules;
@@ -69,7 +69,7 @@ use crate::store::{Store, StoreError, View};
 
 pub use self::caller::Caller;
 pub use self::clock::now;
-pub(crate) use self::tips::{Newest, Source, Tip};
+pub(crate) use self::tips::{ChangeSource, NewestTip, Tip};
 
 /// How often it is looked whether a snapshot is durable.
 const DURABLE_LOOK: Duration = Duration::from_millis(5);
@@ -146,7 +146,7 @@ pub struct Parts {
 /// yet durable is not made durable, and what waits for it is not said.
 pub struct Driver {
     handle: DriverHandle,
-    progress: Arc<Progress>,
+    progress: Arc<GroupProgress>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -166,8 +166,8 @@ pub fn start(parts: Parts) -> io::Result<Driver> {
 fn start_with(parts: Parts, rules: DiskRules) -> io::Result<Driver> {
     let mailbox = Mailbox::new(MAILBOX_REQUEST_BYTES_MAX, MAILBOX_PEER_BYTES_MAX);
     let mailbox = Arc::new(mailbox);
-    let progress = Arc::<Progress>::default();
-    let around = Surroundings {
+    let progress = Arc::<GroupProgress>::default();
+    let around = PipelineShared {
         node: parts.config.node,
         store: Arc::clone(&parts.store),
         mailbox: Arc::clone(&mailbox),
@@ -189,7 +189,7 @@ fn start_with(parts: Parts, rules: DiskRules) -> io::Result<Driver> {
     };
     let pipeline = Pipeline::start(&around, parts.sequence, parts.replica.store_sequence())?;
     let turns = Turns::new(
-        turns::Origin {
+        turns::ReplicaOrigin {
             replica: parts.replica,
             config: parts.config,
             opened: parts.opened,
@@ -261,7 +261,7 @@ pub struct DriverHandle {
     mailbox: Arc<Mailbox>,
     /// The store is closed when the driver has ended, however many handles are left.
     store: Weak<dyn Store>,
-    progress: Arc<Progress>,
+    progress: Arc<GroupProgress>,
     next_id: Arc<AtomicU64>,
     /// Requests without an outcome: the replica holds only so many open.
     open: Arc<Mutex<Shares>>,
@@ -270,19 +270,19 @@ pub struct DriverHandle {
 }
 
 /// An open request. Dropped before it has an outcome it tells the driver that nobody waits for it any more.
-struct Asked<'a> {
+struct RequestGuard<'a> {
     handle: &'a DriverHandle,
     caller: Caller,
     /// `None` when there is nothing to cancel.
     id: Option<OpId>,
 }
 
-impl<'a> Asked<'a> {
+impl<'a> RequestGuard<'a> {
     /// `None` when this caller has too many open already.
-    fn open(handle: &'a DriverHandle, caller: Caller) -> Option<Asked<'a>> {
+    fn open(handle: &'a DriverHandle, caller: Caller) -> Option<RequestGuard<'a>> {
         let granted = handle.shares().take(caller, 1);
         // Made only when it was granted: its end gives it back.
-        granted.then(|| Asked {
+        granted.then(|| RequestGuard {
             handle,
             caller,
             id: None,
@@ -290,7 +290,7 @@ impl<'a> Asked<'a> {
     }
 }
 
-impl Drop for Asked<'_> {
+impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
         self.handle.shares().give_back(self.caller, 1);
         if let Some(id) = self.id {
@@ -319,15 +319,15 @@ impl DriverHandle {
             )
         };
         let caller = Caller::current();
-        let mut asked = Asked::open(self, caller).ok_or_else(full)?;
+        let mut asked = RequestGuard::open(self, caller).ok_or_else(full)?;
         let id = OpId(self.next_id.fetch_add(1, Ordering::Relaxed));
         let read = request.command.is_read();
         let (answerer, outcome) = oneshot::channel();
         self.mailbox
             .request(caller, id, request, answerer)
             .map_err(|refused| match refused {
-                Refused::Full => full(),
-                Refused::Closed => stopping(Applied::No),
+                MailboxError::Full => full(),
+                MailboxError::Closed => stopping(Applied::No),
             })?;
         asked.id = Some(id);
         let outcome = outcome.await;
@@ -400,7 +400,7 @@ impl DriverHandle {
     }
 
     /// Every tip of a keyspace from now on, until the receiver is dropped or the driver ends.
-    pub(crate) fn listen(&self, source: Source) -> watch::Receiver<Newest> {
+    pub(crate) fn listen(&self, source: ChangeSource) -> watch::Receiver<NewestTip> {
         let (to, tips) = watch::channel(None);
         self.mailbox.put(Mail::Listen(source, to));
         tips
@@ -474,12 +474,12 @@ impl DriverHandle {
             let nothing = Pending::default();
             let overlay = Overlay::new(&*view, &nothing);
             let reader = &overlay;
-            digest(&wanted::Wanted { reader, by }, shard).map_err(|damaged| {
-                match overlay.take_failure() {
+            digest(&wanted::CancellableReader { reader, by }, shard).map_err(
+                |damaged| match overlay.take_failure() {
                     Some(error) => failed(&error),
                     None => refusal(Reason::Damaged)(&damaged),
-                }
-            })
+                },
+            )
         };
         let result = match tokio::task::spawn_blocking(read).await {
             Ok(result) => result,

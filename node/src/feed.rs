@@ -19,16 +19,16 @@ use hansa_consistency::request::{Reason, Refusal};
 use hansa_consistency::session::Context;
 use tokio::sync::Notify;
 
-use crate::driver::{DriverHandle, Newest, Source, Tip};
+use crate::driver::{ChangeSource, DriverHandle, NewestTip, Tip};
 use crate::limits::{FEED_BELLS, FEED_LINGER, FEED_PAGES_MAX, FEED_TAIL_BYTES, PAGE_BYTES_MAX};
 use crate::lock::lock;
 
 /// What tells feeds apart: their source, and whether they tell ends.
-type Name = (Source, bool);
+type FeedKey = (ChangeSource, bool);
 
 /// The feeds of a node.
 #[derive(Default)]
-pub(crate) struct Feeds(Arc<Mutex<BTreeMap<Name, Arc<Feed>>>>);
+pub(crate) struct Feeds(Arc<Mutex<BTreeMap<FeedKey, Arc<Feed>>>>);
 
 /// The changes of one keyspace at one level.
 pub(crate) struct Feed {
@@ -46,7 +46,7 @@ pub(crate) struct Feed {
 #[derive(Default)]
 struct Tail {
     /// The last tip that pages have reached; some may lie behind it, on the way to the next.
-    tip: Newest,
+    tip: NewestTip,
     /// Each with the times at which it begins: those at which the one before ends.
     pages: VecDeque<(Context, Arc<Page>)>,
     bytes: usize,
@@ -64,7 +64,11 @@ fn rank(times: &Context) -> u128 {
 
 impl Feeds {
     /// The feed of a keyspace, with ends or without. It is started if there is none, and ends some time after the last one has let go of it.
-    pub(crate) fn of(&self, (source, ends): (Source, bool), driver: &DriverHandle) -> Arc<Feed> {
+    pub(crate) fn of(
+        &self,
+        (source, ends): (ChangeSource, bool),
+        driver: &DriverHandle,
+    ) -> Arc<Feed> {
         let start = || {
             let feed = Arc::new(Feed {
                 tail: Mutex::default(),
@@ -82,7 +86,7 @@ impl Feeds {
         feed
     }
 
-    async fn keep(self, name: (Source, bool), feed: Arc<Feed>, driver: DriverHandle) {
+    async fn keep(self, name: (ChangeSource, bool), feed: Arc<Feed>, driver: DriverHandle) {
         let (mut tips, mut used_at) = (driver.listen(name.0), Instant::now());
         while tips.changed().await.is_ok() {
             let newest = tips.borrow_and_update().clone();
@@ -131,7 +135,7 @@ fn refusal(error: &ChangesError) -> Refusal {
 
 impl Feed {
     /// The newest tip, and the pages from a cursor on, as many as make a reply: none at the tip, `None` where no page begins there.
-    pub(crate) fn look(&self, cursor: Option<&Cursor>) -> (Newest, Option<Vec<Arc<Page>>>) {
+    pub(crate) fn look(&self, cursor: Option<&Cursor>) -> (NewestTip, Option<Vec<Arc<Page>>>) {
         let tail = lock(&self.tail);
         let times = cursor.filter(|it| it.place.is_none()).map(|it| &it.times);
         (tail.tip.clone(), times.and_then(|it| tail.pages_from(it)))
@@ -244,7 +248,7 @@ impl Feed {
         }
     }
 
-    fn begin_anew(&self, tip: Newest) {
+    fn begin_anew(&self, tip: NewestTip) {
         *lock(&self.tail) = Tail {
             tip,
             ..Tail::default()

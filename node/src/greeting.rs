@@ -133,12 +133,12 @@ pub struct Formats {
     metrics: Arc<Metrics>,
     /// The newest format that this node may write.
     most: u8,
-    heard: Mutex<Heard>,
+    heard: Mutex<FormatState>,
     driver: Option<DriverHandle>,
 }
 
 #[derive(Debug)]
-struct Heard {
+struct FormatState {
     written: u8,
     /// The format that the cluster has agreed on permanently; `written` is never lower.
     agreed: u8,
@@ -163,7 +163,7 @@ impl Formats {
             store,
             metrics,
             most: format::newest().min(most.unwrap_or(u8::MAX)),
-            heard: Mutex::new(Heard {
+            heard: Mutex::new(FormatState {
                 written: FORMAT,
                 agreed: FORMAT,
                 others,
@@ -226,7 +226,7 @@ impl Formats {
         });
     }
 
-    fn decide(&self, learn: impl FnOnce(&mut Heard)) {
+    fn decide(&self, learn: impl FnOnce(&mut FormatState)) {
         // A panic elsewhere leaves whole numbers.
         let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
         learn(&mut heard);

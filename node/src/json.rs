@@ -86,13 +86,13 @@ pub(crate) fn words(of: &EnumDescriptor) -> Vec<(String, String)> {
     names.into_iter().map(word).collect()
 }
 
-type Change = fn(&Kind, &mut Value) -> Result<(), String>;
+type ValueConverter = fn(&Kind, &mut Value) -> Result<(), String>;
 
 /// Changes each value in a message that is no message itself. The error names the field and what is wrong with it.
 fn translate(
     value: &mut Value,
     message: &MessageDescriptor,
-    change: Change,
+    change: ValueConverter,
 ) -> Result<(), (String, String)> {
     let Value::Object(fields) = value else {
         // Who reads it says what is wrong.

@@ -34,7 +34,7 @@ use crate::store::keyring::Keyring;
 use crate::store::{self, Engine, Options, Store, StoreError};
 
 /// A node whose old stores are looked through.
-pub(crate) struct Late {
+pub(crate) struct LateRowMerger {
     pub(crate) dir: PathBuf,
     pub(crate) engine: Engine,
     pub(crate) keys: Option<Arc<Keyring>>,
@@ -48,14 +48,14 @@ const PROGRESS: &str = "progress";
 
 /// What became of the rows of one store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct Outcome {
+struct MergeOutcome {
     merged: u64,
     refused: u64,
 }
 
 /// Late rows of one store, a bounded number.
 #[derive(Default)]
-struct Page {
+struct LateRowPage {
     rows: Vec<(Row, State)>,
     bytes: usize,
     looked: usize,
@@ -65,7 +65,7 @@ struct Page {
     next: Option<Bytes>,
 }
 
-impl Late {
+impl LateRowMerger {
     /// Merges in what there is, one old store after the other, says so in the log, and tells the replica when nothing is left. Waits
     /// for as long as the node takes no writes; what is left when it ends is merged in after the next start.
     pub(crate) async fn merge_all(self) {
@@ -80,7 +80,7 @@ impl Late {
     async fn try_to_merge_all(&self) -> Result<(), StoreError> {
         let stores = old_stores(&self.dir).map_err(StoreError::io("looking for old stores"))?;
         for aside in stores {
-            let Outcome { merged, refused } = self.merge(&aside).await?;
+            let MergeOutcome { merged, refused } = self.merge(&aside).await?;
             let store = aside.display();
             match refused {
                 0 => tracing::info!(
@@ -103,7 +103,7 @@ impl Late {
 
     /// Merges in the late rows of one store. How far it is stands beside it, so that hardly a row is merged in twice: in between it may
     /// have been deleted and forgotten.
-    async fn merge(&self, aside: &Path) -> Result<Outcome, StoreError> {
+    async fn merge(&self, aside: &Path) -> Result<MergeOutcome, StoreError> {
         let known = match Renewal::read(&aside.join(LATE)).map_err(StoreError::io("reading"))? {
             Some(Ok(renewal)) => renewal.eviction.known,
             // All that the region ever wrote, then.
@@ -113,7 +113,7 @@ impl Late {
         let keys = self.keys.clone();
         let opened = move || store::open_with(engine, &path, Options::default(), keys.as_ref());
         let store = spawn_blocking(opened).await.map_err(ended)??;
-        let mut outcome = Outcome::default();
+        let mut outcome = MergeOutcome::default();
         let progress = aside.join(PROGRESS);
         let mut after = match std::fs::read(&progress) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Some(Bytes::new()),
@@ -137,7 +137,7 @@ impl Late {
         Ok(outcome)
     }
 
-    async fn merge_rows(&self, rows: Vec<(Row, State)>, outcome: &mut Outcome) {
+    async fn merge_rows(&self, rows: Vec<(Row, State)>, outcome: &mut MergeOutcome) {
         let merge = |(row, state)| self.merge_row(row, state);
         let merging = futures_util::stream::iter(rows).map(merge);
         let mut merging = merging.buffer_unordered(LATE_ROWS_AT_ONCE);
@@ -188,8 +188,8 @@ fn late_rows(
     store: &dyn Store,
     from: &[u8],
     late: impl Fn(&Record) -> bool,
-) -> Result<Page, StoreError> {
-    let mut page = Page::default();
+) -> Result<LateRowPage, StoreError> {
+    let mut page = LateRowPage::default();
     store.scan_each(Family::Data, from, None, &mut |key, stored| {
         page.looked += 1;
         let is_full = page.rows.len() >= SCAN_ROWS_MAX || page.bytes >= PAGE_BYTES_MAX;

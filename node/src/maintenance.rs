@@ -39,13 +39,13 @@ impl Maintenance {
         tell_size: impl Fn(u64) + Send + 'static,
         mut chore: impl FnMut(&dyn Store) + Send + 'static,
     ) -> io::Result<Maintenance> {
-        let note = Note(dir.join("unmerged"));
+        let note = UnmergedBytesFile(dir.join("unmerged"));
         let (stop, stopped) = mpsc::channel();
         let (ends, ended) = watch::channel(());
         let look = move || {
             let at_first = store.stats().disk_bytes;
             tell_size(at_first);
-            let mut due = Due::new(note.read().unwrap_or(at_first));
+            let mut due = MergeSchedule::new(note.read().unwrap_or(at_first));
             let keys = keys.filter(|_| store.engine().rewrites());
             while pause(&stopped, &*store, keys.as_deref(), &mut chore) {
                 let stats = store.stats();
@@ -125,9 +125,9 @@ fn maintain(store: &dyn Store) {
 
 /// The file that says how much was written since the last merge. Not synced, and not missed: without it everything on the disk
 /// counts, which costs one merge.
-struct Note(PathBuf);
+struct UnmergedBytesFile(PathBuf);
 
-impl Note {
+impl UnmergedBytesFile {
     fn read(&self) -> Option<u64> {
         fs::read_to_string(&self.0).ok()?.trim().parse().ok()
     }
@@ -141,16 +141,16 @@ impl Note {
 
 /// When it is time.
 #[derive(Debug)]
-struct Due {
+struct MergeSchedule {
     /// What this process had written at the last look.
     looked: u64,
     /// What was written since files were merged last, by earlier processes too.
     unmerged: u64,
 }
 
-impl Due {
-    fn new(unmerged: u64) -> Due {
-        Due {
+impl MergeSchedule {
+    fn new(unmerged: u64) -> MergeSchedule {
+        MergeSchedule {
             looked: 0,
             unmerged,
         }
@@ -177,7 +177,7 @@ mod tests {
     const MB: u64 = 1 << 20;
 
     fn looks(unmerged: u64, written_and_disk: &[(u64, u64)]) -> Vec<bool> {
-        let mut due = Due::new(unmerged * MB);
+        let mut due = MergeSchedule::new(unmerged * MB);
         let look = |(written, disk): &(u64, u64)| {
             let written_bytes = written * MB;
             let stats = Stats {
@@ -221,7 +221,7 @@ mod tests {
             write(1, Some(vec![0; 1 << 19].into()));
         }
         store.maintain().unwrap();
-        let mut due = Due {
+        let mut due = MergeSchedule {
             looked: store.stats().written_bytes,
             unmerged: 0,
         };

@@ -226,12 +226,12 @@ fn latency() -> Histogram {
 /// Since when the disk owes something. A node with a link says a heartbeat on it every second at least, and its
 /// clock's bound is made durable before that: so while a link stands, something becomes durable all the time.
 #[derive(Debug)]
-struct Owed {
+struct DiskWaitTimer {
     links: BTreeSet<NodeId>,
     since: Instant,
 }
 
-impl Owed {
+impl DiskWaitTimer {
     fn link(&mut self, peer: NodeId, up: bool, now: Instant) {
         if self.links.is_empty() {
             self.since = now;
@@ -285,7 +285,7 @@ pub struct Metrics {
     pub(crate) security: SecurityMetrics,
     pub(crate) streams: StreamMetrics,
     names: LiveNames,
-    owed: Mutex<Owed>,
+    owed: Mutex<DiskWaitTimer>,
     /// The keyspaces' names, by number; there is a place for each that may come.
     keyspaces: Vec<OnceLock<Word>>,
     topology_epoch: Gauge,
@@ -371,7 +371,7 @@ impl Metrics {
             lost_keyspaces: Gauge::default(),
             store_bytes: Gauge::default(),
             names: live,
-            owed: Mutex::new(Owed {
+            owed: Mutex::new(DiskWaitTimer {
                 links: BTreeSet::new(),
                 since: Instant::now(),
             }),
@@ -657,7 +657,7 @@ impl Metrics {
     }
 
     /// A panic elsewhere leaves it whole: every change of it is one call.
-    fn owed(&self) -> MutexGuard<'_, Owed> {
+    fn owed(&self) -> MutexGuard<'_, DiskWaitTimer> {
         self.owed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

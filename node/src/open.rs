@@ -264,7 +264,7 @@ fn as_found(
     keys: Keys<'_>,
     identity: &mut Identity,
     stop: &AtomicBool,
-) -> Result<Found, OpenError> {
+) -> Result<OpenedStore, OpenError> {
     let found = look(plan, keys, identity, stop);
     // Also when there is nothing to look at: what would follow changes things.
     if stop.load(Ordering::Relaxed) {
@@ -272,27 +272,29 @@ fn as_found(
     }
     let renewal = match found {
         Ok(found) => return tend_keys(plan, keys).map(|()| found),
-        Err(Look::Refused(error)) => return Err(error),
-        Err(Look::Damaged(what)) if !plan.rebuild => {
+        Err(StoreProblem::Refused(error)) => return Err(error),
+        Err(StoreProblem::Damaged(what)) if !plan.rebuild => {
             let dir = plan.dir.to_owned();
             return Err(OpenError::Damaged { dir, what });
         }
         // Nothing was acknowledged under this incarnation, so nothing of it is lost.
-        Err(Look::Missing) if !identity.prepared => return new_store(plan, keys, identity, None),
-        Err(Look::Missing) => {
+        Err(StoreProblem::Missing) if !identity.prepared => {
+            return new_store(plan, keys, identity, None);
+        }
+        Err(StoreProblem::Missing) => {
             tracing::warn!(
                 "the store is missing, so this node has lost its data; copying the data from its peers"
             );
             None
         }
-        Err(Look::Damaged(what)) => {
+        Err(StoreProblem::Damaged(what)) => {
             tracing::warn!(
                 what,
                 "the store is damaged; moving it to a quarantine directory and copying the data from this node's peers"
             );
             None
         }
-        Err(Look::Outdated(renewal)) => {
+        Err(StoreProblem::Outdated(renewal)) => {
             tracing::warn!(
                 "this region was evicted while it was unreachable; moving the old store aside and copying the data from \
                  this node's peers"
@@ -413,22 +415,22 @@ fn after_loss(identity: Identity) -> Identity {
 }
 
 /// What keeps the store from being used as it is.
-enum Look {
+enum StoreProblem {
     Missing,
     Outdated(Renewal),
     Damaged(String),
     Refused(OpenError),
 }
 
-impl<E: Into<OpenError>> From<E> for Look {
-    fn from(error: E) -> Look {
-        Look::Refused(error.into())
+impl<E: Into<OpenError>> From<E> for StoreProblem {
+    fn from(error: E) -> StoreProblem {
+        StoreProblem::Refused(error.into())
     }
 }
 
 type Keys<'a> = Option<&'a Arc<Keyring>>;
 
-type Found = (Arc<dyn Store>, SequenceFile, Replica);
+type OpenedStore = (Arc<dyn Store>, SequenceFile, Replica);
 
 /// Opens the store of an earlier start and checks everything in it.
 fn look(
@@ -436,12 +438,12 @@ fn look(
     keys: Keys<'_>,
     identity: &Identity,
     stop: &AtomicBool,
-) -> Result<Found, Look> {
+) -> Result<OpenedStore, StoreProblem> {
     if let Some(renewal) = Renewal::awaiting(plan)? {
-        return Err(Look::Outdated(renewal));
+        return Err(StoreProblem::Outdated(renewal));
     }
     if !identity.prepared {
-        return Err(Look::Missing);
+        return Err(StoreProblem::Missing);
     }
     let exists = exists(&plan.store_path().join("current"))?;
     if exists && plan.engine == Engine::Memory {
@@ -453,22 +455,22 @@ fn look(
         .into());
     }
     if !exists {
-        return Err(Look::Missing);
+        return Err(StoreProblem::Missing);
     }
     let store = open_store(plan, keys).map_err(|error| match error.condemns() {
-        true => Look::Damaged(error.to_string()),
+        true => StoreProblem::Damaged(error.to_string()),
         false => refused(plan, error).into(),
     })?;
     // What an engine recovered after a kill may be in the page cache only.
     store.sync()?;
     let sequence = SequenceFile::open(&plan.sequence_path()).map_err(|error| match error {
-        SequenceError::Missing | SequenceError::Damaged => Look::Damaged(error.to_string()),
+        SequenceError::Missing | SequenceError::Damaged => StoreProblem::Damaged(error.to_string()),
         error => error.into(),
     })?;
     let rules = DiskRules::of_process();
     if !rules.broken(DiskMutant::VerifySkipped) {
         verify(&*store, stop, &known_format).map_err(|unverified| match unverified {
-            Unverified::Failed(failed) => Look::Damaged(failed.to_string()),
+            Unverified::Failed(failed) => StoreProblem::Damaged(failed.to_string()),
             Unverified::Refused(error) => refused(plan, error).into(),
             Unverified::Stopped => OpenError::Stopped.into(),
         })?;
@@ -476,7 +478,7 @@ fn look(
     let replica = open_replica(plan, identity, &*store)?;
     let short = replica.store_sequence() < sequence.current();
     if short && !rules.broken(DiskMutant::ShortStoreAccepted) {
-        return Err(Look::Damaged(format!(
+        return Err(StoreProblem::Damaged(format!(
             "the store ends at sequence {}, but sequence {} was acknowledged",
             replica.store_sequence(),
             sequence.current()
@@ -513,7 +515,11 @@ fn open_store(plan: Plan<'_>, keys: Keys<'_>) -> Result<Arc<dyn Store>, StoreErr
     store::open_with(plan.engine, &plan.store_path(), plan.options, keys)
 }
 
-fn open_replica(plan: Plan<'_>, identity: &Identity, store: &dyn Store) -> Result<Replica, Look> {
+fn open_replica(
+    plan: Plan<'_>,
+    identity: &Identity,
+    store: &dyn Store,
+) -> Result<Replica, StoreProblem> {
     let nothing = Pending::default();
     let overlay = Overlay::new(store, &nothing);
     let seed = rand::random();
@@ -526,7 +532,7 @@ fn open_replica(plan: Plan<'_>, identity: &Identity, store: &dyn Store) -> Resul
     );
     replica.map_err(|error| match (overlay.take_failure(), error) {
         (Some(error), _) => refused(plan, error).into(),
-        (None, replica::OpenError::Damaged(damaged)) => Look::Damaged(damaged.to_string()),
+        (None, replica::OpenError::Damaged(damaged)) => StoreProblem::Damaged(damaged.to_string()),
         (None, error) => OpenError::Topology(error).into(),
     })
 }
@@ -541,7 +547,7 @@ fn new_store(
     keys: Keys<'_>,
     identity: &mut Identity,
     renewal: Option<&Renewal>,
-) -> Result<Found, OpenError> {
+) -> Result<OpenedStore, OpenError> {
     let path = plan.identity_path();
     identity.write(&path)?;
     put_aside(plan, &place_aside(plan, identity, renewal)?)?;
@@ -553,12 +559,12 @@ fn new_store(
     store.apply(renewal.map_or(&[], |it| &it.records))?;
     store.sync()?;
     let replica = open_replica(plan, identity, &*store).map_err(|look| match look {
-        Look::Refused(error) => error,
-        Look::Damaged(what) => OpenError::Damaged {
+        StoreProblem::Refused(error) => error,
+        StoreProblem::Damaged(what) => OpenError::Damaged {
             dir: plan.dir.to_owned(),
             what,
         },
-        Look::Missing | Look::Outdated(_) => OpenError::Damaged {
+        StoreProblem::Missing | StoreProblem::Outdated(_) => OpenError::Damaged {
             dir: plan.dir.to_owned(),
             what: "the newly created store is missing".to_owned(),
         },

@@ -43,12 +43,12 @@ use tokio::time::timeout;
 
 use self::rpc::{Health, Rpc};
 use crate::certs::Certs;
-use crate::configuration::{self, Follower};
+use crate::configuration::{self, ConfigurationFollower};
 use crate::defaults::DefaultLevels;
 use crate::driver::{self, Driver, DriverHandle, NextStart, Observer, Outbound, Parts, Stuck};
 use crate::greeting::{Formats, Greeting};
 use crate::identity::Identity;
-use crate::late::Late;
+use crate::late::LateRowMerger;
 use crate::limits::DRAIN_WITHIN;
 use crate::maintenance::Maintenance;
 use crate::metrics::Metrics;
@@ -256,7 +256,7 @@ pub async fn serve_on(
 }
 
 /// Why a node stops.
-enum End {
+enum StopReason {
     /// It was told to.
     Told,
     /// Its store is outdated.
@@ -267,10 +267,10 @@ enum End {
     Failed(&'static str),
 }
 
-impl End {
+impl StopReason {
     /// Tells the log and the supervisor, and whether the process goes on.
     fn announce(&self, node: &str) -> bool {
-        let goes_on = matches!(self, End::Outdated(_) | End::Offered(_));
+        let goes_on = matches!(self, StopReason::Outdated(_) | StopReason::Offered(_));
         if goes_on {
             // A process that says it stops, and does not end soon, is killed.
             tracing::info!(node, "restarting with an empty store");
@@ -326,7 +326,7 @@ async fn serve_store(
     if let Some(kept) = names.get().configuration() {
         handle.configured(Arc::clone(kept));
     }
-    let served = Served {
+    let served = ServiceParts {
         store: &store,
         keys: node.keys.as_ref(),
         settings,
@@ -343,10 +343,10 @@ async fn serve_store(
     let sockets = end.announce(&settings.node).then_some(sockets);
     running.stop(driver).await?;
     match end {
-        End::Failed(part) => return Err(ServeError::Ended(part)),
-        End::Outdated(eviction) => begin_renewal(settings, store, me, eviction).await?,
-        End::Offered(offered) => take_offered(settings, store, offered).await?,
-        End::Told => {
+        StopReason::Failed(part) => return Err(ServeError::Ended(part)),
+        StopReason::Outdated(eviction) => begin_renewal(settings, store, me, eviction).await?,
+        StopReason::Offered(offered) => take_offered(settings, store, offered).await?,
+        StopReason::Told => {
             let merged = timeout(STOP_WITHIN, maintenance.ended()).await;
             if merged.is_err() {
                 tracing::warn!("compaction did not finish before the shutdown timeout");
@@ -357,7 +357,7 @@ async fn serve_store(
 }
 
 /// With what a node answers.
-struct Served<'a> {
+struct ServiceParts<'a> {
     store: &'a Arc<dyn Store>,
     keys: Option<&'a Arc<Keyring>>,
     settings: &'a Settings,
@@ -368,7 +368,7 @@ struct Served<'a> {
 }
 
 /// What talks to the network.
-struct Running {
+struct NetworkTasks {
     edge: Arc<Edge>,
     reporter: Health,
     links: Peers,
@@ -376,14 +376,14 @@ struct Running {
     handle: DriverHandle,
 }
 
-impl Served<'_> {
+impl ServiceParts<'_> {
     async fn start(
         &self,
         listeners: Listeners,
         handle: &DriverHandle,
         outboxes: Arc<Outboxes>,
         metrics: Arc<Metrics>,
-    ) -> Result<Running, ServeError> {
+    ) -> Result<NetworkTasks, ServeError> {
         let (names, me, opened) = (self.names.get(), self.me, self.opened);
         let formats = Formats::new(
             (Arc::clone(self.store), Arc::clone(&metrics)),
@@ -394,7 +394,7 @@ impl Served<'_> {
         let greeting = Greeting::live(self.names.clone(), me, opened, formats);
         let mut rpc = Rpc::start().map_err(start_error("starting the RPC runtime"))?;
         let edge = self.edge(handle, &metrics, self.traces(&rpc)?);
-        let follower = Follower {
+        let follower = ConfigurationFollower {
             settings: self.settings.clone(),
             me,
             driver: handle.clone(),
@@ -423,7 +423,7 @@ impl Served<'_> {
                 self.certs,
             )
             .await?;
-        let late = Late {
+        let late = LateRowMerger {
             dir: self.settings.data_dir.clone(),
             engine: self.settings.engine,
             keys: self.keys.cloned(),
@@ -437,7 +437,7 @@ impl Served<'_> {
         let node = &self.settings.node;
         tracing::info!(node, start = opened.start, "serving");
         supervisor_hears(NotifyState::Ready);
-        Ok(Running {
+        Ok(NetworkTasks {
             edge,
             reporter,
             links,
@@ -483,7 +483,7 @@ impl Served<'_> {
     }
 }
 
-impl Running {
+impl NetworkTasks {
     /// Returns when the node has to stop, and why.
     async fn end(
         &mut self,
@@ -491,7 +491,7 @@ impl Running {
         store: &dyn Store,
         maintenance: &mut Maintenance,
         shutdown: impl Future<Output = ()>,
-    ) -> End {
+    ) -> StopReason {
         let anew = async {
             let fits = |it: &_| {
                 let is_unused = configuration::holds_nothing(store).unwrap_or(false);
@@ -503,8 +503,8 @@ impl Running {
                 is_unused && configuration::names_of(it, settings).is_ok_and(names_me)
             };
             let end = tokio::select! {
-                eviction = self.handle.outdated() => End::Outdated(eviction),
-                Some(offered) = self.edge.offered(fits) => End::Offered(offered),
+                eviction = self.handle.outdated() => StopReason::Outdated(eviction),
+                Some(offered) = self.edge.offered(fits) => StopReason::Offered(offered),
             };
             // The store's files are put aside next, so nobody may merge them any more. That may take minutes to end, in
             // which the node answers as before.
@@ -512,10 +512,10 @@ impl Running {
             end
         };
         tokio::select! {
-            () = shutdown => End::Told,
+            () = shutdown => StopReason::Told,
             end = anew => end,
-            () = self.handle.ended() => End::Failed("the driver"),
-            () = self.rpc.ended() => End::Failed("a listener"),
+            () = self.handle.ended() => StopReason::Failed("the driver"),
+            () = self.rpc.ended() => StopReason::Failed("a listener"),
         }
     }
 

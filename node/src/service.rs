@@ -18,7 +18,7 @@ use hansa_proto::v1;
 use tonic::Status;
 
 use self::admin::AdminState;
-use self::admin::health::Down;
+use self::admin::health::NotServing;
 use self::kv::KvState;
 use self::request::RequestState;
 use self::security::{Safeguards, SecurityState};
@@ -167,7 +167,10 @@ impl Edge {
     /// Asks the driver, and ends at the request's deadline even when the driver does not.
     async fn ask(&self, request: Request) -> Result<Reply, Failure> {
         if self.is_joining() {
-            return Err(Failure::refused(Reason::NotHere, Down::Joining.to_string()));
+            return Err(Failure::refused(
+                Reason::NotHere,
+                NotServing::Joining.to_string(),
+            ));
         }
         let late = match request.command.is_read() {
             true => Applied::No,

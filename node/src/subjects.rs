@@ -33,9 +33,9 @@ pub(crate) struct SubjectKey {
 }
 
 /// Where a value of a subject is: its keyspace by name, which a restore keeps, and its sort key.
-pub(crate) type Place<'a> = (&'a str, &'a [u8]);
+pub(crate) type ValueLocation<'a> = (&'a str, &'a [u8]);
 
-fn covered((keyspace, sort): Place<'_>) -> Vec<u8> {
+fn covered((keyspace, sort): ValueLocation<'_>) -> Vec<u8> {
     [keyspace.as_bytes(), &[0], sort].concat()
 }
 
@@ -61,7 +61,7 @@ impl SubjectKey {
         row.starts_with(&self.id)
     }
 
-    pub(crate) fn encrypt(&self, place: Place<'_>, value: &[u8]) -> Bytes {
+    pub(crate) fn encrypt(&self, place: ValueLocation<'_>, value: &[u8]) -> Bytes {
         let mut out = [&[FORMAT][..], &self.id].concat();
         self.cipher
             .encrypt([0; NONCE_BYTES], &covered(place), value, &mut out);
@@ -74,7 +74,7 @@ impl SubjectKey {
     }
 
     /// `None` for what was not encrypted under this key, in this place.
-    pub(crate) fn decrypt(&self, place: Place<'_>, stored: &[u8]) -> Option<Bytes> {
+    pub(crate) fn decrypt(&self, place: ValueLocation<'_>, stored: &[u8]) -> Option<Bytes> {
         let encrypted = stored.strip_prefix(&[FORMAT])?.strip_prefix(&self.id)?;
         self.cipher
             .decrypt([0; NONCE_BYTES], &covered(place), encrypted)
@@ -89,9 +89,9 @@ pub(crate) fn is_encrypted(stored: &[u8]) -> bool {
 
 /// The keys that a node has read lately, by their rows, each with when that read began on the monotonic clock.
 #[derive(Default)]
-pub(crate) struct Remembered(RwLock<HashMap<Row, (Arc<SubjectKey>, Duration)>>);
+pub(crate) struct SubjectKeyCache(RwLock<HashMap<Row, (Arc<SubjectKey>, Duration)>>);
 
-impl Remembered {
+impl SubjectKeyCache {
     pub(crate) fn get(&self, row: &Row, now: Duration) -> Option<Arc<SubjectKey>> {
         // A panic elsewhere leaves whole entries, here and below.
         let keys = self.0.read().unwrap_or_else(PoisonError::into_inner);
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn no_key_is_remembered_for_longer_than_an_erasure_waits() {
         crate::mutant::holds_unless(DiskMutant::LeaseIgnored, || {
-            let remembered = Remembered::default();
+            let remembered = SubjectKeyCache::default();
             remembered.note(&row(0), Some(&key()), Duration::ZERO);
             assert!(remembered.get(&row(0), SUBJECT_KEY_LEASE / 2).is_some());
             remembered.get(&row(0), SUBJECT_KEY_LEASE).is_none()
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn so_many_are_remembered_and_room_comes_back() {
-        let (remembered, key, now) = (Remembered::default(), key(), Duration::ZERO);
+        let (remembered, key, now) = (SubjectKeyCache::default(), key(), Duration::ZERO);
         for number in 0..=SUBJECT_KEYS_MAX {
             remembered.note(&row(number), Some(&key), now);
         }

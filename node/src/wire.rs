@@ -27,7 +27,7 @@ use hansa_consistency::topology::{Mixing, ValueType};
 use hansa_consistency::value::Seen;
 use hansa_proto::v1;
 
-pub(crate) use self::changes::{Served, kind_to_wire};
+pub(crate) use self::changes::{ServedPage, kind_to_wire};
 pub use self::envelope::{envelope_from_wire, envelope_to_wire};
 use self::request_ids::told;
 pub(crate) use self::wanted::Wish;

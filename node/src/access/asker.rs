@@ -12,7 +12,7 @@ use hansa_consistency::key::RegionId;
 use super::credentials::{Credentials, Who};
 use super::grant::Need;
 use super::rules::{ANONYMOUS, ROOT, Rules, User};
-use super::{Access, Known};
+use super::{Access, KnownRules};
 use crate::driver::Caller;
 use crate::limits::{OVERLAP_LEAST, RATE_BURST};
 use crate::settings::Names;
@@ -173,9 +173,9 @@ impl Access {
             {
                 Rights::Refused(Denial::Unknown)
             }
-            (Known::Rules(users), _) if users.rules.version > 0 => users.rights(shown, now),
-            (Known::Rules(_), Who::Nobody) => Rights::None,
-            (Known::Rules(_), _) | (Known::Nothing, Who::Anybody) => Rights::All,
+            (KnownRules::Rules(users), _) if users.rules.version > 0 => users.rights(shown, now),
+            (KnownRules::Rules(_), Who::Nobody) => Rights::None,
+            (KnownRules::Rules(_), _) | (KnownRules::Nothing, Who::Anybody) => Rights::All,
             (_, who) if is_root(who) && shown.token.is_none() => Rights::All,
             _ => Rights::Refused(Denial::Unknown),
         };

@@ -236,7 +236,7 @@ impl Rules {
 
     /// Everything that is wrong with them in this cluster.
     pub(super) fn problems(&self, names: &Names) -> Vec<Problem> {
-        let mut found = Found {
+        let mut found = RuleProblems {
             names,
             problems: Vec::new(),
         };
@@ -312,12 +312,12 @@ fn is_sha256(text: &str) -> bool {
 }
 
 /// The problems so far.
-struct Found<'a> {
+struct RuleProblems<'a> {
     names: &'a Names,
     problems: Vec<Problem>,
 }
 
-impl Found<'_> {
+impl RuleProblems<'_> {
     fn add(&mut self, field: &str, what: impl Into<String>, advice: impl Into<String>) {
         self.problems.push(Problem::new(field, what, advice));
     }

@@ -100,9 +100,9 @@ fn witnessed(folders: &[PathBuf], replaced: &[String]) -> io::Result<Witnessed> 
 }
 
 /// Takes the numbers of a file and of a line in it, and what that says if it holds.
-type Each<'a> = dyn FnMut((u64, u64), Option<(Line, Head)>) + 'a;
+type LineVisitor<'a> = dyn FnMut((u64, u64), Option<(Line, Head)>) + 'a;
 
-fn read(folder: &Path, each: &mut Each<'_>) -> io::Result<()> {
+fn read(folder: &Path, each: &mut LineVisitor<'_>) -> io::Result<()> {
     let named =
         |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", folder.display()));
     for number in numbers(folder).map_err(named)? {

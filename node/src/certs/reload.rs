@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use hansa_certs::files::CertsError;
 
-use super::{Certs, Ready, written};
+use super::{Certs, LoadedCerts, written};
 use crate::limits::CERTS_LOOKED_AT;
 use crate::metrics::Metrics;
 
@@ -38,8 +38,8 @@ impl Certs {
     }
 
     /// Reads and verifies changed files.
-    fn read_replacement(&self) -> Result<Ready, CertsError> {
-        let next = Ready::read(&self.dir, &self.node, &self.cluster)?;
+    fn read_replacement(&self) -> Result<LoadedCerts, CertsError> {
+        let next = LoadedCerts::read(&self.dir, &self.node, &self.cluster)?;
         let (chain, loaded) = (next.identity.chain(), self.ready().identity.chain());
         let now = SystemTime::now();
         chain.verify_replaces(&loaded, now)?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hansa_consistency::request::{Applied, Reason, Refusal, Reply};
 
-use super::mailbox::Answerer;
+use super::mailbox::ReplySender;
 use crate::mutant::{DiskMutant, DiskRules};
 
 /// Why a run of groups ended. All groups of one life of the replica fail together, from the first failed
@@ -17,14 +17,14 @@ pub(super) struct Failure {
     /// When that is known: the first group of which surely nothing was applied, nor of any later one.
     pub(super) nothing_from: Option<u64>,
     /// What it was.
-    pub(super) trouble: Trouble,
+    pub(super) trouble: DiskTrouble,
     /// What failed, in the words of whoever failed.
     pub(super) cause: Arc<str>,
 }
 
 /// What is the matter with the disk, and so for how long.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Trouble {
+pub(super) enum DiskTrouble {
     /// A batch was refused for want of space: until there is space.
     Full,
     /// A read failed for want of files, memory or space: until it works again.
@@ -36,17 +36,17 @@ pub(super) enum Trouble {
 impl Failure {
     /// Whether the node may take writes again by itself.
     pub(super) fn may_pass(&self) -> bool {
-        self.trouble != Trouble::Failed
+        self.trouble != DiskTrouble::Failed
     }
 
     /// The refusal of a request that can not be served because of this.
     pub(super) fn refusal(&self, applied: Applied) -> Refusal {
         let what = match self.trouble {
-            Trouble::Full => "is full, so the node rejects writes until space is freed",
-            Trouble::Short => {
+            DiskTrouble::Full => "is full, so the node rejects writes until space is freed",
+            DiskTrouble::Short => {
                 "is temporarily unreadable because the system is out of file descriptors, memory or disk space"
             }
-            Trouble::Failed => {
+            DiskTrouble::Failed => {
                 "failed, so the node does not accept writes or vote until it is restarted"
             }
         };
@@ -68,15 +68,15 @@ impl Failure {
 
 /// A request somebody waits for.
 #[derive(Debug)]
-pub(super) struct Open {
-    pub(super) answerer: Answerer,
+pub(super) struct OpenRequest {
+    pub(super) answerer: ReplySender,
     /// The group in which the request was first stepped.
     pub(super) group: u64,
     /// Whether it changes nothing.
     pub(super) read: bool,
 }
 
-impl Open {
+impl OpenRequest {
     /// Answers. Whoever asked may be gone: then nobody needs it.
     pub(super) fn answer(self, result: Result<Reply, Refusal>) {
         let _ = self.answerer.send(result);
@@ -97,7 +97,7 @@ impl Open {
         self.answer(Err(failure.refusal(applied)));
     }
 
-    /// As [`Open::fail`], for a request that had an outcome which was still to be made durable. A refusal
+    /// As [`OpenRequest::fail`], for a request that had an outcome which was still to be made durable. A refusal
     /// that says "not applied" stays true.
     pub(super) fn fail_with(self, result: Result<Reply, Refusal>, failure: &Failure, leaked: u64) {
         match result {
@@ -120,10 +120,10 @@ mod tests {
         let failure = Failure {
             life: 0,
             nothing_from,
-            trouble: Trouble::Full,
+            trouble: DiskTrouble::Full,
             cause: "a test".into(),
         };
-        Open {
+        OpenRequest {
             answerer,
             group,
             read,

@@ -9,22 +9,22 @@ use hansa_consistency::request::{Refusal, Reply};
 use hansa_consistency::version::{Origin, Seq};
 use tokio::sync::oneshot;
 
-use super::failure::{Failure, Open};
-use super::tips::Due;
+use super::failure::{Failure, OpenRequest};
+use super::tips::PendingTip;
 use crate::limits::{GROUP_BYTES_MAX, GROUP_EVENTS_MAX};
 
 /// Something to say once the writes before it are durable.
 #[derive(Debug)]
-pub(super) enum Say {
+pub(super) enum Output {
     /// To a peer, or to this node itself.
     Send { to: NodeId, envelope: Envelope },
     /// To a client.
     Reply {
-        open: Open,
+        open: OpenRequest,
         result: Result<Reply, Refusal>,
     },
     /// To who follows changes.
-    Tip(Box<Due>),
+    Tip(Box<PendingTip>),
     /// To a task that waits until everything before this has been sent.
     Flushed(oneshot::Sender<()>),
     /// To the store: nobody reads these log entries any more.
@@ -46,7 +46,7 @@ pub(super) struct Group {
     pub(super) writes: Vec<Write>,
     /// The store sequence after its writes, if it has any.
     pub(super) sequence: Option<u64>,
-    pub(super) says: Vec<Say>,
+    pub(super) says: Vec<Output>,
     /// Whether something it says waits for the small sequence file.
     pub(super) votes: bool,
     /// Steps that left something in it.
@@ -99,15 +99,15 @@ impl Group {
 
     pub(super) fn send(&mut self, to: NodeId, envelope: Envelope) {
         self.votes |= envelope.message.is_vote();
-        self.says.push(Say::Send { to, envelope });
+        self.says.push(Output::Send { to, envelope });
     }
 
-    pub(super) fn reply(&mut self, open: Open, result: Result<Reply, Refusal>) {
-        self.says.push(Say::Reply { open, result });
+    pub(super) fn reply(&mut self, open: OpenRequest, result: Result<Reply, Refusal>) {
+        self.says.push(Output::Reply { open, result });
     }
 
     pub(super) fn forget(&mut self, shard: ShardId, origin: Origin, upto: Seq) {
-        self.says.push(Say::Forget {
+        self.says.push(Output::Forget {
             from: layout::entry(shard, origin, 0),
             to: layout::entry(shard, origin, upto.saturating_add(1)),
         });
@@ -116,7 +116,7 @@ impl Group {
     /// Tells everybody who waits for this group that it was not made durable. What it was to send stays unsaid.
     pub(super) fn fail(self, failure: &Failure, leaked: u64) {
         for say in self.says {
-            if let Say::Reply { open, result } = say {
+            if let Output::Reply { open, result } = say {
                 open.fail_with(result, failure, leaked);
             }
         }

@@ -21,11 +21,11 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::caller::{Caller, Shares};
 use super::failure::Failure;
-use super::tips::{Newest, Source};
+use super::tips::{ChangeSource, NewestTip};
 use crate::limits::MAILBOX_EVENT_BYTES;
 
 /// Where the outcome of a request goes.
-pub(super) type Answerer = oneshot::Sender<Result<Reply, Refusal>>;
+pub(super) type ReplySender = oneshot::Sender<Result<Reply, Refusal>>;
 
 /// One thing for the driver to do.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub(super) enum Mail {
     Request {
         id: OpId,
         request: Box<Request>,
-        answerer: Answerer,
+        answerer: ReplySender,
     },
     /// A peer says something.
     Received {
@@ -45,7 +45,7 @@ pub(super) enum Mail {
     /// Anything else the core is told as it is.
     Event(Event),
     /// Somebody wants the tips of a keyspace.
-    Listen(Source, tokio::sync::watch::Sender<Newest>),
+    Listen(ChangeSource, tokio::sync::watch::Sender<NewestTip>),
     /// A group could not be made durable.
     Failed(Failure),
     /// The replica is to reject forwarded requests from now on.
@@ -58,7 +58,7 @@ pub(super) enum Mail {
 
 /// Why a request was not taken.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Refused {
+pub(super) enum MailboxError {
     /// Too many of this caller wait already.
     Full,
     /// The driver has ended, or is about to.
@@ -111,7 +111,7 @@ struct Inner {
     /// What no client asks: it goes first.
     mail: VecDeque<Mail>,
     /// The requests of each caller who has any, by their numbers, and so in order. Boxed: a map moves what it holds about.
-    requests: BTreeMap<Caller, BTreeMap<OpId, (Box<Request>, Answerer)>>,
+    requests: BTreeMap<Caller, BTreeMap<OpId, (Box<Request>, ReplySender)>>,
     /// The same callers, the one whose turn it is in front.
     turns: VecDeque<Caller>,
     /// Bytes of requests.
@@ -206,15 +206,15 @@ impl Mailbox {
         caller: Caller,
         id: OpId,
         request: Request,
-        answerer: Answerer,
-    ) -> Result<(), Refused> {
+        answerer: ReplySender,
+    ) -> Result<(), MailboxError> {
         let request = Box::new(request);
         let mut inner = self.lock();
         if inner.closed {
-            return Err(Refused::Closed);
+            return Err(MailboxError::Closed);
         }
         if !inner.shares.take(caller, weight(&request)) {
-            return Err(Refused::Full);
+            return Err(MailboxError::Full);
         }
         let requests = inner.requests.entry(caller).or_default();
         let first = requests.is_empty();
@@ -310,7 +310,7 @@ impl Mailbox {
     }
 
     /// Takes nothing any more, and gives back who waits for an answer.
-    pub(super) fn close(&self) -> Vec<Answerer> {
+    pub(super) fn close(&self) -> Vec<ReplySender> {
         self.room.close();
         let mut inner = self.lock();
         inner.closed = true;
@@ -399,7 +399,7 @@ mod tests {
         ask(&mailbox, Caller::NODE, 1, 0).unwrap();
         assert_eq!(mailbox.close().len(), 1);
         mailbox.put(link_up(1));
-        assert_eq!(ask(&mailbox, Caller::NODE, 2, 0), Err(Refused::Closed));
+        assert_eq!(ask(&mailbox, Caller::NODE, 2, 0), Err(MailboxError::Closed));
         assert_eq!(mailbox.close().len(), 0);
         assert!(mailbox.lock().is_empty());
     }
@@ -417,7 +417,7 @@ mod tests {
         assert_eq!(taken.len(), 2);
     }
 
-    fn ask(mailbox: &Mailbox, caller: Caller, id: u64, bytes: usize) -> Result<(), Refused> {
+    fn ask(mailbox: &Mailbox, caller: Caller, id: u64, bytes: usize) -> Result<(), MailboxError> {
         let (answerer, _) = oneshot::channel();
         mailbox.request(caller, OpId(id), put(bytes), answerer)
     }
@@ -464,7 +464,10 @@ mod tests {
         let mailbox = Mailbox::new(ROOM, ROOM);
         let half = ROOM / 2 - MAILBOX_EVENT_BYTES - 64;
         ask(&mailbox, Caller::NODE, 1, half).unwrap();
-        assert_eq!(ask(&mailbox, Caller::NODE, 2, half), Err(Refused::Full));
+        assert_eq!(
+            ask(&mailbox, Caller::NODE, 2, half),
+            Err(MailboxError::Full)
+        );
         assert_eq!(next(&mailbox, 1), [Some(1)]);
         ask(&mailbox, Caller::NODE, 3, half).unwrap();
     }

@@ -20,8 +20,8 @@ use hansa_consistency::key::{NodeId, ShardId};
 use hansa_consistency::port::Family;
 use hansa_consistency::request::{Reason, Refusal};
 
-use super::failure::{Failure, Trouble};
-use super::group::{Group, Say};
+use super::failure::{DiskTrouble, Failure};
+use super::group::{Group, Output};
 use super::mailbox::{Mail, Mailbox};
 use super::{GroupStats, Observer, Outbound};
 use crate::limits::{GROUPS_IN_FLIGHT_MAX, SEQUENCE_SYNC_INTERVAL};
@@ -31,7 +31,7 @@ use crate::store::{Store, StoreError, View};
 
 /// How far groups have come. Numbers only grow.
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(super) struct GroupProgress {
     /// The newest group the commit thread is done with, durable or failed.
     pub(super) committed: AtomicU64,
     /// The newest group that is durable.
@@ -50,7 +50,7 @@ pub(super) struct Progress {
     failure: Mutex<Option<Failure>>,
 }
 
-impl Progress {
+impl GroupProgress {
     /// Records a failure unless its life has failed already, and tells which one counts.
     fn fail(&self, failure: Failure, mailbox: &Mailbox) -> Failure {
         let mut slot = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
@@ -77,11 +77,11 @@ impl Progress {
 
 /// What both threads need.
 #[derive(Clone)]
-pub(super) struct Surroundings {
+pub(super) struct PipelineShared {
     pub(super) node: NodeId,
     pub(super) store: Arc<dyn Store>,
     pub(super) mailbox: Arc<Mailbox>,
-    pub(super) progress: Arc<Progress>,
+    pub(super) progress: Arc<GroupProgress>,
     pub(super) outbound: Arc<dyn Outbound>,
     pub(super) observer: Arc<dyn Observer>,
     pub(super) rules: DiskRules,
@@ -96,7 +96,7 @@ pub(super) struct Pipeline {
 impl Pipeline {
     /// Starts both threads. `newest` is the store's sequence, of which all is durable.
     pub(super) fn start(
-        around: &Surroundings,
+        around: &PipelineShared,
         sequence: SequenceFile,
         newest: u64,
     ) -> io::Result<Pipeline> {
@@ -106,7 +106,7 @@ impl Pipeline {
             .progress
             .sequence
             .store(sequence.current(), Ordering::Release);
-        let release = Release {
+        let release = ReleaseThread {
             around: around.clone(),
             file: sequence,
             newest,
@@ -144,7 +144,7 @@ impl Pipeline {
 type Committed = (Group, Option<Result<Arc<dyn View>, Refusal>>);
 
 /// The commit thread: one batch and one sync per group.
-fn commit(around: &Surroundings, groups: &Receiver<Group>, next: &SyncSender<Committed>) {
+fn commit(around: &PipelineShared, groups: &Receiver<Group>, next: &SyncSender<Committed>) {
     let progress = &around.progress;
     for mut group in groups {
         if progress.is_abandoned() {
@@ -160,7 +160,7 @@ fn commit(around: &Surroundings, groups: &Receiver<Group>, next: &SyncSender<Com
         if group.failed.is_none() {
             progress.durable.store(group.number, Ordering::Release);
         }
-        let has_tips = group.says.iter().any(|it| matches!(it, Say::Tip(_)));
+        let has_tips = group.says.iter().any(|it| matches!(it, Output::Tip(_)));
         let view = has_tips.then(|| snapshot(around));
         progress.committed.store(group.number, Ordering::Release);
         around.mailbox.poke();
@@ -170,17 +170,17 @@ fn commit(around: &Surroundings, groups: &Receiver<Group>, next: &SyncSender<Com
     }
 }
 
-fn snapshot(around: &Surroundings) -> Result<Arc<dyn View>, Refusal> {
+fn snapshot(around: &PipelineShared) -> Result<Arc<dyn View>, Refusal> {
     let failed = |it| Refusal::not_applied(Reason::StoreFailed, format!("{it}; try another node"));
     around.store.snapshot().map(Arc::from).map_err(failed)
 }
 
-fn make_durable(around: &Surroundings, group: &mut Group) -> Result<(), StoreError> {
+fn make_durable(around: &PipelineShared, group: &mut Group) -> Result<(), StoreError> {
     let begun = Instant::now();
     around.store.apply(&group.writes)?;
     if around.rules.broken(DiskMutant::TipBeforeSync) {
-        for say in group.says.extract_if(.., |it| matches!(it, Say::Tip(_))) {
-            if let Say::Tip(due) = say {
+        for say in group.says.extract_if(.., |it| matches!(it, Output::Tip(_))) {
+            if let Output::Tip(due) = say {
                 due.say(&snapshot(around));
             }
         }
@@ -206,23 +206,23 @@ fn failure(group: &Group, error: &StoreError) -> Failure {
         life: group.life,
         nothing_from: full.then_some(group.number),
         trouble: match full {
-            true => Trouble::Full,
-            false => Trouble::Failed,
+            true => DiskTrouble::Full,
+            false => DiskTrouble::Failed,
         },
         cause: error.to_string().into(),
     }
 }
 
 /// The release thread: says what was waiting.
-struct Release {
-    around: Surroundings,
+struct ReleaseThread {
+    around: PipelineShared,
     file: SequenceFile,
     /// The newest store sequence that is durable in the store.
     newest: u64,
     written_at: Instant,
 }
 
-impl Release {
+impl ReleaseThread {
     fn run(mut self, groups: &Receiver<Committed>) {
         loop {
             let due = SEQUENCE_SYNC_INTERVAL.saturating_sub(self.written_at.elapsed());
@@ -257,7 +257,7 @@ impl Release {
                     let failure = Failure {
                         life: group.life,
                         nothing_from: None,
-                        trouble: Trouble::Failed,
+                        trouble: DiskTrouble::Failed,
                         cause,
                     };
                     around.progress.fail(failure, &around.mailbox)
@@ -296,22 +296,22 @@ impl Release {
     fn say(&self, (group, view): Committed) {
         for say in group.says {
             match say {
-                Say::Send { to, envelope } if to == self.around.node => {
+                Output::Send { to, envelope } if to == self.around.node => {
                     let event = Event::Received(envelope);
                     self.around.mailbox.put(Mail::Event(event));
                 }
-                Say::Send { to, envelope } => self.around.outbound.send(to, envelope),
-                Say::Reply { open, result } => open.answer(result),
-                Say::Tip(due) => {
+                Output::Send { to, envelope } => self.around.outbound.send(to, envelope),
+                Output::Reply { open, result } => open.answer(result),
+                Output::Tip(due) => {
                     if let Some(view) = &view {
                         due.say(view);
                     }
                 }
-                Say::Flushed(done) => {
+                Output::Flushed(done) => {
                     // The task may have stopped waiting.
                     let _ = done.send(());
                 }
-                Say::Forget { from, to } => self.around.store.forget(Family::Log, from, to),
+                Output::Forget { from, to } => self.around.store.forget(Family::Log, from, to),
             }
         }
     }

@@ -184,12 +184,12 @@ impl Outbound for Said {
 }
 
 #[derive(Default)]
-struct Seen {
+struct RecordingObserver {
     groups: AtomicUsize,
     sequence_syncs: AtomicUsize,
 }
 
-impl Observer for Seen {
+impl Observer for RecordingObserver {
     fn note(&self, _note: Note) {}
 
     fn group(&self, group: &GroupStats) {
@@ -245,7 +245,7 @@ fn stored_sequence(fixture: &Fixture) -> u64 {
 
 struct Fixture {
     store: Arc<TestStore>,
-    seen: Arc<Seen>,
+    seen: Arc<RecordingObserver>,
     dir: TempDir,
     starts: Arc<AtomicU64>,
     config: Config,

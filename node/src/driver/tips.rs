@@ -17,16 +17,16 @@ use hansa_consistency::request::Refusal;
 use hansa_consistency::session::Context;
 use tokio::sync::watch;
 
-use super::wanted::Wanted;
+use super::wanted::CancellableReader;
 use crate::limits::{PAGE_BYTES_MAX, TIP_IDLE};
 use crate::store::View;
 use crate::store::overlay::{Overlay, Pending};
 
 /// What is listened to: a keyspace, at a level.
-pub(crate) type Source = (KeyspaceId, ChangeLevel);
+pub(crate) type ChangeSource = (KeyspaceId, ChangeLevel);
 
 /// The newest tip, or why there is none; `None` before the first.
-pub(crate) type Newest = Option<Result<Arc<Tip>, Refusal>>;
+pub(crate) type NewestTip = Option<Result<Arc<Tip>, Refusal>>;
 
 /// How far changes can be told, and from what.
 pub(crate) struct Tip {
@@ -79,7 +79,7 @@ impl Tip {
 
     /// The rows that end by themselves. Reads all, for as long as somebody holds `by`.
     pub(crate) fn find_ends(&self, by: Weak<()>) -> Result<Ends, ChangesError> {
-        self.with_store(|reader| Ends::find(&Wanted { reader, by }, &self.resolved))
+        self.with_store(|reader| Ends::find(&CancellableReader { reader, by }, &self.resolved))
     }
 
     fn with_store<T>(&self, read: impl FnOnce(&dyn Reader) -> T) -> T {
@@ -89,13 +89,13 @@ impl Tip {
 
 /// Resolved times on their way to a listener.
 #[derive(Debug)]
-pub(super) struct Due {
-    to: watch::Sender<Newest>,
+pub(super) struct PendingTip {
+    to: watch::Sender<NewestTip>,
     resolved: Result<Resolved, Refusal>,
     at: Duration,
 }
 
-impl Due {
+impl PendingTip {
     /// Says them, with the store as it was after their group.
     pub(super) fn say(self, view: &Result<Arc<dyn View>, Refusal>) {
         let tip = self.resolved.and_then(|resolved| {
@@ -114,8 +114,8 @@ impl Due {
 }
 
 struct Listener {
-    source: Source,
-    to: watch::Sender<Newest>,
+    source: ChangeSource,
+    to: watch::Sender<NewestTip>,
     /// The times that it was told last, and when it is told again though no entry lies between.
     told: Context,
     idle_until: Duration,
@@ -130,7 +130,7 @@ pub(super) struct Listeners {
 }
 
 impl Listeners {
-    pub(super) fn add(&mut self, source: Source, to: watch::Sender<Newest>) {
+    pub(super) fn add(&mut self, source: ChangeSource, to: watch::Sender<NewestTip>) {
         self.all.push(Listener {
             source,
             to,
@@ -149,7 +149,7 @@ impl Listeners {
     }
 
     /// What is to be said with the group that holds all steps so far.
-    pub(super) fn due(&mut self, replica: &Replica, now: Now) -> Vec<Due> {
+    pub(super) fn due(&mut self, replica: &Replica, now: Now) -> Vec<PendingTip> {
         self.all.retain(|it| !it.to.is_closed());
         let may_have_moved = std::mem::take(&mut self.may_have_moved);
         let due = |listener: &mut Listener| {
@@ -172,7 +172,7 @@ impl Listeners {
                 .unwrap_or_default();
             listener.idle_until = now.monotonic + TIP_IDLE;
             let (to, at) = (listener.to.clone(), now.monotonic);
-            Some(Due { to, resolved, at })
+            Some(PendingTip { to, resolved, at })
         };
         self.all.iter_mut().filter_map(due).collect()
     }

@@ -18,10 +18,10 @@ use hansa_consistency::request::{Applied, Level, Refusal, Reply, Request};
 use tokio::sync::watch;
 
 use super::claim::{Claim, claim};
-use super::failure::{Failure, Open, Trouble};
-use super::group::{Group, Say, carries_writes};
-use super::mailbox::{Answerer, Mail};
-use super::pipeline::{Pipeline, Surroundings};
+use super::failure::{DiskTrouble, Failure, OpenRequest};
+use super::group::{Group, Output, carries_writes};
+use super::mailbox::{Mail, ReplySender};
+use super::pipeline::{Pipeline, PipelineShared};
 use super::tips::Listeners;
 use super::{Condition, NextStart, now, stopping};
 use crate::limits::{
@@ -43,7 +43,7 @@ const DEFERRED_PATIENCE: Duration = Duration::from_millis(1);
 const PROBE_KEY: &[u8] = b"\xffprobe";
 
 /// Where the replica comes from.
-pub(super) struct Origin {
+pub(super) struct ReplicaOrigin {
     pub(super) replica: Replica,
     pub(super) config: Config,
     pub(super) opened: Opened,
@@ -57,7 +57,7 @@ pub(super) struct Turns {
     config: Config,
     opened: Opened,
     next_start: NextStart,
-    around: Surroundings,
+    around: PipelineShared,
     pipeline: Pipeline,
     status: watch::Sender<Arc<Status>>,
     condition: watch::Sender<Condition>,
@@ -68,7 +68,7 @@ pub(super) struct Turns {
     /// The group that grows.
     open: Group,
     /// Requests somebody waits for and that have no outcome yet.
-    waiting: BTreeMap<OpId, Open>,
+    waiting: BTreeMap<OpId, OpenRequest>,
     listeners: Listeners,
     /// Whether the replica was told that somebody listens.
     is_listening: bool,
@@ -81,7 +81,7 @@ pub(super) struct Turns {
     /// Set while writes are refused.
     failure: Option<Failure>,
     /// Reads that came between a failure and the replica that is opened to serve them: some milliseconds.
-    deferred: Vec<(OpId, Request, Open)>,
+    deferred: Vec<(OpId, Request, OpenRequest)>,
     wake: Option<Duration>,
     stepped_at: Duration,
     publish_at: Duration,
@@ -95,8 +95,8 @@ pub(super) struct Turns {
 
 impl Turns {
     pub(super) fn new(
-        origin: Origin,
-        around: Surroundings,
+        origin: ReplicaOrigin,
+        around: PipelineShared,
         pipeline: Pipeline,
         status: watch::Sender<Arc<Status>>,
         condition: watch::Sender<Condition>,
@@ -200,14 +200,14 @@ impl Turns {
             Mail::Flush(done) => {
                 // The status is published at the end of this turn, before the group is handed over.
                 self.publish_at = Duration::ZERO;
-                self.open.says.push(Say::Flushed(done));
+                self.open.says.push(Output::Flushed(done));
             }
             Mail::Stop => self.stopping = true,
         }
     }
 
-    fn on_request(&mut self, id: OpId, request: Request, answerer: Answerer) {
-        let open = Open {
+    fn on_request(&mut self, id: OpId, request: Request, answerer: ReplySender) {
+        let open = OpenRequest {
             answerer,
             group: self.open.number,
             read: request.command.is_read(),
@@ -387,7 +387,7 @@ impl Turns {
             let failure = Failure {
                 life: group.life,
                 nothing_from: None,
-                trouble: Trouble::Failed,
+                trouble: DiskTrouble::Failed,
                 cause: "the commit thread exited unexpectedly".into(),
             };
             group.fail(&failure, u64::MAX);
@@ -408,7 +408,9 @@ impl Turns {
             self.listeners.refuse(&failure.refusal(Applied::No));
         } else if let Some(replica) = &self.replica {
             let due = self.listeners.due(replica, now()).into_iter();
-            self.open.says.extend(due.map(|it| Say::Tip(Box::new(it))));
+            self.open
+                .says
+                .extend(due.map(|it| Output::Tip(Box::new(it))));
         }
     }
 
@@ -485,8 +487,10 @@ impl Turns {
         self.reopen_at = Duration::ZERO;
         self.retry_at = now().monotonic + DISK_FULL_RETRY;
         self.set_condition(match failure.trouble {
-            Trouble::Full => Condition::DiskFull,
-            Trouble::Short | Trouble::Failed => Condition::DiskFailed(Arc::clone(&failure.cause)),
+            DiskTrouble::Full => Condition::DiskFull,
+            DiskTrouble::Short | DiskTrouble::Failed => {
+                Condition::DiskFailed(Arc::clone(&failure.cause))
+            }
         });
         self.failure = Some(failure);
     }
@@ -498,8 +502,8 @@ impl Turns {
             life: self.open.life,
             nothing_from: Some(self.open.number),
             trouble: match error.may_pass() {
-                true => Trouble::Short,
-                false => Trouble::Failed,
+                true => DiskTrouble::Short,
+                false => DiskTrouble::Failed,
             },
             cause: error.to_string().into(),
         }
@@ -676,7 +680,7 @@ impl Turns {
         self.set_condition(Condition::DiskFailed(Arc::clone(&cause)));
         self.failure = self.failure.take().map(|failure| Failure {
             nothing_from: None,
-            trouble: Trouble::Failed,
+            trouble: DiskTrouble::Failed,
             cause,
             ..failure
         });

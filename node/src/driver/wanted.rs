@@ -8,13 +8,13 @@ use hansa_consistency::port::{Damaged, Family, Reader};
 
 /// A reader whose scans end early when nobody wants the result any more. What they gave until then is not all, but
 /// nobody is there to take it for that.
-pub(super) struct Wanted<'a> {
+pub(super) struct CancellableReader<'a> {
     pub(super) reader: &'a dyn Reader,
     /// Gone when nobody waits.
     pub(super) by: Weak<()>,
 }
 
-impl Reader for Wanted<'_> {
+impl Reader for CancellableReader<'_> {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, Damaged> {
         self.reader.get(family, key)
     }
@@ -63,7 +63,7 @@ mod tests {
     #[test]
     fn a_scan_ends_when_nobody_waits_for_it() {
         let waiting = Arc::new(());
-        let reader = Wanted {
+        let reader = CancellableReader {
             reader: &Endless,
             by: Arc::downgrade(&waiting),
         };

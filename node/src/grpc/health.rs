@@ -24,7 +24,7 @@ use tonic_health::server::HealthReporter;
 
 use crate::limits::HEALTH_INTERVAL;
 use crate::service::Edge;
-use crate::service::admin::health::Down;
+use crate::service::admin::health::NotServing;
 
 /// Keeps the health service up to date.
 pub struct Reporter {
@@ -60,7 +60,7 @@ impl Reporter {
             // Watchers are told of changes only.
             if said.as_ref() != Some(&now) {
                 self.report(now.as_deref().ok()).await;
-                if let Err(down @ Down::Silent) = now {
+                if let Err(down @ NotServing::Silent) = now {
                     tracing::error!("{down}");
                 }
                 said = Some(now);

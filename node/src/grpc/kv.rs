@@ -15,7 +15,7 @@ use super::transport_deadline;
 use crate::access::credentials_of;
 use crate::failure::Failure;
 use crate::service::Edge;
-use crate::service::request::serve::Asked;
+use crate::service::request::serve::RequestContext;
 use crate::traces::TRACEPARENT;
 
 /// The service `hansa.v1.Kv`.
@@ -35,11 +35,11 @@ macro_rules! unary {
         let shown = credentials_of(&$request);
         let (metadata, _, request) = $request.into_parts();
         let traced = metadata.get(TRACEPARENT).and_then(|it| it.to_str().ok());
-        let asked = Asked {
+        let asked = RequestContext {
             shown: &shown,
             within: transport_deadline(&metadata),
             traceparent: traced,
-            batch_room: None,
+            batch_capacity: None,
         };
         match $service.edge.serve(Ask::$call(request), asked).await {
             Ok(Reply::$call(reply)) => Ok(Response::new(reply)),

@@ -29,13 +29,13 @@ use crate::failure::{Failure, broken_stream, unreadable};
 use crate::limits::{PIPE_IN_FLIGHT_MAX, PIPE_TURN_MAX, PIPE_WAITING_MAX};
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::service::Edge;
-use crate::service::kv::BatchRoom;
+use crate::service::kv::BatchCapacity;
 use crate::service::request::closing::CloseSignal;
 use crate::service::request::parts::homes;
-use crate::service::request::serve::Asked;
+use crate::service::request::serve::RequestContext;
 use crate::settings::Names;
 
-type Open = Pin<Box<dyn Future<Output = v1::PipeReply> + Send>>;
+type PendingReply = Pin<Box<dyn Future<Output = v1::PipeReply> + Send>>;
 
 /// A request that has been neither answered nor cancelled.
 struct InFlight {
@@ -58,7 +58,7 @@ pub(super) struct Replies<S> {
     /// The client has closed its side.
     ended: bool,
     greeted: bool,
-    open: FuturesUnordered<Abortable<Open>>,
+    open: FuturesUnordered<Abortable<PendingReply>>,
     in_flight: HashMap<u64, InFlight>,
     /// The number of requests in flight that may wait for changes.
     waiting: usize,
@@ -67,7 +67,7 @@ pub(super) struct Replies<S> {
     /// Requests that were read since other tasks had their turn.
     begun: usize,
     /// Of its own: a client that reads no replies holds up its own batches only.
-    batch_room: Arc<BatchRoom>,
+    batch_capacity: Arc<BatchCapacity>,
     /// Why the stream can not go on: said when everything open is answered.
     last: Option<Status>,
     /// Done when the hello says too little. Not asked again then, since the stream has ended.
@@ -114,7 +114,7 @@ impl<S> Replies<S> {
             waiting: 0,
             held: None,
             begun: 0,
-            batch_room: Arc::default(),
+            batch_capacity: Arc::default(),
             last: None,
         }
     }
@@ -193,7 +193,7 @@ impl<S> Replies<S> {
             ));
         }
         let waits = waits(&request);
-        let reply: Open = if request.ping {
+        let reply: PendingReply = if request.ping {
             Box::pin(ready(self.hello(id)))
         } else if waits && self.waiting >= PIPE_WAITING_MAX {
             let why = format!(
@@ -213,15 +213,15 @@ impl<S> Replies<S> {
         Ok(())
     }
 
-    fn serve(&self, id: u64, body: Option<Ask>) -> Open {
-        let (edge, room) = (Arc::clone(&self.edge), Arc::clone(&self.batch_room));
+    fn serve(&self, id: u64, body: Option<Ask>) -> PendingReply {
+        let (edge, room) = (Arc::clone(&self.edge), Arc::clone(&self.batch_capacity));
         let shown = Arc::clone(&self.shown);
         Box::pin(async move {
-            let asked = Asked {
+            let asked = RequestContext {
                 shown: &shown,
                 within: None,
                 traceparent: None,
-                batch_room: Some(&room),
+                batch_capacity: Some(&room),
             };
             let served = match body {
                 Some(body) => edge.serve(body, asked).await,

@@ -19,7 +19,7 @@ use super::gateway::Gateway;
 use crate::access::Credentials;
 use crate::failure::Failure;
 use crate::limits::EVENTS_WAIT_MS;
-use crate::service::request::serve::Asked;
+use crate::service::request::serve::RequestContext;
 
 /// The header in which a browser names the last `id` that it got.
 const LAST_EVENT_ID: &str = "last-event-id";
@@ -75,7 +75,7 @@ pub(super) async fn follow(
 }
 
 async fn ask(gateway: &Gateway, shown: &Credentials, request: &Request) -> Result<Value, Failure> {
-    let asked = Asked::alone(shown, None);
+    let asked = RequestContext::alone(shown, None);
     gateway.kv("changes", request.clone().into(), asked).await
 }
 

@@ -21,7 +21,7 @@ use crate::failure::Failure;
 use crate::json::{DescriptorError, Messages};
 use crate::limits::HTTP_BODY_BYTES_MAX;
 use crate::service::Edge;
-use crate::service::request::serve::Asked;
+use crate::service::request::serve::RequestContext;
 use crate::traces::TRACEPARENT;
 
 /// A node's services and what their messages look like.
@@ -43,7 +43,7 @@ pub(super) async fn call(
         (_, Err(failure)) => Err(failure),
         ("kv", Ok(request)) => {
             let traced = headers.get(TRACEPARENT).and_then(|it| it.to_str().ok());
-            let asked = Asked::alone(&shown, traced);
+            let asked = RequestContext::alone(&shown, traced);
             gateway.kv(&call, request, asked).await
         }
         ("admin", Ok(request)) => gateway.admin(&call, request, &shown).await,
@@ -132,7 +132,7 @@ impl Gateway {
         &self,
         call: &str,
         request: Value,
-        asked: Asked<'_>,
+        asked: RequestContext<'_>,
     ) -> Result<Value, Failure> {
         let described = self.messages.message("PipeRequest");
         let bodies = described.and_then(|it| it.oneofs().next());

@@ -13,7 +13,7 @@ use super::events::pairs;
 use super::gateway::{Gateway, page};
 use crate::access::Credentials;
 use crate::failure::Failure;
-use crate::service::request::serve::Asked;
+use crate::service::request::serve::RequestContext;
 
 pub(super) async fn get(
     State(gateway): State<Arc<Gateway>>,
@@ -25,7 +25,9 @@ pub(super) async fn get(
     let shown = Credentials::of(&extensions, &headers);
     let got = async {
         let request = request(json!({"keyspace": keyspace, "key": key}), &uri)?;
-        gateway.kv("get", request, Asked::alone(&shown, None)).await
+        gateway
+            .kv("get", request, RequestContext::alone(&shown, None))
+            .await
     };
     let row = match got.await {
         Ok(row) if row["found"] == true => row,

@@ -28,9 +28,9 @@ pub(crate) struct StreamMetrics {
 }
 
 /// A call for changes, for as long as it is open.
-pub(crate) struct Follower<'a>(&'a Gauge);
+pub(crate) struct OpenStreamGuard<'a>(&'a Gauge);
 
-impl Drop for Follower<'_> {
+impl Drop for OpenStreamGuard<'_> {
     fn drop(&mut self) {
         self.0.dec();
     }
@@ -52,9 +52,9 @@ impl StreamMetrics {
         put(registry, "hansa_consumer_dead_total", &self.dead);
     }
 
-    pub(crate) fn follower(&self) -> Follower<'_> {
+    pub(crate) fn follower(&self) -> OpenStreamGuard<'_> {
         self.waiting.inc();
-        Follower(&self.waiting)
+        OpenStreamGuard(&self.waiting)
     }
 
     /// Counts a request of a stalled reader.

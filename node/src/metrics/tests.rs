@@ -145,7 +145,7 @@ fn counts_carry_their_labels() {
 fn a_disk_owes_something_while_a_link_stands() {
     let begun = Instant::now();
     let after = |s| begun + Duration::from_secs(s);
-    let mut owed = Owed {
+    let mut owed = DiskWaitTimer {
         links: BTreeSet::new(),
         since: begun,
     };

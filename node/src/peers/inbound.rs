@@ -199,24 +199,24 @@ fn may_speak_as(who: &Who, peer: NodeId) -> bool {
 ///
 /// One place for each node of the topology, and one for all others: names are what strangers chose.
 #[derive(Debug, Default)]
-struct Refusals {
-    places: Mutex<BTreeMap<Option<NodeId>, Refused>>,
+struct RejectionLog {
+    places: Mutex<BTreeMap<Option<NodeId>, RejectionCount>>,
 }
 
 #[derive(Debug)]
-struct Refused {
+struct RejectionCount {
     logged: Instant,
     /// Since then.
     unlogged: u64,
 }
 
-impl Refusals {
+impl RejectionLog {
     /// Counts a refusal at `now`. `Some` when it is to be logged: how many went before it unlogged.
     fn refused(&self, peer: Option<NodeId>, now: Instant) -> Option<u64> {
         let mut places = self.lock();
         let Some(place) = places.get_mut(&peer) else {
             let (logged, unlogged) = (now, 0);
-            places.insert(peer, Refused { logged, unlogged });
+            places.insert(peer, RejectionCount { logged, unlogged });
             return Some(0);
         };
         if now.saturating_duration_since(place.logged) < REFUSED_PEER_LOG_INTERVAL {
@@ -233,7 +233,7 @@ impl Refusals {
     }
 
     /// A panic elsewhere leaves whole counts.
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Option<NodeId>, Refused>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Option<NodeId>, RejectionCount>> {
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -242,7 +242,7 @@ impl Refusals {
 pub(crate) struct PeerService {
     edge: Arc<Edge>,
     greeting: Arc<Greeting>,
-    refusals: Refusals,
+    refusals: RejectionLog,
 }
 
 impl PeerService {
@@ -250,7 +250,7 @@ impl PeerService {
         PeerService {
             edge,
             greeting,
-            refusals: Refusals::default(),
+            refusals: RejectionLog::default(),
         }
     }
 
@@ -463,7 +463,7 @@ mod tests {
 
     #[test]
     fn a_peer_refused_again_and_again_is_logged_at_first_and_then_with_a_count() {
-        let (refusals, begun) = (Refusals::default(), Instant::now());
+        let (refusals, begun) = (RejectionLog::default(), Instant::now());
         let (one, other) = (Some(NodeId(1)), Some(NodeId(2)));
         let later = begun + REFUSED_PEER_LOG_INTERVAL;
         assert_eq!(refusals.refused(one, begun), Some(0));

@@ -57,7 +57,7 @@ fn causes(error: &dyn Error) -> String {
     }
 }
 
-fn endpoint(address: &str) -> Result<Endpoint, Broken> {
+fn endpoint(address: &str) -> Result<Endpoint, LinkError> {
     Ok(Endpoint::from_shared(format!("http://{address}"))?
         .connect_timeout(CONNECT_WITHIN)
         .tcp_nodelay(true)
@@ -70,7 +70,7 @@ fn endpoint(address: &str) -> Result<Endpoint, Broken> {
 
 /// Why a link does not stand.
 #[derive(Debug, thiserror::Error)]
-enum Broken {
+enum LinkError {
     #[error("cannot connect to the peer: {}", causes(.0))]
     Unreachable(#[from] tonic::transport::Error),
     #[error("the peer's name is not valid in a certificate: {0}")]
@@ -92,17 +92,17 @@ enum Broken {
 }
 
 /// Says on our side that the link is down, whatever ended it.
-struct Standing<'a>(&'a Link);
+struct LinkUpGuard<'a>(&'a Link);
 
-impl<'a> Standing<'a> {
-    fn begin(link: &'a Link) -> Standing<'a> {
+impl<'a> LinkUpGuard<'a> {
+    fn begin(link: &'a Link) -> LinkUpGuard<'a> {
         link.metrics.link(link.peer, true);
         link.driver.link_up(link.peer);
-        Standing(link)
+        LinkUpGuard(link)
     }
 }
 
-impl Drop for Standing<'_> {
+impl Drop for LinkUpGuard<'_> {
     fn drop(&mut self) {
         let link = self.0;
         link.outbox.close();
@@ -134,7 +134,7 @@ impl Link {
             let (mut stood, began) = (false, Instant::now());
             let broken = self.keep(address, &mut stood).await;
             // A node that was removed greets who has its name in the topology again, and hangs up: that is a refusal, too.
-            stood &= !matches!(broken, Broken::Ended) || began.elapsed() > RECONNECT_PAUSE_MAX;
+            stood &= !matches!(broken, LinkError::Ended) || began.elapsed() > RECONNECT_PAUSE_MAX;
             let why = broken.to_string();
             // A peer that is away for hours says so once.
             let said = &mut said[usize::from(by_file)];
@@ -175,7 +175,7 @@ impl Link {
     }
 
     /// One life of the link. `stood` tells whether it ever stood.
-    async fn keep(&self, address: &str, stood: &mut bool) -> Broken {
+    async fn keep(&self, address: &str, stood: &mut bool) -> LinkError {
         let mut incoming = match self.connect(address).await {
             Ok(incoming) => incoming,
             Err(broken) => {
@@ -185,7 +185,7 @@ impl Link {
             }
         };
         *stood = true;
-        let standing = Standing::begin(self);
+        let standing = LinkUpGuard::begin(self);
         tracing::info!(peer = self.peer_name(), "peer link is up");
         let broken = loop {
             match incoming.message().await {
@@ -194,7 +194,7 @@ impl Link {
                 })) => self.finish().await,
                 // A frame of a later version.
                 Ok(Some(_)) => {}
-                Ok(None) => break Broken::Ended,
+                Ok(None) => break LinkError::Ended,
                 Err(status) => break status.into(),
             }
         };
@@ -212,7 +212,7 @@ impl Link {
     }
 
     /// Dials and greets.
-    async fn connect(&self, address: &str) -> Result<Streaming<PeerFrame>, Broken> {
+    async fn connect(&self, address: &str) -> Result<Streaming<PeerFrame>, LinkError> {
         let endpoint = endpoint(address)?;
         let Some(certs) = &self.certs else {
             return self.greet(endpoint.connect().await?).await;
@@ -226,12 +226,12 @@ impl Link {
         // text would stay one. Now that it answers, that can be told.
         let incoming = self.greet(endpoint.connect().await?).await?;
         match endpoint.connect_with_connector(dialler).await {
-            Ok(_) => Err(Broken::Secured),
+            Ok(_) => Err(LinkError::Secured),
             Err(_) => Ok(incoming),
         }
     }
 
-    async fn greet(&self, channel: Channel) -> Result<Streaming<PeerFrame>, Broken> {
+    async fn greet(&self, channel: Channel) -> Result<Streaming<PeerFrame>, LinkError> {
         let number = self.outbox.open();
         if let Some(edge) = &self.edge {
             let known = peer_frame::Body::Known(edge.known());
@@ -244,16 +244,16 @@ impl Link {
             let mut incoming = client.link(self.outgoing(number)).await?.into_inner();
             match incoming.message().await?.and_then(|frame| frame.body) {
                 Some(peer_frame::Body::Hello(theirs)) => self.check(&theirs)?,
-                _ => return Err(Broken::Speechless),
+                _ => return Err(LinkError::Speechless),
             }
             self.share_channel(Some(channel));
             Ok(incoming)
         };
         let greeted = tokio::time::timeout(HELLO_WITHIN, greet).await;
-        greeted.unwrap_or(Err(Broken::Silent))
+        greeted.unwrap_or(Err(LinkError::Silent))
     }
 
-    fn check(&self, theirs: &PeerHello) -> Result<(), Broken> {
+    fn check(&self, theirs: &PeerHello) -> Result<(), LinkError> {
         let names = self.names.get();
         let checked = check_hello(&names, self.me, theirs);
         // Another node may have this one's name by now. One without data is that other one, and begins anew; one with data has left.
@@ -266,7 +266,7 @@ impl Link {
         }
         let node = checked?;
         if node != self.peer {
-            return Err(Broken::SomebodyElse(theirs.node.clone()));
+            return Err(LinkError::SomebodyElse(theirs.node.clone()));
         }
         if let Some(configuration) = has_left(self.me, theirs).or_else(|| has_left(node, theirs)) {
             // Who knows that does not dial the other one any more.

@@ -47,17 +47,17 @@ fn probes() -> socket2::TcpKeepalive {
 
 /// How many connections each listener may hold.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Room {
+pub(super) struct ConnectionLimits {
     pub(super) clients: usize,
     pub(super) peers: usize,
     pub(super) metrics: usize,
 }
 
-impl Room {
+impl ConnectionLimits {
     /// As many as `files` open files allow: half of them for clients, a quarter for peers, the rest is left to the
     /// store and the node's own links.
-    fn within(files: usize) -> Room {
-        Room {
+    fn within(files: usize) -> ConnectionLimits {
+        ConnectionLimits {
             clients: CLIENT_CONNECTIONS_MAX.min(files / 2),
             peers: PEER_CONNECTIONS_MAX.min(files / 4),
             metrics: METRICS_CONNECTIONS_MAX.min(files / 16),
@@ -65,7 +65,7 @@ impl Room {
     }
 
     /// Raises the process's limit of open files as far as it may, warns when that is little, and shares it out.
-    pub(super) fn claim() -> Room {
+    pub(super) fn claim() -> ConnectionLimits {
         let mut limit = getrlimit(Resource::Nofile);
         if limit.current != limit.maximum {
             let raised = rustix::process::Rlimit {
@@ -78,7 +78,7 @@ impl Room {
             }
         }
         let files = limit.current.map_or(usize::MAX, |files| files as usize);
-        let room = Room::within(files);
+        let room = ConnectionLimits::within(files);
         if files < FILES_WANTED {
             tracing::warn!(
                 files,
@@ -217,7 +217,11 @@ impl Entrance {
         None
     }
 
-    async fn shake(&self, stream: TcpStream, from: SocketAddr) -> io::Result<(Wire, Credentials)> {
+    async fn shake(
+        &self,
+        stream: TcpStream,
+        from: SocketAddr,
+    ) -> io::Result<(Transport, Credentials)> {
         let mut first = [0];
         stream.peek(&mut first).await?;
         if first != TLS_BEGINS {
@@ -240,7 +244,7 @@ impl Entrance {
 const TLS_BEGINS: [u8; 1] = [0x16];
 
 /// Plain text or TLS.
-type Wire = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+type Transport = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
 impl tokio_stream::Stream for Bounded {
     type Item = io::Result<Connection>;
@@ -284,13 +288,13 @@ impl Drop for Counted {
 
 /// An accepted connection.
 pub(super) struct Connection {
-    stream: Wire,
+    stream: Transport,
     shown: Credentials,
     _counted: Counted,
 }
 
 impl Connection {
-    fn new(stream: Wire, shown: Credentials, counted: Counted) -> Connection {
+    fn new(stream: Transport, shown: Credentials, counted: Counted) -> Connection {
         Connection {
             stream,
             shown,
@@ -407,14 +411,14 @@ mod tests {
 
     #[test]
     fn few_files_leave_some_for_the_store() {
-        let all = Room {
+        let all = ConnectionLimits {
             clients: CLIENT_CONNECTIONS_MAX,
             peers: PEER_CONNECTIONS_MAX,
             metrics: METRICS_CONNECTIONS_MAX,
         };
-        assert_eq!(Room::within(FILES_WANTED), all);
-        assert_eq!(Room::within(usize::MAX), all);
-        let few = Room::within(1024);
+        assert_eq!(ConnectionLimits::within(FILES_WANTED), all);
+        assert_eq!(ConnectionLimits::within(usize::MAX), all);
+        let few = ConnectionLimits::within(1024);
         assert!(few.clients + few.peers + few.metrics <= 1024 - 192);
         assert!(few.peers > 0 && few.metrics > 0);
     }
@@ -459,12 +463,12 @@ mod tests {
         };
         setrlimit(Resource::Nofile, few).unwrap();
         assert_eq!(getrlimit(Resource::Nofile), few);
-        let room = Room::claim();
+        let room = ConnectionLimits::claim();
         let after = getrlimit(Resource::Nofile);
         assert_eq!(after.current, before.maximum);
         assert_eq!(after.maximum, before.maximum);
         let files = after.current.map_or(usize::MAX, |files| files as usize);
-        assert_eq!(room, Room::within(files));
+        assert_eq!(room, ConnectionLimits::within(files));
         println!("raised from 256");
     }
 }

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-use super::connections::{Bounded, Entrance, Room};
+use super::connections::{Bounded, ConnectionLimits, Entrance};
 use super::{Listeners, ServeError, start_error};
 use crate::access::Credentials;
 use crate::certs::Certs;
@@ -49,7 +49,7 @@ pub(super) struct Rpc {
     runtime: Option<Runtime>,
     handle: Handle,
     servers: JoinSet<()>,
-    room: Room,
+    room: ConnectionLimits,
     /// `true` = accept nothing any more.
     stopping: watch::Sender<bool>,
 }
@@ -115,7 +115,7 @@ impl Rpc {
             handle: runtime.handle().clone(),
             runtime: Some(runtime),
             servers: JoinSet::new(),
-            room: Room::claim(),
+            room: ConnectionLimits::claim(),
             stopping: watch::channel(false).0,
         })
     }

@@ -19,7 +19,7 @@ use hansa_consistency::topology::Topology;
 use hansa_proto::v1;
 use tokio::sync::{Mutex, Semaphore};
 
-use self::health::Pulse;
+use self::health::DriverWatchdog;
 use self::trips::Trips;
 use super::Edge;
 use crate::access::{Asker, Who};
@@ -33,20 +33,20 @@ use crate::wire;
 
 /// The part of an [`Edge`] that serves operators.
 pub(super) struct AdminState {
-    pulse: Pulse,
+    watchdog: DriverWatchdog,
     /// Held by the digest that is being computed.
     digest_turn: Mutex<()>,
     /// Of shards read and pages merged for backups.
-    backup_room: Arc<Semaphore>,
+    backup_capacity: Arc<Semaphore>,
     trips: Trips,
 }
 
 impl AdminState {
     pub(super) fn new(driver: &DriverHandle) -> AdminState {
         AdminState {
-            pulse: Pulse::new(driver.status(), Instant::now()),
+            watchdog: DriverWatchdog::new(driver.status(), Instant::now()),
             digest_turn: Mutex::default(),
-            backup_room: Arc::new(Semaphore::new(BACKUP_CALLS_MAX)),
+            backup_capacity: Arc::new(Semaphore::new(BACKUP_CALLS_MAX)),
             trips: Trips::default(),
         }
     }

@@ -21,7 +21,7 @@ use hansa_proto::v1::update_request::Change;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use self::hot::HotKeys;
-use self::wishes::Served;
+use self::wishes::ServedRead;
 use super::Edge;
 use super::request::parts::part_for;
 use crate::defaults::DefaultLevels;
@@ -34,7 +34,7 @@ pub(super) struct KvState {
     /// The level of requests that name none.
     defaults: DefaultLevels,
     /// Of the unary batches; a `Pipe` has its own.
-    batch_room: BatchRoom,
+    batch_capacity: BatchCapacity,
     hot: HotKeys,
 }
 
@@ -42,14 +42,14 @@ impl KvState {
     pub(super) fn new(defaults: DefaultLevels) -> KvState {
         KvState {
             defaults,
-            batch_room: BatchRoom::default(),
+            batch_capacity: BatchCapacity::default(),
             hot: HotKeys::new(Instant::now()),
         }
     }
 }
 
 /// Time a transport leaves for a request.
-pub(crate) type Within = Option<Duration>;
+pub(crate) type TransportTimeout = Option<Duration>;
 
 /// What a write answers: its header, the new etag, a counter's value.
 struct Written {
@@ -64,8 +64,8 @@ impl Edge {
     }
 
     /// The capacity that unary batch reads share.
-    pub(crate) fn batch_room(&self) -> &BatchRoom {
-        &self.kv.batch_room
+    pub(crate) fn batch_capacity(&self) -> &BatchCapacity {
+        &self.kv.batch_capacity
     }
 
     pub(super) fn hot_keys(&self) -> &HotKeys {
@@ -92,7 +92,7 @@ impl Edge {
         ttl: Option<Duration>,
         options: Option<v1::RequestOptions>,
         default_level: Level,
-        within: Within,
+        within: TransportTimeout,
     ) -> Result<Written, Failure> {
         debug_assert_eq!(
             command.row().map(|row| row.shard().keyspace),
@@ -125,7 +125,7 @@ impl Edge {
     pub(crate) async fn get(
         &self,
         request: v1::GetRequest,
-        within: Within,
+        within: TransportTimeout,
     ) -> Result<v1::GetReply, Failure> {
         let target = self.target(&request.keyspace)?;
         let row = target.row(
@@ -153,7 +153,7 @@ impl Edge {
     pub(crate) async fn put(
         &self,
         request: v1::PutRequest,
-        within: Within,
+        within: TransportTimeout,
     ) -> Result<v1::PutReply, Failure> {
         let target = self.target(&request.keyspace)?;
         let row = target.row(&request.key, &request.sort, None, request.field.as_ref())?;
@@ -173,7 +173,7 @@ impl Edge {
     pub(crate) async fn delete(
         &self,
         request: v1::DeleteRequest,
-        within: Within,
+        within: TransportTimeout,
     ) -> Result<v1::DeleteReply, Failure> {
         let target = self.target(&request.keyspace)?;
         let row = target.row(&request.key, &request.sort, None, request.field.as_ref())?;
@@ -192,7 +192,7 @@ impl Edge {
     pub(crate) async fn compare_and_set(
         &self,
         request: v1::CompareAndSetRequest,
-        within: Within,
+        within: TransportTimeout,
     ) -> Result<v1::CompareAndSetReply, Failure> {
         let target = self.target(&request.keyspace)?;
         let row = target.row(&request.key, &request.sort, None, request.field.as_ref())?;
@@ -223,7 +223,7 @@ impl Edge {
     pub(crate) async fn update(
         &self,
         request: v1::UpdateRequest,
-        within: Within,
+        within: TransportTimeout,
     ) -> Result<v1::UpdateReply, Failure> {
         let target = self.target(&request.keyspace)?;
         let row =
@@ -256,7 +256,7 @@ impl Edge {
     pub(crate) async fn atomic(
         &self,
         request: v1::AtomicRequest,
-        within: Within,
+        within: TransportTimeout,
     ) -> Result<v1::AtomicReply, Failure> {
         let target = self.target(&request.keyspace)?;
         let key = target.any_row(&request.key, b"", None)?;
@@ -299,8 +299,8 @@ impl Edge {
     pub(crate) async fn batch_get(
         &self,
         request: v1::BatchGetRequest,
-        within: Within,
-        room: &BatchRoom,
+        within: TransportTimeout,
+        room: &BatchCapacity,
     ) -> Result<v1::BatchGetReply, Failure> {
         let target = self.target(&request.keyspace)?;
         let count = request.keys.len();
@@ -367,21 +367,21 @@ impl Edge {
 
 /// How many keys the batches of one Pipe, or all unary ones, read side by side. Eventual ones have a room of
 /// their own: the others may wait for regions that are far away or cut off.
-pub(crate) struct BatchRoom {
+pub(crate) struct BatchCapacity {
     pub(crate) eventual: Semaphore,
     pub(crate) others: Semaphore,
 }
 
-impl Default for BatchRoom {
-    fn default() -> BatchRoom {
-        BatchRoom {
+impl Default for BatchCapacity {
+    fn default() -> BatchCapacity {
+        BatchCapacity {
             eventual: Semaphore::new(BATCH_READS_MAX),
             others: Semaphore::new(BATCH_READS_MAX),
         }
     }
 }
 
-impl BatchRoom {
+impl BatchCapacity {
     fn of(&self, options: &Options) -> &Semaphore {
         match options.level {
             Level::Eventual if !options.is_lowered() => &self.eventual,
@@ -393,7 +393,7 @@ impl BatchRoom {
 /// The rows of a batch so far, and what they are worth together.
 #[derive(Default)]
 struct Batch {
-    sum: Option<Served>,
+    sum: Option<ServedRead>,
     rows: Vec<v1::BatchRow>,
     /// Values, bytes.
     bytes: usize,
@@ -403,7 +403,7 @@ impl Batch {
     /// Adds the next row, or the `part` of it that was asked for, unless the values are too many for one reply.
     fn add(
         &mut self,
-        served: Served,
+        served: ServedRead,
         part: &dyn Fn(Found) -> Result<Found, Failure>,
     ) -> Result<(), Failure> {
         match &mut self.sum {

@@ -14,7 +14,7 @@ use hansa_consistency::key::NodeId;
 use hansa_consistency::request::Reason;
 use hansa_proto::v1;
 
-use self::heard::Heard;
+use self::heard::PeerReports;
 use super::Edge;
 use crate::access::{Access, Asker, Need, Verb};
 use crate::audit::Audit;
@@ -26,7 +26,7 @@ use crate::residency::{Border, Statement};
 use crate::settings::{Derived, LiveNames};
 use crate::store::Engine;
 use crate::store::keyring::{KeyInfo, Keyring, Rotation};
-use crate::subjects::Remembered;
+use crate::subjects::SubjectKeyCache;
 
 /// What protects a node; by default nothing.
 #[derive(Default)]
@@ -49,8 +49,8 @@ pub(super) struct SecurityState {
     /// Where there are certificates.
     audit: Option<Audit>,
     border: Derived<Border>,
-    heard: Heard,
-    subject_keys: Remembered,
+    heard: PeerReports,
+    subject_keys: SubjectKeyCache,
 }
 
 impl SecurityState {
@@ -68,8 +68,8 @@ impl SecurityState {
             access: Access::open(names.clone(), node, dir.join("access")),
             border: Border::live(names, node, Arc::clone(metrics)),
             safeguards,
-            heard: Heard::default(),
-            subject_keys: Remembered::default(),
+            heard: PeerReports::default(),
+            subject_keys: SubjectKeyCache::default(),
         }
     }
 }
@@ -83,7 +83,7 @@ impl Edge {
         &self.security.access
     }
 
-    pub(crate) fn heard(&self) -> &Heard {
+    pub(crate) fn heard(&self) -> &PeerReports {
         &self.security.heard
     }
 

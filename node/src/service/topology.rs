@@ -22,7 +22,7 @@ use hansa_proto::v1;
 use tokio::sync::watch;
 
 use self::deciding::undecided;
-use self::joining::Joining;
+use self::joining::JoiningNodes;
 use super::Edge;
 use crate::access::Asker;
 use crate::cipher::sha256;
@@ -42,11 +42,11 @@ pub(super) struct TopologyState {
     offered: watch::Sender<Option<Arc<Configuration>>>,
     /// Knows which formats the nodes read. Weak, since it holds the store, which has to close when the node stops.
     greeting: OnceLock<Weak<Greeting>>,
-    joining: Joining,
+    joining: JoiningNodes,
 }
 
 /// A topology that is to follow another one.
-struct Next {
+struct PlannedTopology {
     names: Names,
     description: Bytes,
     given_up: BTreeSet<NodeId>,
@@ -55,17 +55,17 @@ struct Next {
 
 /// The nodes whose votes can not be counted on.
 #[derive(Default)]
-struct Unable {
+struct UnavailableVoters {
     lost: BTreeSet<NodeId>,
     evicted: BTreeSet<NodeId>,
 }
 
-impl Unable {
+impl UnavailableVoters {
     /// As a node knows them. It is none of its own peers, and may have lost data like any of them.
-    fn of(status: &replica::Status) -> Unable {
+    fn of(status: &replica::Status) -> UnavailableVoters {
         let peers = |is: fn(&&PeerStatus) -> bool| status.peers.iter().filter(is).map(|it| it.node);
         let own = (status.standing == Standing::Lost).then_some(status.node);
-        Unable {
+        UnavailableVoters {
             lost: peers(|it| it.lost).chain(own).collect(),
             evicted: peers(|it| it.evicted).collect(),
         }
@@ -77,15 +77,15 @@ fn wrong(field: &'static str) -> impl Fn(SettingsError) -> Failure {
 }
 
 /// What a request makes of the topology that runs.
-fn next_of(
+fn plan_topology(
     names: &Names,
     fleet: &Fleet,
     request: &v1::ApplyTopologyRequest,
-    unable: &Unable,
+    unable: &UnavailableVoters,
     now_ms: u64,
     mut reuse: Reuse,
-) -> Result<Next, Failure> {
-    let wanted = wanted_by(names, fleet, request)?;
+) -> Result<PlannedTopology, Failure> {
+    let wanted = requested_topology(names, fleet, request)?;
     let number = |name: &String| {
         names.node(name).ok_or_else(|| {
             Failure::invalid(
@@ -128,7 +128,7 @@ fn next_of(
             .collect(),
         configuration_version: names.version(),
     };
-    Ok(Next {
+    Ok(PlannedTopology {
         description: next.description().map_err(wrong("file"))?.into(),
         names: next,
         given_up,
@@ -146,7 +146,7 @@ fn may_move(
     names: &Names,
     next: &Names,
     given_up: &BTreeSet<NodeId>,
-    unable: &Unable,
+    unable: &UnavailableVoters,
 ) -> Result<(), Failure> {
     let (moves, both) = (
         names.moves().cloned().unwrap_or_default(),
@@ -185,7 +185,7 @@ fn may_move(
 }
 
 /// The topology that a request asks for, if it may be made now.
-fn wanted_by(
+fn requested_topology(
     names: &Names,
     fleet: &Fleet,
     request: &v1::ApplyTopologyRequest,
@@ -262,7 +262,7 @@ impl Edge {
             .get_or_init(|| Arc::downgrade(greeting));
     }
 
-    pub(super) fn joining(&self) -> &Joining {
+    pub(super) fn joining(&self) -> &JoiningNodes {
         &self.topology.joining
     }
 
@@ -302,12 +302,16 @@ impl Edge {
     }
 
     /// Runs every check of a change. Planning and applying share this function, so a plan fails whenever the change would be rejected.
-    fn validate(&self, names: &Names, request: &v1::ApplyTopologyRequest) -> Result<Next, Failure> {
-        let next = next_of(
+    fn validate(
+        &self,
+        names: &Names,
+        request: &v1::ApplyTopologyRequest,
+    ) -> Result<PlannedTopology, Failure> {
+        let next = plan_topology(
             names,
             &self.fleet(names, &request.leave),
             request,
-            &Unable::of(&self.driver.status()),
+            &UnavailableVoters::of(&self.driver.status()),
             self.driver.now().wall_ms,
             self.reuse(names),
         )?;
@@ -376,7 +380,7 @@ impl Edge {
         let max_rate = NonZeroU64::new(request.max_rate);
         loop {
             let (known, before) = (turn.newest(), self.names());
-            let Next {
+            let PlannedTopology {
                 names: next,
                 description,
                 given_up,
@@ -504,11 +508,11 @@ mod tests {
             set: vec![format!("keyspaces.{name}=none")],
             ..v1::ApplyTopologyRequest::default()
         };
-        let dropped = next_of(
+        let dropped = plan_topology(
             &file.names().unwrap(),
             &Fleet::default(),
             &drop,
-            &Unable::default(),
+            &UnavailableVoters::default(),
             7,
             Reuse::default(),
         )
@@ -516,11 +520,11 @@ mod tests {
         .names;
         let due_ms = 7 + DROPPED_KEPT_FOR.as_millis() as u64;
         assert_eq!(purge_due(&dropped, due_ms - 1), None);
-        let purged = next_of(
+        let purged = plan_topology(
             &dropped,
             &Fleet::default(),
             &purge_due(&dropped, due_ms).unwrap(),
-            &Unable::default(),
+            &UnavailableVoters::default(),
             due_ms,
             Reuse::default(),
         )

@@ -33,13 +33,13 @@ pub(crate) struct Keyring {
     /// How many the topology has.
     keyspaces: AtomicU16,
     /// Held while the file is written, which no record waits for.
-    kept: Mutex<Kept>,
-    ready: RwLock<Ready>,
+    kept: Mutex<KeyringState>,
+    ready: RwLock<LoadedKeys>,
     /// What the nonces of this start begin with, and what is counted behind that: random bytes cost more than the encryption.
     nonce: (u32, AtomicU64),
 }
 
-struct Kept {
+struct KeyringState {
     key: FileKey,
     listed: Listed,
     /// Of this start.
@@ -48,7 +48,7 @@ struct Kept {
 
 /// The keys as records need them.
 #[derive(Default)]
-pub(super) struct Ready {
+pub(super) struct LoadedKeys {
     /// By id, with whether a record was read under it.
     all: BTreeMap<u32, (Cipher, AtomicBool)>,
     /// The id under which each keyspace is written; empty while records are written plain.
@@ -85,11 +85,11 @@ pub(crate) struct KeyInfo {
     pub(crate) is_current: bool,
 }
 
-impl Ready {
-    fn of(listed: &Listed) -> Ready {
+impl LoadedKeys {
+    fn of(listed: &Listed) -> LoadedKeys {
         let cipher = |key: &DataKey| (key.id, (Cipher::new(&key.secret), AtomicBool::new(false)));
         let used = listed.keys.iter().filter(|_| !listed.plain);
-        Ready {
+        LoadedKeys {
             all: listed.keys.iter().map(cipher).collect(),
             oldest: listed.keys.first().map(|it| it.made_at),
             current: used.map(|key| (key.keyspace, key.id)).collect(),
@@ -144,8 +144,8 @@ impl Keyring {
             path,
             provider: provider.clone(),
             keyspaces: AtomicU16::new(keyspaces as u16),
-            ready: RwLock::new(Ready::of(&listed)),
-            kept: Mutex::new(Kept {
+            ready: RwLock::new(LoadedKeys::of(&listed)),
+            kept: Mutex::new(KeyringState {
                 key,
                 listed,
                 rotations: 0,
@@ -264,7 +264,7 @@ impl Keyring {
         }
     }
 
-    pub(super) fn ready(&self) -> RwLockReadGuard<'_, Ready> {
+    pub(super) fn ready(&self) -> RwLockReadGuard<'_, LoadedKeys> {
         // It is only ever replaced as a whole.
         self.ready.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -282,9 +282,14 @@ impl Keyring {
     }
 
     /// Makes the next list durable, perhaps under another key, and then uses it.
-    fn take(&self, kept: &mut Kept, next: Listed, key: Option<FileKey>) -> Result<(), StoreError> {
+    fn take(
+        &self,
+        kept: &mut KeyringState,
+        next: Listed,
+        key: Option<FileKey>,
+    ) -> Result<(), StoreError> {
         key.as_ref().unwrap_or(&kept.key).write(&self.path, &next)?;
-        let ready = Ready::of(&next);
+        let ready = LoadedKeys::of(&next);
         *self.ready.write().unwrap_or_else(PoisonError::into_inner) = ready;
         kept.listed = next;
         if let Some(key) = key {
@@ -293,7 +298,7 @@ impl Keyring {
         Ok(())
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn kept(&self) -> MutexGuard<'_, KeyringState> {
         // A panic elsewhere leaves what the file says.
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }

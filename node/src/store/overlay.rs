@@ -17,8 +17,8 @@ use super::warm::Warm;
 use super::{StoreError, View};
 
 /// The newest pending write to a key, and its group. Older ones count no more: none is read before this is durable.
-type Newest = (u64, Option<Bytes>);
-type Rows = BTreeMap<Bytes, Newest>;
+type PendingWrite = (u64, Option<Bytes>);
+type Rows = BTreeMap<Bytes, PendingWrite>;
 
 /// The batches handed to the store but not yet durable, by group, oldest first.
 ///
@@ -114,7 +114,7 @@ impl<'a> Overlay<'a> {
     }
 
     /// The pending write to a key that counts, noted as touched.
-    fn newest<'v>(&self, (group, value): &'v Newest) -> Option<&'v Bytes> {
+    fn newest<'v>(&self, (group, value): &'v PendingWrite) -> Option<&'v Bytes> {
         self.touched.set(self.touched.get().max(Some(*group)));
         value.as_ref()
     }
@@ -133,13 +133,13 @@ impl<'a> Overlay<'a> {
 }
 
 /// The pending rows of a scan that were not visited yet.
-type Rest<'a> = Peekable<Range<'a, Bytes, Newest>>;
+type RemainingRows<'a> = Peekable<Range<'a, Bytes, PendingWrite>>;
 
 impl Overlay<'_> {
     /// Visits the pending rows of `rest` below `end`, all when `None`.
     fn visit_below(
         &self,
-        rest: &mut Rest<'_>,
+        rest: &mut RemainingRows<'_>,
         end: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
     ) -> ControlFlow<()> {

@@ -50,10 +50,10 @@ const CHUNKED: u8 = 1;
 const REOPEN_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// An open `sled` database.
-pub(super) struct SledStore(Arc<Shared>);
+pub(super) struct SledStore(Arc<SledState>);
 
 /// What the store shares with its snapshots.
-struct Shared {
+struct SledState {
     /// `Some` until dropped.
     db: Option<Db>,
     /// Held for reading while a value is put together from its chunks, for writing while a batch goes in.
@@ -69,7 +69,7 @@ impl SledStore {
         remove_unfinished(path).map_err(StoreError::io("removing incomplete database files"))?;
         let db = guarded(Engine::Sled, || open_db(path, options))?;
         let file = File::open(path.join("db")).map_err(StoreError::io("opening the database"))?;
-        Ok(SledStore(Arc::new(Shared {
+        Ok(SledStore(Arc::new(SledState {
             db: Some(db),
             snapshots: RwLock::default(),
             file,
@@ -166,7 +166,7 @@ fn chunk_count(family: Family, item: &[u8]) -> Result<u32, StoreError> {
     }
 }
 
-impl Shared {
+impl SledState {
     /// The engine. It is there until `drop`, and nothing calls after that.
     fn db(&self) -> Result<&Db, StoreError> {
         self.db.as_ref().ok_or_else(|| StoreError::Broken {
@@ -254,7 +254,7 @@ impl Shared {
     }
 }
 
-impl Drop for Shared {
+impl Drop for SledState {
     fn drop(&mut self) {
         // The engine writes and syncs when it is dropped, and panics when that fails. What must be durable
         // was synced before, so there is nobody left to tell.

@@ -17,7 +17,7 @@ use crate::mutant::{DiskMutant, DiskRules};
 
 /// A page, and what it is worth.
 #[derive(Debug)]
-pub(crate) struct Served {
+pub(crate) struct ServedPage {
     pub(crate) page: Page,
     pub(crate) staleness: Option<Duration>,
     /// The nodes that hold up level stable.
@@ -36,7 +36,7 @@ pub(crate) fn kind_to_wire(kind: Kind) -> i32 {
     named.map_or(0, |it| it.1.into())
 }
 
-impl Served {
+impl ServedPage {
     pub(crate) fn into_wire(self) -> v1::PeerPage {
         let change = |it: RowChange| v1::PeerChange {
             kind: kind_to_wire(it.kind),
@@ -71,7 +71,7 @@ impl Served {
     }
 
     /// Decodes the reply to a request whose cursor had the rebalancing stage `requested_stage`.
-    pub(crate) fn from_wire(page: v1::PeerPage, requested_stage: u64) -> Read<Served> {
+    pub(crate) fn from_wire(page: v1::PeerPage, requested_stage: u64) -> Read<ServedPage> {
         // Version 0.1.0 does not send the stage. Its page has reached the requested stage unless the cursor moved back.
         let inferred_stage = if page.again { 0 } else { requested_stage };
         let mut times: Context = stored(&page.times, "times")?;
@@ -97,7 +97,7 @@ impl Served {
             let (from, to) = (Hlc(it.from), Hlc(it.to));
             Ok((region(it.region)?, Gap { from, to }))
         };
-        Ok(Served {
+        Ok(ServedPage {
             page: Page {
                 changes: page.changes.into_iter().map(change).collect::<Read<_>>()?,
                 cursor: Cursor {
@@ -170,7 +170,7 @@ mod tests {
     }
 
     fn to_wire(page: Page) -> v1::PeerPage {
-        let served = Served {
+        let served = ServedPage {
             page,
             staleness: None,
             waits_for: vec![NodeId(3)],
@@ -183,7 +183,7 @@ mod tests {
         let mut random = StdRng::seed_from_u64(1);
         for _ in 0..256 {
             let sent = page(&mut random);
-            let received = Served::from_wire(to_wire(sent.clone()), 9).unwrap();
+            let received = ServedPage::from_wire(to_wire(sent.clone()), 9).unwrap();
             assert_eq!(received.page, sent);
             assert_eq!(received.waits_for, [NodeId(3)]);
         }
@@ -194,7 +194,7 @@ mod tests {
         holds_unless(DiskMutant::StageDropped, || {
             let mut sent = page(&mut StdRng::seed_from_u64(1));
             sent.cursor.times.set_stage(3);
-            let received = Served::from_wire(to_wire(sent), 9).unwrap();
+            let received = ServedPage::from_wire(to_wire(sent), 9).unwrap();
             received.page.cursor.times.stage() == 3
         });
     }
@@ -207,7 +207,7 @@ mod tests {
                 again,
                 ..to_wire(page(&mut StdRng::seed_from_u64(1)))
             };
-            let received = Served::from_wire(released, 9).unwrap();
+            let received = ServedPage::from_wire(released, 9).unwrap();
             assert_eq!(received.page.cursor.times.stage(), expected);
         }
     }

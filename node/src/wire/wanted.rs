@@ -27,7 +27,7 @@ impl Wish {
 }
 
 /// See `Options`.
-pub(super) struct Wanted {
+pub(super) struct RequestedConsistency {
     pub(super) level: Level,
     pub(super) max_staleness: Option<Duration>,
     pub(super) wishes: Vec<Wish>,
@@ -37,7 +37,7 @@ pub(super) struct Wanted {
 pub(super) fn wanted(
     options: &v1::RequestOptions,
     default_level: Level,
-) -> Result<Wanted, Failure> {
+) -> Result<RequestedConsistency, Failure> {
     let field = "options.wishes";
     let sla = options.level == i32::from(v1::Level::Sla);
     if !sla && !options.wishes.is_empty() {
@@ -55,7 +55,7 @@ pub(super) fn wanted(
             level,
             staleness,
         )?;
-        return Ok(Wanted {
+        return Ok(RequestedConsistency {
             level: level.unwrap_or(default_level),
             max_staleness,
             wishes: Vec::new(),
@@ -81,7 +81,7 @@ pub(super) fn wanted(
                        one in the list";
         return Err(Failure::invalid(field, message));
     }
-    Ok(Wanted {
+    Ok(RequestedConsistency {
         // What the request is counted among until it is known which wish is granted.
         level: Level::Eventual,
         max_staleness: None,

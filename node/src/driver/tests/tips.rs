@@ -13,7 +13,7 @@ pub(super) fn with_history() -> Config {
 }
 
 /// How many changes the newest tip has.
-fn told(tips: &watch::Receiver<Newest>) -> usize {
+fn told(tips: &watch::Receiver<NewestTip>) -> usize {
     let Some(Ok(tip)) = tips.borrow().clone() else {
         return 0;
     };

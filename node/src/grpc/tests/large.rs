@@ -131,11 +131,11 @@ async fn batches_hold_a_bounded_number_of_values_and_wait_within_their_deadline(
     };
     let waiting = node
         .edge
-        .batch_room()
+        .batch_capacity()
         .others
         .acquire_many(BATCH_READS_MAX as u32);
     let _waiting = waiting.await.unwrap();
-    let room = &node.edge.batch_room().eventual;
+    let room = &node.edge.batch_capacity().eventual;
     let taken = room.acquire_many(BATCH_READS_MAX as u32 - 1).await.unwrap();
     let status = node.kv().await.batch_get(batch(2)).await.unwrap_err();
     let expected = (

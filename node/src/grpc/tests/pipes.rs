@@ -170,7 +170,11 @@ async fn an_open_request_is_small_and_a_full_pipe_takes_turns() {
     use futures_util::{FutureExt as _, StreamExt as _, stream};
     let (node, shown) = (run(ALONE).await, anybody());
     let read = || Ask::Get(get("profiles", b"ada"));
-    let bytes = size_of_val(&node.edge.serve(read(), serve::Asked::alone(&shown, None)));
+    let bytes = size_of_val(
+        &node
+            .edge
+            .serve(read(), serve::RequestContext::alone(&shown, None)),
+    );
     assert!(
         bytes <= 8 << 10,
         "{bytes} bytes are copied for each request"

@@ -3,7 +3,7 @@
 use hansa_proto::v1::pipe_request::Body;
 
 use super::*;
-use crate::service::request::serve::Asked;
+use crate::service::request::serve::RequestContext;
 use crate::traces::tests::{attribute, collector, spans, traceparent};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -26,11 +26,11 @@ async fn the_context_comes_in_a_header_in_the_options_or_beside_the_body() {
         ..RequestOptions::default()
     });
     let shown = anybody();
-    let asked = Asked::alone(&shown, None);
+    let asked = RequestContext::alone(&shown, None);
     node.edge.serve(Body::Get(named), asked).await.unwrap();
     let unknown = Body::Get(get("mars", b"key"));
     let beside = traceparent("01");
-    let asked = Asked::alone(&shown, Some(&beside));
+    let asked = RequestContext::alone(&shown, Some(&beside));
     node.edge.serve(unknown, asked).await.unwrap_err();
 
     node.edge.finish_traces().await;

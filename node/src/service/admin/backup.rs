@@ -44,16 +44,16 @@ use crate::wire::{self, Target};
 pub(crate) type Pages = ReceiverStream<Result<v1::ShardPage, Status>>;
 
 /// Rows that are put into a page.
-struct Page {
+struct BackupPageBuilder {
     out: Encoder,
     rows: usize,
 }
 
-impl Page {
-    fn of(cluster: ClusterId) -> Page {
+impl BackupPageBuilder {
+    fn of(cluster: ClusterId) -> BackupPageBuilder {
         let mut out = Encoder::record();
         out.number(cluster.0);
-        Page { out, rows: 0 }
+        BackupPageBuilder { out, rows: 0 }
     }
 
     fn is_full(&self) -> bool {
@@ -123,10 +123,12 @@ pub fn joined(pages: &[v1::ShardPage]) -> Result<Vec<v1::ShardPage>, DecodeError
             known.or_insert_with(|| state.clone()).merge(&state);
         }
     }
-    let (mut full, mut page) = (Vec::new(), Page::of(cluster));
+    let (mut full, mut page) = (Vec::new(), BackupPageBuilder::of(cluster));
     for ((partition, sort, element), state) in rows {
         if page.is_full() {
-            full.push(std::mem::replace(&mut page, Page::of(cluster)).finish(None, false));
+            full.push(
+                std::mem::replace(&mut page, BackupPageBuilder::of(cluster)).finish(None, false),
+            );
         }
         page.put(
             &RowParts {
@@ -263,7 +265,9 @@ impl Edge {
                 "this node does not have a replica of the shard; send the request to another node";
             return Err(refused(Refusal::not_applied(Reason::NotHere, message)));
         }
-        let room = Arc::clone(&self.admin.backup_room).acquire_owned().await;
+        let room = Arc::clone(&self.admin.backup_capacity)
+            .acquire_owned()
+            .await;
         let staleness = self.staleness_of(shard).await?;
         let view = self.driver.view().await.map_err(refused)?;
         let (pages, taken) = mpsc::channel(1);
@@ -341,7 +345,7 @@ impl Edge {
         let most = Duration::from_millis(DEADLINE_MAX_MS);
         let within = within.map_or(Duration::from_millis(DEADLINE_DEFAULT_MS), wire::in_time);
         let deadline = self.driver.now().monotonic + within.min(most);
-        let _room = self.admin.backup_room.acquire().await;
+        let _room = self.admin.backup_capacity.acquire().await;
         let merge = |(row, state)| self.merge_row(policy, deadline, row, cluster, state);
         let mut merging: FuturesUnordered<_> = rows.into_iter().map(merge).collect();
         // One row that can not come in keeps no other one out.
@@ -407,13 +411,13 @@ fn read_pages(
     staleness: Option<Duration>,
     each: &mut dyn FnMut(v1::ShardPage) -> ControlFlow<()>,
 ) -> Result<(), StoreError> {
-    let (mut page, mut staleness) = (Page::of(cluster), staleness);
+    let (mut page, mut staleness) = (BackupPageBuilder::of(cluster), staleness);
     let (mut taken, mut added) = (ControlFlow::Continue(()), Ok(()));
     let end = shard.end();
     let to = end.as_ref().map(|end| &end[..]);
     view.scan(Family::Data, &shard.prefix(), to, &mut |key, record| {
         if page.is_full() {
-            let full = std::mem::replace(&mut page, Page::of(cluster));
+            let full = std::mem::replace(&mut page, BackupPageBuilder::of(cluster));
             taken = each(full.finish(staleness.take(), false));
             taken?;
         }
@@ -483,7 +487,7 @@ fn undecided(
     let (Some(state), Some(parts), false) = (&value.state, row.parts(), is_shown) else {
         return Ok(None);
     };
-    let mut page = Page::of(cluster);
+    let mut page = BackupPageBuilder::of(cluster);
     page.put(&parts, state);
     let Ballot { n, origin } = ballot;
     let (node, incarnation) = (

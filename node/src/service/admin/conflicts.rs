@@ -23,7 +23,7 @@ use crate::store::{StoreError, View};
 use crate::wire;
 
 /// What is asked for, as the store names it.
-struct Wanted {
+struct ConflictQuery {
     asker: Asker,
     keyspace: Option<KeyspaceId>,
     since: Hlc,
@@ -49,7 +49,7 @@ impl Edge {
                 Some(known.ok_or_else(Failure::unknown_keyspace)?.0)
             }
         };
-        let wanted = Wanted {
+        let wanted = ConflictQuery {
             asker: asker.clone(),
             keyspace,
             since: Hlc::from_ms(request.since_ms.min(u64::MAX >> 16)),
@@ -110,7 +110,7 @@ impl Edge {
     fn conflict_page(
         &self,
         view: &dyn View,
-        wanted: &Wanted,
+        wanted: &ConflictQuery,
     ) -> Result<v1::ConflictsReply, StoreError> {
         let mut page = v1::ConflictsReply::default();
         let (mut bytes, mut last) = (0, wanted.after);
@@ -137,7 +137,7 @@ impl Edge {
     }
 
     /// A conflict as it is told, if it is wanted and may be shown.
-    fn shown(&self, conflict: &Conflict, wanted: &Wanted) -> Option<v1::Conflict> {
+    fn shown(&self, conflict: &Conflict, wanted: &ConflictQuery) -> Option<v1::Conflict> {
         let names = self.names();
         let (row, id) = (&conflict.row, conflict.id());
         let keyspace = row.shard().keyspace;

@@ -39,14 +39,14 @@ fn is_leaving(status: &Status) -> bool {
 /// Notices when the driver falls silent: when its thread hangs, or when it has no replica any more. Then not even
 /// a read is answered, and the last status it published says nothing.
 #[derive(Debug)]
-pub(crate) struct Pulse {
+pub(crate) struct DriverWatchdog {
     last: Mutex<(Arc<Status>, Instant)>,
 }
 
-impl Pulse {
+impl DriverWatchdog {
     /// Heard of at `now`.
-    pub(super) fn new(status: Arc<Status>, now: Instant) -> Pulse {
-        Pulse {
+    pub(super) fn new(status: Arc<Status>, now: Instant) -> DriverWatchdog {
+        DriverWatchdog {
             last: Mutex::new((status, now)),
         }
     }
@@ -64,7 +64,7 @@ impl Pulse {
 
 /// Why a node serves nothing at all.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum Down {
+pub(crate) enum NotServing {
     #[error("stopping: the node is shutting down and does not serve requests")]
     Stopping,
     #[error("drained: clients should use other nodes")]
@@ -90,28 +90,28 @@ pub(crate) enum Down {
 
 impl Edge {
     /// The levels that can be served now, lowest first: at least one, unless the node still fetches what it lost.
-    pub(crate) fn levels(&self) -> Result<Vec<Level>, Down> {
+    pub(crate) fn levels(&self) -> Result<Vec<Level>, NotServing> {
         let status = self.driver.status();
         if self.is_stopping() {
-            return Err(Down::Stopping);
+            return Err(NotServing::Stopping);
         }
-        if self.admin.pulse.is_silent(&status, Instant::now()) {
-            return Err(Down::Silent);
+        if self.admin.watchdog.is_silent(&status, Instant::now()) {
+            return Err(NotServing::Silent);
         }
         if self.is_drained() {
-            return Err(Down::Drained);
+            return Err(NotServing::Drained);
         }
         if self.is_joining() {
-            return Err(Down::Joining);
+            return Err(NotServing::Joining);
         }
         if status.moves.is_removed {
-            return Err(Down::Removed);
+            return Err(NotServing::Removed);
         }
         if is_leaving(&status) {
-            return Err(Down::Leaving);
+            return Err(NotServing::Leaving);
         }
         if self.is_witness(&self.names()) {
-            return Err(Down::Witness);
+            return Err(NotServing::Witness);
         }
         let (disk, answers) = (self.driver.condition(), self.disk_answers());
         Ok(levels(&status, &disk, answers))
@@ -147,7 +147,7 @@ impl metrics::Health for Edge {
     fn check(&self) -> Result<String, String> {
         let levels = match self.levels() {
             // It is well: whoever restarts what is ill must leave it alone.
-            Err(down @ (Down::Drained | Down::Witness | Down::Leaving)) => {
+            Err(down @ (NotServing::Drained | NotServing::Witness | NotServing::Leaving)) => {
                 return Ok(down.to_string());
             }
             levels => levels.map_err(|down| down.to_string())?,
@@ -259,7 +259,7 @@ mod tests {
         let (begun, first) = (Instant::now(), Arc::new(status(Standing::Voting)));
         let after = |ms| begun + Duration::from_millis(ms);
         let long = STATUS_SILENT_MAX.as_millis() as u64 + 1;
-        let pulse = Pulse::new(Arc::clone(&first), begun);
+        let pulse = DriverWatchdog::new(Arc::clone(&first), begun);
         assert!(!pulse.is_silent(&first, after(long - 1)));
         assert!(pulse.is_silent(&first, after(long)));
         let second = Arc::new(status(Standing::Voting));

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use hansa_consistency::limits::SCAN_ROWS_MAX;
 use hansa_proto::v1;
 
-use super::Within;
+use super::TransportTimeout;
 use crate::access::{Asker, Need, Verb};
 use crate::failure::Failure;
 use crate::limits::OVERLAP_STEP;
@@ -30,7 +30,7 @@ impl Edge {
         &self,
         asker: &Asker,
         request: v1::OverlapRequest,
-        within: Within,
+        within: TransportTimeout,
     ) -> Result<v1::OverlapReply, Failure> {
         let (names, whole) = (self.names(), self.target(&request.keyspace)?.id);
         let deadline_ms = request.options.as_ref().map_or(0, |it| it.deadline_ms);

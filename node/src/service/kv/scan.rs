@@ -21,7 +21,7 @@ use crate::wire::{self, Options, Target};
 
 /// What is scanned: ranges of storage keys, one after the other, each within one shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Extent {
+enum ScanRanges {
     /// The rows of one key.
     Key { from: Bytes, to: Bytes },
     /// In all shards the keys with this beginning.
@@ -32,12 +32,12 @@ enum Extent {
     },
 }
 
-impl Extent {
+impl ScanRanges {
     /// The range of this number; `None` behind the last.
     fn range(&self, index: u16) -> Option<(Bytes, Bytes)> {
         match self {
-            Extent::Key { from, to } => (index == 0).then(|| (from.clone(), to.clone())),
-            Extent::Keyspace { id, shards, prefix } => {
+            ScanRanges::Key { from, to } => (index == 0).then(|| (from.clone(), to.clone())),
+            ScanRanges::Keyspace { id, shards, prefix } => {
                 let shard = ShardId {
                     keyspace: *id,
                     index,
@@ -53,10 +53,10 @@ impl Extent {
     }
 
     /// How much lies before this place, in thousandths.
-    fn permille_before(&self, at: Option<&Position>) -> u32 {
+    fn permille_before(&self, at: Option<&ScanPosition>) -> u32 {
         let all = match self {
-            Extent::Key { .. } => 1,
-            Extent::Keyspace { shards, .. } => u32::from(*shards),
+            ScanRanges::Key { .. } => 1,
+            ScanRanges::Keyspace { shards, .. } => u32::from(*shards),
         };
         at.map_or(1000, |at| u32::from(at.index) * 1000 / all.max(1))
     }
@@ -68,21 +68,21 @@ impl Extent {
             name.put_slice(&from);
             name.put_slice(&to);
         }
-        name.put_u8(u8::from(matches!(self, Extent::Keyspace { .. })));
+        name.put_u8(u8::from(matches!(self, ScanRanges::Keyspace { .. })));
         xxhash_rust::xxh3::xxh3_64(&name)
     }
 }
 
 /// Where a scan goes on: at a storage key of a range.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Position {
+struct ScanPosition {
     index: u16,
     from: Bytes,
 }
 
 const TOKEN_VERSION: u8 = 1;
 
-impl Position {
+impl ScanPosition {
     /// As clients carry it: version | range u16 | storage key | check u32.
     fn token(&self, seed: u64) -> Bytes {
         let mut out = BytesMut::with_capacity(7 + self.from.len());
@@ -95,7 +95,7 @@ impl Position {
     }
 
     /// Takes a token back; it must lie inside the extent.
-    fn from_token(token: &Bytes, extent: &Extent) -> Result<Position, Failure> {
+    fn from_token(token: &Bytes, extent: &ScanRanges) -> Result<ScanPosition, Failure> {
         let parse = || {
             if token.len() > PAGE_TOKEN_BYTES_MAX {
                 return None;
@@ -109,14 +109,14 @@ impl Position {
             let from = token.slice(3..body.len());
             let (start, end) = extent.range(index)?;
             let inside = start <= from && from < end;
-            (check == fits.to_be_bytes() && inside).then_some(Position { index, from })
+            (check == fits.to_be_bytes() && inside).then_some(ScanPosition { index, from })
         };
         parse().ok_or_else(Failure::page_token)
     }
 }
 
 /// Rows in order, what they are worth, and where to go on.
-struct Page {
+struct ScanPage {
     rows: Vec<ScannedRow>,
     header: v1::ReplyHeader,
     next: Bytes,
@@ -204,19 +204,19 @@ impl Edge {
     async fn page(
         &self,
         keyspace: KeyspaceId,
-        extent: &Extent,
+        extent: &ScanRanges,
         limit: usize,
         token: &Bytes,
         options: &Options,
-    ) -> Result<Page, Failure> {
+    ) -> Result<ScanPage, Failure> {
         let mut at = match token.is_empty() {
             true => start_of(extent, 0),
-            false => Some(Position::from_token(token, extent)?),
+            false => Some(ScanPosition::from_token(token, extent)?),
         };
         let (mut sum, mut rows, mut bytes): (Option<Reply>, Vec<ScannedRow>, usize) =
             (None, Vec::new(), 0);
         let mut ranges = 0;
-        while let Some(Position { index, from }) =
+        while let Some(ScanPosition { index, from }) =
             at.take_if(|_| ranges < PAGE_SHARDS_MAX && rows.len() < limit && bytes < PAGE_BYTES_MAX)
         {
             ranges += 1;
@@ -242,18 +242,18 @@ impl Edge {
             bytes += more.iter().map(size).sum::<usize>();
             rows.extend(more);
             at = match next {
-                Some(from) => Some(Position { index, from }),
+                Some(from) => Some(ScanPosition { index, from }),
                 None => start_of(extent, index + 1),
             };
             // Rows of one key are all of one step: of what was written at once none is missing between them.
-            if matches!(extent, Extent::Key { .. }) {
+            if matches!(extent, ScanRanges::Key { .. }) {
                 break;
             }
         }
         let sum =
             sum.ok_or_else(|| Failure::internal("internal error: a scan covered no key range"))?;
         let level = wire::reached(sum.level, options.max_staleness);
-        Ok(Page {
+        Ok(ScanPage {
             rows,
             header: self.header_at(level, &sum),
             read_permille: extent.permille_before(at.as_ref()),
@@ -265,7 +265,7 @@ impl Edge {
 fn scan_reply(
     target: Target,
     request: &v1::ScanRequest,
-    page: Page,
+    page: ScanPage,
 ) -> Result<v1::ScanReply, Failure> {
     let map = target.policy.value_type == ValueType::Map;
     let (prefix, whole) = (&request.sort_prefix[..], request.whole_sort);
@@ -285,9 +285,9 @@ fn scan_reply(
     })
 }
 
-fn start_of(extent: &Extent, index: u16) -> Option<Position> {
+fn start_of(extent: &ScanRanges, index: u16) -> Option<ScanPosition> {
     let (from, _) = extent.range(index)?;
-    Some(Position { index, from })
+    Some(ScanPosition { index, from })
 }
 
 /// Adds a reply to the sum. Ranges are asked one after the other, so round trips add up.
@@ -306,7 +306,7 @@ fn size(row: &ScannedRow) -> usize {
 }
 
 /// The range of a set's elements.
-fn members_of(target: Target, request: &v1::MembersRequest) -> Result<Extent, Failure> {
+fn members_of(target: Target, request: &v1::MembersRequest) -> Result<ScanRanges, Failure> {
     let (key, sort) = (&request.key, &request.sort);
     if target.policy.value_type == ValueType::Map {
         let first = target.row(key, sort, Some(&[]), request.field.as_ref())?;
@@ -314,7 +314,7 @@ fn members_of(target: Target, request: &v1::MembersRequest) -> Result<Extent, Fa
         let to = prefix_end(&from).ok_or_else(|| {
             Failure::invalid("key", "the key is outside the range that can be scanned")
         })?;
-        return Ok(Extent::Key { from, to });
+        return Ok(ScanRanges::Key { from, to });
     }
     if target.policy.value_type != ValueType::Set || request.field.is_some() {
         let usage = usage(target.policy.value_type);
@@ -324,16 +324,16 @@ fn members_of(target: Target, request: &v1::MembersRequest) -> Result<Extent, Fa
 }
 
 /// The range of all rows of one key and sort key.
-fn elements_of(target: Target, key: &[u8], sort: &[u8]) -> Result<Extent, Failure> {
+fn elements_of(target: Target, key: &[u8], sort: &[u8]) -> Result<ScanRanges, Failure> {
     let row = target.any_row(key, sort, None)?;
-    Ok(Extent::Key {
+    Ok(ScanRanges::Key {
         from: row.as_bytes().clone(),
         to: row.elements_end(),
     })
 }
 
 /// The ranges of a scan request.
-fn extent(target: Target, request: &v1::ScanRequest) -> Result<Extent, Failure> {
+fn extent(target: Target, request: &v1::ScanRequest) -> Result<ScanRanges, Failure> {
     let (id, shards) = (target.id, target.policy.shards);
     if !request.key_prefix.is_empty() {
         if !request.key.is_empty() {
@@ -358,7 +358,7 @@ fn extent(target: Target, request: &v1::ScanRequest) -> Result<Extent, Failure> 
                            ordered only within one partition key; set `key` or omit `sort_prefix`";
             return Err(Failure::invalid("sort_prefix", message));
         }
-        return Ok(Extent::Keyspace {
+        return Ok(ScanRanges::Keyspace {
             id,
             shards,
             prefix: request.key_prefix.clone(),
@@ -370,7 +370,7 @@ fn extent(target: Target, request: &v1::ScanRequest) -> Result<Extent, Failure> 
     let to = prefix_end(&from).ok_or_else(|| {
         Failure::invalid("key", "the key is outside the range that can be scanned")
     })?;
-    Ok(Extent::Key { from, to })
+    Ok(ScanRanges::Key { from, to })
 }
 
 fn page_rows(page_size: u32) -> Result<usize, Failure> {
@@ -413,16 +413,16 @@ mod tests {
 
     use super::*;
 
-    fn keyspace(shards: u16) -> Extent {
-        Extent::Keyspace {
+    fn keyspace(shards: u16) -> ScanRanges {
+        ScanRanges::Keyspace {
             id: KeyspaceId(2),
             prefix: Bytes::new(),
             shards,
         }
     }
 
-    fn inside() -> Position {
-        Position {
+    fn inside() -> ScanPosition {
+        ScanPosition {
             index: 3,
             from: Bytes::from_static(&[0, 2, 0, 3, 9, 9]),
         }
@@ -431,7 +431,7 @@ mod tests {
     #[test]
     fn tokens_come_back() {
         let token = inside().token(keyspace(4).seed());
-        assert_eq!(Position::from_token(&token, &keyspace(4)), Ok(inside()));
+        assert_eq!(ScanPosition::from_token(&token, &keyspace(4)), Ok(inside()));
     }
 
     #[test]
@@ -445,12 +445,12 @@ mod tests {
             let length = random.random_range(0..64_u8);
             from.extend((0..length).map(|_| random.random::<u8>()));
             let from = Bytes::from(from);
-            let one_range = Extent::Key { from: start, to };
+            let one_range = ScanRanges::Key { from: start, to };
             for (extent, index) in [(keyspace(shards), index), (one_range, 0)] {
                 let from = from.clone();
-                let position = Position { index, from };
+                let position = ScanPosition { index, from };
                 let token = position.token(extent.seed());
-                assert_eq!(Position::from_token(&token, &extent), Ok(position));
+                assert_eq!(ScanPosition::from_token(&token, &extent), Ok(position));
             }
         }
     }
@@ -461,15 +461,15 @@ mod tests {
         for at in 0..token.len() {
             let mut bytes = token.to_vec();
             bytes[at] ^= 1;
-            assert!(Position::from_token(&Bytes::from(bytes), &keyspace(4)).is_err());
-            assert!(Position::from_token(&token.slice(..at), &keyspace(4)).is_err());
+            assert!(ScanPosition::from_token(&Bytes::from(bytes), &keyspace(4)).is_err());
+            assert!(ScanPosition::from_token(&token.slice(..at), &keyspace(4)).is_err());
         }
         // Another scan over the same shard, and a shard that is no more.
-        let key = Extent::Key {
+        let key = ScanRanges::Key {
             from: Bytes::from_static(&[0, 2, 0, 3]),
             to: Bytes::from_static(&[0, 2, 0, 4]),
         };
-        assert!(Position::from_token(&token, &key).is_err());
-        assert!(Position::from_token(&token, &keyspace(3)).is_err());
+        assert!(ScanPosition::from_token(&token, &key).is_err());
+        assert!(ScanPosition::from_token(&token, &keyspace(3)).is_err());
     }
 }

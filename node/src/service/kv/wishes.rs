@@ -28,21 +28,21 @@ struct Granted {
 
 /// An answered read.
 #[derive(Clone, Debug)]
-pub(crate) struct Served {
+pub(crate) struct ServedRead {
     pub(crate) reply: Reply,
     /// The level that it reached, as clients name it.
     level: v1::Level,
     granted: Option<Granted>,
 }
 
-impl Served {
+impl ServedRead {
     /// Adds another read of the same request: together they are worth what the worse one is.
-    pub(crate) fn join(&mut self, other: &Served) {
+    pub(crate) fn join(&mut self, other: &ServedRead) {
         // They were asked side by side: the longest way counts, not the sum.
         let trips = &mut self.reply.receipt.wan_round_trips;
         *trips = (*trips).max(other.reply.receipt.wan_round_trips);
         self.reply.join(&other.reply);
-        let rank = |served: &Served| served.granted.as_ref().map(|it| it.rank);
+        let rank = |served: &ServedRead| served.granted.as_ref().map(|it| it.rank);
         if rank(other) > rank(self) {
             (self.level, self.granted) = (other.level, other.granted.clone());
         }
@@ -50,7 +50,7 @@ impl Served {
 }
 
 /// How far a wish is.
-enum Lane {
+enum WishState {
     /// Its turn has not come.
     Later,
     Asked,
@@ -61,7 +61,7 @@ enum Lane {
 
 impl Edge {
     /// The header of an answered read.
-    pub(super) fn read_header(&self, served: &Served) -> v1::ReplyHeader {
+    pub(super) fn read_header(&self, served: &ServedRead) -> v1::ReplyHeader {
         let mut header = self.header_at(served.level, &served.reply);
         if let (Some(granted), Some(receipt)) = (&served.granted, &mut header.receipt) {
             receipt.wish = Some(granted.rank as u32);
@@ -75,7 +75,7 @@ impl Edge {
         &self,
         options: &Options,
         row: Row,
-    ) -> Result<Served, Failure> {
+    ) -> Result<ServedRead, Failure> {
         let (keyspace, command) = (row.shard().keyspace, Command::Get(row));
         self.kv.hot.note(&command);
         if !options.wishes.is_empty() {
@@ -83,7 +83,7 @@ impl Edge {
             return self.read_best(options, &voting, command).await;
         }
         let reply = self.ask(options.request(command)).await?;
-        Ok(Served {
+        Ok(ServedRead {
             level: wire::reached(reply.level, options.max_staleness),
             reply,
             granted: None,
@@ -95,32 +95,32 @@ impl Edge {
         options: &Options,
         regions: &[RegionId],
         command: Command,
-    ) -> Result<Served, Failure> {
+    ) -> Result<ServedRead, Failure> {
         let ask = |rank: usize| {
             let request = options.wished(rank).request(command.clone());
             async move { (rank, self.ask(request).await) }
         };
         let nearest = quorum_time(&self.driver.status(), regions);
         let lane = |wish: &Wish| match too_far(wish, nearest) {
-            Some(failure) => Lane::Missed(failure),
-            None if wish.races() => Lane::Asked,
-            None => Lane::Later,
+            Some(failure) => WishState::Missed(failure),
+            None if wish.races() => WishState::Asked,
+            None => WishState::Later,
         };
-        let mut lanes: Vec<Lane> = options.wishes.iter().map(lane).collect();
-        let races = |rank: &usize| matches!(lanes[*rank], Lane::Asked);
+        let mut lanes: Vec<WishState> = options.wishes.iter().map(lane).collect();
+        let races = |rank: &usize| matches!(lanes[*rank], WishState::Asked);
         let mut asked: FuturesUnordered<_> = (0..lanes.len()).filter(races).map(&ask).collect();
         loop {
             let best = lanes
                 .iter()
-                .position(|lane| !matches!(lane, Lane::Missed(_)));
+                .position(|lane| !matches!(lane, WishState::Missed(_)));
             let Some(best) = best else {
                 return Err(none_granted(lanes));
             };
-            if matches!(lanes[best], Lane::Answered(..)) {
+            if matches!(lanes[best], WishState::Answered(..)) {
                 return self.granted(options, lanes, best);
             }
-            if matches!(lanes[best], Lane::Later) {
-                lanes[best] = Lane::Asked;
+            if matches!(lanes[best], WishState::Later) {
+                lanes[best] = WishState::Asked;
                 asked.push(ask(best));
             }
             let Some((rank, outcome)) = asked.next().await else {
@@ -129,31 +129,36 @@ impl Edge {
                 ));
             };
             lanes[rank] = match outcome {
-                Ok(reply) => Lane::Answered(Box::new(reply), self.driver.now().monotonic),
-                Err(failure) => Lane::Missed(failure),
+                Ok(reply) => WishState::Answered(Box::new(reply), self.driver.now().monotonic),
+                Err(failure) => WishState::Missed(failure),
             };
         }
     }
 
     /// The answer of the best wish that holds.
-    fn granted(&self, options: &Options, lanes: Vec<Lane>, rank: usize) -> Result<Served, Failure> {
+    fn granted(
+        &self,
+        options: &Options,
+        lanes: Vec<WishState>,
+        rank: usize,
+    ) -> Result<ServedRead, Failure> {
         let mut missed = Vec::with_capacity(rank);
         for lane in lanes {
             match lane {
-                Lane::Missed(failure) => missed.push(failure.reason),
-                Lane::Answered(mut reply, at) => {
+                WishState::Missed(failure) => missed.push(failure.reason),
+                WishState::Answered(mut reply, at) => {
                     // It may have been kept while a better one was waited for.
                     let kept = self.driver.now().monotonic.saturating_sub(at);
                     if reply.level != Level::Strong {
                         reply.receipt.staleness = reply.receipt.staleness.map(|it| it + kept);
                     }
-                    return Ok(Served {
+                    return Ok(ServedRead {
                         level: wire::reached(reply.level, options.wishes[rank].max_staleness),
                         reply: *reply,
                         granted: Some(Granted { rank, missed }),
                     });
                 }
-                Lane::Later | Lane::Asked => break,
+                WishState::Later | WishState::Asked => break,
             }
         }
         Err(Failure::internal(
@@ -163,12 +168,12 @@ impl Edge {
 }
 
 /// The refusal of a read none of whose wishes holds: that of the last one, which asked for the least.
-fn none_granted(lanes: Vec<Lane>) -> Failure {
+fn none_granted(lanes: Vec<WishState>) -> Failure {
     let failures: Vec<Failure> = lanes
         .into_iter()
         .filter_map(|lane| match lane {
-            Lane::Missed(failure) => Some(failure),
-            Lane::Later | Lane::Asked | Lane::Answered(..) => None,
+            WishState::Missed(failure) => Some(failure),
+            WishState::Later | WishState::Asked | WishState::Answered(..) => None,
         })
         .collect();
     let reasons: Vec<&str> = failures.iter().map(|failure| failure.reason).collect();

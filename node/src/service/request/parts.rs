@@ -16,7 +16,7 @@ const TOKEN_VERSION: u8 = 2;
 
 /// Of which of the keyspaces of a scan a page is. There are 256 at most.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Stretch {
+pub(crate) struct PartCursor {
     at: u8,
     all: usize,
 }
@@ -61,7 +61,7 @@ pub(crate) fn homes(names: &Names) -> Vec<v1::Home> {
 }
 
 /// Makes a request name its part. A batch and an overlap find that of each key themselves.
-pub(super) fn route(names: &Names, body: &mut Ask) -> Result<Option<Stretch>, Failure> {
+pub(super) fn route(names: &Names, body: &mut Ask) -> Result<Option<PartCursor>, Failure> {
     let (keyspace, key) = match body {
         Ask::Scan(it) if it.key.is_empty() => return route_scan(names, it),
         Ask::Changes(it) if it.key.is_empty() => return route_changes(names, it).map(|()| None),
@@ -116,7 +116,7 @@ pub(in crate::service) fn route_changes(
     Err(Failure::invalid("keyspace", message))
 }
 
-fn route_scan(names: &Names, scan: &mut v1::ScanRequest) -> Result<Option<Stretch>, Failure> {
+fn route_scan(names: &Names, scan: &mut v1::ScanRequest) -> Result<Option<PartCursor>, Failure> {
     let named = names.keyspace(&scan.keyspace).map(|(id, ..)| id);
     let Some(whole) = named.filter(|id| names.parts(*id).next().is_some()) else {
         return Ok(None);
@@ -137,10 +137,10 @@ fn route_scan(names: &Names, scan: &mut v1::ScanRequest) -> Result<Option<Stretc
         .keyspace_name(all[usize::from(at)])
         .clone_into(&mut scan.keyspace);
     scan.page_token = token;
-    Ok(Some(Stretch { at, all: all.len() }))
+    Ok(Some(PartCursor { at, all: all.len() }))
 }
 
-impl Stretch {
+impl PartCursor {
     /// Makes a page of one keyspace one of the whole scan.
     pub(super) fn go_on(self, page: &mut v1::ScanReply) {
         page.read_permille = (u32::from(self.at) * 1000 + page.read_permille) / self.all as u32;

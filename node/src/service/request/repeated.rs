@@ -34,7 +34,7 @@ pub(crate) fn options(body: &mut Body) -> &mut Option<v1::RequestOptions> {
 
 impl Edge {
     /// Adds to the request id of a call that came by itself where it belongs, unless it says so.
-    pub(super) fn place(&self, options: &mut Option<v1::RequestOptions>) {
+    pub(super) fn assign_first_node(&self, options: &mut Option<v1::RequestOptions>) {
         let Some(options) = options else {
             return;
         };

@@ -15,40 +15,43 @@ use hansa_proto::v1::pipe_request::Body as Ask;
 use tokio::time::timeout;
 
 use super::needs::each_need;
-use super::slow::Answered;
+use super::slow::FinishedRequest;
 use super::{parts, repeated};
 use crate::access::{Asker, Credentials, Need, Verb};
 use crate::failure::Failure;
 use crate::limits::MEET_WITHIN;
 use crate::metrics::WAITS;
 use crate::service::Edge;
-use crate::service::kv::{BatchRoom, Within};
-use crate::service::security::audited::{Ending, outcome};
+use crate::service::kv::{BatchCapacity, TransportTimeout};
+use crate::service::security::audited::{OutcomeGuard, outcome};
 use crate::service::streams::changes;
 use crate::traces::Traced;
 use crate::wire;
 use crate::wire::request_ids::is_said;
 
 /// How a request came.
-pub(crate) struct Asked<'a> {
+pub(crate) struct RequestContext<'a> {
     /// What its asker has shown.
     pub(crate) shown: &'a Credentials,
     /// Time that the transport leaves for it.
-    pub(crate) within: Within,
+    pub(crate) within: TransportTimeout,
     /// The trace context that came beside it.
     pub(crate) traceparent: Option<&'a str>,
     /// What the batches of its `Pipe` share; `None` where it came by itself.
-    pub(crate) batch_room: Option<&'a BatchRoom>,
+    pub(crate) batch_capacity: Option<&'a BatchCapacity>,
 }
 
-impl<'a> Asked<'a> {
+impl<'a> RequestContext<'a> {
     /// By itself, over a transport that names no time for it.
-    pub(crate) fn alone(shown: &'a Credentials, traceparent: Option<&'a str>) -> Asked<'a> {
-        Asked {
+    pub(crate) fn alone(
+        shown: &'a Credentials,
+        traceparent: Option<&'a str>,
+    ) -> RequestContext<'a> {
+        RequestContext {
             shown,
             within: None,
             traceparent,
-            batch_room: None,
+            batch_capacity: None,
         }
     }
 }
@@ -58,15 +61,15 @@ impl Edge {
     pub(crate) async fn serve(
         self: &Arc<Edge>,
         mut body: Ask,
-        asked: Asked<'_>,
+        asked: RequestContext<'_>,
     ) -> Result<Reply, Failure> {
         changes::allow_for_waiting(&mut body);
         let options = repeated::options(&mut body);
-        if asked.batch_room.is_none() {
-            self.place(options);
+        if asked.batch_capacity.is_none() {
+            self.assign_first_node(options);
         }
         let options = options.clone();
-        let room = asked.batch_room.unwrap_or(self.batch_room());
+        let room = asked.batch_capacity.unwrap_or(self.batch_capacity());
         let asker = self.identify(asked.shown).await;
         let names = self.names();
         let stretch = parts::route(&names, &mut body);
@@ -92,7 +95,8 @@ impl Edge {
             let known = known_etag(&body, options.as_ref())?;
             let (stretch, hides_total) = (stretch?, self.hides_total(&asker, id, &body));
             if level == "strong" {
-                self.met(repeated::options(&mut body), &mut within).await;
+                self.wait_for_quorum_after_startup(repeated::options(&mut body), &mut within)
+                    .await;
             }
             let mut reply = match body {
                 // Boxed, or every request would have room for it.
@@ -119,7 +123,7 @@ impl Edge {
             asked.traceparent,
             served,
         );
-        let ending = Ending::of(|outcome| self.count(&asker, command, id, outcome));
+        let ending = OutcomeGuard::of(|outcome| self.count(&asker, command, id, outcome));
         let result = asker.caller.asks(counted).await;
         ending.with(&result);
         result
@@ -141,7 +145,7 @@ impl Edge {
         id: Option<KeyspaceId>,
         level: &str,
         body: Ask,
-        asked: &Asked<'_>,
+        asked: &RequestContext<'_>,
     ) -> Result<Reply, Failure> {
         let within = asked.within;
         let reply = match body.clone() {
@@ -153,7 +157,10 @@ impl Edge {
                     .map(Reply::Consumers);
             }
             Ask::Overlap(it) => Reply::Overlap(self.overlap(asker, it, within).await?),
-            body => self.call_in(id, body, within, self.batch_room()).await?,
+            body => {
+                self.call_in(id, body, within, self.batch_capacity())
+                    .await?
+            }
         };
         let asker = self.identify(asked.shown).await;
         each_need(&self.names(), id, &body, level, &[], |need| {
@@ -167,8 +174,8 @@ impl Edge {
         &self,
         id: Option<KeyspaceId>,
         body: Ask,
-        within: Within,
-        room: &BatchRoom,
+        within: TransportTimeout,
+        room: &BatchCapacity,
     ) -> Result<Reply, Failure> {
         match id.filter(|id| self.encrypts(*id)) {
             // Boxed, or every request would have room for it.
@@ -182,8 +189,8 @@ impl Edge {
         &self,
         id: KeyspaceId,
         mut body: Ask,
-        mut within: Within,
-        room: &BatchRoom,
+        mut within: TransportTimeout,
+        room: &BatchCapacity,
     ) -> Result<Reply, Failure> {
         let (began, given) = (Instant::now(), repeated::options(&mut body).as_ref());
         let deadline = self.after(wire::budget(given.map_or(0, |it| it.deadline_ms), within)?);
@@ -194,7 +201,12 @@ impl Edge {
         Ok(reply)
     }
 
-    async fn call(&self, body: Ask, within: Within, room: &BatchRoom) -> Result<Reply, Failure> {
+    async fn call(
+        &self,
+        body: Ask,
+        within: TransportTimeout,
+        room: &BatchCapacity,
+    ) -> Result<Reply, Failure> {
         Ok(match body {
             Ask::Get(request) => Reply::Get(self.get(request, within).await?),
             Ask::Put(request) => Reply::Put(self.put(request, within).await?),
@@ -251,7 +263,7 @@ impl Edge {
         let took = began.elapsed();
         self.metrics.operation(id, (command, level), outcome, took);
         if !WAITS.contains(&command) {
-            self.requests.slow.note(Answered {
+            self.requests.slow.note(FinishedRequest {
                 keyspace,
                 command,
                 level,
@@ -285,7 +297,11 @@ impl Edge {
 
     /// A node that has just started has yet to meet the others. Who asks it for a majority waits that long, and is not refused: for
     /// half the time that it gives at most, which counts.
-    async fn met(&self, options: &mut Option<v1::RequestOptions>, within: &mut Within) {
+    async fn wait_for_quorum_after_startup(
+        &self,
+        options: &mut Option<v1::RequestOptions>,
+        within: &mut TransportTimeout,
+    ) {
         let Some(left) = MEET_WITHIN.checked_sub(self.started.elapsed()) else {
             return;
         };
@@ -329,7 +345,7 @@ fn known_etag<'a>(
 }
 
 /// Takes time that has passed off what a request gives.
-fn spend(time: Duration, options: &mut Option<v1::RequestOptions>, within: &mut Within) {
+fn spend(time: Duration, options: &mut Option<v1::RequestOptions>, within: &mut TransportTimeout) {
     *within = within.map(|it| it.saturating_sub(time));
     if let Some(options) = options.as_mut().filter(|it| it.deadline_ms > 0) {
         options.deadline_ms = options

@@ -12,7 +12,7 @@ pub(crate) struct SlowLog(Mutex<(Option<Instant>, u64)>);
 
 /// What is said of a request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Answered<'a> {
+pub(crate) struct FinishedRequest<'a> {
     /// As the topology names it; `None` where it names none.
     pub(crate) keyspace: Option<&'a str>,
     pub(crate) command: &'static str,
@@ -23,14 +23,14 @@ pub(crate) struct Answered<'a> {
 
 impl SlowLog {
     /// Logs a request if it was slow and a line may be written.
-    pub(in crate::service) fn note(&self, request: Answered<'_>) {
+    pub(in crate::service) fn note(&self, request: FinishedRequest<'_>) {
         if request.took < SLOW_REQUEST {
             return;
         }
         let Some(unsaid) = self.may_say(Instant::now()) else {
             return;
         };
-        let Answered {
+        let FinishedRequest {
             keyspace,
             command,
             level,

@@ -24,14 +24,14 @@ pub(crate) fn outcome<T>(result: &Result<T, Failure>) -> &'static str {
 }
 
 /// Tells the outcome of a request once, also when its caller hangs up: a write may be applied all the same.
-pub(crate) struct Ending<F: Fn(&'static str)> {
+pub(crate) struct OutcomeGuard<F: Fn(&'static str)> {
     tell: F,
     outcome: &'static str,
 }
 
-impl<F: Fn(&'static str)> Ending<F> {
-    pub(crate) fn of(tell: F) -> Ending<F> {
-        Ending {
+impl<F: Fn(&'static str)> OutcomeGuard<F> {
+    pub(crate) fn of(tell: F) -> OutcomeGuard<F> {
+        OutcomeGuard {
             tell,
             outcome: "abandoned",
         }
@@ -42,7 +42,7 @@ impl<F: Fn(&'static str)> Ending<F> {
     }
 }
 
-impl<F: Fn(&'static str)> Drop for Ending<F> {
+impl<F: Fn(&'static str)> Drop for OutcomeGuard<F> {
     fn drop(&mut self) {
         (self.tell)(self.outcome);
     }
@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn a_request_is_counted_once_also_when_its_caller_hangs_up() {
         let told = std::cell::RefCell::new(Vec::new());
-        let ending = || Ending::of(|outcome| told.borrow_mut().push(outcome));
+        let ending = || OutcomeGuard::of(|outcome| told.borrow_mut().push(outcome));
         ending().with(&Ok(()));
         drop(ending());
         assert_eq!(*told.borrow(), ["ok", "abandoned"]);

@@ -22,7 +22,7 @@ use crate::subjects::{ADDED_BYTES, SubjectKey, is_encrypted};
 use crate::wire;
 
 /// A row of a subject: its keyspace or the whole of that, its partition key and its sort key.
-pub(crate) type Name<'a> = (KeyspaceId, &'a [u8], &'a [u8]);
+pub(crate) type SubjectRow<'a> = (KeyspaceId, &'a [u8], &'a [u8]);
 
 /// The subject of a write, and all values in it with their sort keys.
 fn values(body: &mut Ask) -> Option<(&Bytes, Vec<(&Bytes, &mut Bytes)>)> {
@@ -261,7 +261,7 @@ impl Edge {
     /// Those of a row's stored values that are not erased, as they were written.
     pub(in crate::service) async fn decrypt(
         &self,
-        (id, subject, sort): Name<'_>,
+        (id, subject, sort): SubjectRow<'_>,
         stored: Vec<Bytes>,
         deadline: Duration,
     ) -> Result<Vec<Bytes>, Failure> {

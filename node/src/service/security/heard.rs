@@ -13,9 +13,9 @@ const HASH_DIGITS: usize = 64;
 
 /// What each peer said last.
 #[derive(Debug, Default)]
-pub(crate) struct Heard(Mutex<BTreeMap<NodeId, PeerKnown>>);
+pub(crate) struct PeerReports(Mutex<BTreeMap<NodeId, PeerKnown>>);
 
-impl Heard {
+impl PeerReports {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerKnown>> {
         // A panic elsewhere leaves whole entries.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)

@@ -18,18 +18,18 @@ use hansa_proto::v1;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use self::wire::Asked;
+use self::wire::ReplyOptions;
 pub(in crate::service) use self::wire::allow_for_waiting;
 use crate::driver::{Tip, plain};
 use crate::failure::Failure;
 use crate::feed::{Feed, Feeds};
 use crate::limits::{CHANGES_CALLS_MAX, CHANGES_COVERED_WITHIN, CHANGES_READS_MAX};
 use crate::service::Edge;
-use crate::service::kv::Within;
-use crate::wire::Served;
+use crate::service::kv::TransportTimeout;
+use crate::wire::ServedPage;
 
 /// What the calls for changes of one node share.
-pub(crate) struct Following {
+pub(crate) struct ChangeStreams {
     feeds: Feeds,
     neighbours: gather::Neighbours,
     calls: Semaphore,
@@ -39,9 +39,9 @@ pub(crate) struct Following {
     pub(crate) closing: Notify,
 }
 
-impl Default for Following {
-    fn default() -> Following {
-        Following {
+impl Default for ChangeStreams {
+    fn default() -> ChangeStreams {
+        ChangeStreams {
             feeds: Feeds::default(),
             neighbours: gather::Neighbours::default(),
             calls: Semaphore::new(CHANGES_CALLS_MAX),
@@ -62,7 +62,7 @@ enum Start {
 
 /// What a call wants.
 #[derive(Clone)]
-struct Wanted {
+struct ChangesQuery {
     start: Start,
     filter: Filter,
     /// A row of the only partition key that is followed.
@@ -75,7 +75,7 @@ struct Wanted {
 }
 
 /// What came of one look at the feed.
-enum Look {
+enum FeedRead {
     Page(Page, Arc<Tip>),
     /// This node lacks something that the cursor names.
     Behind(Cursor, Arc<Tip>),
@@ -87,7 +87,7 @@ impl Edge {
     pub(crate) async fn changes(
         &self,
         request: v1::ChangesRequest,
-        within: Within,
+        within: TransportTimeout,
     ) -> Result<v1::ChangesReply, Failure> {
         let (asked, wanted) = self.changes_wanted(&request, within)?;
         let served = match self.read_here(&asked, wanted.clone()).await {
@@ -104,8 +104,12 @@ impl Edge {
         self.changes_reply(&asked, served)
     }
 
-    async fn read_here(&self, asked: &Asked, mut wanted: Wanted) -> Result<Served, Failure> {
-        let _call = self.streams.following.calls.try_acquire().map_err(|_| {
+    async fn read_here(
+        &self,
+        asked: &ReplyOptions,
+        mut wanted: ChangesQuery,
+    ) -> Result<ServedPage, Failure> {
+        let _call = self.streams.changes.calls.try_acquire().map_err(|_| {
             let why = format!(
                 "this node is already serving the maximum of {CHANGES_CALLS_MAX} change stream \
                  calls; retry later or send the request to another node"
@@ -120,16 +124,16 @@ impl Edge {
         Ok(self.served(asked, page, &tip))
     }
 
-    fn feed(&self, asked: &Asked) -> Arc<Feed> {
-        let feeds = &self.streams.following.feeds;
+    fn feed(&self, asked: &ReplyOptions) -> Arc<Feed> {
+        let feeds = &self.streams.changes.feeds;
         feeds.of((asked.source, asked.ends), &self.driver)
     }
 
-    fn served(&self, asked: &Asked, mut page: Page, tip: &Tip) -> Served {
+    fn served(&self, asked: &ReplyOptions, mut page: Page, tip: &Tip) -> ServedPage {
         for change in page.changes.iter_mut().filter(|_| asked.keys_only) {
             change.found = Found::Nothing;
         }
-        Served {
+        ServedPage {
             page,
             staleness: tip.staleness(self.driver.now()),
             waits_for: tip.resolved.waits_for.clone(),
@@ -140,7 +144,7 @@ impl Edge {
     async fn next_page(
         &self,
         feed: &Arc<Feed>,
-        wanted: &mut Wanted,
+        wanted: &mut ChangesQuery,
     ) -> Result<(Page, Arc<Tip>), Failure> {
         loop {
             // Made before the look, so that nothing rings unheard.
@@ -148,21 +152,21 @@ impl Edge {
                 feed.moved.notified(),
                 feed.bell(wanted.key.as_ref()).notified(),
             );
-            let closing = self.streams.following.closing.notified();
+            let closing = self.streams.changes.closing.notified();
             self.takes_clients()?;
             let (now, look) = (Instant::now(), self.look(feed, wanted).await?);
             let (bell, until) = match look {
-                Look::NoTip(nodes) if now >= wanted.deadline => return Err(self.no_tip(&nodes)),
-                Look::NoTip(_) => (moved, wanted.deadline),
-                Look::Behind(cursor, tip) if !tip.resolved.is_stable => {
+                FeedRead::NoTip(nodes) if now >= wanted.deadline => return Err(self.no_tip(&nodes)),
+                FeedRead::NoTip(_) => (moved, wanted.deadline),
+                FeedRead::Behind(cursor, tip) if !tip.resolved.is_stable => {
                     wanted.start = Start::Cursor(cursor);
                     (moved, wanted.covered_by)
                 }
-                Look::Behind(cursor, tip) if now >= wanted.waits_until => {
+                FeedRead::Behind(cursor, tip) if now >= wanted.waits_until => {
                     return Ok((Page::empty(cursor), tip));
                 }
-                Look::Behind(..) => (moved, wanted.waits_until),
-                Look::Page(mut page, tip) => {
+                FeedRead::Behind(..) => (moved, wanted.waits_until),
+                FeedRead::Page(mut page, tip) => {
                     page.changes.retain(|it| it.current || !wanted.current_only);
                     let has_read_rows = wanted.start.reads_rows();
                     if page.has_news() || has_read_rows || now >= wanted.waits_until {
@@ -185,7 +189,7 @@ impl Edge {
     async fn strong_row(
         &self,
         feed: &Arc<Feed>,
-        wanted: &mut Wanted,
+        wanted: &mut ChangesQuery,
         row: &Row,
     ) -> Result<(Page, Arc<Tip>), Failure> {
         (wanted.start, wanted.waits_until) = (Start::Now, Instant::now());
@@ -219,10 +223,10 @@ impl Edge {
         Ok((page, tip))
     }
 
-    async fn look(&self, feed: &Arc<Feed>, wanted: &Wanted) -> Result<Look, Failure> {
+    async fn look(&self, feed: &Arc<Feed>, wanted: &ChangesQuery) -> Result<FeedRead, Failure> {
         let (newest, tail) = feed.look(wanted.start.cursor());
         let Some(tip) = newest else {
-            return Ok(Look::NoTip(Vec::new()));
+            return Ok(FeedRead::NoTip(Vec::new()));
         };
         let tip = tip.map_err(|it| self.stream_failure(&wanted.filter, it))?;
         let (resolved, filter) = (&tip.resolved, &wanted.filter);
@@ -243,9 +247,9 @@ impl Edge {
             Start::Now | Start::Rows | Start::Time(_)
                 if resolved.is_stable && resolved.times.is_empty() =>
             {
-                return Ok(Look::NoTip(resolved.waits_for.clone()));
+                return Ok(FeedRead::NoTip(resolved.waits_for.clone()));
             }
-            Start::Now => return Ok(Look::Page(Page::empty(Cursor::now(resolved)), tip)),
+            Start::Now => return Ok(FeedRead::Page(Page::empty(Cursor::now(resolved)), tip)),
             Start::Rows => Cursor::rows(resolved),
             Start::Time(moment) => Cursor::at(resolved, *moment),
             Start::Cursor(cursor) => match cursor.predates_store(resolved) {
@@ -257,18 +261,18 @@ impl Edge {
             let mut page = Page::empty(cursor);
             pages.iter().for_each(|it| page.append(it, filter));
             page.more = page.cursor.times != resolved.times;
-            return Ok(Look::Page(page, tip));
+            return Ok(FeedRead::Page(page, tip));
         }
         if !cursor.is_covered(resolved)
             && (resolved.is_stable || Instant::now() < wanted.covered_by)
         {
-            return Ok(Look::Behind(cursor, tip));
+            return Ok(FeedRead::Behind(cursor, tip));
         }
         let page = self.read_store(Arc::clone(feed), Arc::clone(&tip), cursor, filter.clone());
         let page = timeout_at(wanted.deadline, page)
             .await
             .map_err(|_| late())??;
-        Ok(Look::Page(page, tip))
+        Ok(FeedRead::Page(page, tip))
     }
 
     /// Converts the refusal of a whole feed, and names the keyspace if it is lost.
@@ -324,7 +328,7 @@ impl Edge {
         cursor: Cursor,
         filter: Filter,
     ) -> Result<Page, Failure> {
-        let turn = Arc::clone(&self.streams.following.reads)
+        let turn = Arc::clone(&self.streams.changes.reads)
             .acquire_owned()
             .await;
         let read =
@@ -354,12 +358,12 @@ impl Start {
     }
 }
 
-impl Wanted {
-    fn new(start: Start, filter: Filter, wait: Duration, budget: Duration) -> Wanted {
+impl ChangesQuery {
+    fn new(start: Start, filter: Filter, wait: Duration, budget: Duration) -> ChangesQuery {
         let now = Instant::now();
         // What is found at the end of a wait has to be read and decrypted yet.
         let most = budget - budget / 8;
-        Wanted {
+        ChangesQuery {
             start,
             filter,
             key: None,

@@ -26,7 +26,7 @@ use hansa_proto::v1;
 use hansa_proto::v1::consumers_request::Action;
 
 pub(crate) use self::member::Members;
-use self::state::{Place, Slice, Spec, Stored};
+use self::state::{ResumePoint, Slice, Spec, Stored};
 use crate::access::{Asker, Need, Verb};
 use crate::driver::plain;
 use crate::failure::Failure;
@@ -35,7 +35,7 @@ use crate::limits::{
     CONSUMERS_WATCHED_EVERY,
 };
 use crate::service::Edge;
-use crate::service::kv::Within;
+use crate::service::kv::TransportTimeout;
 use crate::service::request::parts;
 use crate::wire;
 
@@ -47,7 +47,7 @@ impl Edge {
         self: &Arc<Edge>,
         asker: &Asker,
         request: v1::ConsumersRequest,
-        within: Within,
+        within: TransportTimeout,
     ) -> Result<v1::ConsumersReply, Failure> {
         let deadline_ms = request.options.as_ref().map_or(0, |it| it.deadline_ms);
         let deadline = self.after(wire::budget(deadline_ms, within)?);
@@ -165,7 +165,7 @@ impl Edge {
         spec: &Spec,
         from: Option<&v1::consumers_request::From>,
         deadline: Duration,
-    ) -> Result<Place, Failure> {
+    ) -> Result<ResumePoint, Failure> {
         use v1::consumers_request::From as Asked;
         let (names, source) = (self.names(), self.target(&spec.keyspace)?.id);
         let is_restricted = names.keyspace_names(source).is_some_and(|it| it.restricted);
@@ -189,7 +189,7 @@ impl Edge {
             ));
         }
         let time = match from {
-            Some(Asked::TimeMs(ms)) => Some(Place::Time(*ms)),
+            Some(Asked::TimeMs(ms)) => Some(ResumePoint::Time(*ms)),
             None | Some(Asked::Rows(_)) => None,
         };
         let mut request = spec.changes(0, time.as_ref());
@@ -199,7 +199,7 @@ impl Edge {
         if with_rows {
             cursor = self.with_rows(&spec.keyspace, cursor)?;
         }
-        Ok(time.unwrap_or(Place::Cursor(cursor)))
+        Ok(time.unwrap_or(ResumePoint::Cursor(cursor)))
     }
 
     /// Rewinds, retries or deletes; what is left of it.

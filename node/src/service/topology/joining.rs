@@ -17,17 +17,21 @@ const ADDRESS_BYTES_MAX: usize = 255 + ":65535".len();
 
 /// Those that have told this node, by name.
 #[derive(Default)]
-pub(crate) struct Joining(Mutex<BTreeMap<String, Waiting>>);
+pub(crate) struct JoiningNodes(Mutex<BTreeMap<String, JoiningNode>>);
 
-struct Waiting {
+struct JoiningNode {
     region: String,
     node: NodeSettings,
     heard: Instant,
 }
 
-impl Joining {
+impl JoiningNodes {
     /// Those that were heard lately, and take no part in the cluster yet.
-    fn waiting(&self, names: &Names, now: Instant) -> MutexGuard<'_, BTreeMap<String, Waiting>> {
+    fn waiting(
+        &self,
+        names: &Names,
+        now: Instant,
+    ) -> MutexGuard<'_, BTreeMap<String, JoiningNode>> {
         // A panic elsewhere leaves a whole map.
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|name, it| now < it.heard + JOINING_KEPT_FOR && !takes_part(names, name));
@@ -47,7 +51,7 @@ impl Joining {
             .collect()
     }
 
-    fn hear(&self, names: &Names, new: Waiting) -> Result<(), Failure> {
+    fn hear(&self, names: &Names, new: JoiningNode) -> Result<(), Failure> {
         let mut all = self.waiting(names, new.heard);
         match all.get(&new.node.name) {
             Some(first) if (&first.region, &first.node) != (&new.region, &new.node) => {
@@ -74,7 +78,7 @@ fn takes_part(names: &Names, node: &str) -> bool {
 }
 
 /// Who a request says that it is.
-fn asking(request: &v1::JoinRequest, heard: Instant) -> Result<Waiting, Failure> {
+fn asking(request: &v1::JoinRequest, heard: Instant) -> Result<JoiningNode, Failure> {
     let v1::NodeInfo {
         name,
         peer_address,
@@ -107,7 +111,7 @@ fn asking(request: &v1::JoinRequest, heard: Instant) -> Result<Waiting, Failure>
         client_address,
     };
     let region = request.region.clone();
-    Ok(Waiting {
+    Ok(JoiningNode {
         region,
         node,
         heard,
@@ -169,7 +173,7 @@ mod tests {
 
     #[test]
     fn a_name_is_kept_for_who_was_first_while_that_goes_on_telling() {
-        let (names, joining, now) = (names(), Joining::default(), Instant::now());
+        let (names, joining, now) = (names(), JoiningNodes::default(), Instant::now());
         let hear = |name: &str, host, at| joining.hear(&names, asking(&request(name, host), at)?);
         let waiting = |at| {
             joining

@@ -36,7 +36,7 @@ pub enum Procedure {
 }
 
 /// Regions, nodes or keyspaces in the order of their file: the name of each, and its fields.
-type Things<'a> = Vec<(&'a str, Fields)>;
+type NamedEntries<'a> = Vec<(&'a str, Fields)>;
 
 type Fields = Vec<(&'static str, Option<String>)>;
 
@@ -76,7 +76,7 @@ impl Described {
         ]
     }
 
-    fn regions(&self) -> Things<'_> {
+    fn regions(&self) -> NamedEntries<'_> {
         let serves = |it: &RegionSettings| {
             let is_witness = self.witnesses.contains(&it.name);
             vec![("serves", is_witness.then(|| "false".to_owned()))]
@@ -85,7 +85,7 @@ impl Described {
         regions.map(|it| (&*it.name, serves(it))).collect()
     }
 
-    fn nodes(&self) -> Things<'_> {
+    fn nodes(&self) -> NamedEntries<'_> {
         let nodes = self.topology.nodes().map(|(region, node)| {
             let fields = vec![
                 field("region", &self.topology.regions[region].name),
@@ -97,7 +97,7 @@ impl Described {
         nodes.collect()
     }
 
-    fn keyspaces(&self) -> Things<'_> {
+    fn keyspaces(&self) -> NamedEntries<'_> {
         self.topology
             .keyspaces
             .iter()
@@ -146,7 +146,7 @@ fn of_fields(parent: &str, old: &Fields, new: &Fields) -> impl Iterator<Item = C
         })
 }
 
-fn of_things(kind: &str, old: &Things<'_>, new: &Things<'_>) -> Vec<Change> {
+fn of_things(kind: &str, old: &NamedEntries<'_>, new: &NamedEntries<'_>) -> Vec<Change> {
     let mut both = BTreeMap::<&str, [Option<&Fields>; 2]>::new();
     for (side, things) in [old, new].into_iter().enumerate() {
         for (name, fields) in things {

@@ -30,7 +30,7 @@ pub struct Protection {
 }
 
 /// A field, what is wrong with it, and what to do.
-type Wrong = (&'static str, String, &'static str);
+type FieldProblem = (&'static str, String, &'static str);
 
 /// Everything that is wrong with them.
 pub(super) fn problems(topology: &TopologySettings, all: &Protections) -> Vec<Problem> {
@@ -73,7 +73,7 @@ fn of_part(
     own: &Protection,
     before: &[KeyspaceSettings],
     all: &Protections,
-) -> Option<Wrong> {
+) -> Option<FieldProblem> {
     let Some(name) = &own.part_of else {
         let wrong = (
             "prefix",
@@ -160,7 +160,7 @@ fn of_encryption(
     keyspace: &KeyspaceSettings,
     own: &Protection,
     all: &[KeyspaceSettings],
-) -> Option<Wrong> {
+) -> Option<FieldProblem> {
     let name = own.encrypted_by.as_ref()?;
     let wrong = |what, advice| Some(("encrypted_by", what, advice));
     let Some(keys) = named(all, name).filter(|it| it.value_type == KEYS_TYPE) else {
@@ -189,7 +189,7 @@ fn of_encryption(
     )
 }
 
-fn of_read_only(keyspace: &KeyspaceSettings, own: &Protection) -> Option<Wrong> {
+fn of_read_only(keyspace: &KeyspaceSettings, own: &Protection) -> Option<FieldProblem> {
     let stranger = own
         .read_only
         .iter()
@@ -214,7 +214,7 @@ fn of_read_only(keyspace: &KeyspaceSettings, own: &Protection) -> Option<Wrong> 
     Some(("regions", what, advice))
 }
 
-fn of_keys(keyspace: &KeyspaceSettings, own: &Protection) -> Option<Wrong> {
+fn of_keys(keyspace: &KeyspaceSettings, own: &Protection) -> Option<FieldProblem> {
     let given = [
         ("ttl", keyspace.ttl.is_some()),
         ("part_of", own.part_of.is_some()),

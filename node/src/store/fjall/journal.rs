@@ -121,7 +121,7 @@ impl OwnFile {
 
 /// What is the matter with the newest journal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Tail {
+enum JournalTail {
     /// Nothing.
     Whole,
     /// The last batch, which begins at this byte, is there in part: the power went while it was written. Nobody was told
@@ -144,14 +144,14 @@ pub(super) fn drop_torn(db: &Path) -> Result<bool, StoreError> {
     let path = path_of(db, number);
     let journal = path.display();
     match tail(&fs::read(&path).map_err(reading())?) {
-        Tail::Whole => Ok(false),
-        Tail::Torn(at) => {
+        JournalTail::Whole => Ok(false),
+        JournalTail::Torn(at) => {
             cut(&path, at as u64).map_err(StoreError::io("truncating the journal"))?;
             tracing::warn!(%journal, at, "discarded an incomplete write at the end of the journal; the write was never \
                 acknowledged");
             Ok(true)
         }
-        Tail::Damaged(at) => Err(StoreError::Broken {
+        JournalTail::Damaged(at) => Err(StoreError::Broken {
             engine: Engine::Fjall,
             what: format!(
                 "{journal} is damaged at or shortly after byte {at}; that part was written completely, so the cause is \
@@ -167,7 +167,7 @@ fn cut(path: &Path, length: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-fn tail(journal: &[u8]) -> Tail {
+fn tail(journal: &[u8]) -> JournalTail {
     let journal = used(journal);
     let mut at = 0;
     while let Some(length) = batch(&journal[at..]) {
@@ -177,10 +177,10 @@ fn tail(journal: &[u8]) -> Tail {
     // A batch is written when the one before it is synced.
     let followed = || (1..rest.len()).any(|from| batch(&rest[from..]).is_some());
     match rest {
-        [] => Tail::Whole,
-        _ if rest.ends_with(TRAILER) && !lacks_a_sector(journal, at) => Tail::Damaged(at),
-        _ if followed() => Tail::Damaged(at),
-        _ => Tail::Torn(at),
+        [] => JournalTail::Whole,
+        _ if rest.ends_with(TRAILER) && !lacks_a_sector(journal, at) => JournalTail::Damaged(at),
+        _ if followed() => JournalTail::Damaged(at),
+        _ => JournalTail::Torn(at),
     }
 }
 

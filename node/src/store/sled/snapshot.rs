@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use hansa_consistency::port::{Family, Write};
 
-use super::{Shared, failure, item_key};
+use super::{SledState, failure, item_key};
 use crate::store::raw::{RawView, Visit, guarded};
 use crate::store::{Engine, StoreError};
 
@@ -20,14 +20,14 @@ const PAGE_PAIRS_MAX: usize = 256;
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Old values by key; `None` where there was no value.
-type Old = BTreeMap<Bytes, Option<Bytes>>;
+type OldValues = BTreeMap<Bytes, Option<Bytes>>;
 
 /// What one snapshot keeps, per family.
 #[derive(Default)]
-pub(super) struct Overwritten([Mutex<Old>; Family::ALL.len()]);
+pub(super) struct Overwritten([Mutex<OldValues>; Family::ALL.len()]);
 
 impl Overwritten {
-    fn of(&self, family: Family) -> MutexGuard<'_, Old> {
+    fn of(&self, family: Family) -> MutexGuard<'_, OldValues> {
         let old = self.0[family as usize].lock();
         old.unwrap_or_else(PoisonError::into_inner)
     }
@@ -49,19 +49,19 @@ impl Overwritten {
 
 /// A snapshot.
 pub(super) struct SledView {
-    shared: Arc<Shared>,
+    shared: Arc<SledState>,
     overwritten: Arc<Overwritten>,
 }
 
 /// Some pairs of a scan, and the key after which to go on, if there may be more.
 #[derive(Default)]
-struct Page {
+struct SnapshotPage {
     pairs: Vec<(Bytes, Bytes)>,
     last: Option<Bytes>,
 }
 
 impl SledView {
-    pub(super) fn new(shared: Arc<Shared>, overwritten: Arc<Overwritten>) -> SledView {
+    pub(super) fn new(shared: Arc<SledState>, overwritten: Arc<Overwritten>) -> SledView {
         SledView {
             shared,
             overwritten,
@@ -74,9 +74,9 @@ impl SledView {
         family: Family,
         from: Bound<&[u8]>,
         to: Option<&[u8]>,
-    ) -> Result<Page, StoreError> {
+    ) -> Result<SnapshotPage, StoreError> {
         let _hold = self.shared.hold();
-        let (mut page, mut bytes) = (Page::default(), 0);
+        let (mut page, mut bytes) = (SnapshotPage::default(), 0);
         let range = (from, to.map_or(Bound::Unbounded, Bound::Excluded));
         let overwritten = self.overwritten.of(family);
         let mut old = overwritten.range::<[u8], _>(range).peekable();
@@ -105,7 +105,7 @@ impl SledView {
     }
 }
 
-impl Page {
+impl SnapshotPage {
     fn push(&mut self, key: &Bytes, value: Option<&Bytes>) {
         if let Some(value) = value {
             self.pairs.push((key.clone(), value.clone()));

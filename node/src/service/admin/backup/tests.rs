@@ -226,7 +226,7 @@ fn a_key_that_one_replica_has_erased_is_erased_in_joined_pages() {
         },
         None,
     );
-    let mut newer = Page::of(HOME);
+    let mut newer = BackupPageBuilder::of(HOME);
     newer.put(&rows[0].0.parts().unwrap(), &rows[0].1);
     let newer = newer.finish(None, true);
     for both in [[stale.clone(), newer.clone()], [newer, stale]] {

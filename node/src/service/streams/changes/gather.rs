@@ -20,8 +20,8 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::transport::Channel;
 
-use super::wire::Asked;
-use super::{Look, Start, Wanted, late};
+use super::wire::ReplyOptions;
+use super::{ChangesQuery, FeedRead, Start, late};
 use crate::failure::Failure;
 use crate::limits::{
     GATHERED_CALLS_MAX, GATHERED_ROUNDS, GATHERED_WITHIN, MESSAGE_BYTES_MAX, PAGE_BYTES_MAX,
@@ -29,7 +29,7 @@ use crate::limits::{
 use crate::lock::lock;
 use crate::mutant::core_rules;
 use crate::service::Edge;
-use crate::wire::Served;
+use crate::wire::ServedPage;
 
 /// How long a request waits for the nodes of a region to agree on which replicas serve. They learn of a new rebalancing stage within
 /// a few round trips of each other.
@@ -64,14 +64,14 @@ impl Neighbours {
 }
 
 /// A failure, and the node to blame for it.
-type Failed = (Option<NodeId>, Failure);
+type NodeFailure = (Option<NodeId>, Failure);
 
 /// One call, with the shards that each node is asked for.
 struct Gathering<'a> {
     edge: &'a Edge,
     request: &'a v1::ChangesRequest,
-    asked: &'a Asked,
-    wanted: &'a Wanted,
+    asked: &'a ReplyOptions,
+    wanted: &'a ChangesQuery,
     shares: BTreeMap<NodeId, Vec<u32>>,
 }
 
@@ -84,7 +84,7 @@ fn not_here(why: &str) -> Failure {
 
 impl Edge {
     pub(crate) fn neighbours(&self) -> &Neighbours {
-        &self.streams.following.neighbours
+        &self.streams.changes.neighbours
     }
 
     /// Serves a request that failed at this node with the error `local`. If another node also fails, tries the remaining replicas of
@@ -92,10 +92,10 @@ impl Edge {
     pub(super) async fn gather(
         &self,
         request: &v1::ChangesRequest,
-        asked: &Asked,
-        wanted: &Wanted,
+        asked: &ReplyOptions,
+        wanted: &ChangesQuery,
         local: Failure,
-    ) -> Result<Served, Failure> {
+    ) -> Result<ServedPage, Failure> {
         let _call = self.neighbours().calls.try_acquire().map_err(|_| {
             let why = format!(
                 "this node is already gathering changes from other nodes for the maximum of \
@@ -131,7 +131,7 @@ impl Edge {
                 wanted,
                 shares,
             };
-            let closing = self.streams.following.closing.notified();
+            let closing = self.streams.changes.closing.notified();
             self.takes_clients()?;
             let outcome = tokio::select! {
                 outcome = timeout_at(wanted.deadline, gathering.page()) => outcome,
@@ -184,7 +184,7 @@ impl Edge {
     pub(crate) async fn read_share(
         &self,
         share: v1::PeerChangesRequest,
-    ) -> Result<Served, Failure> {
+    ) -> Result<ServedPage, Failure> {
         let (asked, mut wanted) = self.changes_wanted(&share.request.unwrap_or_default(), None)?;
         let shards = &mut wanted.filter.shards;
         shards.retain(|it| share.shards.contains(&it.index.into()));
@@ -207,7 +207,7 @@ impl Edge {
         let tip = loop {
             let (moved, is_over) = (feed.moved.notified(), Instant::now() >= covered_by);
             match self.look(&feed, &wanted).await? {
-                Look::Page(_, tip) if is_over || until.is_covered(&tip.resolved) => break tip,
+                FeedRead::Page(_, tip) if is_over || until.is_covered(&tip.resolved) => break tip,
                 _ if is_over => return Err(late()),
                 _ => {}
             }
@@ -229,7 +229,7 @@ impl Edge {
         node: NodeId,
         share: v1::PeerChangesRequest,
         requested_stage: u64,
-    ) -> Result<Served, Failure> {
+    ) -> Result<ServedPage, Failure> {
         if node == self.node {
             return self.read_share(share).await;
         }
@@ -244,7 +244,7 @@ impl Edge {
             reply.map_err(|it| failed(&format!("did not return its changes ({})", it.code())))?;
         match reply.into_inner().outcome {
             Some(Outcome::Page(page)) => {
-                Served::from_wire(page, requested_stage).map_err(|it| failed(&it.to_string()))
+                ServedPage::from_wire(page, requested_stage).map_err(|it| failed(&it.to_string()))
             }
             Some(Outcome::Refusal(error)) => Err(Failure::of_neighbour(error)),
             None => Err(failed("returned an empty reply")),
@@ -253,7 +253,7 @@ impl Edge {
 }
 
 impl Gathering<'_> {
-    async fn page(&self) -> Result<Served, Failed> {
+    async fn page(&self) -> Result<ServedPage, NodeFailure> {
         if let (1, Some(node)) = (self.shares.len(), self.shares.keys().next()) {
             return self
                 .ask(*node, self.request.clone(), self.wanted.waits_until, None)
@@ -280,7 +280,7 @@ impl Gathering<'_> {
     }
 
     /// The first page from a point in time, given the current position of the stream.
-    async fn page_since(&self, now: Cursor, moment: Hlc) -> Result<Served, Failed> {
+    async fn page_since(&self, now: Cursor, moment: Hlc) -> Result<ServedPage, NodeFailure> {
         match self.page_after(now.clone().before(moment)).await {
             // A time before the cluster was created is valid, but a cursor from that time is not. Reading from the start of the
             // history succeeds only if no entries have been discarded.
@@ -292,7 +292,7 @@ impl Gathering<'_> {
     }
 
     /// The first page after a cursor that has something to report, or an empty page when the wait is over.
-    async fn page_after(&self, mut cursor: Cursor) -> Result<Served, Failed> {
+    async fn page_after(&self, mut cursor: Cursor) -> Result<ServedPage, NodeFailure> {
         loop {
             let until = self.until(&cursor).await?;
             let served = self.read(&cursor, until).await?;
@@ -307,7 +307,7 @@ impl Gathering<'_> {
     }
 
     /// Up to when the next page is read. Waits until some node has something.
-    async fn until(&self, cursor: &Cursor) -> Result<Context, Failed> {
+    async fn until(&self, cursor: &Cursor) -> Result<Context, NodeFailure> {
         let times = Cursor {
             place: None,
             ..cursor.clone()
@@ -334,7 +334,7 @@ impl Gathering<'_> {
     }
 
     /// Reads all shares until they end at the same times.
-    async fn read(&self, cursor: &Cursor, mut until: Context) -> Result<Served, Failed> {
+    async fn read(&self, cursor: &Cursor, mut until: Context) -> Result<ServedPage, NodeFailure> {
         let (request, mut more) = (self.from(Some(cursor)), false);
         for _ in 0..GATHERED_ROUNDS {
             let shares = self.all(&request, Some(&until)).await?;
@@ -355,20 +355,20 @@ impl Gathering<'_> {
         ))
     }
 
-    fn join(&self, shares: Vec<Served>) -> Result<Served, Context> {
+    fn join(&self, shares: Vec<ServedPage>) -> Result<ServedPage, Context> {
         let staleness = shares.iter().map(|it| it.staleness);
         let staleness = staleness.reduce(|a, b| Some(a?.max(b?))).flatten();
         let waits_for: BTreeSet<NodeId> =
             shares.iter().flat_map(|it| it.waits_for.clone()).collect();
         let pages = shares.into_iter().map(|it| it.page).collect();
-        Ok(Served {
+        Ok(ServedPage {
             page: changes::join(pages, core_rules())?,
             staleness,
             waits_for: waits_for.into_iter().collect(),
         })
     }
 
-    fn meet(&self, shares: &[Served], more: &[&Context]) -> Context {
+    fn meet(&self, shares: &[ServedPage], more: &[&Context]) -> Context {
         let names = self.edge.names();
         let ends = shares.iter().map(|it| &it.page.cursor.times);
         let all: Vec<&Context> = ends.chain(more.iter().copied()).collect();
@@ -389,7 +389,7 @@ impl Gathering<'_> {
         &self,
         request: &v1::ChangesRequest,
         until: Option<&Context>,
-    ) -> Result<Vec<Served>, Failed> {
+    ) -> Result<Vec<ServedPage>, NodeFailure> {
         let ask = |it: &NodeId| self.ask(*it, request.clone(), Instant::now(), until);
         try_join_all(self.shares.keys().map(ask)).await
     }
@@ -400,7 +400,7 @@ impl Gathering<'_> {
         mut request: v1::ChangesRequest,
         waits_until: Instant,
         until: Option<&Context>,
-    ) -> Result<Served, Failed> {
+    ) -> Result<ServedPage, NodeFailure> {
         let left = |it: Instant| {
             it.saturating_duration_since(Instant::now())
                 .as_micros()

@@ -8,11 +8,11 @@ use hansa_consistency::replica::ChangeLevel;
 use hansa_consistency::request::Reason;
 
 use super::Start;
-use super::wire::Asked;
+use super::wire::ReplyOptions;
 use crate::failure::Failure;
 use crate::limits::CHANGES_STALLED_AFTER;
 use crate::service::Edge;
-use crate::wire::Served;
+use crate::wire::ServedPage;
 
 /// The errors that show that the node cannot make progress, as opposed to an invalid request, load or a shutdown.
 const STALLING_REASONS: [Reason; 5] = [
@@ -27,9 +27,9 @@ impl Edge {
     /// Counts the request in `hansa_changes_stalled_total` if its reader is stalled.
     pub(super) fn count_if_stalled(
         &self,
-        asked: &Asked,
+        asked: &ReplyOptions,
         start: &Start,
-        outcome: &Result<Served, Failure>,
+        outcome: &Result<ServedPage, Failure>,
     ) {
         let page = outcome.as_ref().map(|it| &it.page);
         if !is_stalled(start, page, self.driver.now().wall_ms) {

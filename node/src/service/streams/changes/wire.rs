@@ -18,17 +18,17 @@ use hansa_proto::v1::changes_request::From;
 use hansa_proto::v1::pipe_request::Body as Ask;
 use prost::Message as _;
 
-use super::{Start, Wanted};
-use crate::driver::Source;
+use super::{ChangesQuery, Start};
+use crate::driver::ChangeSource;
 use crate::failure::Failure;
 use crate::limits::{CHANGES_WAIT_MAX_MS, CURSOR_BYTES_MAX, MESSAGE_BYTES_MAX, PIPE_REPLY_BYTES};
 use crate::service::Edge;
-use crate::service::kv::{Within, bundle};
-use crate::wire::{self, Served, Target};
+use crate::service::kv::{TransportTimeout, bundle};
+use crate::wire::{self, ServedPage, Target};
 
 /// What of a request shapes its reply.
-pub(super) struct Asked {
-    pub(super) source: Source,
+pub(super) struct ReplyOptions {
+    pub(super) source: ChangeSource,
     pub(super) ends: bool,
     /// The row that it begins with, at level strong.
     pub(super) strong_read: Option<Row>,
@@ -55,8 +55,8 @@ impl Edge {
     pub(super) fn changes_wanted(
         &self,
         request: &v1::ChangesRequest,
-        within: Within,
-    ) -> Result<(Asked, Wanted), Failure> {
+        within: TransportTimeout,
+    ) -> Result<(ReplyOptions, ChangesQuery), Failure> {
         let target = self.target(&request.keyspace)?;
         let mut options = request.options.clone().unwrap_or_default();
         let level = level(target, request, std::mem::take(&mut options.level))?;
@@ -74,12 +74,12 @@ impl Edge {
         let start = self.start(target, request.from.as_ref())?;
         let read = (level == ChangeLevel::Strong && matches!(start, Start::Rows))
             .then(|| target.any_row(&request.key, &request.sort_prefix, None));
-        let wanted = Wanted {
+        let wanted = ChangesQuery {
             key: target.any_row(&request.key, b"", None).ok(),
             current_only: request.current_only,
-            ..Wanted::new(start, filter(target, request)?, wait, budget)
+            ..ChangesQuery::new(start, filter(target, request)?, wait, budget)
         };
-        let asked = Asked {
+        let asked = ReplyOptions {
             source: (target.id, level),
             ends: request.ends,
             strong_read: read.transpose()?,
@@ -117,7 +117,7 @@ impl Edge {
     }
 
     /// Returns the rebalancing stage of a request's cursor, or 0 if the request has no valid cursor.
-    pub(super) fn cursor_stage(&self, asked: &Asked, request: &v1::ChangesRequest) -> u64 {
+    pub(super) fn cursor_stage(&self, asked: &ReplyOptions, request: &v1::ChangesRequest) -> u64 {
         match self.start(asked.target, request.from.as_ref()) {
             Ok(Start::Cursor(cursor)) => cursor.times.stage(),
             _ => 0,
@@ -140,7 +140,7 @@ impl Edge {
         Ok(URL_SAFE_NO_PAD.encode(cursor))
     }
 
-    pub(super) fn cursor_text(&self, asked: &Asked, cursor: &Cursor) -> String {
+    pub(super) fn cursor_text(&self, asked: &ReplyOptions, cursor: &Cursor) -> String {
         URL_SAFE_NO_PAD.encode(cursor.encode(self.names().cluster(), asked.target.id))
     }
 
@@ -163,8 +163,8 @@ impl Edge {
 
     pub(super) fn changes_reply(
         &self,
-        asked: &Asked,
-        served: Served,
+        asked: &ReplyOptions,
+        served: ServedPage,
     ) -> Result<v1::ChangesReply, Failure> {
         let (names, mut page) = (self.names(), served.page);
         let level = match asked.source.1 {
@@ -299,7 +299,7 @@ fn filter(target: Target, request: &v1::ChangesRequest) -> Result<Filter, Failur
     })
 }
 
-fn change(asked: &Asked, told: RowChange) -> Result<v1::Change, Failure> {
+fn change(asked: &ReplyOptions, told: RowChange) -> Result<v1::Change, Failure> {
     let parts = told.row.parts();
     let parts = parts
         .ok_or_else(|| Failure::internal("internal error: a changed row has an invalid key"))?;

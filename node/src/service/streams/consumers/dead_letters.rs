@@ -13,8 +13,8 @@ use prost::Message as _;
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::member::Held;
-use super::state::Chore;
+use super::member::HeldSlice;
+use super::state::DeadLetterWrite;
 use crate::failure::Failure;
 use crate::json::Messages;
 use crate::limits::{CONSUMER_SAVED_EVERY, DEAD_LETTERS_AT_ONCE, DEAD_LETTERS_LIVE};
@@ -55,10 +55,11 @@ impl Edge {
     }
 
     /// Writes and deletes them, until the future is dropped. A change counts as done only when its letter is chosen.
-    pub(super) async fn write_dead_letters(&self, held: Held<'_>) {
+    pub(super) async fn write_dead_letters(&self, held: HeldSlice<'_>) {
         loop {
             let chores = held.until(|_, window| {
-                let chores: Vec<Chore> = window.chores().take(DEAD_LETTERS_AT_ONCE).collect();
+                let chores: Vec<DeadLetterWrite> =
+                    window.chores().take(DEAD_LETTERS_AT_ONCE).collect();
                 Some(chores).filter(|it| !it.is_empty())
             });
             let chores = chores.await;
@@ -76,7 +77,7 @@ impl Edge {
         }
     }
 
-    async fn carry_out(&self, held: Held<'_>, chore: &Chore) -> Result<(), Failure> {
+    async fn carry_out(&self, held: HeldSlice<'_>, chore: &DeadLetterWrite) -> Result<(), Failure> {
         let (keyspace, key) = (held.spec.dead_letters.clone(), held.name.to_owned().into());
         // The topology may have changed since the consumer was made.
         self.check_dead_letters(self.target(&held.spec.keyspace)?.id, &keyspace)?;
@@ -107,7 +108,7 @@ impl Edge {
     }
 
     /// Hands them out once more whenever that is asked for, until the future is dropped.
-    pub(super) async fn retry_dead_letters(&self, held: Held<'_>) {
+    pub(super) async fn retry_dead_letters(&self, held: HeldSlice<'_>) {
         loop {
             let asked = held.until(|state, window| {
                 (state.retries > window.read.retried && !window.has_letters())
@@ -127,7 +128,7 @@ impl Edge {
         }
     }
 
-    async fn read_dead_letters(&self, held: Held<'_>) -> Result<(), Failure> {
+    async fn read_dead_letters(&self, held: HeldSlice<'_>) -> Result<(), Failure> {
         let mut request = v1::ScanRequest {
             keyspace: held.spec.dead_letters.clone(),
             key: held.name.to_owned().into(),

@@ -24,23 +24,23 @@ use crate::service::Edge;
 const NOT_HERE_RETRIES: u32 = 3;
 
 /// A consumer's keyspace and name. Who pulls is permitted for the keyspace, so with another one it makes no member of the consumer.
-pub(super) type Name = (String, String);
+pub(super) type ConsumerKey = (String, String);
 
 /// What the calls and the tasks of one member share; each change of it wakes them.
-pub(super) type Member = Arc<watch::Sender<State>>;
+pub(super) type Member = Arc<watch::Sender<MemberState>>;
 
 /// Of all consumers at this node.
 #[derive(Default)]
 pub(crate) struct Members {
-    all: Mutex<BTreeMap<Name, Member>>,
+    all: Mutex<BTreeMap<ConsumerKey, Member>>,
     /// Those whose task is still to be started, and what says so.
-    new: Mutex<Vec<(Name, Member)>>,
+    new: Mutex<Vec<(ConsumerKey, Member)>>,
     has_new: Notify,
 }
 
 /// Times are those of the monotonic clock.
 #[derive(Default)]
-pub(super) struct State {
+pub(super) struct MemberState {
     /// By the numbers of their slices.
     pub(super) windows: BTreeMap<u32, Window>,
     /// Known once the consumer is read.
@@ -66,12 +66,12 @@ pub(super) struct State {
 }
 
 impl Members {
-    pub(super) fn known(&self, name: &Name) -> Option<Member> {
+    pub(super) fn known(&self, name: &ConsumerKey) -> Option<Member> {
         lock(&self.all).get(name).cloned()
     }
 
     /// It is begun if there is none.
-    pub(super) fn of(&self, name: &Name) -> Member {
+    pub(super) fn of(&self, name: &ConsumerKey) -> Member {
         let begin = || {
             let member = Member::default();
             lock(&self.new).push((name.clone(), Arc::clone(&member)));
@@ -84,7 +84,7 @@ impl Members {
 
 /// One slice, for as long as one window of it lasts.
 #[derive(Clone, Copy)]
-pub(super) struct Held<'a> {
+pub(super) struct HeldSlice<'a> {
     pub(super) member: &'a Member,
     pub(super) name: &'a str,
     pub(super) spec: &'a Spec,
@@ -92,14 +92,14 @@ pub(super) struct Held<'a> {
     window: u64,
 }
 
-impl Held<'_> {
-    fn window<'s>(&self, state: &'s State) -> Option<&'s Window> {
+impl HeldSlice<'_> {
+    fn window<'s>(&self, state: &'s MemberState) -> Option<&'s Window> {
         let window = state.windows.get(&self.slice);
         window.filter(|it| it.id == self.window)
     }
 
     /// Waits until something is found. Where the window is gone that is never: its work is dropped then.
-    pub(super) async fn until<T>(&self, find: impl Fn(&State, &Window) -> Option<T>) -> T {
+    pub(super) async fn until<T>(&self, find: impl Fn(&MemberState, &Window) -> Option<T>) -> T {
         until(self.member, |state| find(state, self.window(state)?)).await
     }
 
@@ -111,7 +111,7 @@ impl Held<'_> {
     }
 }
 
-async fn until<T>(member: &Member, find: impl Fn(&State) -> Option<T>) -> T {
+async fn until<T>(member: &Member, find: impl Fn(&MemberState) -> Option<T>) -> T {
     let mut changes = member.subscribe();
     loop {
         if let Some(found) = find(&changes.borrow_and_update()) {
@@ -179,7 +179,11 @@ impl Edge {
         self.after(Duration::from_millis(DEADLINE_DEFAULT_MS))
     }
 
-    async fn be_member(&self, (keyspace, name): &Name, member: &Member) -> Result<(), Failure> {
+    async fn be_member(
+        &self,
+        (keyspace, name): &ConsumerKey,
+        member: &Member,
+    ) -> Result<(), Failure> {
         let stored = self.known_consumer(name, self.soon()).await?;
         let (spec, run) = (&stored.spec, stored.run);
         if spec.keyspace != *keyspace {
@@ -293,7 +297,7 @@ impl Edge {
     async fn keep_slice(&self, member: &Member, name: &str, spec: &Spec, slice: u32) -> Failure {
         loop {
             let window = until(member, |it| Some(it.windows.get(&slice)?.id)).await;
-            let held = Held {
+            let held = HeldSlice {
                 member,
                 name,
                 spec,
@@ -310,7 +314,7 @@ impl Edge {
         }
     }
 
-    async fn read_slice(&self, held: Held<'_>) -> Failure {
+    async fn read_slice(&self, held: HeldSlice<'_>) -> Failure {
         let (mut wait, mut misses) = (Duration::ZERO, 0);
         loop {
             let place = held.until(|_, it| it.has_room().then(|| it.read.place.clone()));
@@ -348,7 +352,7 @@ impl Edge {
     }
 
     /// Makes the session token of later pulls cover the changes that came with this header.
-    pub(super) fn note_seen(&self, held: Held<'_>, header: Option<&v1::ReplyHeader>) {
+    pub(super) fn note_seen(&self, held: HeldSlice<'_>, header: Option<&v1::ReplyHeader>) {
         let (cluster, now) = (self.names().cluster(), self.driver.now());
         let seen = header.and_then(|it| SessionToken::decode(cluster, now, &it.session_token).ok());
         held.member.send_if_modified(|state| {
@@ -358,7 +362,7 @@ impl Edge {
     }
 }
 
-impl State {
+impl MemberState {
     /// Takes back what was not answered in time; whether there was any.
     pub(super) fn expire(&mut self, now: Duration) -> bool {
         let windows = self.windows.values_mut();

@@ -17,7 +17,7 @@ use hansa_proto::v1;
 use prost::Message as _;
 use tokio::time::sleep;
 
-use super::member::Held;
+use super::member::HeldSlice;
 use super::state::{Manifest, Parked, Parking, Stored, Usage};
 use crate::driver::plain;
 use crate::failure::Failure;
@@ -32,7 +32,7 @@ const MANIFESTS: &[u8] = b"parked";
 
 impl Edge {
     /// Restores the slice's parked changes, and then parks failing changes until the future is dropped.
-    pub(super) async fn park_failing_changes(&self, held: Held<'_>) {
+    pub(super) async fn park_failing_changes(&self, held: HeldSlice<'_>) {
         self.restore_parked(held).await;
         loop {
             let obstacle = held.until(|_, it| it.obstacle()).await;
@@ -54,7 +54,7 @@ impl Edge {
         greeting.is_some_and(|it| it.writes_format_3())
     }
 
-    async fn park(&self, held: Held<'_>) -> Result<(), Failure> {
+    async fn park(&self, held: HeldSlice<'_>) -> Result<(), Failure> {
         let begun =
             held.until(|state, it| Some((it.begin_parking(), state.run, state.seen.clone())));
         let (mut parking, run, seen) = begun.await;
@@ -69,7 +69,7 @@ impl Edge {
     /// Writes the changes as a `PullReply`, whose session token covers them.
     async fn write_snapshot(
         &self,
-        held: Held<'_>,
+        held: HeldSlice<'_>,
         parking: &mut Parking,
         run: u64,
         seen: &Context,
@@ -115,7 +115,7 @@ impl Edge {
     }
 
     /// Retries until it succeeds. The slice delivers nothing in the meantime, because later changes would overtake parked ones.
-    async fn restore_parked(&self, held: Held<'_>) {
+    async fn restore_parked(&self, held: HeldSlice<'_>) {
         let Some(parked) = held.until(|_, it| Some(it.to_restore().cloned())).await else {
             return;
         };
@@ -144,7 +144,7 @@ impl Edge {
     /// Returns `None` if a chunk does not exist, or if the snapshot belongs to a dropped keyspace of the same name.
     async fn read_snapshot(
         &self,
-        held: Held<'_>,
+        held: HeldSlice<'_>,
         parked: &Parked,
     ) -> Result<Option<v1::PullReply>, Failure> {
         if self.target(&held.spec.keyspace)?.id != parked.shard_id().keyspace {

@@ -7,7 +7,7 @@ use hansa_proto::v1;
 use prost::Message as _;
 use tokio::time::sleep;
 
-use super::member::{Member, State};
+use super::member::{Member, MemberState};
 use super::state::{Handle, Window};
 use crate::failure::Failure;
 use crate::limits::{
@@ -15,7 +15,7 @@ use crate::limits::{
     PULLED_DEFAULT,
 };
 use crate::service::Edge;
-use crate::service::kv::Within;
+use crate::service::kv::TransportTimeout;
 use crate::service::streams::changes;
 use crate::wire;
 
@@ -48,7 +48,7 @@ impl<'a> Pulling<'a> {
         }
     }
 
-    fn is_canceled(&self, state: &State) -> bool {
+    fn is_canceled(&self, state: &MemberState) -> bool {
         self.id != 0 && state.waiting.get(&self.id) != Some(&self.attempt)
     }
 }
@@ -87,7 +87,7 @@ impl Drop for Unsent {
 }
 
 /// What a pull wants, on the monotonic clock.
-struct Wanted {
+struct PullOptions {
     id: u64,
     most: usize,
     answer: Duration,
@@ -116,7 +116,7 @@ impl Edge {
     pub(in crate::service) async fn pull(
         &self,
         request: v1::PullRequest,
-        within: Within,
+        within: TransportTimeout,
     ) -> Result<v1::PullReply, Failure> {
         self.target(&request.keyspace)?;
         super::row(&request.consumer)?;
@@ -147,7 +147,11 @@ impl Edge {
         }
     }
 
-    fn pull_wanted(&self, request: &v1::PullRequest, within: Within) -> Result<Wanted, Failure> {
+    fn pull_wanted(
+        &self,
+        request: &v1::PullRequest,
+        within: TransportTimeout,
+    ) -> Result<PullOptions, Failure> {
         let options = request.options.clone().unwrap_or_default();
         if options.level != 0 {
             let message = "a pull cannot set a level, because a consumer always uses the level \
@@ -160,7 +164,7 @@ impl Edge {
         let budget = wire::budget(options.deadline_ms, within)?;
         // What is found at the end of a wait has to be decrypted yet.
         let budget = budget - budget / 8;
-        Ok(Wanted {
+        Ok(PullOptions {
             id: request.pull_id,
             most: bounded("max", request.max, most)? as usize,
             answer: ms(bounded("answer_ms", request.answer_ms, CONSUMER_ANSWER_MS)?),
@@ -173,12 +177,12 @@ impl Edge {
     async fn pull_from(
         &self,
         pulling: &Pulling<'_>,
-        wanted: &Wanted,
+        wanted: &PullOptions,
     ) -> Result<Option<v1::PullReply>, Failure> {
         let member = &pulling.member;
         let mut news = member.subscribe();
         loop {
-            let closing = self.streams.following.closing.notified();
+            let closing = self.streams.changes.closing.notified();
             self.takes_clients()?;
             let (now, mut deliveries) = (self.driver.now().monotonic, Vec::new());
             news.mark_unchanged();
@@ -270,7 +274,7 @@ fn invalid_handle(field: &'static str) -> Failure {
     )
 }
 
-impl State {
+impl MemberState {
     fn release(&mut self, handles: &[Handle]) {
         for handle in handles {
             if let Some(window) = self.windows.values_mut().find(|it| it.id == handle.window) {
@@ -288,7 +292,7 @@ impl State {
     }
 
     /// The oldest first, whatever their slice: so none starves.
-    fn hand_out(&mut self, now: Duration, wanted: &Wanted) -> Vec<v1::Delivery> {
+    fn hand_out(&mut self, now: Duration, wanted: &PullOptions) -> Vec<v1::Delivery> {
         if now >= self.lease_until {
             return Vec::new();
         }

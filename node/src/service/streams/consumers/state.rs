@@ -16,5 +16,5 @@ mod tests;
 mod window;
 
 pub(crate) use parked::{Manifest, Parked, Usage};
-pub(crate) use stored::{Place, Progress, Slice, Spec, Stored};
-pub(crate) use window::{Chore, Handle, Parking, Window};
+pub(crate) use stored::{Progress, ResumePoint, Slice, Spec, Stored};
+pub(crate) use window::{DeadLetterWrite, Handle, Parking, Window};

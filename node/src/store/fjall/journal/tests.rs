@@ -40,7 +40,7 @@ fn what_the_engine_wrote_is_whole_compressed_or_not() {
     let values: [&[u8]; 4] = [b"short", &long, text.as_bytes(), b""];
     for compression in [CompressionType::None, CompressionType::Lz4] {
         let (_dir, path, _) = journal(compression, &values);
-        assert_eq!(tail(&fs::read(path).unwrap()), Tail::Whole);
+        assert_eq!(tail(&fs::read(path).unwrap()), JournalTail::Whole);
     }
 }
 
@@ -54,7 +54,7 @@ fn a_last_batch_that_lacks_a_sector_is_dropped() {
     for sector in last.div_ceil(SECTOR)..(last + 6000) / SECTOR {
         let mut torn = whole.clone();
         torn[sector * SECTOR..][..SECTOR].fill(0);
-        assert_eq!(tail(&torn), Tail::Torn(last), "sector {sector}");
+        assert_eq!(tail(&torn), JournalTail::Torn(last), "sector {sector}");
         fs::write(&path, &torn).unwrap();
         assert!(drop_torn(dir.path()).unwrap());
         let db = Database::builder(dir.path()).open().unwrap();
@@ -72,13 +72,17 @@ fn a_batch_that_was_there_is_damaged_when_it_is_not_what_was_written() {
     for (batch, begin) in begins.iter().enumerate() {
         let mut flipped = whole.clone();
         flipped[begin + 2000] ^= 1;
-        assert_eq!(tail(&flipped), Tail::Damaged(*begin), "batch {batch}");
+        assert_eq!(
+            tail(&flipped),
+            JournalTail::Damaged(*begin),
+            "batch {batch}"
+        );
         let mut lost = whole.clone();
         lost[(begin + 1000).next_multiple_of(SECTOR)..][..SECTOR].fill(0);
         let expected = match batch {
-            2 => Tail::Torn(*begin),
+            2 => JournalTail::Torn(*begin),
             // Somebody was told of it, for another one follows.
-            _ => Tail::Damaged(*begin),
+            _ => JournalTail::Damaged(*begin),
         };
         assert_eq!(tail(&lost), expected, "batch {batch}");
     }

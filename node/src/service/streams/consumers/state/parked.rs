@@ -81,7 +81,7 @@ impl Manifest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::streams::consumers::state::{Place, Spec};
+    use crate::service::streams::consumers::state::{ResumePoint, Spec};
 
     #[test]
     fn parked_snapshot_is_kept_while_it_is_referenced_or_can_be_committed() {
@@ -89,7 +89,7 @@ mod tests {
             slices: 1,
             ..Spec::default()
         };
-        let mut stored = Stored::new(spec, &Place::Time(0), 5, 0);
+        let mut stored = Stored::new(spec, &ResumePoint::Time(0), 5, 0);
         stored.renew("a", 0);
         let manifest = Manifest {
             consumer: "mails".into(),
@@ -125,7 +125,7 @@ mod tests {
         stored.save("a", 0, progress, false);
         stored.leave("a");
         assert_eq!(manifest.usage(Some(&stored)), Usage::Needed);
-        stored.rewind(&Place::Time(0), 6, 0);
+        stored.rewind(&ResumePoint::Time(0), 6, 0);
         assert_eq!(stored.slices[0].progress.parked, None);
         assert_eq!(manifest.usage(Some(&stored)), Usage::Abandoned);
     }

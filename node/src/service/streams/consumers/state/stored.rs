@@ -35,7 +35,7 @@ pub(crate) struct Spec {
 /// Where a slice goes on. It means the same however late it is read, as "with the rows" would not: that is a cursor, too.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Place {
+pub(crate) enum ResumePoint {
     Time(u64),
     Cursor(String),
 }
@@ -44,7 +44,7 @@ pub(crate) enum Place {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Progress {
     /// Every change before this place is done or parked.
-    pub(crate) place: Place,
+    pub(crate) place: ResumePoint,
     /// When the oldest change that is neither done nor parked was written, or the last time at which there was no such change.
     pub(crate) done_ms: u64,
     /// Changes that have failed and are tried again.
@@ -89,7 +89,7 @@ pub(crate) struct Stored {
 
 impl Spec {
     /// The call for the changes of one slice; from now without a place.
-    pub(crate) fn changes(&self, slice: u32, place: Option<&Place>) -> v1::ChangesRequest {
+    pub(crate) fn changes(&self, slice: u32, place: Option<&ResumePoint>) -> v1::ChangesRequest {
         v1::ChangesRequest {
             keyspace: self.keyspace.clone(),
             key_prefix: self.key_prefix.clone().into(),
@@ -98,8 +98,8 @@ impl Spec {
             slice,
             slices: self.slices,
             from: place.map(|it| match it {
-                Place::Time(ms) => From::TimeMs(*ms),
-                Place::Cursor(cursor) => From::Cursor(cursor.clone()),
+                ResumePoint::Time(ms) => From::TimeMs(*ms),
+                ResumePoint::Cursor(cursor) => From::Cursor(cursor.clone()),
             }),
             options: Some(v1::RequestOptions {
                 level: self.level,
@@ -111,7 +111,7 @@ impl Spec {
 }
 
 impl Stored {
-    pub(crate) fn new(spec: Spec, place: &Place, run: u64, now_ms: u64) -> Stored {
+    pub(crate) fn new(spec: Spec, place: &ResumePoint, run: u64, now_ms: u64) -> Stored {
         let slice = Slice {
             holder: None,
             progress: Progress {
@@ -154,13 +154,13 @@ impl Stored {
     }
 
     /// All slices go on at this place. Their holders keep them, and so hand out nothing beside somebody else.
-    pub(crate) fn rewind(&mut self, place: &Place, run: u64, now_ms: u64) {
+    pub(crate) fn rewind(&mut self, place: &ResumePoint, run: u64, now_ms: u64) {
         self.run = run;
         for Slice { progress, .. } in &mut self.slices {
             (progress.place, progress.failing, progress.parked) = (place.clone(), 0, None);
             progress.done_ms = match place {
-                Place::Time(ms) => *ms,
-                Place::Cursor(_) => now_ms,
+                ResumePoint::Time(ms) => *ms,
+                ResumePoint::Cursor(_) => now_ms,
             };
         }
     }
@@ -276,8 +276,8 @@ mod tests {
                 dead_letters: text.clone(),
             };
             let place = match random.random::<bool>() {
-                true => Place::Time(random.random()),
-                false => Place::Cursor(text.clone()),
+                true => ResumePoint::Time(random.random()),
+                false => ResumePoint::Cursor(text.clone()),
             };
             let mut stored = Stored::new(spec, &place, random.random(), random.random());
             stored.retries = random.random();

@@ -20,7 +20,7 @@ fn stored(slices: u32) -> Stored {
         slices,
         ..Spec::default()
     };
-    Stored::new(spec, &Place::Cursor("0".into()), 1, 0)
+    Stored::new(spec, &ResumePoint::Cursor("0".into()), 1, 0)
 }
 
 fn window(tries: Option<u32>) -> Window {
@@ -41,9 +41,9 @@ fn page(numbers: std::ops::Range<u64>) -> v1::ChangesReply {
     }
 }
 
-fn number_of(place: &Place) -> u64 {
+fn number_of(place: &ResumePoint) -> u64 {
     match place {
-        Place::Cursor(cursor) => cursor.parse().unwrap(),
+        ResumePoint::Cursor(cursor) => cursor.parse().unwrap(),
         _ => 0,
     }
 }

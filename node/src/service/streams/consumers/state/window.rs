@@ -16,12 +16,12 @@ use hansa_proto::v1;
 use prost::Message as _;
 
 pub(crate) use self::parking::Parking;
-use super::{Place, Progress};
+use super::{Progress, ResumePoint};
 use crate::limits::{CONSUMER_OPEN_BYTES, CONSUMER_OPEN_MAX};
 use crate::mutant::{DiskMutant, DiskRules};
 
 /// A place in the change stream, and the Unix time in milliseconds up to which all changes lie before that place.
-type Position = (Arc<Place>, u64);
+type Position = (Arc<ResumePoint>, u64);
 
 /// Names one delivery of one change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -54,7 +54,7 @@ impl FromStr for Handle {
 
 /// What the oldest change of a key waits for.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Turn {
+enum DeliveryState {
     /// To be handed out, from then on.
     Due(Duration),
     /// For its answer, until then.
@@ -67,9 +67,9 @@ enum Turn {
 
 /// Where a change is from.
 #[derive(Debug)]
-enum Source {
+enum ChangeOrigin {
     /// The page behind this place; all was done up to that time before it.
-    Page(Arc<Place>, u64),
+    Page(Arc<ResumePoint>, u64),
     /// The dead letter of this sort key.
     Letter(Bytes),
     /// The slice's snapshot of parked changes. The change was written at this time.
@@ -77,9 +77,9 @@ enum Source {
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenChange {
     change: v1::Change,
-    source: Source,
+    source: ChangeOrigin,
     /// The number of deliveries that count as tries, which excludes released deliveries.
     attempt: u32,
     /// The number of all deliveries.
@@ -90,7 +90,7 @@ struct Open {
 
 /// A write to the dead letters that a change waits for.
 #[derive(Debug)]
-pub(crate) struct Chore {
+pub(crate) struct DeadLetterWrite {
     pub(crate) number: u64,
     /// The sort key of the letter that it came from.
     pub(crate) sort: Option<Bytes>,
@@ -104,12 +104,12 @@ pub(crate) struct Window {
     /// Attempts after which a change is dead; `None` where there is no keyspace for that.
     tries: Option<u32>,
     /// By numbers in the order in which they were read.
-    open: BTreeMap<u64, Open>,
+    open: BTreeMap<u64, OpenChange>,
     numbered: u64,
     bytes: usize,
     keys: HashMap<Bytes, VecDeque<u64>>,
     /// The oldest of each key.
-    turns: BTreeMap<u64, Turn>,
+    turns: BTreeMap<u64, DeliveryState>,
     /// As it would be if all that is read were done.
     pub(crate) read: Progress,
     /// It is to be given back, and hands out nothing more.
@@ -150,37 +150,41 @@ impl Window {
 
     /// Takes the page behind what is read. `whole_ms`: all that was written until then is read with it.
     pub(crate) fn add_page(&mut self, page: v1::ChangesReply, whole_ms: Option<u64>) {
-        let before = std::mem::replace(&mut self.read.place, Place::Cursor(page.cursor));
+        let before = std::mem::replace(&mut self.read.place, ResumePoint::Cursor(page.cursor));
         let before = Arc::new(before);
         for change in page.changes {
             // A row may have been written long ago.
             if change.kind() != v1::ChangeKind::Row {
                 self.read.done_ms = Hlc(change.hlc).ms();
             }
-            self.add(change, Source::Page(Arc::clone(&before), self.read.done_ms));
+            self.add(
+                change,
+                ChangeOrigin::Page(Arc::clone(&before), self.read.done_ms),
+            );
         }
         self.read.done_ms = whole_ms.unwrap_or(self.read.done_ms);
     }
 
     /// Takes a dead letter once more.
     pub(crate) fn add_letter(&mut self, sort: Bytes, change: v1::Change) {
-        self.add(change, Source::Letter(sort));
+        self.add(change, ChangeOrigin::Letter(sort));
     }
 
     pub(crate) fn has_letters(&self) -> bool {
         let mut open = self.open.values();
-        open.any(|it| matches!(it.source, Source::Letter(_)))
+        open.any(|it| matches!(it.source, ChangeOrigin::Letter(_)))
     }
 
-    fn add(&mut self, change: v1::Change, source: Source) {
+    fn add(&mut self, change: v1::Change, source: ChangeOrigin) {
         self.numbered += 1;
         self.bytes += change.encoded_len();
         let of_key = self.keys.entry(change.key.clone()).or_default();
         if of_key.is_empty() || DiskRules::of_process().broken(DiskMutant::KeyOvertaken) {
-            self.turns.insert(self.numbered, Turn::Due(Duration::ZERO));
+            self.turns
+                .insert(self.numbered, DeliveryState::Due(Duration::ZERO));
         }
         of_key.push_back(self.numbered);
-        let open = Open {
+        let open = OpenChange {
             change,
             source,
             attempt: 0,
@@ -193,7 +197,7 @@ impl Window {
     /// The changes whose turn it is, oldest first, with their numbers.
     pub(crate) fn due(&self, now: Duration) -> impl Iterator<Item = (u64, &v1::Change)> {
         let turns = self.turns.iter().filter(|_| !self.is_surplus);
-        let due = turns.filter(move |it| matches!(it.1, Turn::Due(at) if *at <= now));
+        let due = turns.filter(move |it| matches!(it.1, DeliveryState::Due(at) if *at <= now));
         due.filter_map(|(number, _)| Some((*number, &self.open.get(number)?.change)))
     }
 
@@ -207,7 +211,7 @@ impl Window {
         let open = self.open.get_mut(&number)?;
         open.attempt = open.attempt.saturating_add(1);
         (open.delivery, open.pull) = (open.delivery.saturating_add(1), pull);
-        self.turns.insert(number, Turn::Out(until));
+        self.turns.insert(number, DeliveryState::Out(until));
         let handle = Handle {
             window: self.id,
             number,
@@ -239,19 +243,19 @@ impl Window {
 
     fn undo_delivery(&mut self, number: u64) {
         if let Some(turn) = self.turns.get_mut(&number)
-            && matches!(turn, Turn::Out(_))
+            && matches!(turn, DeliveryState::Out(_))
             && let Some(open) = self.open.get_mut(&number)
         {
-            *turn = Turn::Due(Duration::ZERO);
+            *turn = DeliveryState::Due(Duration::ZERO);
             open.attempt = open.attempt.saturating_sub(1);
         }
     }
 
     /// When a change is due, or late, next.
     pub(crate) fn next_turn(&self) -> Option<Duration> {
-        let moment = |turn: &Turn| match turn {
-            Turn::Due(at) if !self.is_surplus => Some(*at),
-            Turn::Out(until) => Some(*until),
+        let moment = |turn: &DeliveryState| match turn {
+            DeliveryState::Due(at) if !self.is_surplus => Some(*at),
+            DeliveryState::Out(until) => Some(*until),
             _ => None,
         };
         self.turns.values().filter_map(moment).min()
@@ -259,23 +263,25 @@ impl Window {
 
     /// Whether somebody works on a change of it.
     pub(crate) fn is_out(&self) -> bool {
-        self.turns.values().any(|it| matches!(it, Turn::Out(_)))
+        self.turns
+            .values()
+            .any(|it| matches!(it, DeliveryState::Out(_)))
     }
 
     /// What has to be written to the dead letters, or deleted there.
-    pub(crate) fn chores(&self) -> impl Iterator<Item = Chore> {
+    pub(crate) fn chores(&self) -> impl Iterator<Item = DeadLetterWrite> {
         self.turns.iter().filter_map(|(number, turn)| {
             let why = match turn {
-                Turn::Dead(why) => Some(why),
-                Turn::Revived => None,
-                Turn::Due(_) | Turn::Out(_) => return None,
+                DeliveryState::Dead(why) => Some(why),
+                DeliveryState::Revived => None,
+                DeliveryState::Due(_) | DeliveryState::Out(_) => return None,
             };
             let open = self.open.get(number)?;
-            Some(Chore {
+            Some(DeadLetterWrite {
                 number: *number,
                 sort: match &open.source {
-                    Source::Letter(sort) => Some(sort.clone()),
-                    Source::Page(..) | Source::Parked(_) => None,
+                    ChangeOrigin::Letter(sort) => Some(sort.clone()),
+                    ChangeOrigin::Page(..) | ChangeOrigin::Parked(_) => None,
                 },
                 letter: why.map(|why| v1::DeadLetter {
                     change: Some(open.change.clone()),
@@ -288,18 +294,18 @@ impl Window {
     }
 
     /// A chore is carried out.
-    pub(crate) fn finish(&mut self, chore: &Chore) {
+    pub(crate) fn finish(&mut self, chore: &DeadLetterWrite) {
         self.read.dead += u64::from(chore.letter.is_some());
         self.close(chore.number);
     }
 
     fn close(&mut self, number: u64) {
         let open = self.open.get(&number);
-        let is_parked = open.is_some_and(|it| matches!(it.source, Source::Parked(_)));
+        let is_parked = open.is_some_and(|it| matches!(it.source, ChangeOrigin::Parked(_)));
         if is_parked {
             self.stopped_at = Some(self.position());
         }
-        let Some(Open { change, .. }) = self.open.remove(&number) else {
+        let Some(OpenChange { change, .. }) = self.open.remove(&number) else {
             return;
         };
         self.turns.remove(&number);
@@ -309,7 +315,7 @@ impl Window {
             it.front().copied()
         });
         match next {
-            Some(next) => drop(self.turns.insert(next, Turn::Due(Duration::ZERO))),
+            Some(next) => drop(self.turns.insert(next, DeliveryState::Due(Duration::ZERO))),
             None => drop(self.keys.remove(&change.key)),
         }
         if is_parked {
@@ -326,8 +332,8 @@ impl Window {
     fn position(&self) -> Position {
         let oldest = || {
             self.open.values().find_map(|it| match &it.source {
-                Source::Page(place, ms) => Some((Arc::clone(place), *ms)),
-                Source::Letter(_) | Source::Parked(_) => None,
+                ChangeOrigin::Page(place, ms) => Some((Arc::clone(place), *ms)),
+                ChangeOrigin::Letter(_) | ChangeOrigin::Parked(_) => None,
             })
         };
         let position = self.stopped_at.clone().or_else(oldest);
@@ -338,7 +344,11 @@ impl Window {
     fn has_failed(&self, number: u64) -> bool {
         let found = self.turns.get(&number).zip(self.open.get(&number));
         found.is_some_and(|(turn, open)| {
-            open.attempt > u32::from(matches!(turn, Turn::Out(_) | Turn::Revived))
+            open.attempt
+                > u32::from(matches!(
+                    turn,
+                    DeliveryState::Out(_) | DeliveryState::Revived
+                ))
         })
     }
 

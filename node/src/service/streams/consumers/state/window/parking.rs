@@ -11,7 +11,7 @@ use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_proto::v1;
 
-use super::{Open, Position, Source, Window};
+use super::{ChangeOrigin, OpenChange, Position, Window};
 use crate::service::streams::consumers::state::Parked;
 
 /// The contents of a snapshot that is about to be written.
@@ -51,7 +51,7 @@ impl Window {
                 v1::ChangeKind::Row => oldest_ms,
                 _ => Hlc(change.hlc).ms(),
             };
-            self.add(change, Source::Parked(written_ms));
+            self.add(change, ChangeOrigin::Parked(written_ms));
         }
         self.is_restored = true;
     }
@@ -62,7 +62,7 @@ impl Window {
             return Some(Obstacle::Outdated);
         }
         let mut open = self.open.iter();
-        let (number, oldest) = open.find(|it| matches!(it.1.source, Source::Page(..)))?;
+        let (number, oldest) = open.find(|it| matches!(it.1.source, ChangeOrigin::Page(..)))?;
         let first = self.keys.get(&oldest.change.key)?.front()?;
         self.has_failed(*first)
             .then_some(Obstacle::Failing(*number))
@@ -70,19 +70,19 @@ impl Window {
 
     /// Collects the open changes of all keys that are failing or already parked.
     pub(crate) fn begin_parking(&self) -> Parking {
-        let is_stuck = |(number, open): &(&u64, &Open)| {
-            matches!(open.source, Source::Parked(_)) || self.has_failed(**number)
+        let is_stuck = |(number, open): &(&u64, &OpenChange)| {
+            matches!(open.source, ChangeOrigin::Parked(_)) || self.has_failed(**number)
         };
         let stuck = self.open.iter().filter(is_stuck);
         let keys: HashSet<Bytes> = stuck.map(|it| it.1.change.key.clone()).collect();
         let (mut changes, mut members, mut position) = (Vec::new(), Vec::new(), None);
         for (number, open) in &self.open {
             match &open.source {
-                Source::Letter(_) => {}
-                Source::Page(place, ms) if !keys.contains(&open.change.key) => {
+                ChangeOrigin::Letter(_) => {}
+                ChangeOrigin::Page(place, ms) if !keys.contains(&open.change.key) => {
                     position = position.or_else(|| Some((Arc::clone(place), *ms)));
                 }
-                Source::Page(_, ms) | Source::Parked(ms) => {
+                ChangeOrigin::Page(_, ms) | ChangeOrigin::Parked(ms) => {
                     changes.push(open.change.clone());
                     members.push((*number, *ms));
                 }
@@ -106,7 +106,7 @@ impl Window {
         let mut is_outdated = false;
         for (number, ms) in parking.members {
             match self.open.get_mut(&number) {
-                Some(open) => open.source = Source::Parked(ms),
+                Some(open) => open.source = ChangeOrigin::Parked(ms),
                 None => is_outdated = true,
             }
         }
@@ -118,7 +118,7 @@ impl Window {
     /// Stops referring to a snapshot whose changes are all finished.
     pub(super) fn drop_finished_snapshot(&mut self) {
         let mut open = self.open.values();
-        if !open.any(|it| matches!(it.source, Source::Parked(_))) {
+        if !open.any(|it| matches!(it.source, ChangeOrigin::Parked(_))) {
             (self.read.parked, self.stopped_at) = (None, None);
         }
     }

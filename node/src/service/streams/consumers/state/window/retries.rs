@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Handle, Source, Turn, Window};
+use super::{ChangeOrigin, DeliveryState, Handle, Window};
 use crate::limits::CONSUMER_PAUSES;
 
 impl Window {
@@ -20,18 +20,20 @@ impl Window {
         if open.delivery != handle.delivery || open.delivery == 0 {
             return false;
         }
-        let (is_letter, attempt) = (matches!(open.source, Source::Letter(_)), open.attempt);
+        let (is_letter, attempt) = (matches!(open.source, ChangeOrigin::Letter(_)), open.attempt);
         match (self.turns.get(&handle.number), failed) {
-            (Some(Turn::Out(_)), Some((pause, why))) => {
+            (Some(DeliveryState::Out(_)), Some((pause, why))) => {
                 let [first, longest] = CONSUMER_PAUSES;
                 let doubled = first.saturating_mul(1 << attempt.saturating_sub(1).min(20));
                 let again = now + pause.unwrap_or(doubled).min(longest);
                 self.fail(handle.number, again, why);
             }
-            (Some(Turn::Out(_) | Turn::Due(_)), None) if is_letter => {
-                self.turns.insert(handle.number, Turn::Revived);
+            (Some(DeliveryState::Out(_) | DeliveryState::Due(_)), None) if is_letter => {
+                self.turns.insert(handle.number, DeliveryState::Revived);
             }
-            (Some(Turn::Out(_) | Turn::Due(_)), None) => self.close(handle.number),
+            (Some(DeliveryState::Out(_) | DeliveryState::Due(_)), None) => {
+                self.close(handle.number)
+            }
             _ => {}
         }
         true
@@ -40,7 +42,7 @@ impl Window {
     /// Takes back what was not answered in time; whether there was any.
     pub(crate) fn expire(&mut self, now: Duration) -> bool {
         let late = self.turns.iter();
-        let late = late.filter(|it| matches!(it.1, Turn::Out(until) if *until <= now));
+        let late = late.filter(|it| matches!(it.1, DeliveryState::Out(until) if *until <= now));
         let late: Vec<u64> = late.map(|it| *it.0).collect();
         for number in &late {
             self.fail(*number, now, "the change was not acknowledged in time");
@@ -51,8 +53,8 @@ impl Window {
     fn fail(&mut self, number: u64, again: Duration, why: &str) {
         let attempt = self.open.get(&number).map_or(0, |it| it.attempt);
         let turn = match self.tries {
-            Some(tries) if attempt >= tries => Turn::Dead(why.to_owned()),
-            _ => Turn::Due(again),
+            Some(tries) if attempt >= tries => DeliveryState::Dead(why.to_owned()),
+            _ => DeliveryState::Due(again),
         };
         self.turns.insert(number, turn);
     }
