@@ -31,7 +31,7 @@ const PACKAGES: [Package; 2] = [
     },
     // The part of etcd's API that the harness asks for.
     Package {
-        folder: "jepsen-like",
+        folder: "jepsen-like/cluster",
         files: &["etcd.proto"],
         generated: ("src/target/generated", &["etcdserverpb.rs"]),
         served: false,

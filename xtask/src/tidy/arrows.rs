@@ -60,9 +60,47 @@ pub(crate) const CRATES: &[CrateRule] = &[
         outside: Outside::AnyBut(&["crdts", "fjall", "sled"]),
     },
     CrateRule {
-        name: "hansa-jepsen",
+        name: "hansa-jepsen-check",
+        ours: &["hansa-consistency", "hansa-linkproxy"],
+        outside: Outside::AnyBut(&["fjall", "sled", "tokio", "tonic"]),
+    },
+    CrateRule {
+        name: "hansa-jepsen-sim",
+        // Neither the SDK nor the cluster crate: `hansa-sim` must build quickly after a change to the core.
+        ours: &["hansa-consistency", "hansa-jepsen-check", "hansa-linkproxy"],
+        outside: Outside::AnyBut(&["fjall", "sled", "tokio", "tonic"]),
+    },
+    CrateRule {
+        name: "hansa-jepsen-cluster",
         // Never the node as a library: the harness starts the binary, so no test can reach inside.
-        ours: &["hansa-client", "hansa-consistency", "hansa-linkproxy"],
+        ours: &[
+            "hansa-client",
+            "hansa-consistency",
+            "hansa-jepsen-check",
+            "hansa-linkproxy",
+        ],
+        outside: Outside::AnyBut(&["fjall", "sled"]),
+    },
+    CrateRule {
+        name: "hansa-jepsen-bench",
+        ours: &[
+            "hansa-client",
+            "hansa-consistency",
+            "hansa-jepsen-check",
+            "hansa-jepsen-cluster",
+        ],
+        outside: Outside::AnyBut(&["fjall", "sled"]),
+    },
+    CrateRule {
+        name: "hansa-jepsen",
+        ours: &[
+            "hansa-client",
+            "hansa-consistency",
+            "hansa-jepsen-bench",
+            "hansa-jepsen-check",
+            "hansa-jepsen-cluster",
+            "hansa-jepsen-sim",
+        ],
         outside: Outside::AnyBut(&["fjall", "sled"]),
     },
     CrateRule {
@@ -111,7 +149,7 @@ pub(crate) const LAYERS: &[Layers] = &[
     (
         "hansa-consistency",
         &[
-            &["limits", "rules"],
+            &["limits", "mutants"],
             // Names and orders.
             &["clock", "codec", "key", "version"],
             // What two replicas hold differently.
@@ -134,7 +172,7 @@ pub(crate) const LAYERS: &[Layers] = &[
         "hansa-node",
         &[
             &["cipher", "format", "limits", "lock", "mutant", "provider"],
-            &["consumer", "identity", "json", "store"],
+            &["identity", "json", "store"],
             &["driver", "maintenance", "settings"],
             &[
                 "access",
@@ -150,9 +188,12 @@ pub(crate) const LAYERS: &[Layers] = &[
                 "telemetry",
                 "traces",
             ],
-            // The peers' links speak what the services understand.
-            &["grpc", "late"],
+            &["failure"],
+            &["wire"],
+            &["late", "service"],
             &["http", "peers"],
+            // Above `peers`, because it routes the peer port and re-exports the handshake.
+            &["grpc"],
             &["configuration"],
             &["server"],
         ],

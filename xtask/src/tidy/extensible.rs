@@ -14,12 +14,14 @@ use super::violation::Violation;
 const FROZEN: &str = "compat/generated";
 
 /// Released types that exist only with the `mutants` feature, which the frozen programs do not cover.
-const RELEASED_WITH_MUTANTS: [(&str, &str); 5] = [
-    ("hansa-jepsen", "Candidate"),
-    ("hansa-jepsen", "Caught"),
-    ("hansa-jepsen", "Search"),
-    ("hansa-jepsen", "Trial"),
-    ("hansa-node", "UnknownRule"),
+const RELEASED_WITH_MUTANTS: [(&str, &str); 1] = [("hansa-node", "UnknownRule")];
+
+/// The unpublished crates behind `hansa-jepsen`. They construct and match each other's types.
+const EXEMPT: [&str; 4] = [
+    "hansa-jepsen-bench",
+    "hansa-jepsen-check",
+    "hansa-jepsen-cluster",
+    "hansa-jepsen-sim",
 ];
 
 /// Released items, each as its crate and its name.
@@ -49,6 +51,9 @@ pub(crate) fn imports(program: &str) -> Released {
 pub(crate) fn check(sources: &Sources, released: &Released) -> Vec<Violation> {
     let mut violations = Vec::new();
     for source in sources.files.iter().filter(|it| !it.is_test) {
+        if EXEMPT.contains(&source.package.as_str()) {
+            continue;
+        }
         for name in exhaustive_types(&source.syntax.items) {
             if !released.contains(&(source.package.clone(), name.to_string())) {
                 let what = format!("{name} is a new public type: mark it #[non_exhaustive]");

@@ -15,17 +15,17 @@ const PAGE: &str = "docs/internals/mutants.md";
 const BEGIN: &str = "## Rules of the core\n";
 
 /// Where rules are declared: the enum and its file.
-const CORE: (&str, &str) = ("Mutant", "consistency/src/rules.rs");
+const CORE: (&str, &str) = ("Mutant", "consistency/src/mutants.rs");
 const DISK: (&str, &str) = ("DiskMutant", "node/src/mutant.rs");
 
 /// Where the models list the rules that they can leave out.
 const MODELS: [&str; 2] = [
-    "jepsen-like/src/model/mutants.rs",
-    "jepsen-like/src/model/seal/mutants.rs",
+    "jepsen-like/sim/src/model/mutants.rs",
+    "jepsen-like/sim/src/model/seal/mutants.rs",
 ];
 
 /// Rounds of real processes.
-const ROUNDS: &str = "jepsen-like/src/run/mutants/list.rs";
+const ROUNDS: &str = "jepsen-like/cluster/src/run/mutants/list.rs";
 
 /// The tables have to say what the code says, and somebody has to look for each rule.
 pub(crate) fn check(tree: &Tree) -> Vec<Violation> {

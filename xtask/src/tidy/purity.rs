@@ -20,7 +20,14 @@ pub(crate) const CORE: &str = "hansa-consistency";
 
 /// The only packages that may switch on the rules broken on purpose, by their own feature of that
 /// name: the harness in its simulator, and the node and its binary for the harness's real processes.
-const FORWARDERS: [&str; 3] = ["hansa-jepsen", "hansa-node", "hansa"];
+const FORWARDERS: [&str; 6] = [
+    "hansa-jepsen",
+    "hansa-jepsen-check",
+    "hansa-jepsen-cluster",
+    "hansa-jepsen-sim",
+    "hansa-node",
+    "hansa",
+];
 
 const MUTANTS: &str = "mutants";
 const ROOT: &str = "consistency/src/lib.rs";

@@ -358,7 +358,7 @@ fn a_wing_changes_the_replica_only_through_those_below_it() {
         ]);
         wings::check(&Sources::parse(&tree).0).len()
     };
-    for below in ["/logs/append.rs", "/jobs.rs", ".rs"] {
+    for below in ["/logs/append.rs", "/pending.rs", ".rs"] {
         assert_eq!(
             ["wake", "keep", "look"].map(|it| told(below, it)),
             [1, 1, 0]
@@ -599,7 +599,7 @@ fn crates_name_only_the_outside_crates_they_may() {
 }
 
 #[test]
-fn only_three_packages_forward_the_rules_broken_on_purpose() {
+fn only_the_listed_packages_forward_the_mutants_feature() {
     let judge = |name: &str, rest: &str| {
         let (_folder, tree) = plant(&[]);
         short(purity::check_forwarding(
@@ -680,7 +680,7 @@ fn tables_of_mutants_are_renewed_from_the_code() {
             "# Mutants\n\n## Rules of the core\n\nOld.\n",
         ),
         (
-            "consistency/src/rules.rs",
+            "consistency/src/mutants.rs",
             "//! R.\nrules! {\n    /// A rule\n    /// goes.\n    One: Model, Processes;\n    /// Another.\n    Two: Script(\"a_claim\"), Stories(\"drawn\");\n    /// A seal.\n    Sealed: Simulator;\n    /// No model has it.\n    Unlisted: Model, Simulator;\n}\n",
         ),
         ("consistency/tests/scripts/seals/a_claim.txt", "# A claim\n"),
@@ -689,15 +689,15 @@ fn tables_of_mutants_are_renewed_from_the_code() {
             "//! M.\npub enum DiskMutant {\n    /// A sync.\n    Sync,\n}\n",
         ),
         (
-            "jepsen-like/src/model/mutants.rs",
+            "jepsen-like/sim/src/model/mutants.rs",
             "//! R.\nconst MUTANTS: A = [(Mutant::One, \"a gap\")];\n",
         ),
         (
-            "jepsen-like/src/model/seal/mutants.rs",
+            "jepsen-like/sim/src/model/seal/mutants.rs",
             "//! S.\nconst MUTANTS: A = [Mutant::Sealed];\n",
         ),
         (
-            "jepsen-like/src/run/mutants/list.rs",
+            "jepsen-like/cluster/src/run/mutants/list.rs",
             "//! L.\nconst ALL: A = [\"Sync\"];\n",
         ),
     ];
@@ -724,13 +724,13 @@ fn tables_of_mutants_are_renewed_from_the_code() {
         assert!(page.contains(row), "{row} is not in {page}");
     }
     let with = |rules: &str| {
-        let changed = [("consistency/src/rules.rs", rules)];
+        let changed = [("consistency/src/mutants.rs", rules)];
         let (_folder, tree) = plant(&[&planted[..], &changed[..]].concat());
         short(mutants::check(&tree))
     };
     let told = with("//! R.\nrules! {\n    /// A rule.\n    Three;\n}\n");
     assert!(
-        told.contains(&"consistency/src/rules.rs:1: mutants".to_owned()),
+        told.contains(&"consistency/src/mutants.rs:1: mutants".to_owned()),
         "{told:?}"
     );
     let otherwise = with("//! None.\n");

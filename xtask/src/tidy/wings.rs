@@ -21,7 +21,7 @@ const WINGS: [&str; 7] = [
     "eventual",
     "sessions",
     "strong",
-    "upkeep",
+    "maintenance",
     "membership",
     DISPATCH,
 ];

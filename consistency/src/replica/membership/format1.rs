@@ -1,5 +1,5 @@
 //! What nodes of format 1 need, while a cluster is upgraded or `format_max` holds it there. It ends with
-//! the first release after 2027-12-31, as do `roster.rs`, `message/format1.rs` and the node's `grpc/format1.rs`.
+//! the first release after 2027-12-31, as do `roster.rs`, `message/format1.rs` and the node's `service/topology/format1.rs`.
 //!
 //! | file | what |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-//! Operations that are several requests of the core, put together as a node puts them together (`node/src/grpc`).
+//! Operations that are several requests of the core, put together as a node puts them together (`node/src/service`).
 //!
 //! A batch asks for each key under the same context, side by side; the first refusal refuses it. A scan asks range
 //! after range, each within one shard; what a page has shown, its later ranges show at least, and with a session so do
