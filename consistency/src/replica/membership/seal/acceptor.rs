@@ -13,7 +13,6 @@ use crate::replica::Replica;
 use crate::replica::seals::{Seal, SealAttemptId, sealer};
 use crate::replica::step::Turn;
 use crate::replica::stored::read_run;
-use crate::version::Ballot;
 
 impl Replica {
     /// What is held here of a writer's logs. The writer itself knows what is committed, and names no more.

@@ -132,7 +132,7 @@ impl Shard {
 }
 
 impl Keyspace {
-    pub(super) fn is_protected(&self) -> bool {
+    pub(crate) fn is_protected(&self) -> bool {
         !self.restricted_to.is_empty() || !self.encrypted_by.is_empty()
     }
 
