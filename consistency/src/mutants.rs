@@ -658,4 +658,9 @@ impl Rules {
             false
         }
     }
+
+    /// Whether any mutant is enabled. Assertions of invariants allow for this, so that the checkers, not a panic, detect a mutant.
+    pub(crate) fn has_mutant(self) -> bool {
+        self != Rules::default()
+    }
 }
