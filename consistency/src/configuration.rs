@@ -1,5 +1,35 @@
-//! The configuration: one numbered value that says what a cluster is like. Its next version is decided by the deciders of the
-//! present one (`replica/membership/reconfigure/chain.rs`). Until a topology is applied every node goes by its own file for that.
+//! The configuration: the versioned cluster metadata that all nodes agree on.
+//!
+//! A [`Configuration`] contains the topology, the progress of rebalancing, the evicted regions, the default consistency
+//! levels and the time ranges of lost writes. This module defines the data, its encoding and the rules for valid
+//! changes. It has no protocol state. `replica/membership/reconfigure.rs` explains the protocol with a worked example.
+//!
+//! # Terms
+//!
+//! - The versions form a *chain*: the [`deciders`] (configuration voters) of each version choose the next one, using
+//!   [`Chain`] messages.
+//! - A configuration is *applied* once an operator has applied a topology. Until then, each node uses its own topology
+//!   file.
+//! - A [`Move`] is a rebalancing from one topology to the next. It has three [`Stage`]s.
+//! - A node is *given up* if an operator has force-removed it, and *absent* if a move continues without it until it
+//!   returns.
+//!
+//! # Invariants
+//!
+//! - Stored data refers to nodes and keyspaces by number, so a later topology must keep each node number in its region
+//!   and each keyspace's type and shard count ([`may_follow`]).
+//! - At most one move is in progress. It can be rolled back only before [`Stage::Moved`], and only if no node was given
+//!   up.
+//! - Roles depend only on the topology and the [`Moves`], so nodes with the same applied version compute the same
+//!   [`Placement`].
+//!
+//! # Reading order
+//!
+//! 1. This file: the configuration, proposed changes and messages.
+//! 2. `configuration/moves.rs`: starting, advancing and rolling back a move.
+//! 3. `configuration/placement.rs`: the role of each replica in each stage.
+//! 4. `configuration/absence.rs`: the conditions under which a move can continue without a node.
+//! 5. `configuration/stranded.rs`: changes that would prevent a node from ever voting again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;

@@ -1,4 +1,7 @@
-//! What is said of a region that was evicted: see `replica/membership/rejoin/stores.rs`.
+//! Records of evicted regions, as stored in the configuration and sent in heartbeats.
+//!
+//! An operator evicts a region that is down for a long time, so that tombstone collection can continue without it. The
+//! region's nodes must then replace their stores. `replica/membership/rejoin/stores.rs` implements this.
 
 use std::collections::BTreeMap;
 

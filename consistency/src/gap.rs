@@ -1,4 +1,6 @@
-//! What a region has lost with the disk of its only replica.
+//! Gaps: time ranges in which a region may have lost acknowledged writes, because its only replica lost its disk.
+//!
+//! `replica/membership/rejoin/lost/gaps.rs` records gaps and checks sessions against them.
 
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};

@@ -1,11 +1,15 @@
-//! The roster of format 1: which replicas of a region may write, and where the logs of those end that may not any more.
+//! The roster of stored format 1: the replicas of a region that may write, and the ends of the logs that are closed.
+//! Seals replace rosters in format 2.
 //!
-//! The replicas that hold the same shards in one region decide one roster after the other, each by a ballot register
-//! of their own: a majority promises a ballot, a majority accepts a roster under it, and then it is chosen. A promise
-//! may be a fence: whoever gives it refuses a node's entries from then on, so that the longest prefix among a majority
-//! holds all that was ever committed. The protocol, and what each rule is for, stands in
-//! `docs/internals/decisions/0013-how-a-dead-nodes-origins-are-closed.md`; this is its arithmetic. Messages and logs are the
-//! caller's; what replicas say to each other about it is in `decree`.
+//! The replicas that hold the same shards in one region decide each [`Roster`] version with Paxos: a majority promises
+//! a ballot, and a roster is chosen when a majority accepts it under that ballot. A promise can include a *fence*: the
+//! [`Acceptor`] rejects one node's entries from then on. After a majority has fenced a node, the [`longest`] log among
+//! that majority contains every entry that the node committed. Once a roster records the end of a log, later rosters
+//! never extend it.
+//!
+//! This file has the data and the acceptor's rules, and `roster/decree.rs` has the messages.
+//! `replica/membership/format1.rs` sends the messages and updates the logs.
+//! `docs/internals/decisions/0013-how-a-dead-nodes-origins-are-closed.md` gives the reason for each rule.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
-//! Who there is: regions, nodes, keyspaces, and which nodes hold a shard.
+//! The topology: a cluster's regions, nodes and keyspaces, and the nodes that store each shard.
 //!
-//! The topology is the same on all nodes and names everything by number; names
-//! for people live with the caller. Placement inside a region is rendezvous
-//! hashing (Thaler and Ravishankar, 1998): every node computes the same replicas
-//! without talking to anybody.
+//! All nodes have the same topology. It identifies everything by number, and the caller keeps the human-readable names.
+//! Within a region, rendezvous hashing (Thaler and Ravishankar, 1998) assigns shards to nodes, so every node computes
+//! the same replicas without communication. During rebalancing, [`Placement`](crate::configuration::Placement) combines
+//! the old and the new topology.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,6 +1,7 @@
-//! A move does without nodes that do not answer, if it asks nothing of them: what the configuration says of that.
+//! The configuration's record of absent nodes, and the conditions under which a move can continue without them.
 //!
-//! The reasons stand in `docs/internals/decisions/0031-a-move-does-without-who-is-absent.md`.
+//! A move can skip an unresponsive node only if the change does not affect the node's region, and the other nodes still
+//! form the necessary quorums. `docs/internals/decisions/0031-a-move-does-without-who-is-absent.md` gives the reasons.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,8 @@
-//! How shards get from the replicas of one topology to those of the next: what the configuration says of that.
+//! The configuration's record of a move (rebalancing), and the rules for starting, advancing and rolling back a move.
 //!
-//! All shards of a change pass three [`Stage`]s together. A stage ends when every node has done what it asks, but for those that
-//! it does without (`absence`). One change moves data at a time.
+//! All shards of a topology change pass through the three [`Stage`]s together. A stage ends when every node has
+//! completed it, except for absent nodes (`absence.rs`) and force-removed nodes. Only one change can move data at a
+//! time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -183,6 +184,14 @@ impl Moves {
             }
             (Some(_), false) => (moves.under_way, moves.since) = (None, version),
         }
+        debug_assert!(
+            match (&self.under_way, &moves.under_way) {
+                (Some(old), Some(new)) => (old.begun, old.stage) == (new.begun, new.stage),
+                (Some(old), None) => old.may_go_back(),
+                (None, new) => new.as_ref().is_none_or(|it| it.stage == Stage::Learning),
+            },
+            "a topology change can only start, keep or roll back a move"
+        );
         moves.give_up(next, given_up, version)?;
         if moves.since != self.since {
             // Those that are left may not be enough without the absent.

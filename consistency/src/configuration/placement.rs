@@ -1,17 +1,18 @@
-//! Which nodes have which role for one shard. While it moves:
+//! The role of each replica of one shard. During a move, the roles of the old and new replicas depend on the stage:
 //!
-//! | stage | get entries | may have written | vote | serve clients |
+//! | Stage | Receive entries | Count as writers | Vote | Serve clients |
 //! | --- | --- | --- | --- | --- |
-//! | learning | old and new | old | old | old |
-//! | joint | old and new | old and new | a quorum of each | old |
-//! | moved | old and new | old and new | new | new |
+//! | `learning` | old and new | old | old | old |
+//! | `joint` | old and new | old and new | a quorum of each | old |
+//! | `moved` | old and new | old and new | new | new |
 //!
-//! Where a region has several replicas, those that vote there also commit its entries.
+//! If a region has several replicas, the replicas that vote there also commit the region's log entries.
 //!
-//! A new replica counts as a writer one stage before it writes: by then every node waits for its word.
+//! A new replica counts as a writer one stage before it serves writes. By the time it does, every node includes it in
+//! the region's closed timestamp.
 //!
-//! A replica in a read-only region gets entries, and serves reads below level strong. It is no writer and no voter, so it takes a move
-//! to make it one, and one to make it read-only again.
+//! A replica in a read-only region receives entries and serves reads below the `strong` level. It is neither a writer
+//! nor a voter, so making a region writable or read-only requires a move.
 
 use super::{Moves, Stage};
 use crate::key::{NodeId, RegionId, ShardId};

@@ -1,4 +1,5 @@
-//! Changes after which some node could never vote again. Nobody proposes them.
+//! Detects topology changes after which an evicted or recovering node could never vote again. A node does not propose
+//! such a change.
 
 use std::collections::BTreeSet;
 

@@ -1,17 +1,39 @@
-//! Who counts: which nodes hold a shard, with which store, and how a node comes back.
+//! Membership: keeps a replica correct while nodes restart, stop responding, lose their disks, join and leave.
 //!
-//! | file | what |
-//! | --- | --- |
-//! | `format1` | what nodes of the first format need |
-//! | `reconfigure/absence` | how a move does without nodes that do not answer, and how those catch up |
-//! | `reconfigure/chain` | how the next configuration is decided |
-//! | `reconfigure/configured` | what a replica does with a new configuration, and how that spreads |
-//! | `reconfigure/moving` | a node's part in a move: its roles, its reports, deleting what it holds no more |
-//! | `rejoin/lost` | how a node comes back that has lost data |
-//! | `rejoin/start` | may this start vote? |
-//! | `rejoin/stores` | which store of a node counts, after its region was evicted |
-//! | `seal` | where a writer's logs end, when it is silent and when it goes on |
-//! | `transfer` | how a node gets what the other replicas of a shard hold |
+//! Replication and the strong register assume that an acceptor remembers every *vote* (every promise and every accepted
+//! value), that a writer never reuses the position of a committed log entry, and that all nodes agree on the replicas
+//! of each shard. This module maintains those conditions. `docs/internals/membership.md` gives an overview without
+//! code.
+//!
+//! # Terms
+//!
+//! - A *store* is the content of one node's data directory. A node can outlive its store, so the protocols distinguish
+//!   the two.
+//! - A *holder* is a node that stores a shard. A *neighbour* is another holder in the same region.
+//! - A node's state (`Standing`) is `Asking` while its peers confirm its store after startup, `Voting` in normal
+//!   operation, or `Lost` while it recovers lost data.
+//! - The *configuration* is the versioned cluster metadata, including the topology. See [`crate::configuration`].
+//! - A *move* is a rebalancing: the migration of shards to the replicas of a new topology.
+//! - A *seal* is a decision within one region about where one writer's logs end.
+//!
+//! # Invariants
+//!
+//! - A node votes on rows only in the `Voting` state. It reaches that state only after its peers have confirmed its
+//!   store, or after it has recovered the votes that it may have lost.
+//! - A seal includes every committed entry of the writer.
+//! - A store's configuration version only increases, and a node does not act on messages from a version that it does
+//!   not know.
+//! - During a move, the quorums of consecutive stages overlap.
+//!
+//! `Membership` contains the state of all these protocols. The rest of the replica accesses it only through methods.
+//!
+//! # Reading order
+//!
+//! 1. `membership/rejoin.rs`: the check at startup, and recovery after a lost disk or an eviction.
+//! 2. `membership/seal.rs`: ending the logs of an unresponsive writer, and resuming them.
+//! 3. `membership/reconfigure.rs`: deciding the next configuration, and the stages of a move.
+//! 4. `membership/transfer.rs`: copying a shard's rows and votes, for both recovery and moves.
+//! 5. `membership/format1.rs`: the older protocols of stored format 1. Skip it unless a change affects upgrades.
 
 mod format1;
 pub(super) mod reconfigure;

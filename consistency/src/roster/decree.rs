@@ -1,6 +1,6 @@
-//! What the replicas of a region say to each other about their roster.
+//! The messages with which the replicas of a region decide their next roster.
 //!
-//! It travels in its stored form: rosters are stored and relayed as they are.
+//! The messages use the storage encoding, so a node can store and relay a roster unchanged.
 
 use std::sync::Arc;
 

@@ -1,12 +1,20 @@
-//! What nodes of format 1 need, while a cluster is upgraded or `format_max` holds it there. It ends with
-//! the first release after 2027-12-31, as do `roster.rs`, `message/format1.rs` and the node's `service/topology/format1.rs`.
+//! The membership protocols of stored format 1, which has no configuration and no seals.
 //!
-//! | file | what |
-//! | --- | --- |
-//! | `decrees` | how the replicas of a region decide the next roster, and when |
-//! | `evictions` | evictions that no configuration has |
-//! | `handover` | the transfer after a loss, in their words |
-//! | `rosters` | what they have in place of seals and gaps |
+//! A cluster uses these protocols during an upgrade, or while `format_max` holds it at format 1. Support ends with the
+//! first release after 2027-12-31. The same applies to `roster.rs`, `message/format1.rs` and the node's
+//! `service/topology/format1.rs`.
+//!
+//! In place of seals, the replicas of a region keep a *roster*: the list of the replicas that may write, with the ends
+//! of their closed logs. [`crate::roster`] defines it. A shard's logs in one region follow either rosters or seals,
+//! never both. Once all nodes can read format 2, each replica set decides a last roster that ends all its logs, and
+//! uses seals from then on.
+//!
+//! # Reading order
+//!
+//! 1. `format1/rosters.rs`: storing, distributing and applying rosters.
+//! 2. `format1/decrees.rs`: deciding the next roster.
+//! 3. `format1/handover.rs`: shard transfer after a data loss, in the messages of format 1.
+//! 4. `format1/evictions.rs`: evictions that spread through heartbeats instead of the configuration.
 
 mod decrees;
 pub(super) mod evictions;

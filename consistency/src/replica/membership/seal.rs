@@ -1,18 +1,71 @@
-//! Seals: where a writer's logs end, when it is silent and when it goes on.
+//! Seals: the replicas of a region agree on where one writer's logs end.
 //!
-//! With several replicas in a region an entry counts once a majority of them holds it. Of a silent writer nobody knows what it wrote last,
-//! and sessions wait everywhere. So a neighbour *seals* its logs, as one decides a row: replicas promise a ballot, and take nothing under a
-//! lower one; of what they hold, that under the highest ballot counts, and of that the longest; a majority accepts those ends. Then they
-//! vouch for the writer (`sessions/vouching.rs`). Nobody is shut out: the writer comes back, seals its logs itself, and goes on behind the
-//! ends. No other region is asked. The reasons stand in `docs/internals/decisions/0030-a-log-is-sealed.md`.
+//! Each node appends its writes to its own log for the shard. If the region has several replicas, an entry is
+//! *committed* once a majority of them has stored it. When a writer stops responding, the other nodes do not know what
+//! it wrote last. The region's closed timestamp then stops, and sessions wait in every region.
 //!
-//! This file says when a seal is due. Suspicion is liveness only.
+//! A *neighbour*, meaning another replica in the same region, resolves this by *sealing* the writer's logs. A seal is
+//! Paxos whose value is the last position of each log. It involves no other region, and it does not remove the writer
+//! from the cluster.
 //!
-//! | file | what |
-//! | --- | --- |
-//! | `acceptor` | what a replica answers |
-//! | `proposer` | one attempt |
-//! | `rest` | what a writer had logged behind the ends |
+//! # Terms
+//!
+//! - A *tail* is one replica's report about a writer's logs in a shard: their *ends*, and the ballot under which it
+//!   stores them.
+//! - A *term* is a ballot that the writer chose by sealing its own logs. The writer appends entries under its latest
+//!   term.
+//! - The *rest* is the writer's uncommitted entries beyond the sealed ends. Copies of them on other replicas are
+//!   *void*.
+//! - To *vouch* for a writer is to state in heartbeats that it has written nothing beyond the seal
+//!   (`sessions/vouching.rs`).
+//! - A replica is *blank* if it may have forgotten entries in a data loss. Its promise does not count toward a
+//!   majority.
+//!
+//! # Example
+//!
+//! A1, A2 and A3 hold a shard. A1 writes in term 10, and then loses its network connection:
+//!
+//! ```text
+//! A1  ... 41 42 43     43 is not committed, and its client is still waiting
+//! A2  ... 41 42        42 is on a majority, so it may have been acknowledged
+//! A3  ... 41
+//! ```
+//!
+//! 1. **Prepare.** A2 suspects A1 and sends ballot 20 to A3. A3 cannot hear A1 either, so it promises, and reports end
+//!    41 under ballot 10. A2 then promises too, with end 42 under ballot 10. Both now reject entries of term 10, so A1
+//!    cannot commit 43.
+//! 2. **Select.** A2 takes the tails with the highest ballot, and among those the longest: 42. The ballot takes
+//!    precedence because a longer tail under an older ballot can consist of void entries.
+//! 3. **Accept.** A3 responds that it lacks entry 42. A2 sends the entry, and A3 stores it and accepts.
+//! 4. **Chosen.** A majority has accepted. A2 and A3 apply the log up to 42 and vouch for A1, so the closed timestamp
+//!    advances.
+//! 5. **Return.** A1 reconnects and learns of ballot 20. It seals its own logs with ballot 30, which becomes its new
+//!    term. A replica that promises ballot 30 stops vouching. The end is still 42.
+//! 6. **Resume.** A1 appends the write at position 43 again, with a new timestamp, because the closed timestamp may
+//!    have passed the old one. The client gets its reply when that entry commits.
+//!
+//! # Invariants
+//!
+//! - The proposer selects the ends only after promises from at least one non-blank member of every majority, or from
+//!   all replicas. The ends therefore include every committed entry that still exists.
+//! - A replica accepts ends only when it has all entries up to them.
+//! - A writer starts a term only under its own ballot, and only if it has not promised a higher one. It commits nothing
+//!   between terms.
+//! - Suspicion affects only liveness. Sealing a healthy writer costs it a new term, but loses no write.
+//!
+//! Seals are also needed in two other cases. In the `joint` stage of a move, every writer's logs are sealed under both
+//! the old and the new replica set. After a replica loses its data, all logs of its region are sealed again before it
+//! votes.
+//!
+//! # Reading order
+//!
+//! 1. `replica/seals.rs`: the durable state for each shard and writer.
+//! 2. This file: suspicion, and when a seal is due.
+//! 3. `seal/proposer.rs`: one attempt to seal.
+//! 4. `seal/acceptor.rs`: a replica's responses.
+//! 5. `seal/rest.rs`: appending the rest again.
+//!
+//! `docs/internals/decisions/0030-a-log-is-sealed.md` gives the reasons, and the mutant that tests each rule.
 
 mod acceptor;
 mod proposer;

@@ -1,16 +1,28 @@
-//! The one way in which a node gets a shard that it does not hold whole: when a move brings it, and when the node has lost data.
+//! Shard transfer: copies a shard from its other holders to a node that is a new replica or has lost its data.
 //!
-//! It asks one holder after the other, the nearest first. A holder tells its votes page by page, and with the last page how far it holds
-//! the logs. The node has all of that holder when the ordinary pull has brought the rows and entries up to there. A restart asks again, and
-//! what came already is the same.
+//! The caller lists the holders to copy from in `Fetches`. For a move, `transfer/stage.rs` makes that list. After a
+//! data loss, `rejoin/lost.rs` does. For each shard, the node queries one holder at a time, preferring the nearest:
 //!
-//! | file | what |
-//! | --- | --- |
-//! | `answer` | what a holder answers, and when |
-//! | `history` | the change history that a new replica copies after the rows |
-//! | `rows` | the pages of rows with which a pull is answered where logs have dropped the entries |
-//! | `stage` | whom a move wants asked; after a loss it is `../lost` that says so |
-//! | `votes` | how votes are taken over |
+//! 1. The node sends a `Fetch`. The holder responds with a `Page` of its votes, if votes were requested. This repeats
+//!    until the last page, which also reports the holder's position in each log.
+//! 2. The node pulls entries up to those positions through ordinary anti-entropy. If the holder has truncated those
+//!    entries, it sends its rows instead.
+//! 3. When the node has applied everything up to those positions, it continues with the next holder.
+//!
+//! # Invariants
+//!
+//! - A shard is either waiting for its turn or has one open request, never both.
+//! - A page counts only if its *round*, a request ID, matches the open request.
+//! - Copying is idempotent. After a restart, the node queries the holders again.
+//!
+//! # Reading order
+//!
+//! 1. This file: the requesting side.
+//! 2. `transfer/answer.rs`: the holder's side.
+//! 3. `transfer/rows.rs`: copying rows when log entries are no longer available.
+//! 4. `transfer/votes.rs`: adopting the holder's accepted values.
+//! 5. `transfer/stage.rs`: the holders that each stage of a move needs, and the rate limit.
+//! 6. `transfer/history.rs`: copying the change history after the rows.
 
 mod answer;
 pub(super) mod history;
@@ -90,6 +102,10 @@ impl Fetches {
     }
 
     fn wait(&mut self, shard: ShardId, left: RemainingSources) {
+        debug_assert!(
+            left.is_empty() || !self.asking.contains_key(&shard),
+            "a shard with an open request does not also wait"
+        );
         match left.is_empty() {
             true => self.waiting.remove(&shard),
             false => self.waiting.insert(shard, left),
@@ -269,6 +285,10 @@ impl Replica {
         };
         asked.again_at = turn.now.monotonic + Duration::from_millis(patience);
         let to = asked.peer;
+        debug_assert!(
+            !self.membership.fetches().lacks(shard),
+            "a shard has one open request, and does not also wait"
+        );
         self.membership.fetches_mut().asking.insert(shard, asked);
         match self.may_configure() {
             true => self.send(turn, to, Message::Transfer(Transfer::Fetch(fetch))),

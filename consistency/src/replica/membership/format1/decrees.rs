@@ -1,8 +1,13 @@
-//! How the replicas of a region decide who of them may write: suspicion, and a ballot register for the next roster.
+//! Decides the next roster with Paxos among the replicas of one region. A *decree* is a message of this protocol.
 //!
-//! Suspicion is liveness only. Who proposes to close a replica takes it for dead; who promises does not hear it either,
-//! so that one bad link closes nobody. What makes the end right is that a majority refuses the closed one's entries
-//! before anybody computes it, and that whoever accepts holds the entries up to it (`rosters`).
+//! A replica proposes to close a neighbour that it suspects to be dead. Other replicas promise only if they cannot hear
+//! that neighbour either, so one bad link does not close a replica. Suspicion affects only liveness. Safety rests on
+//! two rules:
+//!
+//! - A majority rejects the neighbour's entries before the proposer computes the ends of its logs.
+//! - A replica accepts a roster only when it has the entries up to those ends.
+//!
+//! `rosters.rs` applies the chosen roster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

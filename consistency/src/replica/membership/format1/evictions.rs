@@ -1,7 +1,8 @@
-//! Evictions without a configuration: nodes tell them to each other in heartbeats, until a version has them.
+//! Evictions in a cluster without a configuration. Nodes report them in heartbeats until a configuration version
+//! includes them.
 //!
-//! Operators who do not hear of each other may evict so many regions that no quorum is left. Each node holds to what it heard first then,
-//! until a quorum says otherwise, or the configuration does.
+//! Operators on different sides of a network partition can evict so many regions that no quorum remains. Each node then
+//! keeps the evictions that it learned first, until a quorum or the configuration contradicts them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

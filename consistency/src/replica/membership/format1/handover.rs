@@ -1,6 +1,8 @@
-//! The [transfer](crate::replica::membership::transfer) in the words of format 1, which has it after a loss only.
+//! Translates a [shard transfer](crate::replica::membership::transfer) into the messages of format 1, which uses
+//! transfers only after a data loss.
 //!
-//! A pull that brings everything stands for the page about rows. [`Readmit`] and [`Handover`] stand for question and page about votes.
+//! A pull that returns all of a peer's data replaces the page that completes the rows. [`Readmit`] replaces the request
+//! for votes, and [`Handover`] replaces the page of votes.
 
 use bytes::Bytes;
 

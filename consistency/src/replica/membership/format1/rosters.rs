@@ -1,11 +1,15 @@
-//! Rosters: where a closed replica's logs end, and how it begins a new term. Once all nodes read format 2, each set decides its last
-//! roster, which ends all its logs; what is written after that goes by seals.
+//! Stores, distributes and applies rosters, which determine where a closed replica's logs end and when it starts a new
+//! term.
 //!
-//! The replicas that hold the same shards in one region are *neighbours* here, and keep one roster. Everybody who holds
-//! such a shard, in whatever region, learns it from heartbeats, keeps it durably and leaves closed replicas out of safe
-//! time. How a roster comes about is in `decrees`; why all this is needed, in
-//! `docs/internals/decisions/0013-how-a-dead-nodes-origins-are-closed.md`. Where a region has one replica of a shard there is no roster,
-//! and nothing here does anything, until that one loses its data.
+//! The replicas that hold the same shards in one region share one roster. Every holder of those shards, in any region,
+//! learns the roster from heartbeats, stores it durably, and excludes closed replicas from the region's closed
+//! timestamp. A region with one replica of a shard has no roster until that replica loses its data.
+//!
+//! Once all nodes can read format 2, each replica set decides a last roster that ends all its logs. Later writes use
+//! seals.
+//!
+//! `decrees.rs` decides the rosters. `docs/internals/decisions/0013-how-a-dead-nodes-origins-are-closed.md` gives the
+//! reasons.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -355,6 +359,10 @@ impl Replica {
         let me = self.me.node;
         let kept = self.membership.rosters.keep(set);
         let before = std::mem::replace(&mut kept.known, roster.clone());
+        debug_assert!(
+            roster.version() > before.version(),
+            "the roster version only increases"
+        );
         kept.changed_at = self.sessions.newest_ping();
         kept.acceptor.learn(roster);
         (kept.proposal, kept.waits) = (None, None);

@@ -1,7 +1,10 @@
-//! A move goes on without nodes that do not answer, and they catch up when they are back.
+//! Continues a move without unresponsive nodes, and lets those nodes catch up when they return.
 //!
-//! Such a node keeps its shards, votes and logs. What it lacks is what former replicas wrote last, for which no writer's word stands any
-//! more. The reasons stand in `docs/internals/decisions/0031-a-move-does-without-who-is-absent.md`.
+//! An *absent* node keeps its shards, votes and logs. It can miss the last entries of replicas that left during the
+//! move, and those writers no longer send heartbeats that would reveal the missing entries. The node therefore fetches
+//! each shard from a replica that has completed more stages.
+//!
+//! `docs/internals/decisions/0031-a-move-does-without-who-is-absent.md` gives the reasons.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

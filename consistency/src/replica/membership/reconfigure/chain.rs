@@ -1,10 +1,17 @@
-//! How the next configuration is decided: by one round of Paxos among the deciders of the present one. There is no leader and no log.
+//! Decides the next configuration version with one instance of Paxos among the deciders of the current version.
 //!
-//! A decider counts with the store that the present version names. On any other it has forgotten its votes. It takes them over from so many
-//! deciders that no quorum fits among the rest, then counts for the next version, and proposes that this names its store.
-//! Before the first version no store is named, so that one takes the votes of all: then one disk that stays is enough.
+//! A decider can lose its disk, and its votes with it. Each store therefore has a random name, and the configuration
+//! lists the name of each decider's store. A decider whose store is not listed must not vote until it has recovered its
+//! votes:
 //!
-//! What a version means for a replica, and how it spreads, is in `configured`.
+//! 1. It collects promises from so many deciders that the remaining ones cannot form a quorum.
+//! 2. It adopts the accepted value with the highest ballot. It may now vote on the next version.
+//! 3. It proposes a version that lists its new store.
+//!
+//! No store is listed before the first version, so the first version needs the votes of all deciders. One surviving
+//! disk is then enough to remember it.
+//!
+//! `configured.rs` applies and distributes the chosen version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -374,6 +381,10 @@ impl Replica {
             },
             are_taken_over: true,
         };
+        debug_assert!(
+            votes.store != 0,
+            "a store has a name before it recovers votes"
+        );
         attempt.promised.insert(self.me.node, votes.store);
         self.membership.deciding.keep(turn, votes);
         // Should one of them forget its promise, this node can tell.
@@ -549,6 +560,10 @@ impl Replica {
         {
             return;
         }
+        debug_assert!(
+            version == self.version() + 1,
+            "a decider votes only on the next version"
+        );
         let store = self.name_store(turn);
         let mut votes = self.membership.deciding.votes.clone();
         let acceptor = &mut votes.acceptor;

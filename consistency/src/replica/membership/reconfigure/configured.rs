@@ -1,11 +1,16 @@
-//! What a replica does with a new configuration, and how that spreads.
+//! Applies a chosen configuration version and distributes it to peers.
 //!
-//! Who learns a version sends it to all peers ahead of anything that it says under it, and again when a link stands or a heartbeat
-//! shows an older one. Nobody needs the versions between. What is said under a version that is not known yet is not read: it may rest
-//! on shards, writers and voters that the reader does not know. Nor is a vote given under an earlier stage of a move than is known.
+//! A node that learns a version sends it to all peers before any message that depends on it. The node sends it again
+//! when a link is established, or when a heartbeat shows that the peer is behind. A peer can skip intermediate
+//! versions.
 //!
-//! A lost store may have voted in keyspaces that the node's file lacks. So a node takes on shards only from a peer that has told what it
-//! saw of its earlier starts, and one that lost data votes again only when the deciders have told it the newest version.
+//! A node does not process a message from a version that it does not know, because the message may depend on unknown
+//! shards, writers and voters. It also ignores requests for votes from an earlier stage of a move.
+//!
+//! A lost store may have voted in keyspaces that the node's topology file does not list. Two rules cover this case:
+//!
+//! - A voting node accepts new keyspaces only from a peer that has responded to its startup check.
+//! - A node that lost its data votes again only after the deciders have told it the newest version.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -174,6 +179,10 @@ impl Replica {
             turn.note(Note::Fenced);
             return;
         }
+        debug_assert!(
+            chosen.version > self.version(),
+            "the configuration version only increases"
+        );
         turn.note(Note::Configured);
         turn.store(Family::Meta, layout::CONFIGURATION.into(), chosen);
         let moves = self.moves().clone();

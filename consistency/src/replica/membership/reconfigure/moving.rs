@@ -1,8 +1,12 @@
-//! A node's part in a move: which shards it holds in which role, what it reports, and how it gets rid of shards that it holds no more.
+//! One node's part in a move: its role for each shard, completing a stage, and deleting the shards that it no longer
+//! holds.
 //!
-//! A node writes down that it has done a stage, and says so in its heartbeats. Who hears that of all proposes the next one (`chain`).
-//! So a store that learns of a stage done by all, and has not done it, is not the one that did: it has lost data. Unless
-//! the stage did without it (`absence`).
+//! A node records each completed stage durably and reports it in heartbeats. A decider that has this report from all
+//! nodes proposes the next stage (`chain.rs`).
+//!
+//! This record also reveals data loss. If a stage has ended and the local store has not completed it, then another
+//! store of this node did, so the node has lost data. The exception is a stage that ended while the node was absent
+//! (`absence.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -92,6 +96,10 @@ impl MigrationState {
     }
 
     pub(in crate::replica::membership) fn keep_done(&mut self, turn: &mut Turn<'_>, stage: u64) {
+        debug_assert!(
+            stage == 0 || stage > self.done,
+            "the completed stage only increases, until a data loss resets it"
+        );
         if std::mem::replace(&mut self.done, stage) != stage {
             turn.store(Family::Meta, layout::STAGE.into(), &stage);
         }
@@ -537,6 +545,10 @@ impl Replica {
         while room > 0
             && let Some((shard, (family, after))) = self.membership.moving.leaving.pop_first()
         {
+            debug_assert!(
+                !self.shards.contains_key(&shard) || self.rules.has_mutant(),
+                "a node does not hold a shard while it deletes its records"
+            );
             let Some(of) = FAMILIES.get(family) else {
                 turn.delete(Family::Meta, layout::leaving(shard));
                 returns |= self.placement_of(shard).holders().contains(self.me.node);

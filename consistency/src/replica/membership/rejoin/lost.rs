@@ -1,21 +1,25 @@
-//! How a node comes back that has lost data: by two [transfers](crate::replica::membership::transfer) of all its shards, first of rows, then
-//! of votes.
+//! Recovers a node that lost its data, with two [transfers](crate::replica::membership::transfer) of all its shards:
+//! first the rows, then the votes. The [parent module](super) has a worked example.
 //!
-//! It shows a shard when it has what a peer that votes holds of it, or, where nobody votes, what every other replica holds: before that,
-//! `nothing` would be said of rows that are there everywhere else.
+//! A shard stays *hidden* from reads until the node has the rows of one voting peer or, if no peer votes, of all other
+//! replicas. Before that, the node would report existing rows as missing.
 //!
-//! It votes again when nobody can miss what it forgot. A value may have been chosen with an acceptance that it does not remember. Whoever
-//! accepted it, too, still knows. So every other replica of a shard tells what it has accepted, but for those that lost data themselves;
-//! if no quorum fits among the rest, nothing that was chosen is missing. That no value is chosen with a forgotten vote *later* is due to
-//! a new epoch of the shard, which each of them adopts durably before it answers: votes of different epochs never count together. What
-//! it held of the logs of its own region it does not get back: those are [sealed](crate::replica::membership::seal) anew before it votes.
+//! The node votes again when its forgotten votes can no longer matter:
 //!
-//! | file | what |
-//! | --- | --- |
-//! | `gaps` | what is lost for good, and who is told |
-//! | `obstacle` | whose word it needs, and why it does not vote yet |
-//! | `own_logs` | how its logs come back, end, and begin again |
-//! | `unrecoverable` | the shards that it cannot recover, because it was their only voter |
+//! - **Values that are already chosen.** Every other replica that still has its data sends its accepted values. If the
+//!   remaining replicas cannot form a quorum, the responses include every chosen value.
+//! - **Values that could be chosen later.** Each replica durably adopts a new shard epoch before it responds. Votes
+//!   from different epochs never count together, so a forgotten vote cannot complete a quorum.
+//! - **Log entries of its own region.** The node does not recover which entries it had stored for its neighbours. Those
+//!   logs are [sealed](crate::replica::membership::seal) again before it votes.
+//!
+//! # Reading order
+//!
+//! 1. This file: the phases, driven by `come_back`.
+//! 2. `lost/obstacle.rs`: the peers that must respond, and the reasons why recovery can be blocked.
+//! 3. `lost/own_logs.rs`: recovering the node's own logs, and readmission.
+//! 4. `lost/gaps.rs`: recording writes that are permanently lost.
+//! 5. `lost/unrecoverable.rs`: shards of which the node was the only voter.
 
 mod gaps;
 pub(crate) mod obstacle;
@@ -327,6 +331,10 @@ impl Replica {
     }
 
     fn plan_votes(&mut self, turn: &mut Turn<'_>, lost_before: Hlc) {
+        debug_assert!(
+            self.is_lost() && self.shards_hidden() == 0,
+            "a lost node recovers votes only after all rows"
+        );
         let epoch = self.fresh_epoch(turn);
         let (mut fetches, mut shards) = (Fetches::default(), BTreeMap::new());
         for shard in self.shards.keys().copied() {

@@ -1,26 +1,32 @@
-//! May this start vote? A node votes only if it remembers every vote it ever gave.
+//! The startup check: a node votes only if it remembers every vote that it has ever cast.
 //!
-//! Every vote and heartbeat carries the sender's store sequence, and peers write down
-//! the highest one they used. At start a node asks everybody it shares a shard with:
-//! an answer fences the node's earlier starts (their messages still under way no longer
-//! count) and tells the highest sequence seen. If nobody saw more than the store holds,
-//! and a quorum answered, it votes as before. Otherwise it has lost data, and
-//! gets them back from its peers first (`lost`). Peers that were away are asked when they are back.
+//! In this file, a *start* is one run of the node's process. Every vote and heartbeat carries the sender's store
+//! sequence, and peers record the highest value that they have relied on. At startup, the node queries the peers that
+//! it shares a shard with. A peer responds with that value, and *fences* the node's earlier starts: it ignores their
+//! delayed messages from then on.
 //!
-//! A peer that lost data itself is no witness. Where no quorum of a shard is left without it, as in a keyspace of two regions, it
-//! would wait for this node's votes and this node for its word. Then the quorum of a shard in more regions vouches instead: the
-//! store sequence is one for all shards.
+//! - If a quorum responds and no peer has seen more than the store contains, the node votes.
+//! - If a peer has seen more, the node has lost data and must recover first (`lost.rs`).
+//! - A peer that was unreachable is queried when it returns, and can still reveal a loss.
 //!
-//! Until the answers are in it is not sure where the own log ends, and no log position may ever be
-//! used twice. So writes wait for them, and the log goes on. Where nobody answers soon they go to a
-//! fresh origin: every replica keeps the end of each log it ever saw.
+//! A peer that has lost its own data cannot confirm a store. Some shards have no quorum without that peer, for example
+//! in a keyspace with two regions, so the two nodes would wait for each other. In that case, the quorum of a shard with
+//! more regions confirms the store instead. This works because all shards share one store sequence.
 //!
-//! A start that ends before the answers are in leaves the question to the next one: it is still
-//! about the store as the first of them found it ([`VerifiedPrefix`]), however much was written since.
-//! What they wrote meanwhile is not known to peers by sequence, so no vote rests on it.
+//! # Writes before the store is confirmed
 //!
-//! All this rests on numbers that tell any two starts apart, also two starts on the same copy
-//! of a whole data directory, which remembers neither of them: see [`next_start`].
+//! Until the peers respond, the node does not know where its logs end, and it must not reuse a log position. Writes
+//! therefore wait. If the peers do not respond in time, the writes go to new logs under a new origin. That is only the
+//! fallback, because every replica keeps the end of every log that it has ever seen.
+//!
+//! If the process stops before the store is confirmed, the next start checks the store as the first start found it
+//! ([`VerifiedPrefix`]), regardless of later writes. Peers never learn the store sequences of those writes, so no vote
+//! depends on them.
+//!
+//! # Start numbers
+//!
+//! The check needs a number that distinguishes any two starts, even two starts from the same copy of a data directory.
+//! See [`next_start`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -255,6 +261,10 @@ impl Membership {
 
     /// Writes down that nothing counts which this store has promised or done.
     fn store_loss(&mut self, turn: &mut Turn<'_>) {
+        debug_assert!(
+            self.standing == Standing::Lost,
+            "a node stops voting before it discards its votes"
+        );
         turn.note(Note::DataLost);
         turn.store(Family::Meta, layout::LOST.into(), &1u64);
         self.deciding.forget_votes(turn);
@@ -481,6 +491,10 @@ impl Replica {
         if lacks_answers && turn.now.monotonic < self.membership.held_back.until {
             return;
         }
+        debug_assert!(
+            self.membership.loss.is_none(),
+            "the startup check cannot end a recovery"
+        );
         if !self.membership.opened_sure || lacks_answers {
             // Had this store, or the start before, lost the end of its log, peers could not tell.
             self.open_origin(turn);

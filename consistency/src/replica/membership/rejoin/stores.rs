@@ -1,14 +1,22 @@
-//! Which store of a node counts. The configuration names, for each node, the eviction after which that one began. An older one is
-//! *outdated*: what it holds may have been deleted since, and what it accepted may be forgotten. Nothing is taken from it, nobody waits
-//! for it, and only replicas that agree on that forget rows together.
+//! Tracks which store of each node is valid after an eviction.
 //!
-//! A node that hears that its store is outdated puts it aside, and comes back on an empty one [as after any loss](super::lost). It votes
-//! when the configuration names the new one.
+//! An operator can *evict* a region that is down, so that tombstone collection continues without it. For each node, the
+//! configuration records the eviction after which its store was created. A store from before its region's latest
+//! eviction is *outdated*: it can contain rows and votes that the other replicas have since garbage-collected.
 //!
-//! | file | what |
-//! | --- | --- |
-//! | `eviction` | how the stores of a region become outdated |
-//! | `late` | what only an outdated store had |
+//! - Peers do not accept data or votes from an outdated store, and do not wait for it.
+//! - Replicas collect tombstones together only if they agree on which stores are outdated.
+//! - A node that learns that its store is outdated sets the store aside, once a quorum of other nodes is voting. It
+//!   then recovers on an empty store [as after any data loss](super::lost), and votes after the configuration lists the
+//!   new store.
+//!
+//! # Reading order
+//!
+//! 1. `stores/eviction.rs`: deciding and applying an eviction.
+//! 2. This file: recognizing and replacing an outdated store.
+//! 3. `stores/late.rs`: writes that only the outdated store had.
+//!
+//! `docs/internals/decisions/0024-an-evicted-region-begins-anew.md` gives the reasons.
 
 mod eviction;
 mod late;

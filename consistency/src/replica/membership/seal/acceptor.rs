@@ -1,7 +1,7 @@
-//! What a replica answers to who seals a writer's logs.
+//! The acceptor's side of a seal: promising a ballot, accepting ends, and applying a chosen seal.
 //!
-//! It accepts ends only when it holds the entries up to them. Those that it lacks it appends to what it holds: all that was accepted since
-//! the writer's last term is a beginning of the same logs.
+//! A replica accepts ends only when it has the entries up to them. It can append missing entries to those that it
+//! already has, because all tails accepted since the writer's last term are prefixes of the same logs.
 
 use std::collections::BTreeMap;
 
@@ -159,6 +159,10 @@ impl Replica {
 
     pub(super) fn on_seal_accept(&mut self, turn: &mut Turn<'_>, from: NodeId, word: Sealing) {
         let (writer, ballot) = (word.writer, word.ballot);
+        debug_assert!(
+            writer != self.me.node,
+            "a writer accepts a seal of its logs only by starting a term"
+        );
         let attempt = SealAttemptId::of(&word);
         let (mut accepted, mut lacking, mut refused) = (Vec::new(), Vec::new(), Vec::new());
         for mut tail in word.tails {

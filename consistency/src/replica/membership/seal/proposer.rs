@@ -1,7 +1,9 @@
-//! One attempt to seal a writer's logs in many shards, by a neighbour or by the writer itself.
+//! The proposer's side of a seal. One attempt covers one writer's logs in many shards, with a separate round for each
+//! shard.
 //!
-//! The writer accepts its own ballot last, when that makes it chosen, and writes nothing under it before. So whatever ends are ever chosen,
-//! its logs begin with those entries.
+//! The proposer is a neighbour or the writer itself. A writer accepts its own ballot last, when its acceptance
+//! completes the majority, and writes nothing under that ballot earlier. Any ends that are ever chosen are therefore a
+//! prefix of the writer's logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -48,6 +50,10 @@ type TailsByNode = BTreeMap<NodeId, Vec<Tail>>;
 
 impl SealRound {
     fn hear(&mut self, from: NodeId, tail: &Tail, any_ballot: bool) {
+        debug_assert!(
+            self.phase == SealPhase::Promises,
+            "a promise cannot change the ends after they are selected"
+        );
         self.promised.insert(from, tail.is_blank);
         if tail.ballot == self.tail.ballot || any_ballot {
             self.tail.lengthen(tail);
@@ -323,6 +329,16 @@ impl Replica {
 
     fn begin_own_term(&mut self, turn: &mut Turn<'_>, ballot: Ballot, tails: &[Tail]) {
         let (me, mut rest) = (self.me.node, Vec::new());
+        debug_assert!(
+            ballot.origin.node == me,
+            "a writer starts a term only under its own ballot"
+        );
+        debug_assert!(
+            tails
+                .iter()
+                .all(|it| self.seal_of(it.shard, me).promised == ballot),
+            "a writer starts a term only under its latest promise"
+        );
         turn.note(Note::TermBegun);
         for tail in tails {
             let seal = Seal {

@@ -1,4 +1,7 @@
-//! What a writer has logged behind the ends of a term. It was never acknowledged or shown, and its clients still wait.
+//! Handles the *rest*: the entries that a writer logged beyond the sealed ends of its term.
+//!
+//! These entries were never acknowledged or visible to reads, and their clients may still be waiting. The writer
+//! appends them again with new timestamps. A writer that has lost data abandons them instead.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What a holder of a shard answers, and when.
+//! The holder's side of a shard transfer: decides whether it can respond to a `Fetch` yet, and builds the `Page`.
 
 use std::collections::BTreeMap;
 

@@ -1,18 +1,21 @@
-//! How a shard's rows are copied: by a new replica, by one that lost data, and by any that lacks entries which logs have dropped.
+//! Copies a shard's rows to a replica that needs truncated log entries: a new replica, one that lost data, or one that
+//! is far behind.
 //!
-//! A log's entries are dropped when every replica holds them, or when too many are kept for one that does not.
-//! What they did is in the rows, and rows are joins. So a replica that asks for dropped entries gets all rows, page by
-//! page, and joins them to its own: whatever else it holds or learns meanwhile is not lost. Each page names how far its
-//! sender has applied every log. When the last page is there, the replica has applied every log as far as the least of those: it
-//! goes on from there with entries.
+//! A log drops entries when all replicas have them, or when it exceeds its retention limits. The rows still contain the
+//! effect of those entries. A replica that requests dropped entries therefore receives all rows, page by page, and
+//! merges them into its own. Rows are CRDTs, so the merge preserves anything else that the replica has or receives in
+//! the meantime.
 //!
-//! Pages come from one peer as long as that one sends them: another one might have applied less of just the log that is
-//! missing. How far it came is written with each page: a restart goes on behind the last one. Until the last page is
-//! there nothing is claimed of the logs, so nobody counts on what came already. All others are asked for entries
-//! meanwhile, as ever.
+//! Each page reports how far its sender has applied each log. After the last page, the receiver counts each log as
+//! applied up to the lowest position that any page reported, and continues with entries from there. Until then, the
+//! pages do not advance its log positions, so no peer relies on a partial copy. The receiver stores its progress with
+//! each page, and resumes after a restart.
 //!
-//! Rows of one partition key come in one page where they fit into one, so that who reads meanwhile is not shown a part of
-//! what was written in one piece (`atomic`).
+//! The receiver takes pages from one peer for as long as that peer sends them, because another peer might be behind in
+//! exactly the log that is needed. It continues to request entries from the other peers.
+//!
+//! The rows of one partition key are sent in one page if they fit, so that a concurrent read does not see part of an
+//! atomic write (`eventual/atomic.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

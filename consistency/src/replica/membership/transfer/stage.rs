@@ -1,7 +1,10 @@
-//! What the stage of a move asks of the new replicas of a shard: to hold what the others hold.
+//! Determines what a node must copy in the current stage of a move, and limits the rate of the first copy.
 //!
-//! Who answers knows the stage, so it votes under no older one any more, and in stage moved an old replica answers when it has written its
-//! last entry. In stage joint every new voter, also one that stays, takes over all that anybody has accepted.
+//! - In `learning`, a new replica copies the rows and logs of the old replicas.
+//! - In `joint`, every voter of the new replica set, including those that stay, also copies the accepted values of the
+//!   other holders. A holder that responds knows the stage, so it no longer votes in an earlier stage.
+//! - In `moved`, the new replica set copies the remaining entries. A leaving replica responds only after it has written
+//!   its last entry.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

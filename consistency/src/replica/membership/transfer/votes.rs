@@ -1,11 +1,17 @@
-//! How votes are taken over.
+//! Adopts the accepted values of other holders during a shard transfer.
 //!
-//! A node that votes takes a value as a vote of its own. Where it has promised more it may not, or a read would take the value for chosen:
-//! then it proposes the row anew. An absent node may have accepted more than anybody tells, so a move that does without one also proposes
-//! anew what is not known to be chosen. Promises are not taken over: what was not accepted under an older stage or epoch never will be.
+//! A node stores a copied value as if it had accepted that value itself. There are two cases in which a voting node
+//! must run a new proposal for the row:
 //!
-//! As a rule a value's state is that of its row, which was copied before. So it is left out where the sender's row has it, and the asker
-//! takes it from its own row, if that has the same digest.
+//! - The node has promised a higher ballot. It must not accept the value, because a read could then mistake the value
+//!   for chosen.
+//! - The move has an absent node, and the value is not known to be chosen. The absent node may have accepted a higher
+//!   ballot.
+//!
+//! Promises are not copied. A proposal from an earlier stage or epoch can no longer be accepted anyway.
+//!
+//! A value's state usually equals the state of its row, which was copied earlier. In that case the sender replaces the
+//! state with a digest, and the receiver takes the state from its own row if the digest matches.
 
 use std::sync::Arc;
 use std::time::Duration;

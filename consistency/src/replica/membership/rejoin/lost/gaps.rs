@@ -1,5 +1,8 @@
-//! Where a node is the only replica of its region, what nobody got from its lost store is gone, although it was acknowledged. Whoever
-//! may have seen it is told once: the configuration names the time in which it was written, before the node votes again.
+//! Records the time range in which a node may have lost acknowledged writes.
+//!
+//! If a node is the only replica in its region, the writes that it had not yet shipped are lost with its disk. Before
+//! the node votes again, it adds their time range to the configuration as a [`Gap`]. A session that may have seen such
+//! a write gets an error once, and then continues after the gap.
 
 use crate::clock::Hlc;
 use crate::configuration::{Change, Configuration};

@@ -1,4 +1,4 @@
-//! Whose word a node that has lost data needs, and why it does not vote yet.
+//! Determines which peers a recovering node needs votes from, and reports why the node cannot vote yet.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,7 @@
-//! With its votes a node that has lost data gets back its own logs, as far as anybody holds them. They end there, and it begins new ones.
+//! Recovers a node's own logs after a data loss, and readmits the node.
+//!
+//! With their votes, peers report how much of the lost store's logs they have. The node copies those entries, ends the
+//! old logs there, and starts new logs.
 
 use super::RecoveryPhase;
 use crate::effect::Note;
@@ -43,6 +46,11 @@ impl Replica {
 
     /// Nothing is missing any more.
     pub(super) fn vote_again(&mut self, turn: &mut Turn<'_>) {
+        debug_assert!(self.is_lost(), "only a lost node is readmitted");
+        debug_assert!(
+            !self.is_taking_votes() || self.shards_hidden() == 0,
+            "a node is not readmitted with a hidden shard"
+        );
         let gap = self.own_gap(turn);
         let shards = self
             .membership

@@ -1,7 +1,8 @@
-//! An operator gives up a region that will not be back soon.
+//! Evicts a region that will be down for a long time, at an operator's request.
 //!
-//! Deleted rows are forgotten when all replicas of a shard agree (`maintenance/tombstones`), so a region that is away for weeks fills
-//! everybody's disk with its deletions. Once the configuration says that it is *evicted*, the others forget without it.
+//! Tombstone collection needs all replicas of a shard (`maintenance/tombstones.rs`), so tombstones accumulate on every
+//! node while a region is down. Once the configuration lists the region as *evicted*, the other replicas collect
+//! tombstones without it.
 
 use std::time::Duration;
 

@@ -1,5 +1,7 @@
-//! Late writes: what clients wrote to an outdated store, and nobody else got. Who runs the node merges them into the new one, row by
-//! row (`eventual/merge`).
+//! Tracks *late writes*: writes that an outdated store acknowledged and that no other region received.
+//!
+//! The process that hosts the replica reads them from the old store and merges them into the new store, row by row
+//! (`eventual/merge.rs`).
 
 use super::{LateWrites, MERGED};
 use crate::configuration::Stage;
