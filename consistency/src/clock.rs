@@ -1,9 +1,19 @@
-//! Time as the core sees it, and the hybrid logical clock (Kulkarni et al., 2014).
+//! Time in the core, and the hybrid logical clock (Kulkarni et al., 2014).
 //!
-//! Safety never rests on a clock: the hybrid clock orders eventual writes and
-//! measures session tokens; a wrong wall clock makes last-writer-wins unfair, never
-//! inconsistent. A remote value too far ahead is refused ([`ClockAhead`]). Which time a node goes by, and from where on
-//! others are too far ahead of it, is decided in `replica/sessions/time.rs`.
+//! The core never reads a system clock. The caller passes the monotonic time and the wall time into each step as
+//! [`Now`].
+//!
+//! A hybrid clock value ([`Hlc`]) consists of milliseconds and a counter. A node's [`Clock`] follows wall time, never
+//! moves backward, and advances past the timestamps that the node receives. Its values order eventual writes, number
+//! ballots and make up session tokens. Safety does not depend on accurate wall clocks: a wrong clock can make
+//! last-writer-wins unfair, but not inconsistent.
+//!
+//! Two rules protect the clock:
+//!
+//! * It rejects a remote timestamp that is more than [`CLOCK_AHEAD_MAX_MS`] ahead ([`ClockAhead`]), so that one wrong
+//!   clock cannot pull all nodes into the future. `replica/sessions/time.rs` decides which time counts as the present.
+//! * The node stores a *reserved* upper bound before values up to that bound leave the node. After a restart, the clock
+//!   resumes at the bound, so it never issues a timestamp twice.
 
 use std::time::Duration;
 
@@ -100,6 +110,10 @@ impl Clock {
     /// A new value above every earlier one.
     pub fn tick(&mut self, now: Now) -> Hlc {
         self.last = self.last.next();
+        debug_assert!(
+            self.last > self.issued,
+            "a tick is above every value issued before"
+        );
         self.read(now)
     }
 
@@ -108,6 +122,7 @@ impl Clock {
         if !self.waits {
             self.last = self.moment(now);
         }
+        debug_assert!(self.last >= self.issued, "the clock never moves backward");
         self.issued = self.last;
         self.last
     }

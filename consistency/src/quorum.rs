@@ -1,9 +1,13 @@
-//! Quorum arithmetic; knows nothing of values.
+//! Quorum arithmetic over sets of nodes, independent of the values on which they vote.
 //!
-//! A strong quorum is a majority of the regions that hold a shard, and in each of
-//! them a majority of its replicas (Gifford 1979; nested as in Flexible Paxos).
-//! Any two such sets share a node: two majorities of regions share a region, and
-//! two majorities of its replicas share a replica.
+//! A strong quorum is a majority of the regions that vote on a shard, and in each of them a majority of its replicas
+//! (Gifford 1979; nested as in Flexible Paxos). Any two such sets share a node: two majorities of regions share a
+//! region, and two majorities of its replicas share a replica.
+//!
+//! For example, with three regions of three replicas each, a quorum is two replicas in each of two regions.
+//!
+//! During rebalancing, [`Voters`] can be *joint*: a quorum must then contain a quorum of the old replicas and a quorum
+//! of the new replicas. A [`Tally`] records which nodes have voted, and counts each node once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,19 +1,37 @@
-//! What a session has seen: one clock value per region (the causal [`Context`]),
-//! and its portable form, the [`SessionToken`].
+//! Session tokens: a compact record of the writes that a session has made or seen.
 //!
-//! A replica may serve a session when, for every region, all entries of that
-//! region up to the token's value are applied. The size depends on the number of
-//! regions alone, never on nodes, keys or shards touched. Pointwise maximum merges
-//! two contexts, so tokens can be passed between services.
+//! A [`Context`] holds one hybrid clock value per region. [`SessionToken`] encodes it for clients, which send the token
+//! with their next request. A replica may serve that request once it has applied, for every region, all of the region's
+//! entries in the shard up to the token's value. `replica/sessions.rs` explains how a replica knows this, with an
+//! example.
 //!
-//! Beside these values a context names a moment, if it is later than all of them: a session that saw a value expired
-//! never sees it alive again, because whoever serves it next compares with that moment, too.
+//! The size of a token depends on the number of regions, never on the nodes, keys or shards that the session has used.
+//! Two contexts merge by taking the maximum for each region, so services can pass tokens to each other. For example,
+//! `{us: 100, eu: 70}` and `{eu: 90}` merge to `{us: 100, eu: 90}`.
 //!
-//! Token format, version 1: version byte | cluster u32 | count u8 | (region u8)* |
-//! newest of the values and the moment u64 | (newest - value) varint per region | check u32;
-//! at most [`TOKEN_BYTES_MAX`] bytes for [`REGIONS_MAX`] regions. The check is keyed by the
-//! cluster: it detects damage and mix-ups, it is no secret. Once shards have moved tokens have version 2, with the stage
-//! ([`Context::stage`]) as a varint before the check.
+//! A context has two more parts:
+//!
+//! * The *moment* is a time at which the session saw that a value had expired. The next replica evaluates expiry at
+//!   that time or later, so the value does not reappear. The moment is kept only while it is later than all regions'
+//!   values.
+//! * The *stage* ([`Context::stage`]) is the newest rebalancing stage known to a node that served the session. A node
+//!   that has not reached that stage may not know all writers, so it holds the request.
+//!
+//! # Token format
+//!
+//! ```text
+//! version   u8                  1, or 2 if the token has a stage
+//! cluster   u32                 the low bits of the cluster ID
+//! count     u8                  the number of regions
+//! regions   u8 per region
+//! newest    u64                 the maximum of the regions' values and the moment
+//! values    varint per region   newest minus the region's value
+//! stage     varint              only in version 2, which is used once shards have moved
+//! check     u32                 a checksum, seeded with the cluster ID
+//! ```
+//!
+//! A token takes at most [`TOKEN_BYTES_MAX`] bytes for [`REGIONS_MAX`] regions. The checksum detects damage and tokens
+//! from other clusters. It is not a secret, and does not authenticate the token.
 
 use bytes::Bytes;
 
@@ -104,6 +122,10 @@ impl Context {
         }
         self.pass(other.moment);
         self.stage = self.stage.max(other.stage);
+        debug_assert!(
+            self.moment == Hlc::ZERO || self.regions.iter().all(|it| it.1 < self.moment),
+            "a context keeps its moment only while it is later than every region's value"
+        );
     }
 
     /// The newest stage of a move that a node knew which served the session. Who knows none as new may not know all writers.

@@ -1,10 +1,11 @@
-//! Versions: who wrote what, and which write wins.
+//! Identifiers of writers and writes, and the order that decides which write wins.
 //!
-//! * [`Origin`] = a node's incarnation: the single writer of its logs.
-//! * [`Dot`] = (origin, seq): the name of one log entry of a shard (Almeida et al., 2014).
-//! * [`Ballot`] = the name of one attempt to choose a strong value (CASPaxos, Rystsov 2018).
-//! * [`Stamp`] = the order of register writes: a strong write beats every eventual
-//!   write that had not seen it, whatever the clocks say.
+//! * An [`Origin`] is one incarnation of a node. It is the only writer of its logs.
+//! * A [`Dot`] identifies a log entry within a shard by its origin and sequence number (Almeida et al., 2014).
+//! * A [`Ballot`] identifies one attempt to choose a strong value (CASPaxos, Rystsov 2018).
+//! * A [`Stamp`] orders the writes to a register. It compares the number of strong writes seen before it compares
+//!   timestamps, so a strong write beats every eventual write that had not seen it, regardless of clocks.
+//! * A [`ShardEpoch`] separates votes that must not count toward the same quorum.
 
 use crate::clock::Hlc;
 use crate::key::NodeId;

@@ -1,8 +1,8 @@
-//! The acceptor: what one replica promised and accepted for one row, or for the next configuration.
+//! The acceptor: the votes of one replica on one row, or on the next cluster configuration.
 //!
-//! It never accepts or promises below a promise it gave, over any crash;
-//! so whoever calls [`Acceptor::prepare`] or [`Acceptor::accept`] writes it durably
-//! before the answer leaves.
+//! An acceptor never promises or accepts a ballot below one that it has promised, even after a crash. The methods here
+//! change only memory. The caller of [`Acceptor::prepare`] or [`Acceptor::accept`] must store the change durably before
+//! it sends the response.
 
 use std::sync::Arc;
 
@@ -83,6 +83,10 @@ impl<V: PartialEq> Acceptor<V> {
         if ballot < floor || ballot < self.accepted {
             return Err(self.nack());
         }
+        debug_assert!(
+            ballot >= self.promised.max(self.accepted) || rules.has_mutant(),
+            "an acceptor never accepts a ballot below an earlier vote"
+        );
         self.accepted = ballot;
         self.value = Some(value.clone());
         self.promised = self.promised.max(ballot);

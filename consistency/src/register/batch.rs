@@ -1,9 +1,13 @@
-//! The operations of one coordinator as somebody else applies them.
+//! A batch in the form in which another node can apply it, and the results that this node returns.
 //!
-//! A coordinator may leave it to another node to apply its group: to a *delegate*, under its own ballot
-//! ([`super::delegation`]), or to the coordinator whose ballots win the row, which *combines* it into its own next
-//! ballot (flat combining, Hendler et al. 2010). Either way the group keeps its name, so that whoever proposes it
-//! again, it takes effect once.
+//! A coordinator can send its batch to two kinds of node:
+//!
+//! * A *delegate* applies the batch under the sender's ballot. See [`super::delegation`].
+//! * The coordinator whose ballots win a contended row *combines* the batch with others under its own next ballot (flat
+//!   combining, Hendler et al. 2010).
+//!
+//! In both cases the batch keeps its ID, which consists of its proposer and its number. It therefore takes effect once,
+//! even if several nodes propose it.
 
 use std::sync::Arc;
 

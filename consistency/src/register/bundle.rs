@@ -1,7 +1,8 @@
-//! Bundles: the registers under one partition key as one strong object, of which several are compared and written at once.
+//! Bundles: the registers under one partition key, stored as one strong object.
 //!
-//! A bundle is one register whose bytes hold them all, by sort key. Every strong write carries the whole, so it is small:
-//! [`BUNDLE_BYTES_MAX`].
+//! A bundle lets one operation compare and write several registers atomically. To the protocol, it is a single register
+//! whose bytes encode a map from sort keys to values. Every strong write carries the whole bundle, so its size is
+//! limited to [`BUNDLE_BYTES_MAX`].
 
 use std::collections::BTreeMap;
 

@@ -1,15 +1,16 @@
 //! Delegation: a write in one round trip between regions.
 //!
-//! A proposer need not wait for promises before it proposes: it ships its own promise and its operations to a far
-//! region, and what a proposer does in two phases is done there in one. The group goes from replica to replica, as in
-//! chain replication (van Renesse, Schneider 2004): each promises the ballot and adds what it holds. The one that
-//! completes the quorum, the *delegate*, applies the group and accepts the result; on the way back everybody
-//! accepts it, the proposer last. With one replica in each region the way is that far one alone, with three it is a
-//! neighbour and two of the far region. Phases and votes are those of an ordinary attempt; only who applies the operations
-//! differs.
+//! The proposer does not wait for remote promises. It sends its own promise and its batch along a route of replicas, as
+//! in chain replication (van Renesse, Schneider 2004). Each replica promises the ballot and adds its state of the row.
+//! The replica whose promise completes the quorum is the *delegate*. It applies the batch and accepts the result. The
+//! result returns along the route, and every replica accepts it, the proposer last.
 //!
-//! What keeps one value per ballot: each replica promises strictly, so it takes a ballot at most once, and a
-//! ballot is sent one way only. Whoever hears nothing goes on under a new ballot.
+//! With one replica per region, the route is one replica in another region. With three, it is one more replica in the
+//! proposer's region and two in the other region. The phases and votes are those of an ordinary attempt. Only the node
+//! that applies the operations differs.
+//!
+//! Two rules keep a ballot from getting two values. A replica promises each ballot at most once, so it rejects a
+//! duplicate message. A proposer sends each ballot along only one route, and uses a new ballot after a timeout.
 
 use crate::key::NodeId;
 use crate::mutants::Mutant;
@@ -83,6 +84,10 @@ pub fn take(
     let (absorbed, recalled) = (base.absorbed, recalls_any(&base.value, batches));
     let (value, outcomes) = base.propose(batches, place);
     promised.accept(place.ballot, &value, rules)?;
+    debug_assert!(
+        (slot.promised < place.ballot && promised.accepted == place.ballot) || rules.has_mutant(),
+        "a delegate executes a ballot only if it had not promised that ballot before"
+    );
     *slot = promised;
     Ok(Taken::Executed(Executed {
         value,

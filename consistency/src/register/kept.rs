@@ -1,12 +1,15 @@
-//! Kept ballots: a repeated writer's way in one round trip between regions.
+//! Reserved ballots: a write in one round trip between regions for the proposer that wrote the row last.
 //!
-//! An accept names the ballot that its proposer will use next, and an acceptor that takes the value promises that one in
-//! the same step. A quorum that did both has answered the next prepare before it was asked: it promised, and what it
-//! reports is the value just chosen. So the proposer's next group goes straight to accept.
+//! An accept request names the ballot that its proposer will use next. An acceptor that accepts the value promises that
+//! ballot in the same step; [`Along`] counts these promises. A quorum that did both has answered the next prepare
+//! request in advance: it has promised, and its accepted value is the value just chosen. The proposer keeps the ballot
+//! ([`Kept`]), and its next batch skips the prepare phase.
 //!
-//! What keeps this an ordinary ballot: the promise is given with the value and no other way, the next group is applied
-//! to exactly that value, and a kept ballot serves one group, once. Whoever is refused or not answered goes on under a
-//! new ballot.
+//! Three rules make this as safe as an ordinary ballot:
+//!
+//! * An acceptor gives the promise only together with its acceptance of the value.
+//! * The proposer applies the next batch to exactly that value.
+//! * A reserved ballot is used for one batch, once. After a rejection or a timeout, the proposer takes a new ballot.
 
 use crate::key::NodeId;
 use crate::mutants::{Mutant, Rules};

@@ -1,4 +1,7 @@
-//! The proposer's arithmetic: from promises to a base, from a base to a proposal.
+//! The proposer's rules: computing a base from promises, and a proposal from the base.
+//!
+//! An [`Attempt`] collects promises for one ballot. A quorum of promises yields a [`Base`]: the accepted value with the
+//! highest ballot, merged with the reported eventual states. [`Base::propose`] applies batches to that value.
 
 use std::sync::Arc;
 

@@ -1,11 +1,17 @@
-//! The reader's arithmetic: from answers to a linearizable read, without a new ballot.
+//! The reader's rules: a linearizable read that does not start a new ballot.
 //!
-//! A read returns only a value that is provably chosen: the newest ballot any answer
-//! reports, if a quorum of the answers accepted exactly that one, or if some answer knows
-//! exactly that one to be chosen. A chosen ballot *above* the newest accepted one that
-//! was reported proves nothing about it: one acceptor alone may have accepted that one, and
-//! heard since that another value was chosen. Otherwise the same ballot and value are sent
-//! again, which disturbs no writer.
+//! A read returns only a value that is proven to be chosen. Once a quorum has responded, the candidate is the value
+//! with the highest accepted ballot. Either of two facts proves it:
+//!
+//! * A quorum of the responses has accepted exactly that ballot.
+//! * One acceptor knows from a log entry that exactly that ballot was chosen.
+//!
+//! A *higher* chosen ballot proves nothing about the candidate. A single acceptor may have accepted the candidate, and
+//! learned later that another value was chosen.
+//!
+//! The reader sends an unproven candidate to the acceptors again under its original ballot, which does not disturb any
+//! writer. The read is proposed like a write if a response names a higher chosen ballot, or has eventual writes that
+//! the candidate lacks. [`Decision`] lists these cases.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

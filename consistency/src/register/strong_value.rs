@@ -1,9 +1,15 @@
-//! The value a strong register holds, and what one group of operations makes of it.
+//! The value of a strong register, and the effect of a batch of operations on it.
 //!
-//! Besides the row's merged state it carries what must be decided atomically with
-//! it: the strong version, the contexts of its writers, the outcomes of remembered
-//! request ids, and the groups that each proposer had under way (so that a group re-proposed
-//! under a new ballot takes effect once).
+//! Besides the row's merged state, a [`StrongValue`] contains everything that must be chosen atomically with that
+//! state:
+//!
+//! * The *strong version*, which increases with every strong write.
+//! * The session contexts of its writers, which a reader adds to its own session.
+//! * The latest request ID and outcome of each recent session, so that a client's retry is not applied twice.
+//! * The recent batches of each proposer, so that a batch that is proposed again under a new ballot takes effect once.
+//!
+//! The last two lists are bounded. A request that may have been evicted gets [`Outcome::Unknown`], as does a write in a
+//! batch that is older than its proposer's recorded batches. The value remembers the 64 proposers that wrote last.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -479,6 +485,10 @@ impl StrongValue {
     fn remember(&mut self, mut id: RequestId, outcome: Outcome, place: Place) {
         let hlc = place.hlc;
         if let Some(known) = self.dedup.get(&id.session) {
+            debug_assert!(
+                known.id.seq < id.seq || place.rules.has_mutant(),
+                "a request is applied only if it is newer than the last request of its session"
+            );
             // One entry stands for all of its session's requests, whatever clock each was issued by:
             // when it is evicted, the watermark must cover them all.
             id.issued = id.issued.max(known.id.issued);
@@ -502,7 +512,15 @@ impl StrongValue {
 
     fn remember_group(&mut self, batch: &Batch, outcomes: Vec<Outcome>, place: Place) {
         let known = self.groups.entry(batch.proposer).or_default();
+        debug_assert!(
+            known.groups.iter().all(|it| it.number != batch.group) || place.rules.has_mutant(),
+            "a batch takes effect at most once"
+        );
         known.watermark = known.watermark.max(batch.oldest.min(batch.group));
+        debug_assert!(
+            batch.group >= known.watermark || place.rules.has_mutant(),
+            "a batch that its proposer has abandoned is not applied"
+        );
         known.hlc = place.hlc;
         known.groups.push(Group {
             number: batch.group,

@@ -1,10 +1,14 @@
-//! What stands in for the slots of rows that were forgotten.
+//! The watermark that replaces the slots of garbage-collected rows.
 //!
-//! The records of an acceptor may be dropped if nobody can tell the difference. So what an absent slot promised is not nothing,
-//! but every ballot up to the highest that a dropped one had promised; what is written to it goes on above the strong
-//! versions of dropped values; and of requests that those values remembered it says that it does not know any more. One watermark
-//! for all rows of a shard is enough: each of its parts may be too high for a row, which costs a ballot, a gap in numbers
-//! that nobody counts, or an honest `unknown`.
+//! An acceptor may drop a slot only if doing so cannot change a decision. An absent slot is therefore not treated as
+//! empty. The shard's [`Watermark`] gives it three upper bounds:
+//!
+//! * The slot counts as having promised every ballot that a dropped slot had promised.
+//! * New writes get strong versions above those of the dropped values.
+//! * A request that a dropped value may have remembered gets an unknown outcome instead of being applied again.
+//!
+//! One watermark is enough for all rows of a shard, because a bound that is too high for a row is safe. It costs
+//! another ballot, a gap in the version numbers, or an unknown outcome.
 
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};

@@ -1,14 +1,74 @@
-//! Up to when the writes of others are here, and who has to wait for that.
+//! Sessions: tracks how complete this replica's data is, and holds requests until it is complete enough.
 //!
-//! | file | what |
-//! | --- | --- |
-//! | `heartbeat` | liveness, closed timestamps |
-//! | `leaving` | forwarded requests at a node that leaves or shuts down |
-//! | `resolved` | the same for all shards of a keyspace, for who reads changes |
-//! | `stable` | the same at all replicas |
-//! | `time` | the time that a node goes by |
-//! | `vouching` | the closed timestamp of a silent writer, on the word of others |
-//! | `waiting` | waiting for a session's causes, or forwarding |
+//! A client can write in one region and send its next request to another region, which may not have received the write
+//! yet. The client therefore carries a token that describes what it has seen, and a replica serves the request only
+//! when it has applied all of that. `docs/internals/replication.md` describes the logs on which this builds.
+//!
+//! # Terms
+//!
+//! * A *writer* is a replica that appends to its own log of a shard. Timestamps increase along each log.
+//! * A *session token* holds one timestamp per region: the newest write from that region that the session has made or
+//!   seen. Its decoded form is a *context*. See [`crate::session`].
+//! * The *closed timestamp* of a writer, for one shard, is the time up to which this replica has applied all of that
+//!   writer's entries. The closed timestamp of a region is the minimum over the shard's writers in that region.
+//! * A replica *covers* a token when the closed timestamp of every region has reached the token's timestamp for that
+//!   region. The code calls the writes that a token requires its *causes*.
+//! * A *heartbeat* carries its sender's clock and *states* where the sender's logs end. The receiver *believes* the
+//!   clock for a shard, that is, uses it as the closed timestamp, once it has applied the logs up to those positions.
+//!
+//! Entries alone cannot advance closed timestamps far enough, because a writer that sends nothing may be idle or its
+//! entries may be delayed. Heartbeats distinguish the two cases.
+//!
+//! # Example
+//!
+//! The region `us` stores a shard on n1, n2 and n3. A client writes through n1, which logs entry 42 with timestamp 100
+//! and returns the token `{us: 100}`. The client then reads from n4 in the region `eu`. The table shows n4's closed
+//! timestamps.
+//!
+//! ```text
+//! event at n4                                          n1    n2    n3    us
+//! 1. the read arrives with {us: 100}                   90    95    80    80
+//! 2. n1's entry 42 is applied, with no gap before it   100   95    80    80
+//! 3. heartbeat of n2: clock 104, no new entries        100   104   80    80
+//! 4. heartbeat of n3: clock 106, log ends at entry 8   100   104   80    80
+//! 5. n3's entry 8 is applied                           100   104   106   100
+//! ```
+//!
+//! 1. n4 does not cover the token, so it holds the read. It pulls entries from the writers and requests heartbeats
+//!    every 20 ms instead of every second. If it predicts that forwarding is faster, it also forwards the read to `us`.
+//! 2. n4 now has the client's write, but cannot know that: the token names a region, not a node or a shard. The session
+//!    could have seen a write of n2 or n3 at any time up to 100. This is the price of a small token.
+//! 3. n2 has been idle. Its heartbeat proves that no entry is missing.
+//! 4. n4 has n3's log only up to entry 7, so it does not use n3's clock for this shard yet. Other shards are not
+//!    delayed.
+//! 5. The minimum reaches 100, and n4 serves the read. The reply's token includes the dependencies of the returned row.
+//!
+//! If n3 had crashed, its closed timestamp would stay at 80. n1 and n2 would then *seal* its logs, which fixes where
+//! they end, and *vouch* in their own heartbeats that n3 has written nothing since. If the deadline passes while the
+//! read is waiting, the read fails. It never returns older data.
+//!
+//! # Invariants
+//!
+//! * A request at level `session` or `strong` is served only by a replica that covers its token.
+//! * A closed timestamp never passes an entry that is missing here. A value that is too low only delays requests, and
+//!   the value can be lowered, for example during rebalancing.
+//! * A heartbeat advances its sender's closed timestamp only if the sender is voting and the list of logs is complete.
+//!   A node that is not voting may have lost entries of its own.
+//! * A stored closed timestamp is written with or after the entries on which it depends.
+//! * A forwarded write is sent elsewhere only if it is known not to have been applied.
+//!
+//! A session can have seen writes that were later lost with a disk. Waiting cannot satisfy such a token, so the request
+//! fails once with `SessionLost`, and the error carries a token with which the session can continue.
+//!
+//! # Reading order
+//!
+//! 1. `waiting.rs`: the coverage check, waiting and forwarding.
+//! 2. `heartbeat.rs`: sending and receiving heartbeats, and storing closed timestamps.
+//! 3. `vouching.rs`: the closed timestamp of an unresponsive writer.
+//! 4. `resolved.rs`: resolved timestamps, which extend closed timestamps to a whole keyspace for change streams.
+//! 5. `stable.rs`: the stable timestamp, which extends them to all replicas.
+//! 6. `leaving.rs`: forwarded requests when a node leaves the cluster or shuts down.
+//! 7. `time.rs`: protection against wrong wall clocks.
 
 pub(super) mod heartbeat;
 mod leaving;

@@ -1,17 +1,75 @@
-//! Operations at level strong: a ballot register for each row, with the quorums of its shard.
+//! Strong operations: runs the consensus register of each row over messages, timers and storage.
 //!
-//! | file | what |
-//! | --- | --- |
-//! | `acceptor` | promises and accepted values; shard epochs |
-//! | `answer` | the entry, receipt and answer of what was chosen |
-//! | `combining` | contended rows: one coordinator proposes what several are asked for |
-//! | `coordinator` | writes: groups, ballots, backoff |
-//! | `delegation` | writes in one round trip, through one far replica |
-//! | `group` | what a coordinator keeps of one row |
-//! | `kept` | writes in one round trip, for who wrote the row last |
-//! | `reach` | whether and how fast a quorum answers; refusing what it does not |
-//! | `read` | reads |
-//! | `recovery` | accepted values that nobody finished |
+//! Read [`crate::register`] first. It explains the protocol and its terms with an example. This module adds the two
+//! roles that a replica plays: *coordinator* for the strong requests that it serves, and *acceptor* for the shards on
+//! which it votes. `docs/internals/strong-register.md` gives an overview with diagrams.
+//!
+//! # Terms
+//!
+//! * A *job* is a request in progress on this node.
+//! * A *group* is a batch: up to 32 operations on one row, with a number that stays the same in all attempts.
+//! * A *round* is one exchange of requests and responses. Responses repeat its number, so late ones can be ignored.
+//! * A *kept* ballot is a reserved ballot.
+//! * The *owner* of a contended row is the coordinator to which other coordinators forward their batches. Ownership is
+//!   only a hint, and grants no exclusive right.
+//! * The *shard epoch* changes when a replica recovers lost votes. Every vote carries it.
+//!
+//! # The path of a request
+//!
+//! `serve_strong` rejects the request if no quorum is reachable, and waits until the replica covers the session token.
+//! A read then queries the acceptors. A write joins the row's queue, from which the coordinator forms a batch.
+//! `begin_attempt` takes the first of these paths that applies:
+//!
+//! | Path | Condition | Round trips between regions |
+//! | --- | --- | --- |
+//! | Combining | Another coordinator owns the row. | The trip to the owner, plus those of the owner |
+//! | Reserved ballot | This node wrote the row last. | 1 |
+//! | Delegation | This region and one other region are a quorum. | 1 |
+//! | Prepare and accept | None | 2 |
+//!
+//! When the value is chosen, the coordinator appends it with its ballot to its own replication log, and replies once
+//! the entry is durable in its region. Other replicas learn from that entry that the ballot was chosen.
+//!
+//! # Example: a delegated write
+//!
+//! A, B and C are the only replicas in three regions. B is nearest to A, with a round trip of 80 ms. A counter has the
+//! value 10, and a client of A adds 1. The times omit disk syncs.
+//!
+//! 1. At 0 ms, A has no owner and no reserved ballot for the row. It stores its own promise of ballot 5, and sends the
+//!    promise and the batch to B. From now on the batch is fixed, and a failure has an unknown outcome.
+//! 2. At 40 ms, B promises ballot 5, which completes a quorum of promises. B applies the batch, stores 11 as accepted,
+//!    and returns the value.
+//! 3. At 80 ms, A accepts 11, which completes a quorum of acceptances. A logs the value in the same step, and replies
+//!    when both writes are durable. C learns the value from the log entry.
+//!
+//! If B's response is lost, A delegates the same batch to C under a new ballot. If B has promised a higher ballot of C,
+//! B rejects the request, and A either forwards the batch to C or pauses and prepares a new ballot. If A crashes after
+//! step 2 and stays down, B notices that no log entry follows. B then reads the row, and logs the value that the read
+//! proves.
+//!
+//! # Invariants
+//!
+//! * A vote is durable before it leaves the node or a reply depends on it. A node that may have lost votes does not
+//!   vote.
+//! * Votes from different shard epochs never count together.
+//! * A coordinator proposes one batch of its own per row at a time. Further batches can be in progress at the row's
+//!   owner.
+//! * The operations of a batch never change once it has been proposed, delegated or forwarded.
+//! * A reserved ballot is removed before it is used.
+//! * Only a chosen value is logged or returned to a client. Eventual reads never see a value that is merely accepted.
+//!
+//! # Reading order
+//!
+//! 1. `group.rs`: the coordinator's state for one row.
+//! 2. `coordinator.rs`: the queue, path selection, the two phases and backoff.
+//! 3. `acceptor.rs`: message dispatch, stored votes and shard epochs.
+//! 4. `answer.rs`: the log entry, receipt and reply for a chosen value.
+//! 5. `read.rs`: strong reads.
+//! 6. `kept.rs`: reserved ballots.
+//! 7. `delegation.rs`: routes and messages for delegation.
+//! 8. `combining.rs`: forwarding batches to the owner of a contended row.
+//! 9. `recovery.rs`: completing the writes of crashed coordinators.
+//! 10. `reach.rs`: quorum reachability, timeouts and early errors.
 
 pub(super) mod acceptor;
 pub(super) mod answer;

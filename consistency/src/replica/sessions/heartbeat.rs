@@ -1,10 +1,15 @@
-//! Heartbeats: who is alive, how far away, and up to when everybody's writes are known.
+//! Heartbeats: liveness, round-trip times and closed timestamps.
 //!
-//! A heartbeat states, for each shard that changed since the heartbeat the receiver
-//! last *echoed*, the last seq the sender *assigned*. The receiver may believe the
-//! heartbeat's clock for a shard once its prefix reaches that seq: then it has every
-//! entry the sender wrote up to that clock. Listing since the last one *sent* would
-//! let a lost heartbeat hide an entry.
+//! A heartbeat lists the last sequence number that the sender has *assigned* in each log that changed. Once the
+//! receiver has applied a shard's logs up to those numbers, it has every entry that the sender wrote to the shard up to
+//! the heartbeat's clock. That clock becomes the sender's closed timestamp for the shard.
+//!
+//! The list contains all changes since the last heartbeat that the receiver has *echoed*, that is, acknowledged. If it
+//! started at the last heartbeat *sent*, a lost heartbeat could hide an entry. A long list is split over several
+//! heartbeats, and only the last part advances the closed timestamp.
+//!
+//! Closed timestamps are stored periodically, so that a restarted node can serve sessions while a region is
+//! unreachable.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -278,6 +283,16 @@ impl Replica {
                 fresh_at: before.fresh_at.max(sent_at),
             };
         }
+        debug_assert!(
+            peer.known.hlc <= before.hlc
+                || (heartbeat.votes && !heartbeat.more)
+                || self.rules.has_mutant(),
+            "only a complete heartbeat from a voting node advances its closed timestamp"
+        );
+        debug_assert!(
+            !heartbeat.votes || peer.known.hlc <= hlc || self.rules.has_mutant(),
+            "the log positions in a heartbeat hold only up to that heartbeat's clock"
+        );
         if ended {
             self.forget_reached(from);
         }

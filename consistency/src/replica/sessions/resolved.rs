@@ -1,5 +1,8 @@
-//! Resolved times: up to which clock value everything that a region wrote to a keyspace is applied here. Sessions wait for the same
-//! closed timestamps, shard by shard; who reads [changes](crate::changes) is told up to them.
+//! Resolved timestamps: the time up to which this node has applied all writes from one region to a keyspace.
+//!
+//! A session waits for the closed timestamps of one shard. A resolved timestamp is the minimum of the same closed
+//! timestamps over all shards of the keyspace that this node reads. [Change streams](crate::changes) deliver changes up
+//! to the resolved timestamps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -175,6 +178,10 @@ impl Replica {
         for (region, time) in times {
             resolved.times.raise(region, time.min(latest));
         }
+        debug_assert!(
+            resolved.times.newest() <= self.clock.within_reserve() || self.rules.has_mutant(),
+            "the resolved timestamp of a writing region stays within the clock's reserved bound"
+        );
         self.add_applied(&read, &mut resolved);
         resolved.times.set_stage(self.moves().since);
         Ok(resolved)

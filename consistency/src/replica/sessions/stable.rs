@@ -1,7 +1,8 @@
-//! The stable time: up to which clock value every replica of a keyspace durably holds all that any region wrote. Changes up to there
-//! have one order everywhere, and outlive the loss of any region.
+//! The stable timestamp: the time up to which every replica of a keyspace durably holds all writes from all regions.
 //!
-//! Each heartbeat says up to when its sender has applied everything, in all shards at once.
+//! Changes up to this time have the same order everywhere, and survive the loss of any region. Each heartbeat reports
+//! the time up to which its sender has applied all writes, as one value for all of its shards. The stable timestamp is
+//! the minimum of the replicas' reports and this node's resolved timestamps.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

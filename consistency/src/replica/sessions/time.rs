@@ -1,20 +1,25 @@
-//! The time that a node goes by: its own wall clock, unless that was set back, or a majority of regions contradicts it.
+//! Selects the time that a node uses: its wall clock, unless that was set back or a majority of regions contradicts it.
 //!
-//! Heartbeats tell what their sender's clock shows. How long such a word was on its way is not known, only that it was no
-//! longer than the round trip: so it says what that clock shows at least, and at most. From there on the monotonic clock
-//! carries it. Everything here counts in how far a wall clock is ahead of this node's monotonic one.
+//! A hybrid clock never moves backward, and peers reject timestamps that are far ahead. A node that uses a future time
+//! for a single step is therefore shut out until that time arrives, unless all other nodes follow it. These rules
+//! prevent that:
 //!
-//! A hybrid clock never goes back, and others refuse one that is far ahead: a node that goes by a time in the future for one step
-//! is shut out until that time has come, unless all others go along. So:
+//! * The *agreed time* is the latest time that the clocks of a majority of regions have shown. Nodes store it and send
+//!   it to each other, so one node's observation counts for all. If clocks are set back, the agreed time keeps
+//!   advancing, a little more slowly, until they catch up.
+//! * A node whose clock is far behind the agreed time uses the agreed time.
+//! * A node distrusts its clock if the clock is far ahead of a majority of regions, not counting the node itself.
+//! * A node ignores a forward jump of its clock until the agreed time has jumped too. The exception is a node that has
+//!   not heard from a majority since startup, which has only its own clock.
+//! * A node reports its own clock, never a time adopted from peers, so one wrong clock cannot gradually pull all others
+//!   ahead.
 //!
-//! * The *agreed time* is the latest that a majority of regions has shown. Nodes store it and tell it to each other, so what one
-//!   has seen counts for all. Where clocks are set back it goes on, a little slower, until they have caught up.
-//! * A clock behind the agreed time follows it. One far ahead of a majority of regions without this node is not believed.
-//! * A clock that leaps ahead is not believed before the agreed time has leapt, too. Only a node that has heard no majority since
-//!   its start has nothing but its own clock to go by.
-//! * Told as a node's clock is its own, never what it took over from others: so one wrong clock can not creep away with all others.
+//! Heartbeats carry the sender's clock. The transit time is unknown, but at most one round trip, so each heartbeat
+//! gives a lower and an upper bound for that clock. This file represents each wall clock as an offset from the local
+//! monotonic clock, so a reading remains usable as time passes.
 //!
-//! Nothing safe rests on this. It decides which stamps writes get, and which of others are believed.
+//! Safety does not depend on this file. It decides which timestamps writes get, and which remote timestamps are
+//! accepted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,11 @@
-//! The closed timestamp of a silent writer, on the word of the other replicas of its region.
+//! Vouching: advances the closed timestamp of an unresponsive writer through the other replicas of its region.
 //!
-//! A replica that knows the writer's logs to be sealed *vouches* for it in its heartbeats, with the ends of those logs, until it promises the
-//! writer a new term. For that the writer needs one of every majority, and its clock is above theirs afterwards. So up to the moment at
-//! which a majority has vouched, nothing of it is missing.
+//! A replica that knows that the writer's logs are sealed *vouches* for the writer in its heartbeats, and lists where
+//! those logs end. It stops vouching when it promises the writer a new term.
+//!
+//! The writer cannot append again without promises from a majority of its region, and its clock is then above the
+//! clocks of that majority. Any two majorities overlap. A receiver that has the sealed logs to their ends therefore has
+//! all of the writer's entries up to the time until which a majority has vouched.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

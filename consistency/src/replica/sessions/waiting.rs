@@ -1,10 +1,13 @@
-//! Sessions: a replica serves one when it has applied all that the session has seen.
+//! Holds or forwards a request until a replica has applied everything that its session has seen.
 //!
-//! Otherwise the request waits for entries on their way, or is forwarded to a region
-//! that has them, whichever is predicted sooner; past its deadline it is refused and
-//! surely not applied.
+//! `missing` compares a session's context with the closed timestamps of a shard. If a region is not covered, the
+//! request waits for the missing entries. A request at level `session` can instead be forwarded to a region that has
+//! them: at once if that is predicted to be faster, and otherwise after a delay. A request that is still waiting here
+//! at its deadline fails and is not applied. A forwarded write whose reply does not arrive has an unknown outcome.
 //!
-//! A read at level eventual that names how stale its answer may be waits in the same way, for the answers of all regions.
+//! An eventual read with a staleness bound waits in the same way, until all regions have reported recently enough. This
+//! file also forwards requests for shards that this node does not serve, and retries whose first attempt went to
+//! another node.
 
 use std::time::Duration;
 
@@ -376,6 +379,13 @@ impl Replica {
 
     /// Entries or closed timestamps of a shard arrived: whoever waits may be served now.
     pub(crate) fn wake_sessions(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+        debug_assert!(
+            self.sessions
+                .waiting
+                .get(&shard)
+                .is_none_or(|it| !it.is_empty()),
+            "a shard is listed only while a request waits for it"
+        );
         for id in self.sessions.waiting.remove(&shard).unwrap_or_default() {
             let Some(job) = self.jobs.get(&id) else {
                 continue;

@@ -1,8 +1,13 @@
-//! The acceptor's side, and the epochs its votes belong to.
+//! The acceptor's message handlers, its stored slots, and shard epochs.
 //!
-//! A promise or acceptance is written in the step that gives it, so the answer (an
-//! effect behind the write) leaves when it is durable. A node that is not sure to
-//! remember all its votes gives none.
+//! `on_vote_message` receives every message of the strong register. It handles requests to this acceptor, and passes
+//! responses to the coordinator if their epoch and round are current.
+//!
+//! The step that gives a promise or an acceptance also writes it. The response is an effect that follows the write, so
+//! it leaves only when the vote is durable. A node that may have lost earlier votes does not vote.
+//!
+//! An acceptor rejects a request from an older shard epoch, and returns its own epoch. A node that learns of a newer
+//! epoch stores it, drops the shard's reserved ballots, and restarts the shard's strong operations.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -285,6 +290,10 @@ impl Replica {
         slot: &mut Slot,
         next: Ballot,
     ) -> bool {
+        debug_assert!(
+            slot.value.is_some(),
+            "an acceptor reserves a ballot only together with an accepted value"
+        );
         let promised = slot.promise_along(next, self.rules);
         if promised {
             self.store_promise(turn, row, slot.promised);

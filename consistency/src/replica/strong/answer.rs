@@ -1,7 +1,8 @@
-//! What becomes of a strong operation whose value is chosen: an entry of this region, a receipt, an answer.
+//! The log entry, receipt and reply for a strong operation whose value is chosen.
 //!
-//! A reply leaves only when an entry with the chosen value is durable in the log of this region; its token
-//! names that entry. So a session that goes on at level `session`, here or elsewhere, waits for what it was shown.
+//! A reply leaves only when a log entry with the chosen value is durable in this region, and the reply's session token
+//! covers that entry. A session that continues at level `session`, on any node, therefore waits for the value that it
+//! has seen. A row that was never written needs no entry.
 
 use std::time::Duration;
 

@@ -1,17 +1,19 @@
-//! Contended rows: coordinators that get into each other's way let one of them propose for all.
+//! Combining: one coordinator proposes the batches of all coordinators of a contended row.
 //!
-//! A coordinator whose proposal is refused by the ballot of another one hands its group to that *owner* of the row
-//! instead of fighting for it; the owner combines what it was handed with its own group under its next ballot, and tells
-//! what was chosen. The asker logs the value in its own region and answers, as if it had proposed itself. So a row that
-//! all regions write to has one proposer, every ballot serves all who wait, and nobody starves.
+//! Competing proposers can invalidate each other's ballots indefinitely. A coordinator whose proposal is rejected
+//! therefore forwards its batch to the node with the higher ballot, the row's *owner*. The owner combines the forwarded
+//! batches with its own under its next ballot, and returns the chosen value. The forwarding coordinator logs that value
+//! in its own region and replies as if it had proposed the batch. A row that all regions write thus has one proposer,
+//! each ballot serves all waiting batches, and no coordinator starves.
 //!
-//! Only who proposes is decided here, so a wrong guess costs time and nothing else: the group keeps its name, and
-//! whoever proposes it, it takes effect once ([`crate::register::batch`]). An owner that does not answer in time is
-//! given up and the group prepared here.
+//! This file decides only which node proposes, so a wrong decision costs time but not safety. A batch keeps its ID, and
+//! takes effect once regardless of its proposer ([`crate::register::batch`]). If the owner does not respond in time,
+//! the coordinator proposes the batch itself.
 //!
-//! Who yields: the one whose proposal was refused, unless it is much nearer to its quorum than the owner. Who has been
-//! handed groups yields only to an owner that ranks before it, and gives them back: their coordinators hand them to that
-//! one. So of two owners that meet one gives way, and a group travels towards the first in rank only.
+//! A rejected coordinator yields to the owner unless it is much nearer to its quorum than the owner is. A coordinator
+//! that holds forwarded batches yields only to an owner that ranks before it, by distance to a quorum and then by node
+//! ID. It returns those batches, and their coordinators forward them to the new owner. When two owners compete, one of
+//! them therefore yields, and returned batches move only toward the first in rank.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -225,6 +227,10 @@ impl Replica {
         );
         if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
             let group = coordinator.group.take();
+            debug_assert!(
+                group.iter().all(|it| it.proposed && it.handed.is_empty()),
+                "a forwarded batch is fixed and carries no batches of other coordinators"
+            );
             coordinator.away.extend(group);
             coordinator.paced_until = now + (there + quorum) / GROUPS_AWAY_MAX as u32;
             let wake = coordinator.paced_until;

@@ -1,15 +1,14 @@
-//! The coordinator of strong writes: one group in flight per row, beside those that another coordinator was handed.
+//! The coordinator of strong writes: queues operations, forms batches and runs attempts.
 //!
-//! Operations on a row queue up here; at most [`GROUP_OPERATIONS_MAX`] are combined
-//! under one ballot. Once a group was proposed it is fixed: it is proposed again under
-//! new ballots until it is chosen or nobody waits for it any more, and the value itself
-//! remembers the groups that each proposer has under way, so that each takes effect once.
+//! Each row has a queue, from which the coordinator takes up to [`GROUP_OPERATIONS_MAX`] operations as one batch. It
+//! proposes one such batch per row at a time, not counting batches that it has forwarded to the row's owner.
 //!
-//! [`Replica::begin_attempt`] chooses how the base is reached: the group of who wrote the row last goes out under a kept
-//! ballot, if there is one (`kept.rs`), which takes one round trip; else, where that takes one, too, the group is delegated
-//! (`delegation.rs`), to each region at most once and until a higher ballot stands in the way; else a quorum is prepared,
-//! which takes two. Where another coordinator's ballots win the row, the group is handed to that one
-//! (`combining.rs`).
+//! A batch is fixed once it has been proposed. The coordinator proposes it again under new ballots until it is chosen
+//! or no request waits for it. The value records the recent batches of each proposer, so each batch takes effect once.
+//!
+//! [`Replica::begin_attempt`] selects the path of each attempt, in the order that the parent module lists. A batch is
+//! delegated to each region at most once, and is not delegated again after the coordinator has backed off from a higher
+//! ballot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,6 +130,10 @@ impl Replica {
         let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
             return;
         };
+        debug_assert!(
+            coordinator.group.is_none(),
+            "a coordinator proposes one batch of its own per row at a time"
+        );
         coordinator.attempts = 0;
         if let Some(back) = coordinator.back.pop_front() {
             coordinator.group = Some(back);
@@ -200,6 +203,10 @@ impl Replica {
         let Some(group) = self.group_mut(row) else {
             return;
         };
+        debug_assert!(
+            group.operations.len() <= GROUP_OPERATIONS_MAX,
+            "a batch stays within the size that delegates and owners accept"
+        );
         group.proposed = true;
         for id in group.jobs.clone() {
             self.begun(id);
@@ -607,6 +614,17 @@ impl Replica {
         else {
             return;
         };
+        debug_assert!(
+            group.proposed || self.rules.has_mutant(),
+            "a batch is fixed before it is chosen"
+        );
+        debug_assert!(
+            match (&group.phase, self.shards.get(&row.shard())) {
+                (GroupPhase::Accept(proposal), Some(held)) => proposal.votes.reached(held.voters()),
+                _ => false,
+            } || self.rules.has_mutant(),
+            "a value is chosen only when a quorum has accepted it"
+        );
         self.keep_ballot(turn.now.monotonic, row, &group);
         self.conclude(turn, row, &group);
         self.next_group(turn, row);

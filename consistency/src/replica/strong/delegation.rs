@@ -1,14 +1,16 @@
-//! Strong writes in one round trip: the coordinator ships its promise, a far region executes.
+//! Routes and messages for delegation: a strong write in one round trip between regions.
 //!
-//! Where two regions are a majority (of three, or of two) a group is delegated to the nearest one that answers. It goes
-//! from replica to replica until a quorum has promised: with one replica in each region that is the far one alone, which
-//! promises, applies the group and accepts in one step; with three it is a neighbour of this node, and two there. So only
-//! one message there and one back cross a border. Everybody on the way back accepts, this node last: its vote completes
-//! the quorum, so the entry is logged in the same step, and everything this step says waits for that vote as for one that
-//! is sent. Both halves are votes of this node: one that is not sure to remember its votes delegates nothing.
+//! [`crate::register::delegation`] explains the protocol. It applies when two regions are a majority, that is, with two
+//! or three voting regions. The coordinator picks a route (a *way* in the code) through its own region and the nearest
+//! other region that responds. Only one request and one response cross the region boundary.
 //!
-//! A ballot goes one way only. Who hears nothing in time goes on under a new ballot with the next region, who is refused
-//! by the ordinary way; that the group took effect meanwhile is found by its number.
+//! The coordinator accepts last. Its vote completes the quorum, so it logs the value in the same step, and everything
+//! that the step sends waits until that vote is durable. The coordinator's promise and its acceptance are both votes,
+//! so a node that may have lost votes does not delegate.
+//!
+//! A ballot is sent along only one route. After a timeout, the coordinator tries the next region with a new ballot.
+//! After a rejection, it stops delegating the batch and uses combining or the two ordinary phases. If an earlier
+//! attempt took effect, the later attempt finds the batch's number in the value.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,7 @@
-//! What a coordinator keeps of one row: groups of strong operations, where each is, and how far it came.
+//! The coordinator's state for one row: the queue of requests, the batches in progress and the phase of each batch.
+//!
+//! A batch is a [`Group`]. It is in one of three fields of [`Coordinator`]: `group` while this node proposes it, `away`
+//! while the row's owner has it, and `back` after the owner has returned it or failed to respond.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

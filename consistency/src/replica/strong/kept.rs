@@ -1,12 +1,12 @@
-//! Strong writes in one round trip for who wrote the row last, with any number of regions and replicas.
+//! Reserved ballots at the coordinator: repeated writes in one round trip, with any number of regions and replicas.
 //!
-//! Every accept that this coordinator asks for names the ballot that it uses next. When a quorum has promised that one
-//! along with the value, it is kept here, and the row's next group goes straight to accept: see
-//! [`crate::register::kept`]. Where a group is delegated to one far replica no ballot is asked for: that takes one round
-//! trip, too, whoever wrote the row last.
+//! Every accept request for a proposal names the coordinator's next ballot. If a quorum promises that ballot, the
+//! coordinator keeps it in memory, and the row's next batch skips the prepare phase. [`crate::register::kept`] explains
+//! why this is safe. Delegation to a single remote replica does not reserve a ballot, because that route already takes
+//! one round trip for any writer.
 //!
-//! A kept ballot is taken out before it is used, so it serves one group, once. It is older than any that another
-//! coordinator makes meanwhile; so whoever comes by wins, and this coordinator finds out by its own slot, or by a refusal.
+//! A reserved ballot is removed before it is used, so it serves one batch, once. It does not lock the row: another
+//! coordinator's newer ballot overrides it. This coordinator then finds out from its own slot or from a rejection.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -95,6 +95,10 @@ impl Replica {
         let Some((ballot, base)) = self.take_kept(turn, row) else {
             return false;
         };
+        debug_assert!(
+            !self.strong.kept.has(row) || self.rules.has_mutant(),
+            "a reserved ballot is removed before it is used"
+        );
         turn.note(Note::BallotKept);
         let opening = ProposalStart {
             ballot,

@@ -1,4 +1,9 @@
-//! Whether and how fast a quorum answers, as this replica sees it, and what is refused when it does not or the own store fails.
+//! Quorum reachability, timeouts and early errors for strong operations.
+//!
+//! A strong write needs a quorum of voters to choose the value, and a majority of the replicas in this region to log
+//! it. This file estimates whether those replicas respond, and how fast. If they are unreachable, or if the local store
+//! is damaged or has lost data, requests fail immediately instead of at their deadline. The error reports whether the
+//! operation may have been applied.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

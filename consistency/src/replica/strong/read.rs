@@ -1,5 +1,11 @@
-//! The coordinator of strong reads: one round trip when the newest ballot is proven,
-//! helping when it is not, absorbing when the quorum holds more than the chosen value.
+//! The coordinator of strong reads.
+//!
+//! A read queries the acceptors, and [`crate::register::reader`] decides how it continues:
+//!
+//! * If the newest accepted value is proven to be chosen, the read returns it after one round trip.
+//! * If the value is unproven, the read first sends it to the acceptors that lack it. The code calls this *helping*.
+//! * If the value lacks eventual writes of the quorum or of this node, the read joins the row's write queue, so that a
+//!   proposal absorbs those writes. It does the same if a higher ballot prevents it from proving the value.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,11 @@
-//! Accepted values nobody finished: their proposer died between choosing and logging.
+//! Completes writes whose proposer crashed before it logged the value.
 //!
-//! An acceptor that holds an accepted value of which it saw no log entry reads the row
-//! strongly after a while: the read helps the value to be chosen if it may be, and logs
-//! it here. So every chosen value reaches the eventual view of every replica.
+//! A row is *unsettled* while this acceptor has accepted a value but has not applied a log entry with that ballot or a
+//! later one. If a row stays unsettled for at least [`RECOVERY_AFTER_MS`], the acceptor performs a strong read of it.
+//! The read proves a value and logs it here if necessary. Every chosen value thus reaches the eventual view of every
+//! replica.
+//!
+//! The set of unsettled rows exists only in memory. After a restart, a background scan of the slots rebuilds it.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
