@@ -1,5 +1,8 @@
-//! Administrative calls to a single node: status, topology, digests, backups, conflicts, security,
-//! and the network links of a demo cluster.
+//! Administrative calls to a single node: status, topology, digests, backups, conflicts, security, and the network
+//! links of a demo cluster.
+//!
+//! Start with [`Admin`]. Unlike a [`Client`](crate::Client), it does not fail over to other nodes. The source of the
+//! security calls is in `admin/security.rs`.
 
 mod security;
 

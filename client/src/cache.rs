@@ -1,4 +1,11 @@
 //! A client-side cache with bounded staleness.
+//!
+//! A `Cache` loads a whole keyspace into memory, and a background task keeps the copy current by following a change
+//! stream. Each read states how stale its result may be. The cache serves the read from memory only if the copy is
+//! known to meet that bound, and otherwise reads from a node.
+//!
+//! This file has the public API and the background task. `rows.rs` has the copy and the rules for serving a read from
+//! it.
 
 mod rows;
 

@@ -1,4 +1,4 @@
-//! A call: what to do, at which level, until when. It runs when it is awaited.
+//! A call: an operation with its options, such as the consistency level and the deadline. It runs when it is awaited.
 
 use std::fmt;
 use std::future::{Future, IntoFuture};

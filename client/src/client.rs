@@ -1,4 +1,8 @@
 //! The client and its builder.
+//!
+//! A client holds a list of *endpoints*, which are the nodes that it may call. The application lists them in the
+//! builder, and `discovery.rs` can add the cluster's other nodes. The crate documentation describes routing and
+//! retries.
 
 use std::fmt;
 use std::path::PathBuf;

@@ -1,5 +1,8 @@
-//! Named consumers. The cluster stores a consumer's position and redelivers each change until it is
-//! acknowledged.
+//! Named consumers. The cluster stores a consumer's position and redelivers each change until it is acknowledged.
+//!
+//! A worker *pulls* a batch of changes, processes them, and acknowledges each change or reports that it failed. This
+//! file has the public API. `pending.rs` runs each pull in its own task, which makes pulling cancel safe. See
+//! `docs/build/change-streams.md` for the delivery guarantees.
 
 mod pending;
 

@@ -1,4 +1,4 @@
-//! One call, from its first attempt to its last.
+//! Executes a call: selects an endpoint, sends an attempt, and retries where `retry.rs` allows it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;

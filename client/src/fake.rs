@@ -15,6 +15,8 @@
 //!
 //! Like a real node, a fake node rejects a retry that changes the level, or that goes to a
 //! different node at a level other than strong. Test your application against real nodes as well.
+//!
+//! In the source, `fake/service.rs` implements the gRPC services and `fake/data.rs` stores the data.
 
 mod data;
 mod service;

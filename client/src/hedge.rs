@@ -1,9 +1,11 @@
-//! Reads that are asked a second time, elsewhere, while the first endpoint says nothing.
+//! Hedged reads: a read that gets no reply in time is also sent to a second endpoint.
 //!
-//! A node that hangs takes its callers along until its connection counts as broken, some seconds later. A read may run twice: so
-//! the next endpoint is asked as well, and the first answer counts (hedged requests; Dean and Barroso, The Tail at Scale, 2013).
-//! When everything is slow that must not double the load: so there are few of them, unless the endpoint is known to be the
-//! only one that is silent.
+//! A hung node blocks its callers for several seconds, until its connection is considered broken. A read can safely run
+//! twice, so the client also sends it to the next endpoint and uses the first reply (Dean and Barroso, The Tail at
+//! Scale, 2013).
+//!
+//! Hedging must not double the load when all nodes are slow. A budget therefore limits the number of hedged reads,
+//! unless the endpoint is known to be the only unresponsive one.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;

@@ -111,6 +111,25 @@
 //! Every future in this crate may be dropped at any point, for example by `tokio::time::timeout` or
 //! `tokio::select!`. The object that returned it stays usable, and streams lose no page. A dropped
 //! write is applied at most once, but its outcome is unknown. See [`Call`](Call#cancel-safety).
+//!
+//! # Reading the source
+//!
+//! This section is for contributors. A request passes through these files in order:
+//!
+//! 1. `client.rs` and `session.rs`: the handles that applications hold.
+//! 2. `operations.rs` and `atomic.rs`: build a request.
+//! 3. `call.rs`: holds the request's options, and starts it when it is awaited.
+//! 4. `execute.rs`: the loop of attempts. `route.rs` orders the endpoints, `retry.rs` decides
+//!    whether another attempt is safe, and `request_ids.rs` identifies writes for deduplication.
+//! 5. `endpoint.rs`: the connection to one node and its health. `dial.rs` and `token.rs` supply TLS
+//!    and credentials.
+//! 6. `pipe.rs`: multiplexes requests over one gRPC stream.
+//! 7. `wire.rs`: converts the reply to the types in `reply.rs` and `error.rs`.
+//!
+//! Four small files refine the choice of endpoint and the decision to send: `hedge.rs` (slow
+//! reads), `stall.rs` (stalled writes), `write_time.rs` (writes near their deadline) and
+//! `residency.rs` (keys that must stay in their regions). `pages.rs`, `changes.rs`, `consumer.rs`
+//! and `cache.rs` build on single calls. `admin.rs` calls one node directly.
 
 #![forbid(unsafe_code)]
 

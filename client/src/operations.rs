@@ -1,4 +1,4 @@
-//! The operations, the same for a client and for a session.
+//! The read and write operations that a client and a session have in common.
 
 use bytes::Bytes;
 use hansa_proto::v1;

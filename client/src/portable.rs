@@ -1,9 +1,13 @@
-//! A session as a string, to be carried to another process.
+//! Encodes a session as a string, so that another process can resume it.
 //!
-//! Format, version 1: `hansa1.` and the URL-safe base64 (no padding) of
-//! session u64 | next seq u32 | issued u64 | token bytes | check u32, all big-endian.
-//! The check is FNV-1a over everything before it: it notices a cut or mistyped string, it is no
-//! secret. The token has its own check, made by the servers.
+//! Version 1 of the format is `hansa1.` followed by these big-endian fields in URL-safe base64 without padding:
+//!
+//! ```text
+//! session u64 | next seq u32 | issued u64 | token bytes | check u32
+//! ```
+//!
+//! The checksum is FNV-1a over the preceding bytes. It detects a truncated or mistyped string, but does not
+//! authenticate it. The token has its own checksum, which the servers compute.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -1,4 +1,6 @@
-//! Reply types. Every reply carries a [`Receipt`].
+//! Reply types. Every reply carries a [`Receipt`], which reports the guarantee achieved and the cost of the request.
+//!
+//! This file has the replies to reads and writes. `reply/changes.rs` has the replies for change streams and consumers.
 
 mod changes;
 

@@ -1,10 +1,12 @@
-//! Names for writes, so that the server can answer a repetition instead of executing it again.
+//! Request IDs, which let a server recognize a retried write and return its outcome without executing it again.
 //!
-//! The server remembers, per row and client session, the highest sequence number it has seen and its
-//! outcome. So one session may have at most one unacknowledged write per row: a late lower number
-//! would be refused as unknown. A [`Lane`] is one such session. Calls outside of a
-//! [`Session`](crate::Session) borrow an idle lane from the pool for their time; there are as many
-//! lanes as calls were ever under way at once, because servers remember a bounded number of them.
+//! For each row and client session, the server remembers the highest sequence number that it has seen and the outcome
+//! of that write. A session may therefore have at most one unacknowledged write per row: the server would reject a
+//! lower number that arrives late, because its outcome is unknown.
+//!
+//! A [`Lane`] is one such session. A call outside a [`Session`](crate::Session) borrows an idle lane from a pool until
+//! it finishes. Servers remember a bounded number of sessions, so the pool reuses lanes and grows only to the peak
+//! number of concurrent calls.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,5 +1,8 @@
-//! Requests are not sent to a region that may not have their rows. A node there would refuse them, but key and value would have
-//! crossed the border by then, as when the home region fails. Each node's greeting says what answers where.
+//! Keeps the client from sending a request to a region that may not have its rows.
+//!
+//! A node in such a region would reject the request, but the key and value would already have left the allowed regions.
+//! This could happen during failover from the home region. Each node's handshake lists the regions that may serve each
+//! restricted keyspace or key prefix.
 
 use hansa_proto::v1::Hello;
 use hansa_proto::v1::pipe_request::Body;

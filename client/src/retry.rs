@@ -1,11 +1,11 @@
-//! When a failed attempt may be followed by another, and where.
+//! Decides whether a failed attempt may be retried, and at which endpoints. A call must never take effect twice.
 //!
-//! The rule: a call is never executed twice. A read may run anywhere again. A write that the server
-//! refused with `applied: no` left nothing behind. A write whose connection broke may have been
-//! applied, so it runs again only where that cannot be seen: at level strong the request id answers
-//! the repetition, at the other levels only the same node does, and only for operations that
-//! repeated leave the same state. Without a request id nobody knows a write again. A compare-and-set
-//! or an increment never crosses a region by itself once it may have been applied.
+//! * A read may be retried anywhere.
+//! * A write that the server rejected with `applied: no` had no effect, so a retry is safe.
+//! * A write whose connection broke may have been applied. At level strong, every node recognizes the duplicate by its
+//!   request ID. At other levels, only the original node does, and the client retries only idempotent operations.
+//! * A write without a request ID cannot be recognized, so it is not retried once it may have been applied.
+//! * A compare-and-set or an increment is never retried automatically in another region once it may have been applied.
 
 /// How safe a request is to repeat after its outcome became unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

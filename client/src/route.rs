@@ -1,9 +1,8 @@
-//! Which endpoint to ask first.
+//! The order in which a call tries the endpoints.
 //!
-//! Nearest first: the home region before all others, then by measured round trip, then by the order
-//! in which the endpoints were named. An endpoint that failed a moment ago goes to the end of the
-//! line instead of out of it, because a wrong guess must not make a call fail. Standby endpoints
-//! come between the healthy and the failed ones.
+//! The home region comes first. Endpoints are then ordered by measured round-trip time, and finally by their order in
+//! the builder. An endpoint that failed recently moves to the end but is not excluded, because a wrong guess about its
+//! health must not fail a call. Standby endpoints come between the healthy and the failed endpoints.
 
 use std::time::Duration;
 

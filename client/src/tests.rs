@@ -1,4 +1,5 @@
-//! The SDK against a pretended cluster.
+//! Tests of the SDK against the in-process cluster in `fake.rs`. This file has the shared setup, and each file in
+//! `tests/` covers one topic, such as routing, retries or cancellation.
 
 mod cancellation;
 mod credentials;

@@ -1,4 +1,11 @@
-//! Between the generated messages and the SDK's own types. The only module that knows both.
+//! Converts between the generated protobuf messages and the SDK's own types.
+//!
+//! This file sets request options, rejects oversized requests before they are sent, and decodes the replies to reads
+//! and writes. The remaining conversions are in `wire/`:
+//!
+//! * `changes.rs`: pages of a change stream.
+//! * `consumers.rs`: replies about named consumers.
+//! * `unanswered.rs`: the error for requests that a node had not read when it closed the stream.
 
 pub(crate) mod changes;
 pub(crate) mod consumers;

@@ -1,4 +1,6 @@
-//! The file of sinks: read, and checked before anything is started.
+//! Reads the TOML configuration file, and validates it before any sink starts.
+//!
+//! This file handles the top level, including the connection settings. `config/sink.rs` handles each `[[sink]]` table.
 
 mod sink;
 

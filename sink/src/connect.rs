@@ -1,4 +1,4 @@
-//! From addresses and credentials to a client.
+//! Builds a client from the configured endpoints and credentials.
 
 use std::path::PathBuf;
 

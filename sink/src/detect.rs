@@ -1,6 +1,8 @@
-//! Detection: an alert when one key, or one value of a field, is written too often in a window.
+//! The detection sink: raises an alert when one key, or one value of a field, is written too often within a time
+//! window.
 //!
-//! Counts are in memory. The cursor that is saved lies before the window that is open, so a restart counts that window again.
+//! The counts are kept in memory. The saved cursor precedes the current window, so the sink counts that window again
+//! after a restart.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! A change as a CloudEvent, by "Context Attributes" and "Type System" of CloudEvents 1.0.
+//! Represents a change as a CloudEvent, following the sections "Context Attributes" and "Type System" of CloudEvents
+//! 1.0.
 
 use std::fmt::Write as _;
 use std::time::SystemTime;

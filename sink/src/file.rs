@@ -1,4 +1,4 @@
-//! Files of settings and secrets.
+//! Reads small text files that contain settings or secrets.
 
 use std::io::Read as _;
 use std::path::Path;

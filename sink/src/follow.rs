@@ -1,4 +1,4 @@
-//! The changes that a sink reads: at level stable, so in one order everywhere, and each once.
+//! Follows a change stream at level `stable`, which delivers each change once and in the same order on every node.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

@@ -1,4 +1,4 @@
-//! Import: the rows of a Parquet file as puts.
+//! `hansa-sink import`: writes each row of a Parquet file to a keyspace with a put.
 
 use std::collections::HashSet;
 use std::fs::File;

@@ -1,5 +1,10 @@
-//! Kafka: a message for each current change, in the "Binary Content Mode" of CloudEvents 1.0 ("Kafka Protocol Binding",
-//! section 3.2).
+//! The Kafka sink: produces one message for each change that has not been superseded.
+//!
+//! Messages use the "Binary Content Mode" of CloudEvents 1.0 ("Kafka Protocol Binding", section 3.2). Each row has its
+//! own message key, so log compaction keeps the latest message of every row. `member.rs` pulls and acknowledges the
+//! changes.
+//!
+//! Read this file first, then `kafka/settings.rs`, which builds the producer's configuration.
 
 mod settings;
 

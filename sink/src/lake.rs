@@ -1,7 +1,20 @@
-//! Files for analytics: changes as Parquet files of a Delta table.
+//! The Delta table sink: stores changes as Parquet files for analytics.
 //!
-//! A file counts once a commit names it, and that commit holds the cursor. So whatever ends a sink, and however many run, each change
-//! is in the table once: who fails to make the next commit drops what it has read and goes on behind the newest one.
+//! A Delta table consists of data files and a log of numbered *commits*. A data file becomes part of the table only
+//! when a commit lists it. This sink stores its cursor in the same commit, so the data and the position advance
+//! atomically. Each change therefore appears in the table exactly once, even if a sink crashes or several copies of it
+//! run.
+//!
+//! For example, two processes resume from commit 7, and both write data files. Only one of them can create commit 8.
+//! The other process discards the changes that it has read, and resumes from the cursor in commit 8. No commit lists
+//! its data files, so readers ignore them.
+//!
+//! Reading order:
+//!
+//! 1. This file: buffers changes and decides when to commit.
+//! 2. `log.rs`: reads and writes the commits.
+//! 3. `columns.rs`: the table's schema and the Parquet encoding.
+//! 4. `location.rs`: opens the directory or bucket that stores the table.
 
 mod columns;
 mod location;

@@ -1,5 +1,28 @@
-//! `hansa-sink` delivers changes from Hansa to other systems and imports Parquet files. See
-//! docs/build/sinks.md.
+//! `hansa-sink` delivers changes from Hansa to other systems, and imports Parquet files. It is an ordinary client of
+//! the cluster and is built in its own Cargo workspace. See `docs/build/sinks.md` for usage.
+//!
+//! A *change* reports a new version of a row. A *cursor* is a position in the stream of changes. A *sink* reads the
+//! changes of one keyspace and delivers them to one destination. There are two families of sinks:
+//!
+//! * Webhook and Kafka sinks are members of a named *consumer*. The cluster stores the consumer's position and
+//!   redelivers a change until it is acknowledged. Each change is delivered at least once, in order for each key.
+//! * Delta table and detection sinks follow the stream at level `stable`, which has the same order on every node. They
+//!   save their own cursor.
+//!
+//! The program does not handle signals. Every sink must tolerate being killed at any moment, and resumes from its saved
+//! position.
+//!
+//! # Reading order
+//!
+//! 1. `config/`: parses and validates the configuration file. `file.rs` reads small files, and `connect.rs` builds the
+//!    client.
+//! 2. `member.rs`: the loop that pulls, delivers and acknowledges changes.
+//! 3. `event.rs`: represents a change as a CloudEvent.
+//! 4. `webhook/` and `kafka/`: the destinations of that loop.
+//! 5. `follow.rs`: reads the stream at level `stable`.
+//! 6. `lake/`: writes Delta tables.
+//! 7. `detect.rs`: raises alerts about frequent writes.
+//! 8. `import.rs`: the `import` command, which is independent of the sinks.
 
 mod config;
 mod connect;

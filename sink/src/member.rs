@@ -1,6 +1,8 @@
-//! A sink as a member of a named consumer: it pulls changes, carries them away, and answers what became of each.
+//! Runs a sink as a member of a named consumer. The member pulls changes, delivers them, and reports each outcome to
+//! the cluster.
 //!
-//! Order per key, tries and dead letters are the node's work. The member keeps nothing, so it may be killed at any moment.
+//! The node is responsible for per-key order, retries and dead letters. The member stores no state, so it may be killed
+//! at any moment.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,15 @@
-//! Webhooks: changes as signed requests, in the "JSON Batch Format" of CloudEvents 1.0 ("JSON Event Format",
-//! sections 3.1 and 4).
+//! The webhook sink: delivers batches of changes as signed HTTP requests.
+//!
+//! The body uses the "JSON Batch Format" of CloudEvents 1.0 ("JSON Event Format", sections 3.1 and 4). Signatures and
+//! response codes follow the Standard Webhooks specification. `member.rs` pulls the changes and reports the outcomes.
+//! The cluster redelivers failed changes, so a receiver must tolerate duplicates.
+//!
+//! Reading order:
+//!
+//! 1. This file: builds and sends the requests.
+//! 2. `filter.rs`: selects the changes to send.
+//! 3. `sign.rs`: signs a request.
+//! 4. `answer.rs`: interprets the response.
 
 mod answer;
 mod filter;

@@ -1,13 +1,21 @@
-//! `cargo xtask dist`: what users install, in one folder.
+//! `cargo xtask dist`: builds the release packages in one directory.
 //!
-//! | file | what |
+//! | File | Contents |
 //! | --- | --- |
-//! | `hansa-VERSION-ARCH-linux.tar.gz` | the [`tree`], to be unpacked over `/usr/local` |
-//! | `hansa_VERSION_ARCH.deb` | the same tree below `/usr`: see [`debian`] |
-//! | `*.crate` | the client, the binary and what they are made of, as `cargo package` makes them |
-//! | `SHA256SUMS` | the digest of each |
+//! | `hansa-VERSION-ARCH-linux.tar.gz` | The installed files, to be unpacked into `/usr/local` |
+//! | `hansa_VERSION_ARCH.deb` | The same files under `/usr` |
+//! | `*.crate` | The SDK, the binary and their workspace dependencies, as built by `cargo package` |
+//! | `SHA256SUMS` | The checksum of each package |
 //!
-//! Equal sources and tools give equal files: nothing in them tells when, where or by whom they were made.
+//! The packages are reproducible: the same sources and tools produce identical files. They do not record when, where or
+//! by whom they were built.
+//!
+//! Reading order:
+//!
+//! 1. This file: the build steps.
+//! 2. [`tree`]: lays out the installed files.
+//! 3. [`licences`]: collects the licenses of dependencies.
+//! 4. [`debian`]: builds the Debian package.
 
 mod debian;
 mod licences;

@@ -1,4 +1,5 @@
-//! The harness as its documents call it. What asks a cluster is run beside the command line instead (`client/cli/tests/end_to_end/demo.rs`).
+//! Runs the test harness commands that the documentation shows. Documented commands that query a running cluster are
+//! tested in `client/cli/tests/end_to_end/demo.rs` instead.
 
 use std::env;
 use std::fs;

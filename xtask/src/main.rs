@@ -1,11 +1,20 @@
-//! The gates of the workspace and its packages, in one place.
+//! Repository checks and packaging, run as `cargo xtask COMMAND`. A *gate* is one check that a change must pass.
 //!
-//! - `cargo xtask ci` runs every gate and writes nothing but the target folder.
-//! - `cargo xtask fix` formats and applies what clippy can apply by itself.
-//! - `cargo xtask tidy` holds the tree against the rules that no compiler knows: see [`tidy`].
-//! - `cargo xtask dist` makes the packages that users install: see [`dist`].
+//! - `cargo xtask ci` runs every gate. It writes only to the target directory.
+//! - `cargo xtask fix` formats the code and applies clippy's automatic fixes.
+//! - `cargo xtask tidy` checks the repository rules that the compiler cannot check; see [`tidy`].
+//! - `cargo xtask dist` builds the release packages; see [`dist`].
 //!
-//! Exit code: 0 when all is well, 1 when a gate failed, 2 for a wrong command line.
+//! The exit code is 0 on success, 1 if a gate or command failed, and 2 for an invalid command line.
+//!
+//! # Reading order
+//!
+//! 1. `ci.rs`: the list of gates and their order.
+//! 2. `end_to_end.rs`: the gate that runs the slow tests.
+//! 3. `documented.rs`: the gate that runs the harness commands shown in the documentation.
+//! 4. `tidy/`: the repository rules.
+//! 5. `dist/`: the release packages.
+//! 6. `tool.rs`: runs an external program and captures its output.
 
 #![forbid(unsafe_code)]
 

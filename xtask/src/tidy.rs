@@ -1,22 +1,33 @@
-//! The rules of the tree that no compiler knows, each one enforced and each one tested with a
-//! planted violation.
+//! `cargo xtask tidy`: checks the repository rules that the compiler cannot check.
 //!
-//! | module | rules |
+//! The *tree* is the set of files that Git tracks or would track. An *arrow* is a dependency of one crate or module on
+//! another. A *violation* is one broken rule at one place, and is printed as `path:line: rule: message`. Each rule has
+//! a test that introduces a violation on purpose.
+//!
+//! Start with the shared inputs and output:
+//!
+//! 1. [`arrows`]: the tables of allowed dependencies. Edit them to allow a new dependency.
+//! 2. [`tree`]: reads the files.
+//! 3. [`source`]: parses the Rust files.
+//! 4. [`cargo`]: queries Cargo's view of the workspace.
+//! 5. [`violation`]: the result of a failed rule.
+//!
+//! The rules can then be read in any order:
+//!
+//! | Module | Rules |
 //! | --- | --- |
-//! | [`crates`] | arrows between crates, and the outside crates some of ours must not use |
-//! | [`modules`] | arrows between the modules of a crate: no cycles, layers where given |
-//! | [`wings`] | there is no circle between the folders of the replica |
-//! | [`purity`] | the pure core stays pure; rules broken on purpose stay out of the product |
-//! | [`tokens`] | unfinished code, tests switched off, warnings silenced |
-//! | [`text`] | left-over notes, machine paths, registry hosts, ASCII |
-//! | [`docs`] | one title per document, links and names of files that lead somewhere |
-//! | [`extensible`] | new public structs and enums are `#[non_exhaustive]` |
-//! | [`mutants`] | the tables of rules that are broken on purpose say what the code says |
-//! | [`scripts`] | scenario scripts have unique names |
+//! | [`crates`] | Each crate has only its allowed workspace and external dependencies. |
+//! | [`modules`] | A crate's modules have no dependency cycles, and respect its layers if it declares any. |
+//! | [`wings`] | The replica's subsystems have no dependency cycles. |
+//! | [`purity`] | The core is deterministic, and mutants (deliberate bugs) stay out of the product. |
+//! | [`tokens`] | There is no unfinished code, unexplained disabled test or silenced unused-code warning. |
+//! | [`text`] | There are no leftover notes, machine paths, registry hosts or non-ASCII characters in code. |
+//! | [`docs`] | Each document has one title, and links and file names resolve. |
+//! | [`extensible`] | New public structs and enums are `#[non_exhaustive]`. |
+//! | [`mutants`] | The documented tables of mutants match the code. |
+//! | [`scripts`] | Scenario scripts have unique names. |
 //!
-//! The tables live in [`arrows`]. A violation reads `path:line: rule: what`.
-//!
-//! The idea of testing the style itself is taken from TigerBeetle's `tidy`.
+//! The idea of testing code style comes from TigerBeetle's `tidy`.
 
 mod arrows;
 mod cargo;

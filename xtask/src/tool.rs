@@ -1,4 +1,4 @@
-//! Programs that are run for what they print.
+//! Runs an external program and captures its output.
 
 use std::ffi::OsStr;
 use std::path::Path;

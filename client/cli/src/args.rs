@@ -1,4 +1,10 @@
-//! The root parser of the command line. Each command defines its own arguments.
+//! The root parser of the command line. Each command defines its own arguments in its module under `commands/`.
+//!
+//! To add a top-level command, add a variant to `Command` here, list it in `groups.rs`, and call it from `dispatch` in
+//! `main.rs`.
+//!
+//! * `groups.rs` groups the commands by task in `hansa --help`.
+//! * `reference.rs` is a test that generates `docs/reference/commands.md` and checks that the page is current.
 
 mod groups;
 #[cfg(test)]

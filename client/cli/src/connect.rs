@@ -1,4 +1,25 @@
 //! Connections to a cluster: options, clients, node discovery and stored sessions.
+//!
+//! An *endpoint* is the address of a node, optionally labeled with its region. A *context* is a saved set of endpoints
+//! and credentials with a name. A command reaches the cluster in one of three ways:
+//!
+//! * `client_in` and `builder` create an SDK client, which routes and retries data requests.
+//! * `ask_all` queries every endpoint concurrently and returns each reply or error.
+//! * `nodes::ReachableNodes` also finds the nodes that are listed in the topology but were not given as endpoints.
+//!
+//! A `StoredSession` keeps a session in a file between commands. The file is locked while a command uses it. The
+//! command reserves request numbers in the file in advance, so that a killed command never causes a request ID to be
+//! reused.
+//!
+//! Reading order:
+//!
+//! 1. `options.rs`: the connection flags.
+//! 2. `context.rs`: contexts, and the selection of endpoints when the command line has none.
+//! 3. This file: credentials, clients and stored sessions.
+//! 4. `nodes.rs`: node discovery and failover for administrative requests.
+//! 5. `described.rs`: converts a topology reply to the structure of a topology file.
+//! 6. `health/`: derives the cluster's health from status replies.
+//! 7. `samples.rs`: parses a node's metrics.
 
 pub(crate) mod context;
 pub(crate) mod described;

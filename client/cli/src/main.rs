@@ -1,5 +1,34 @@
-//! The one binary `hansa`: a node (`serve`), three regions on this machine (`demo`), and everything
-//! to talk to a cluster. The only place where server and SDK meet.
+//! The `hansa` binary. It runs a database node (`hansa serve`), runs a three-region cluster on one machine
+//! (`hansa demo`), and provides the commands that use and operate a cluster.
+//!
+//! The server is the crate `hansa_node`, and the Rust SDK is the crate `hansa_client`. This binary is the only part of
+//! the product that combines the two.
+//!
+//! # How a command runs
+//!
+//! For example, `hansa kv get profiles alice` takes these steps:
+//!
+//! 1. `args` parses the command line. If parsing fails, `usage` prints the error and a suggestion.
+//! 2. `connect::context` selects the *endpoints*, which are the addresses of the nodes to contact.
+//! 3. `dispatch` calls the command's `run` function, here in `commands::data::kv`.
+//! 4. The command sends its request through the SDK, and prints the reply through `terminal::output`.
+//! 5. The command returns an exit `Code` or a `Failure`. `main` prints a failure and converts it to an exit code.
+//!
+//! # Rules for every command
+//!
+//! * The exit code reports whether a write was applied, was not applied, or has an unknown outcome. Scripts use it to
+//!   decide whether to retry. See `terminal::exit` and `docs/operate/scripting.md`.
+//! * Released flags and JSON fields keep their spelling.
+//! * A `///` comment on a clap type is the text of `--help`, and is also the source of `docs/reference/commands.md`.
+//!
+//! # Reading order
+//!
+//! 1. `args.rs`: the root parser and the list of commands.
+//! 2. `terminal/`: output formats, exit codes, signals and value parsers.
+//! 3. `connect/`: endpoints, credentials, node discovery and cluster health.
+//! 4. `commands/`: the commands, in one folder per task.
+//! 5. `usage.rs`: error messages for invalid command lines.
+//! 6. `version.rs`: the text of `hansa --version`.
 
 #![forbid(unsafe_code)]
 

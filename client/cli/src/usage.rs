@@ -1,4 +1,8 @@
-//! Command lines that are none.
+//! Reports an invalid command line, or prints the help or version text.
+//!
+//! An invalid command line exits with code 2. `hansa check` exits with code 3 instead, which monitoring systems read as
+//! "unknown". The error is printed as JSON if the command line requests JSON. `words.rs` suggests a replacement for an
+//! unknown command.
 
 mod words;
 

@@ -1,4 +1,4 @@
-//! The rows of a cache, and the rules for answering a read from them.
+//! The rows of a cache, and the rules for serving a read from them. The tests are in `rows/tests.rs`.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};

@@ -1,4 +1,4 @@
-//! The pretended data: maps, and the memory of strong request ids.
+//! The fake cluster's in-memory data, and the request IDs that deduplicate strong writes.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,4 +1,4 @@
-//! The pretended gRPC services.
+//! The gRPC services of a fake node.
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;

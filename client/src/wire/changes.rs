@@ -1,4 +1,4 @@
-//! Replies with changes.
+//! Decodes the pages of a change stream.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! Replies about named consumers.
+//! Decodes replies about named consumers.
 
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body;

@@ -1,7 +1,7 @@
 //! Verifies a local certificate chain the way that the other end of a connection would.
 //!
 //! The dates are checked separately from the issuer, the name and the key usages, because a node can run with an expired
-//! certificate until it is renewed.
+//! certificate until it is renewed. The tests are in `chain/tests.rs`.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,4 +1,4 @@
-//! Dialling with TLS, for `tonic`'s channels.
+//! Opens TLS connections for `tonic` channels.
 
 use std::future::Future;
 use std::io;

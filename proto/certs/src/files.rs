@@ -1,4 +1,5 @@
-//! A folder of certificates: `ca.crt`, and `NAME.crt` with `NAME.key` for everybody whose key is there.
+//! Loads a certificate directory. It contains the CA certificates in `ca.crt`, and the files `NAME.crt` and `NAME.key`
+//! for each node or user.
 
 use std::fs;
 use std::io;

@@ -1,15 +1,21 @@
-//! Who is who in a cluster: what certificates are named, how their files are read, and TLS for both ends of a connection.
+//! Certificates, identities and TLS for a Hansa cluster.
 //!
-//! | module | what |
-//! | --- | --- |
-//! | [`names`] | the DNS names by which a node or a user is known |
-//! | [`files`] | a folder of certificates, read and checked |
-//! | [`chain`] | verification of a certificate chain, and its expiry |
-//! | [`tls`] | what rustls needs to dial and to answer |
-//! | [`signed`] | texts that a node signs |
-//! | [`dial`] | connections for `tonic`'s channels |
+//! A cluster has a certificate authority (CA) that signs the certificates of its nodes and users. A DNS name in each
+//! certificate identifies the owner and the cluster. A connection to a peer is verified against that name, not against
+//! the peer's network address.
 //!
-//! Nodes and clients use the same: they have to agree on all of it.
+//! Nodes and clients must agree on the names, the files and the TLS settings, so both use this crate. The `hansa certs`
+//! command creates the certificates; see `docs/operate/certificates.md`.
+//!
+//! # Reading order
+//!
+//! 1. [`names`]: the DNS names that identify nodes and users.
+//! 2. [`files`]: loads and checks a certificate directory.
+//! 3. [`chain`]: verifies a certificate chain and its expiry.
+//! 4. [`tls`]: the rustls configurations for clients and servers.
+//! 5. [`dial`]: TLS connections for `tonic` channels.
+//! 6. [`signed`]: statements that a node signs with its key.
+//! 7. `provider`: the cryptography provider that all of these use.
 
 pub mod chain;
 pub mod dial;

@@ -1,7 +1,8 @@
-//! The names in certificates.
+//! The DNS names that identify nodes and users in certificates.
 //!
-//! A node is `NODE.node.CLUSTER.hansa.internal`, a user `NAME.user.CLUSTER.hansa.internal`. Who dials a node asks for that name,
-//! whatever the address, so a certificate is good behind proxies, too. `.internal` is kept for private use (ICANN, 2024).
+//! A node is named `NODE.node.CLUSTER.hansa.internal`, and a user is named `NAME.user.CLUSTER.hansa.internal`. A peer
+//! that connects to a node verifies this name regardless of the address, so certificates also work behind proxies. The
+//! domain `.internal` is reserved for private use (ICANN, 2024).
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,5 @@
-//! The one provider of cryptography. It is named everywhere: where a program has two, rustls panics when it looks for a default.
+//! The cryptography provider. This crate always passes it explicitly, because rustls panics when it looks for a default
+//! in a program that has two providers.
 
 use std::sync::{Arc, LazyLock};
 

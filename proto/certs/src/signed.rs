@@ -1,6 +1,7 @@
-//! Texts that a node signs with its certificate's key, for somebody who has nothing but `ca.crt`.
+//! Statements that a node signs with its certificate's key. Verifying a statement requires only `ca.crt`.
 //!
-//! What a key signs in a TLS 1.3 handshake begins with 64 blanks (RFC 8446, 4.4.3). Texts that do not can not be taken for that.
+//! The data that a key signs in a TLS 1.3 handshake starts with 64 spaces (RFC 8446, section 4.4.3). A statement that
+//! does not start this way cannot be mistaken for a handshake.
 
 use std::time::Duration;
 

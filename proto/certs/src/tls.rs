@@ -1,5 +1,5 @@
-//! TLS 1.3 for both ends. Chains, names and ends of certificates are checked by rustls; who somebody is, the names in a
-//! certificate say ([`crate::names`]).
+//! TLS 1.3 configurations for clients and servers. rustls verifies the certificates' chains, names and expiry. The
+//! names in a certificate identify its owner; see [`crate::names`].
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! One `[[sink]]` of the file: which kind it is, and whether its settings fit that.
+//! One `[[sink]]` table of the configuration file. Determines the kind of sink, and checks that the settings apply to
+//! that kind.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -1,4 +1,5 @@
-//! From `to` and the table `kafka` to librdkafka's settings. No error repeats a value, which may be a password.
+//! Converts a sink's `to` setting and `kafka` table to librdkafka settings. Errors never quote a value, because it may
+//! be a password.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The columns of a table, and changes as a Parquet file of them.
+//! Defines the table's columns, and encodes changes as a Parquet file.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Where a table lies: in a folder, or in a bucket.
+//! The location of a table: a local directory or an object storage bucket.
 
 use std::path::PathBuf;
 use std::sync::Arc;

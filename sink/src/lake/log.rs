@@ -1,5 +1,5 @@
-//! The log of a Delta table, as the Delta Transaction Log Protocol describes it under "Delta Log Entries": one file of JSON lines for
-//! each version, named by 20 digits.
+//! The transaction log of a Delta table. Each version is one file of JSON lines, named with a 20-digit number. See
+//! "Delta Log Entries" in the Delta Transaction Log Protocol.
 
 use std::sync::Arc;
 use std::time::SystemTime;

@@ -1,4 +1,4 @@
-//! What a receiver's answer means, by "Delivery success and failure" of Standard Webhooks.
+//! Interprets a receiver's response, following the section "Delivery success and failure" of Standard Webhooks.
 
 use std::collections::HashSet;
 use std::time::{Duration, SystemTime};

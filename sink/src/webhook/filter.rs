@@ -1,4 +1,4 @@
-//! The setting `match`: which values a webhook is called for.
+//! The `match` setting, which selects the values that are sent to a webhook.
 
 use std::collections::BTreeMap;
 

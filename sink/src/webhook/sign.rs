@@ -1,4 +1,4 @@
-//! Signatures, by "Signature scheme" and "Webhook headers" of the specification of Standard Webhooks.
+//! Signs requests, following the sections "Signature scheme" and "Webhook headers" of Standard Webhooks.
 
 use std::ops::RangeInclusive;
 use std::path::Path;

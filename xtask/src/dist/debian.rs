@@ -1,8 +1,8 @@
-//! The package for Debian, made by Debian's own tools from `deploy/debian/`.
+//! Builds the Debian package from `deploy/debian/`, using Debian's own tools.
 //!
-//! It has no user of its own and no configuration of a node: the unit's `DynamicUser` is the one, and the other would be
-//! wrong on every machine (Debian Policy 10.7.3 wants a conffile only where its default fits most). So nothing is started,
-//! either.
+//! The package does not create a user, because the systemd unit uses `DynamicUser`. It does not include node settings,
+//! because no default would suit a real machine (Debian Policy 10.7.3 calls for a conffile only if its default suits
+//! most systems). Installing the package therefore does not start a node.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

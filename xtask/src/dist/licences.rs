@@ -1,4 +1,4 @@
-//! The licences of everything that is compiled into the binary: most of them ask to go with it.
+//! Collects the licenses of all libraries that are compiled into the binary. Most of them must be distributed with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

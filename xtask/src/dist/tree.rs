@@ -1,4 +1,4 @@
-//! The files of a package, as they lie below `/usr/local` or `/usr`.
+//! Lays out the files of a package as they are installed under `/usr/local` or `/usr`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,4 +1,5 @@
-//! The tables: who may use whom. Edit these, not the code that reads them.
+//! The tables of allowed dependencies between crates and between modules. To allow a dependency, edit these tables
+//! rather than the code that reads them.
 
 /// What one crate of the workspace may depend on.
 #[derive(Debug)]

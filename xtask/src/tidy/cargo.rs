@@ -1,4 +1,4 @@
-//! What cargo says about the workspace. Always `--locked`: a gate must not write `Cargo.lock`.
+//! Queries Cargo about the workspace. Every call passes `--locked`, because a gate must not modify `Cargo.lock`.
 
 use std::collections::BTreeMap;
 use std::path::Path;

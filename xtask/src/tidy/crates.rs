@@ -1,4 +1,4 @@
-//! Arrows between crates, held against `cargo metadata`.
+//! Checks each crate's dependencies, as reported by `cargo metadata`, against the table of allowed dependencies.
 
 use super::arrows::{CrateRule, Outside};
 use super::cargo::{Dependency, Metadata, Package};

@@ -1,4 +1,4 @@
-//! One title per document, and links and names of files that lead somewhere.
+//! Checks that each document has one title, and that links and file names refer to files that exist.
 
 use super::tree::{TextFile, Tree};
 use super::violation::Violation;

@@ -1,13 +1,12 @@
-//! Arrows between the modules of a crate.
+//! Checks the dependencies between the modules of a crate for cycles and layer violations.
 //!
-//! The unit is the top-level module: a module and everything below it counts as one. The root file
-//! (`lib.rs`, `main.rs`) uses everything and is no node of the graph; a name it re-exports stands
-//! for the module it comes from. Code under `#[cfg(test)]` is left out: a test may look from
-//! anywhere.
+//! Each top-level module, together with its descendants, is one node of the graph. The root file (`lib.rs` or
+//! `main.rs`) uses everything and is not a node. A name that the root re-exports counts as a use of the module that
+//! defines it. Code under `#[cfg(test)]` is ignored, because a test may use any module.
 //!
-//! References are found in tokens, `crate::name` and `super::...::name` with nested groups, so
-//! paths inside macro calls count. A child that is named without either belongs to the same
-//! top-level module and needs no arrow.
+//! The check searches the tokens for `crate::name` and `super::...::name`, including nested groups, so it also finds
+//! paths inside macro calls. A child module that is named without either prefix belongs to the same top-level module,
+//! and adds no dependency.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,5 +1,8 @@
-//! The tables at the end of `docs/internals/mutants.md`: which rules can be broken on purpose, and who finds out. They are made from the text of
-//! the code, since most of what finds them is there only in builds that can break rules.
+//! Generates and checks the tables at the end of `docs/internals/mutants.md`. They list each mutant (a deliberate bug
+//! that disables one protocol rule) and the tests that detect it.
+//!
+//! The tables are derived from the source text, because most of those tests are compiled only in builds that enable
+//! mutants.
 
 use std::path::Path;
 

@@ -1,10 +1,11 @@
-//! The pure core stays pure: no clock, no thread, no socket, no randomness, no order that depends
-//! on a hash.
+//! Checks that the core, `hansa-consistency`, stays deterministic. It must not use clocks, threads, sockets, randomness
+//! or hash-dependent ordering.
 //!
-//! Three locks. The packages it is built from are on a list. The types and functions of the
-//! standard library that would break it are refused by clippy, and this checks that the refusal
-//! stands. And the rules that can be broken on purpose (feature `mutants`) stay out of every build
-//! of the product.
+//! There are three checks:
+//!
+//! * The core is built only from packages on an allowlist.
+//! * The clippy configuration that bans the offending types and functions of the standard library is still in place.
+//! * No product build enables the `mutants` feature, which allows protocol rules to be disabled.
 
 use syn::{AttrStyle, Meta};
 

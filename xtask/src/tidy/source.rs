@@ -1,5 +1,4 @@
-//! The Rust files of the tree, parsed once, each with its crate, its module and whether it is a
-//! test.
+//! Parses the repository's Rust files once, and records each file's crate, its module and whether it is test code.
 
 use std::collections::BTreeSet;
 

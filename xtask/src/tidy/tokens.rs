@@ -1,7 +1,7 @@
-//! Code that only looks finished: macros that panic instead of working, tests switched off without
-//! a reason, warnings silenced.
+//! Finds unfinished code: placeholder macros that panic, tests that are ignored without a reason, and silenced
+//! warnings about unused code.
 //!
-//! It works on tokens, so a string or a comment that mentions one of these is not one of these.
+//! The check works on tokens, so it ignores mentions in strings and comments.
 
 use proc_macro2::{Delimiter, Group, Ident, TokenStream, TokenTree};
 use quote::ToTokens;

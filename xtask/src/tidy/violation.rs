@@ -1,4 +1,4 @@
-//! What a rule says when it is broken.
+//! A violation of a rule, with its location and message.
 
 use std::fmt;
 

@@ -1,7 +1,8 @@
-//! There is no circle between the wings of the replica, which are its folders.
+//! Checks that the replica's subsystems have no dependency cycles. This file calls a subsystem a *wing*. Each wing is a
+//! folder in `consistency/src/replica`, and `WINGS` orders them from lowest to highest.
 //!
-//! No wing names an item of another, and the files beside them name none of a wing's: only `dispatch` and `replica.rs` do. And a method of
-//! `Replica` that may change it, or write, is called only from its own wing and from those above.
+//! * Code outside a wing must not name the wing's items. Only `dispatch` and `replica.rs` are exempt.
+//! * A `Replica` method that can modify the replica or write may be called only from its own wing or a higher wing.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! One proxied connection: dial, carry both directions, end as TCP would.
+//! One proxied connection: connects to the target, forwards both directions, and propagates closes and resets.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! What a link counts.
+//! The traffic statistics of a link.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

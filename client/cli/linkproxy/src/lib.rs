@@ -1,8 +1,9 @@
-//! A TCP link proxy: the WAN between two nodes on one machine.
+//! A TCP proxy that simulates a wide-area network link between two nodes on one machine. `hansa demo`, `hansa wan` and
+//! the test harness use it to add latency and to inject network faults.
 //!
-//! A [`Link`] listens on one address and forwards every connection to one
-//! target. Each [`Direction`] has its own one-way delay, jitter, bandwidth, loss
-//! and [`Cut`], and all of them can be changed while connections are open:
+//! A [`Link`] listens on one address and forwards every connection to one target. Each [`Direction`] has its own
+//! one-way delay, jitter, bandwidth, loss and [`Cut`] (a simulated outage). All of them can be changed while
+//! connections are open:
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -23,32 +24,38 @@
 //! # }
 //! ```
 //!
-//! # What it promises
+//! # Guarantees
 //!
-//! - **Delay line.** Bytes read at `t` leave at `t + delay + jitter`, in order,
-//!   never earlier, and about 0.2 ms later on an idle machine (the crate has its
-//!   own timer thread, because the runtime's timer counts whole milliseconds).
-//! - **No collapse.** Reading and writing are independent, so a delay costs
-//!   latency and not throughput, up to [`LinkSettings::buffer`] bytes in flight
-//!   per direction and connection.
-//! - **Bounded memory.** A full buffer stops the reading; the kernel then
-//!   pushes back on the sender, as on a real link.
-//! - **TCP events travel in the line.** A half-close or a reset of one end
-//!   reaches the other end after the delay, and not through a black hole.
+//! - **Delay.** Bytes that are read at time `t` are written at `t + delay + jitter`, in order. They are never early,
+//!   and are about 0.2 ms late on an idle machine. The crate has its own timer thread, because the runtime's timer
+//!   counts whole milliseconds.
+//! - **Throughput.** Reading and writing are independent, so a delay does not reduce throughput until
+//!   [`LinkSettings::buffer`] bytes are in flight in one direction of a connection.
+//! - **Bounded memory.** The proxy stops reading when a buffer is full. The kernel then applies backpressure to the
+//!   sender, as on a real link.
+//! - **TCP events are delayed like data.** A half-close or a reset reaches the other end after the delay, and does not
+//!   pass through a [`Cut::Blackhole`].
+//! - **Bandwidth.** The limit applies to all connections of a direction together. In any second, the link delivers at
+//!   most the limit plus 20 ms' worth of bytes. It reaches the limit if there is enough to send.
+//! - **Half-open connections do not recover.** A connection that lost bytes in a [`Cut::HalfOpen`] stays open but
+//!   silent in that direction until both ends have closed it, even after the cut is healed.
 //!
-//! - **Bandwidth is exact over a second**, for all connections of a direction
-//!   together: in any second at most the limit and 20 ms' worth of it come out,
-//!   and as much as the limit if there is enough to send.
-//! - **Half-open is for ever.** A connection that lost bytes in a
-//!   [`Cut::HalfOpen`] stays up and silent in that direction until both ends
-//!   have closed it, healed or not.
+//! # Limitations
 //!
-//! # What it is not
+//! The proxy handles byte streams, not packets. It does not simulate duplication or retransmission timers, and a loss
+//! resets the whole connection. The TCP handshake is not delayed: a new connection first experiences the delay with its
+//! first byte.
 //!
-//! The proxy sees bytes, not packets. There is no duplication and no
-//! retransmission timer, what is lost takes its connection with it, and the TCP
-//! handshake itself costs nothing: a new connection pays its first delay with
-//! its first byte.
+//! # Reading the source
+//!
+//! 1. `settings.rs`: the settings of a link and the kinds of cut.
+//! 2. `link.rs`: the listener.
+//! 3. `connection.rs`: one proxied connection.
+//! 4. `line.rs`: the queue that delays one direction of a connection.
+//! 5. `bucket.rs`: the bandwidth limit.
+//! 6. `timer.rs`: the sub-millisecond timer.
+//! 7. `counters.rs`: traffic statistics.
+//! 8. `main.rs` and `args.rs`: the standalone `hansa-linkproxy` program.
 
 #![forbid(unsafe_code)]
 

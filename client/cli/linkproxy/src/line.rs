@@ -1,12 +1,11 @@
-//! The delay line: one direction of one connection.
+//! The delay line: a queue that delays one direction of one connection.
 //!
-//! `fill` reads and stamps every read with the moment it may leave; `drain`
-//! waits for that moment and for the direction to be open, and writes. Between
-//! them lies a queue bounded in bytes. End of stream and reset are items of the
-//! same queue, so they are as late as the bytes before them and stay behind a
-//! black hole like these. So does the loss of a connection. A direction that is
-//! broken for good ([`Cut::HalfOpen`]) has no queue any more: what its sender
-//! says is read and thrown away.
+//! `fill` reads from the sender and labels each chunk with its delivery time. `drain` waits until that time has come
+//! and the direction is open, then writes the chunk. The queue between them is bounded in bytes.
+//!
+//! End-of-stream, resets and simulated losses are items in the same queue. They are therefore delayed like the bytes
+//! before them, and a black hole holds them back too. A direction that is permanently broken ([`Cut::HalfOpen`]) no
+//! longer has a queue: the sender's bytes are read and discarded.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! `hansa-linkproxy`: one link from the command line.
+//! `hansa-linkproxy`: runs one simulated network link that is configured on the command line. The library crate
+//! `hansa_linkproxy` implements the link, and `args.rs` parses the flags.
 
 #![forbid(unsafe_code)]
 

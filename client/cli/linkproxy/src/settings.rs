@@ -1,4 +1,4 @@
-//! What can be set on a link.
+//! The settings of a link.
 
 use std::io;
 use std::num::NonZeroU64;

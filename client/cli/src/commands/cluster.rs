@@ -1,4 +1,18 @@
 //! Commands that change or repair a cluster.
+//!
+//! The *topology* describes a cluster's regions, nodes and keyspaces. The nodes agree on changes to it among
+//! themselves; these commands request a change and report its progress. See `docs/internals/membership.md` for the
+//! protocol.
+//!
+//! The files, from routine work to disaster recovery:
+//!
+//! 1. `keyspace.rs`: list keyspaces and their most requested keys.
+//! 2. `region.rs`: list regions with their health and replication lag.
+//! 3. `node.rs`: drain a node before maintenance, and resume it afterwards.
+//! 4. `topology/`: show, plan, apply and roll back topology changes.
+//! 5. `repair.rs`: compare the rows of replicas, and fix rows that differ.
+//! 6. `admin.rs`: evict a region, wait for a node's readmission, and cut or heal the links of a demo.
+//! 7. `recover.rs`: salvage the data after a majority of regions is permanently lost.
 
 pub(crate) mod admin;
 pub(crate) mod keyspace;

@@ -1,4 +1,18 @@
 //! Commands that configure and run nodes on this machine.
+//!
+//! The node itself is implemented in the crate `hansa_node`. These commands load its settings and manage its process. A
+//! flag overrides an environment variable, which overrides the settings file, which overrides the default. See
+//! `docs/operate/configuration.md`.
+//!
+//! Reading order:
+//!
+//! 1. `node_args.rs`: the settings that are accepted as flags.
+//! 2. `config.rs`: loads, checks and prints a node's settings.
+//! 3. `serve.rs`: runs one node.
+//! 4. `join.rs`: fetches the topology for a new node from a running node.
+//! 5. `monitoring/`: generates Prometheus alert rules and a Grafana dashboard.
+//! 6. `wan.rs`: a proxy that adds latency between nodes, for testing.
+//! 7. `demo/`: runs a whole three-region cluster.
 
 pub(crate) mod config;
 pub(crate) mod demo;

@@ -1,4 +1,7 @@
-//! `hansa context`: clusters by name, so that no command has to be told where their nodes are.
+//! `hansa context`: saves connection settings under a name, so that other commands do not need them as flags.
+//!
+//! A command takes its endpoints from the first of these sources that is set: the endpoints on the command line, the
+//! context that the command names, `HANSA_ENDPOINTS`, the current context, and the default ports of `hansa demo`.
 
 use std::collections::BTreeMap;
 use std::env;

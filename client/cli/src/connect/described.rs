@@ -1,4 +1,4 @@
-//! A topology as a node tells it, in the words of its file.
+//! Converts the topology that a node reports to the structure of a topology file.
 
 use hansa_client::admin::{KeyspaceInfo, RegionInfo, TopologyReply};
 use hansa_node::settings::{

@@ -1,4 +1,10 @@
-//! What the answers of a cluster's nodes mean: whether something is wrong, and what may be lost before something stops.
+//! Derives a cluster's health from the status replies of its nodes: the current problems, and the further failures that
+//! the cluster can tolerate.
+//!
+//! A region is *up* if a majority of its nodes is up. Strong operations need a majority of the regions to be up. The
+//! result reflects only what the queried nodes know.
+//!
+//! Read `membership.rs` first. It determines which nodes are members and which of them count toward quorums.
 
 mod membership;
 

@@ -1,7 +1,8 @@
-//! All nodes of a cluster, found from some: who is asked, and who next when that one can not.
+//! Discovers all nodes of a cluster from a few endpoints, and fails over between them.
 //!
-//! Nodes hold different shards where a keyspace lives in some regions only, and where a region has several nodes. A node
-//! that does not hold a shard says so at once: asking around costs a round trip and needs no map.
+//! Nodes store different shards if a keyspace is limited to some regions, or if a region has several nodes. A node
+//! rejects a request immediately if it does not store the shard. Trying the nodes in turn therefore costs one round
+//! trip per node, and does not require a shard map.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

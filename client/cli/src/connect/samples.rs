@@ -1,4 +1,4 @@
-//! What a node counts and measures, taken apart: the text format of OpenMetrics, as nodes write it.
+//! Parses a node's metrics. It supports the OpenMetrics text format as Hansa nodes write it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

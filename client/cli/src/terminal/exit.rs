@@ -1,4 +1,4 @@
-//! Exit codes, and failures on their way to one.
+//! The exit codes, and `Failure`, the error type that every command returns and that maps to an exit code.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! What to do next, as commands that work as printed.
+//! Suggests the next step after an error. Suggested commands work exactly as they are printed.
 
 use std::env;
 use std::path::{Path, PathBuf};

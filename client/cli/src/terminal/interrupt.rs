@@ -1,4 +1,4 @@
-//! Ctrl-C and SIGTERM, for commands that write: they say what became of it before they end.
+//! Handles Ctrl-C and SIGTERM, so that a command can report the outcome of its writes before it exits.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Lists of numbers as people write them: 4,7-9,1301-.
+//! Lists of number ranges, such as `4,7-9,1301-`.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,4 +1,4 @@
-//! What reaches the terminal, a pipe or a program.
+//! Prints results and errors in the selected output format.
 
 use std::collections::BTreeMap;
 use std::env;

@@ -1,4 +1,4 @@
-//! How far a long command is: a bar on standard error, if that is a terminal and it takes more than a second.
+//! A progress bar on standard error. It appears only on a terminal, and only after a command has run for a second.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicU64, Ordering};

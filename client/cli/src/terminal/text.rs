@@ -1,4 +1,4 @@
-//! Between bytes and what people type and read.
+//! Converts keys and values between bytes and printable text, and formats durations.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Commands that are none here, and those that are meant: under another part of `hansa`, or as other databases call them.
+//! Suggests a replacement for an unknown command: a command with the same name elsewhere in `hansa`, or the equivalent
+//! of a command from another database's client.
 
 use clap::{Command, CommandFactory as _};
 

@@ -1,5 +1,9 @@
-//! `hansa admin cut|heal`: the links of a running demo. `hansa admin evict-region`: a region is given up. `hansa admin readmit`: a
-//! node is waited for. `hansa admin recover` is with the backups.
+//! `hansa admin`: commands for outages, real or simulated.
+//!
+//! * `cut` and `heal` disconnect and reconnect a region of a running demo.
+//! * `evict-region` lets the cluster continue without a region that will be unreachable for a long time.
+//! * `readmit` waits until a node that lost its data can vote again.
+//! * `recover` is implemented in `recover.rs`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `hansa keyspace`: what is kept, where, and at which level it is used.
+//! `hansa keyspace`: lists keyspaces with their type, default level and placement, and lists the most requested keys.
 
 use clap::Subcommand;
 use hansa_client::Admin;

@@ -1,4 +1,4 @@
-//! `hansa node`: whether a node serves clients.
+//! `hansa node`: drains a node, so that it stops serving clients, or resumes a drained node.
 
 use std::time::Duration;
 

@@ -1,8 +1,11 @@
-//! `hansa admin recover`: what is left of a cluster that lost a majority of its regions for good.
+//! `hansa admin recover`: salvages the data of a cluster that has permanently lost a majority of its regions.
 //!
-//! Nobody can tell any more what the lost regions had decided among themselves. So the cluster is not mended: what the nodes
-//! hold that are left becomes a backup for a cluster of a new name. A lost region that comes back after all is refused there.
-//! Strong writes that they had accepted are in it, too: of those that were acknowledged some may be known nowhere else.
+//! The surviving nodes cannot know what the lost regions decided among themselves, so the cluster cannot be repaired.
+//! Instead, the command saves the survivors' data as a backup for a cluster with a new ID. If a lost region returns
+//! after all, the new cluster rejects it.
+//!
+//! The backup also includes strong writes that the survivors have accepted but do not know to be chosen. Some of these
+//! writes may have been acknowledged, and may exist nowhere else. See `docs/operate/recovery.md`.
 
 use std::fs;
 use std::io::{self, IsTerminal as _, Write as _};

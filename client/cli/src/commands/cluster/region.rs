@@ -1,4 +1,4 @@
-//! `hansa region`: how the regions of a cluster are.
+//! `hansa region`: lists the regions with the number of nodes that are up and their replication lag.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

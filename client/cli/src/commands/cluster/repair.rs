@@ -1,4 +1,4 @@
-//! `hansa repair`: how the rows of all nodes compare, and making them equal.
+//! `hansa repair`: has the nodes compare their rows and fix differences, and reports the results.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

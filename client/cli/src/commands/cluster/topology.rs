@@ -1,4 +1,20 @@
-//! `hansa topology`: the topology that runs, how a file differs from it, and its changes.
+//! `hansa topology`: shows the current topology, compares it with a file, and changes it.
+//!
+//! The *topology* describes a cluster's regions, nodes and keyspaces, and its *epoch* is its version number. The
+//! *target* topology is a file, or else the current topology, with single values overridden on the command line. If a
+//! change places shards on other nodes, the cluster copies them in stages while it serves requests (*rebalancing*).
+//!
+//! The cluster validates and commits a change. A plan sends the change as a dry run, so that it is validated exactly as
+//! `apply` would validate it. See `docs/operate/topology.md` for usage and `docs/internals/membership.md` for the
+//! protocol.
+//!
+//! Reading order:
+//!
+//! 1. `args.rs`: the subcommands and their options.
+//! 2. This file: the current and target topologies, and the subcommands that print or compare them.
+//! 3. `effects.rs`: the side effects that a plan reports.
+//! 4. `apply.rs`: applying a change and rolling it back.
+//! 5. `status.rs`: the progress of rebalancing.
 
 mod apply;
 pub(crate) mod args;

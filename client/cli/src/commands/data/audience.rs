@@ -1,4 +1,4 @@
-//! `hansa audience`: numbers about sets, for who may not read them.
+//! `hansa audience`: counts the elements that two sets have in common, for users who may not read the elements.
 
 use clap::Subcommand;
 use serde_json::json;

@@ -1,12 +1,26 @@
-//! `hansa backup create|verify|restore`: the rows of a running cluster in a directory, and back.
+//! `hansa backup create|verify|restore`: saves the rows of a running cluster to a directory, and restores them.
 //!
-//! | file | what |
-//! | --- | --- |
-//! | `files` | the directory: what stands where, and how damage is found |
-//! | `encryption` | pages under a key |
-//! | `subjects` | the keys of data subjects, which no backup has |
-//! | `shards` | several shards at once, and how far they are |
-//! | `create`, `verify`, `restore` | the commands |
+//! A backup has one file for each shard. The file holds *pages*, which are batches of rows that a node has encoded. The
+//! *plan* lists what is being backed up and is written first. The *manifest* lists every file with its checksum and is
+//! written last. See `docs/operate/backup.md` for usage.
+//!
+//! # Invariants
+//!
+//! * A backup without a manifest is unfinished. Running `create` again resumes it and skips the finished shards.
+//! * The directory is locked during `create`, so two commands never write to it at once.
+//! * `restore` checks the files before it sends any row, because a partial restore would look like a complete one.
+//! * `restore` merges pages into the cluster, so sending a page twice is harmless.
+//! * A backup never contains the encryption keys of data subjects. Erasing a subject's key therefore also makes the
+//!   subject's values unreadable in every backup.
+//!
+//! # Reading order
+//!
+//! 1. `args.rs`: the subcommands and their options.
+//! 2. `files.rs`: the directory layout, the file formats and the checksums.
+//! 3. `shards.rs`: processing several shards concurrently.
+//! 4. `create.rs`, `verify.rs` and `restore.rs`: the three subcommands.
+//! 5. `encryption.rs`: optional encryption of pages.
+//! 6. `subjects.rs`: copying the keys of data subjects from another running cluster.
 
 pub(crate) mod args;
 pub(crate) mod create;

@@ -1,4 +1,5 @@
-//! `hansa changes` and `hansa watch`: a line for each change, until nobody reads any more.
+//! `hansa changes` and `hansa watch`: follow a change stream and print one line for each change. They stop when the
+//! reader closes the output.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};

@@ -1,6 +1,7 @@
-//! `hansa conflicts list|show|restore`: register values that lost to writes that had not seen them.
+//! `hansa conflicts list|show|restore`: inspects and restores register values that were overwritten by concurrent
+//! writes.
 //!
-//! Every node keeps what met there, so all are asked, and what several tell is told once.
+//! Each node logs the conflicts that it has observed, so the commands query all nodes and remove duplicates.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};

@@ -1,4 +1,4 @@
-//! `hansa consumer`: named consumers are made, shown and rewound.
+//! `hansa consumer`: creates, lists, rewinds and deletes named consumers, and redelivers their dead letters.
 
 use clap::{Args, Subcommand};
 use hansa_client::admin::{ConsumerSlice, ConsumerStatus};

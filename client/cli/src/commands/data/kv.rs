@@ -1,4 +1,19 @@
-//! `hansa kv`: reads and writes of keys.
+//! `hansa kv`: reads and writes rows through the SDK.
+//!
+//! Each request has a *consistency level*; see `docs/concepts/consistency-levels.md`. A *session* lets a request see
+//! the writes that earlier requests made or saw. A session ends with its command unless it is stored in a file
+//! (`connect::StoredSession`). The SDK handles routing and retries.
+//!
+//! Reading order:
+//!
+//! 1. `args.rs`: the subcommands and their options.
+//! 2. This file: `KvContext`, which every subcommand uses, and the dispatch to the subcommands.
+//! 3. `level.rs`: the parser for `--level`.
+//! 4. `read.rs`, `write.rs` and `list.rs`: single reads, single writes and paginated listings.
+//! 5. `line.rs`: a write as a JSON object, which is the format of imports and exports.
+//! 6. `import/` and `export.rs`: bulk transfer from and to JSON, and from CSV.
+//! 7. `atomic.rs`: atomic writes to several rows of one partition key.
+//! 8. `types.rs`: looks up a keyspace's type, to explain why a command does not apply to it.
 
 pub(crate) mod args;
 mod atomic;

@@ -1,4 +1,5 @@
-//! `hansa config`: a node's settings, checked, shown, or written with every one explained; and those of its monitoring.
+//! `hansa config`: checks or prints a node's settings, and generates a commented settings file and monitoring
+//! configuration.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

@@ -1,19 +1,41 @@
-//! `hansa demo`: three regions on this machine, as processes of their own, with WAN latency between
-//! them.
+//! `hansa demo`: runs a three-region cluster on this machine, with simulated latency between the regions.
 //!
-//! The demo starts one `hansa serve` per node, puts a proxied link with a delay between every two
-//! nodes of different regions, loads a data set, and then either shows a light workload live, tells
-//! the whole story by itself with checks (`--smoke`), or measures strong operations
-//! (`--bench-strong`). It ends its nodes whatever way it ends itself.
+//! The demo starts one `hansa serve` process for each node, and loads a data set. Nodes in different regions
+//! communicate through *links*: TCP proxies from `hansa_linkproxy` that delay the traffic. A *cut* makes a region's
+//! links stop delivering, which simulates a network partition. *Healing* reverses a cut.
 //!
-//! | file | what |
-//! | --- | --- |
-//! | `shape`, `ports`, `schedule` | what was asked for: regions and round trips, ports, cuts |
-//! | `files`, `launcher`, `lifeline`, `ready` | the nodes: settings, processes, their end, their start |
-//! | `links`, `orders` | the WAN, and `hansa admin cut`, `heal` |
-//! | `cluster` | all of it together, from start to stop |
-//! | `dataset`, `workload`, `board`, `table`, `live` | what a spectator sees |
-//! | `smoke`, `history`, `bench`, `scrape` | what a judge sees |
+//! The demo has three modes:
+//!
+//! * By default, it runs a light workload and shows live statistics.
+//! * With `--smoke`, it runs a scripted test with faults and checks the results.
+//! * With `--bench-strong`, it measures the latency of strong operations.
+//!
+//! The nodes stop however the demo ends, even if it is killed with SIGKILL.
+//!
+//! # Reading order
+//!
+//! Start with `cluster.rs`, which starts and stops the links, nodes and clients. It builds on these files:
+//!
+//! * `shape.rs`: the regions, the number of nodes and the round-trip times.
+//! * `ports.rs`: the port of each node and link.
+//! * `files.rs`: the settings files, data directories and logs.
+//! * `secure.rs`: the certificates, users and keys of `--secure`.
+//! * `links.rs`: the proxies between regions.
+//! * `launcher.rs`: starts and stops the node processes.
+//! * `lifeline.rs`: stops a node when the demo process disappears.
+//! * `ready.rs`: waits until the cluster is ready.
+//! * `dataset.rs`: loads the sample data.
+//!
+//! The default mode starts in `live.rs` and uses these files:
+//!
+//! * `workload.rs`: generates requests.
+//! * `board.rs`: collects their statistics.
+//! * `table.rs`: displays the statistics.
+//! * `orders.rs`: serves `hansa admin cut` and `hansa admin heal`.
+//! * `schedule.rs`: the timed cuts of `--cut`.
+//!
+//! The other modes start in `smoke.rs` and `bench.rs`. `history.rs` records the operations of a smoke test, and
+//! `scrape.rs` reads a node's metrics.
 
 mod bench;
 mod board;

@@ -1,4 +1,5 @@
-//! `hansa serve --join URL`: a node without a topology file fetches one, and says that it waits until the cluster has taken it.
+//! `hansa serve --join URL`: starts a node without a topology file. The node fetches the topology from a running node,
+//! and announces periodically that it is waiting to join until the cluster adds it.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,6 +1,8 @@
-//! `hansa config alerts` and `hansa config dashboard`: what Prometheus and Grafana need, made from the catalogue of metrics.
+//! `hansa config alerts` and `hansa config dashboard`: generate monitoring configuration for the node's metrics.
 //!
-//! `deploy/` holds what they print, for who has no binary at hand; a test keeps the two the same.
+//! `alerts.rs` generates the Prometheus alert rules, and `dashboard.rs` generates the Grafana dashboard from the
+//! catalog of metrics. `deploy/` contains a copy of the output for users who do not have the binary. A test checks that
+//! the copy is current.
 
 mod alerts;
 mod dashboard;

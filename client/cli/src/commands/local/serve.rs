@@ -1,4 +1,4 @@
-//! `hansa serve`: one node until a signal.
+//! `hansa serve`: runs one node until the process receives SIGTERM or SIGINT.
 
 use clap::Args;
 use hansa_node::configuration::fetched_file;

@@ -1,4 +1,4 @@
-//! `hansa wan`: distance between nodes that stand side by side, for trying out.
+//! `hansa wan`: a TCP proxy that adds latency between nearby nodes, to simulate distant regions in tests.
 
 use std::net::SocketAddr;
 use std::str::FromStr;

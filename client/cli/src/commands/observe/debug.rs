@@ -1,4 +1,4 @@
-//! `hansa debug`: how all nodes are, in a folder for whoever helps.
+//! `hansa debug`: collects diagnostics from the nodes in a directory, for troubleshooting.
 
 use std::fs;
 use std::path::{Path, PathBuf};

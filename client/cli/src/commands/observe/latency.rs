@@ -1,4 +1,4 @@
-//! `hansa latency`: the measured round trips between regions, and what they make a strong read cost.
+//! `hansa latency`: shows the measured round-trip times between regions, and the resulting latency of a strong read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `hansa top`: what every region does at every level now, again and again.
+//! `hansa top`: shows live request statistics by region and consistency level.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};

@@ -1,4 +1,16 @@
-//! `hansa tune`: what each level would cost and give in each region, from what really happened there.
+//! `hansa tune`: estimates the latency and staleness of each consistency level in each region, from the nodes'
+//! measurements.
+//!
+//! A keyspace's *default level* applies to requests that do not select a level. The command recommends a default level
+//! for each keyspace. It changes the cluster only when it is run as `hansa tune apply --yes`.
+//!
+//! Reading order:
+//!
+//! 1. `args.rs`: the options, including hypothetical changes such as the loss of a region.
+//! 2. This file: collects the measurements, estimates latencies and prints the report.
+//! 3. `borders.rs`: staleness, traffic and contention between regions.
+//! 4. `advice.rs`: recommends a default level.
+//! 5. `apply.rs`: previews and changes a default level.
 
 mod advice;
 mod apply;

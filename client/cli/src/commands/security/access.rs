@@ -1,4 +1,18 @@
-//! `hansa access`: the access rules, read, changed here, and written back if nobody else came between.
+//! `hansa access`: shows, tests and changes the access rules.
+//!
+//! The rules define users and roles. A *role* is a list of grants, and a *grant* is a set of permissions that may be
+//! limited, for example to a keyspace. The cluster stores the rules with a version number.
+//!
+//! A change reads the rules, edits them locally, and writes them back only if the version is unchanged. It therefore
+//! cannot overwrite a concurrent change unnoticed. A change to a user's tokens is retried a few times after such a
+//! conflict.
+//!
+//! Reading order:
+//!
+//! 1. `args.rs`: the subcommands and their options.
+//! 2. This file: reads and writes the rules, and reports the nodes that have not confirmed a change.
+//! 3. `plan.rs`: formats rules as a file, and lists the differences between two sets of rules.
+//! 4. `test.rs`: the `hansa access test` command.
 
 pub(crate) mod args;
 mod plan;

@@ -1,4 +1,4 @@
-//! `hansa audit`: the nodes' audit logs, read and checked.
+//! `hansa audit`: reads and verifies the nodes' audit logs.
 
 use std::path::PathBuf;
 

@@ -1,11 +1,18 @@
-//! Who makes the certificates of a cluster, and the folder in which they lie.
+//! A cluster's certificate authority (CA), and the directory that stores its certificates.
 //!
-//! | in DIR | what |
+//! | File in `DIR` | Contents |
 //! | --- | --- |
-//! | `ca.crt` | the authority, for everybody |
-//! | `NAME.crt`, `NAME.key` | a node or a user |
+//! | `ca.crt` | The CA's certificate, which every node and client needs |
+//! | `NAME.crt`, `NAME.key` | The certificate and private key of a node or a user |
 //!
-//! The authority's key is `DIR.ca.key`, beside the folder: who copies the folder does not copy it.
+//! The CA's private key is stored outside the directory, in `DIR.ca.key`, so that copying the directory does not copy
+//! the key. The crate `hansa_certs` defines the names in certificates, and loads the files for TLS.
+//!
+//! Reading order:
+//!
+//! 1. `made.rs`: the names and validity period of a new certificate.
+//! 2. `folder.rs`: reads and writes the files.
+//! 3. This file: creates the certificates that are missing for a topology.
 
 mod folder;
 mod made;

@@ -1,4 +1,4 @@
-//! `hansa certs`: the certificates of a cluster, made and looked at without any node.
+//! `hansa certs`: creates, renews and shows a cluster's certificates, without contacting a node.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;

@@ -1,4 +1,8 @@
-//! `hansa erase`: the steps of an erasure, in their order (`security.proto`), and its receipt.
+//! `hansa erase`: makes the values of one data subject permanently unreadable, and prints a receipt.
+//!
+//! The command runs the steps that `security.proto` defines. It destroys the subject's encryption key, has the nodes of
+//! the key's home regions confirm this, waits until cached copies of the key have expired, and deletes the subject's
+//! rows.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};

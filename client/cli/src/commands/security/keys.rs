@@ -1,4 +1,4 @@
-//! `hansa keys`: the data keys of all nodes.
+//! `hansa keys`: shows and rotates the data keys that encrypt the nodes' stores.
 
 use clap::Subcommand;
 use hansa_client::Admin;

@@ -1,4 +1,5 @@
-//! `hansa residency`: what all nodes say of restricted keyspaces, summed up; and the same of a report, without a cluster.
+//! `hansa residency`: summarizes the nodes' signed statements about keyspaces that are restricted to certain regions.
+//! It can also check a saved report without contacting the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,4 +1,5 @@
-//! `hansa topology apply` and `back`: has a node change the topology, and waits for the others.
+//! `hansa topology apply` and `back`: send a change or a rollback to one node, and wait for the other nodes to adopt
+//! it.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! What a change of the topology does beside what it says: what is copied, and which outages the cluster is no longer proof against.
+//! The side effects of a topology change: how much data is copied, whether shards spread evenly, and which outages the
+//! cluster no longer tolerates.
 
 use std::collections::BTreeMap;
 

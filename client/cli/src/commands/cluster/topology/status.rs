@@ -1,4 +1,4 @@
-//! `hansa topology status`: how far a change that moves data has come, and what it waits for.
+//! `hansa topology status`: shows the stage of a rebalancing and the nodes that it is waiting for.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

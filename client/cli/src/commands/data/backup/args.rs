@@ -1,4 +1,4 @@
-//! `hansa backup`.
+//! The arguments of `hansa backup`.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! `hansa backup create`: every shard into a file of its own, then the manifest.
+//! `hansa backup create`: saves each shard to its own file, then writes the manifest.
 
 use std::fs::{self, File, TryLockError};
 use std::io;

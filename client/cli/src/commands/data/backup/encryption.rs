@@ -1,6 +1,8 @@
-//! Encrypted backups: every page under one random key, which stands in the plan as a provider has wrapped it.
+//! Encrypted backups. One random key encrypts all pages. A key provider wraps that key, and the plan stores the wrapped
+//! key.
 //!
-//! Checksums are of what is stored, so `verify` needs no key. A page's tag covers the name of its file.
+//! Checksums cover the encrypted bytes, so `verify` does not need the key. A page's authentication tag also covers the
+//! name of its file.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD as BASE64;

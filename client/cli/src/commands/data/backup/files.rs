@@ -1,21 +1,22 @@
-//! A backup on disk.
+//! The directory layout and file formats of a backup.
 //!
 //! ```text
-//! DIR/plan                 what the backup is of; written first, and locked while one is being written
-//! DIR/KEYSPACE-0000.rows   one shard each; has this name when it is complete and durable, `.part` behind it before
-//! DIR/manifest             the plan, and every file with its checksum; written last: without it nothing is finished
+//! DIR/plan                 what is backed up; written first, and locked while the backup is being written
+//! DIR/KEYSPACE-0000.rows   one shard; has the additional suffix `.part` until it is complete and durable
+//! DIR/manifest             the plan, and every file with its checksum; written last, and marks the backup as finished
 //! ```
 //!
-//! `plan` and `manifest` are three lines of text: the format, JSON, and the checksum of both. A shard's file is binary,
-//! all numbers big-endian:
+//! `plan` and `manifest` each have three lines of text: the format, a JSON object, and the checksum of the first two
+//! lines. A shard's file is binary, with big-endian numbers:
 //!
 //! ```text
-//! "HansaRow" | format u32 | backup u64
-//! length u32 | rows u32 | check u64 | page      for every page, with the check that the node made of it
-//! 0 u32 | pages u32 | staleness ms u64 | check u64     of everything before the check
+//! "HansaRow" | format u32 | backup u64                 header
+//! length u32 | rows u32 | check u64 | page             once per page; the node computed the checksum
+//! 0 u32 | pages u32 | staleness ms u64 | check u64     trailer; the checksum covers everything before it
 //! ```
 //!
-//! Checks are XXH3 with 64 bits. What a page holds only nodes know.
+//! The checksums are 64-bit XXH3. This module treats the contents of a page as opaque. Its tests are in
+//! `files/tests.rs`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -1,4 +1,4 @@
-//! `hansa backup restore`: every page merged into a running cluster.
+//! `hansa backup restore`: checks a backup, then merges its pages into a running cluster.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Several shards at once, and how far they are.
+//! Processes several shards concurrently and reports the progress.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

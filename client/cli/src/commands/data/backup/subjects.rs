@@ -1,5 +1,7 @@
-//! `hansa backup restore --keys-from`: the keys of data subjects go from one running cluster into another, through memory only.
-//! Those of erased subjects are not there any more, so what a backup holds of them stays unreadable.
+//! `hansa backup restore --keys-from`: copies the encryption keys of data subjects from one running cluster to another.
+//! The command holds the keys only in memory.
+//!
+//! The keys of erased subjects no longer exist, so their values in a backup remain unreadable.
 
 use std::collections::BTreeSet;
 

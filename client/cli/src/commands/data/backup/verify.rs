@@ -1,4 +1,4 @@
-//! `hansa backup verify`: everything read once, no node asked.
+//! `hansa backup verify`: reads every file of a backup and reports damage, without contacting a node.
 
 use std::path::Path;
 

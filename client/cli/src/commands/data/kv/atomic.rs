@@ -1,4 +1,4 @@
-//! `atomic`: several rows of one partition key, all or none.
+//! `hansa kv atomic`: writes several rows of one partition key. Either all of the writes take effect, or none does.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! `export`: the rows of keyspaces as writes that `import` takes.
+//! `hansa kv export`: prints the rows of keyspaces in the format that `hansa kv import` reads.
 
 use std::io::{self, IsTerminal as _};
 

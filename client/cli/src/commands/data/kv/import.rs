@@ -1,4 +1,24 @@
-//! `import`: the writes of a file, many at once but for those about one row, until the first that fails or a signal.
+//! `hansa kv import`: applies the writes in a JSON or CSV file.
+//!
+//! The importer decodes the file to UTF-8, parses each JSON object or CSV row into a write, and sends many writes
+//! concurrently. See `docs/operate/import-export.md` for usage.
+//!
+//! # Invariants
+//!
+//! * A regular file is parsed completely before the first write, so a syntax error leaves the cluster unchanged. A pipe
+//!   can be read only once and is not checked in advance.
+//! * Writes to the same row take effect in file order. The exception is increments that only add, which commute.
+//! * No write starts after the first failure or signal. An import is not atomic, so the command reports which lines
+//!   failed and which lines have an unknown outcome.
+//!
+//! # Reading order
+//!
+//! 1. `args.rs`: the options.
+//! 2. This file: the loop that starts writes and collects their outcomes.
+//! 3. `file.rs`: opens the input and selects a parser.
+//! 4. `text.rs`: decodes other character encodings to UTF-8.
+//! 5. `json.rs` and `csv/`: the two parsers.
+//! 6. `order.rs`: decides which writes may run concurrently.
 
 pub(super) mod args;
 mod csv;

@@ -1,4 +1,4 @@
-//! `--level`: one level, or several wishes for a read.
+//! Parses `--level`: one consistency level, or ranked consistency preferences for a read.
 
 use std::time::Duration;
 

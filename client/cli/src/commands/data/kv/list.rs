@@ -1,4 +1,4 @@
-//! `members` and `scan`: page by page to the end or the limit.
+//! `members` and `scan`: print results page by page, until the end or the limit is reached.
 
 use hansa_client::{Field, Key, Page, Paged, Pages, Receipt, Row, Value};
 use serde_json::{Map, Value as Json};

@@ -1,4 +1,4 @@
-//! Which command fits a keyspace, for who used another.
+//! Looks up a keyspace's type, so that an error can suggest the command that applies to that type.
 
 use hansa_client::Error;
 use hansa_client::admin::KeyspaceInfo;

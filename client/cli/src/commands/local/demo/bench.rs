@@ -1,5 +1,5 @@
-//! `demo --bench-strong`: what a strong get and a strong put cost from each region, one client, one
-//! operation at a time, nothing else running.
+//! `hansa demo --bench-strong`: measures the latency of strong gets and puts from each region. One client runs one
+//! operation at a time on an otherwise idle cluster.
 
 use std::io::Write as _;
 use std::process::Stdio;

@@ -1,4 +1,4 @@
-//! What the demo's workload measured, per region and level.
+//! The statistics of the demo's workload, by region and consistency level.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;

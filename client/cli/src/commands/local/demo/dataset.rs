@@ -1,5 +1,4 @@
-//! The data set of the demo: `client/cli/data/demo.jsonl`, written through the SDK, each line in its
-//! home region.
+//! Loads the demo's data set, `client/cli/data/demo.jsonl`, through the SDK. Each line is written in its home region.
 
 use std::str::FromStr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The files of the demo's nodes: settings, data and logs, in a temporary directory or a kept one.
+//! The settings, data and logs of the demo's nodes, stored in a temporary directory or in a directory that is kept.
 
 use std::fmt::Write as _;
 use std::fs;

@@ -1,7 +1,7 @@
-//! The history of a smoke run: JSON lines as `docs/internals/history-format.md` describes them.
+//! Records the test history of a smoke test as JSON lines, in the format of `docs/internals/history-format.md`.
 //!
-//! The harness has the same format as Rust types. This binary does not depend on the harness, so the
-//! fields are written down once more here; a test holds them against that page.
+//! The test harness defines the same format as Rust types. This binary does not depend on the harness, so it defines
+//! the fields again. A test compares them with that page.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};

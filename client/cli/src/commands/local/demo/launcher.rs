@@ -1,4 +1,4 @@
-//! The demo's nodes as child processes: started, watched, killed by their process id, waited for.
+//! Starts, monitors and stops the demo's nodes as child processes.
 
 use std::fs::{File, OpenOptions};
 use std::path::Path;

@@ -1,8 +1,7 @@
-//! How a node that `demo` started learns that the demo is gone, however it went.
+//! Lets a node detect that the demo that started it has exited.
 //!
-//! The demo holds the writing end of a pipe that is the node's standard input, and never writes.
-//! The kernel closes that end when the demo ends, also after SIGKILL; then the node reads the end of
-//! its input and stops as after SIGTERM.
+//! The node's standard input is a pipe. The demo holds the write end and never writes to it. The kernel closes that end
+//! when the demo exits, even after SIGKILL. The node then reads end-of-file and stops as it would after SIGTERM.
 
 use std::io::{Read as _, stdin};
 

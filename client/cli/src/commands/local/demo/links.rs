@@ -1,8 +1,9 @@
-//! The WAN of the demo: one proxied TCP link for every ordered pair of nodes in different regions.
+//! The demo's simulated wide-area network: one TCP proxy (a *link*) for each ordered pair of nodes in different
+//! regions.
 //!
-//! A node dials each of its peers itself, so a pair of nodes has two connections, one dialled by
-//! each, and each gets a link of its own. Every link delays both directions by half the round trip.
-//! Nodes of one region talk without a proxy.
+//! Every node connects to each of its peers, so a pair of nodes has two connections, and each connection has its own
+//! link. A link delays each direction by half the round-trip time. Nodes in the same region connect without a proxy.
+//! The tests are in `links/tests.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! What a spectator sees: commands to try, a light workload, and a table that shows how it goes.
+//! The demo's default mode: prints commands to try, runs a light workload, and shows its statistics in a live table.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write as _};

@@ -1,4 +1,4 @@
-//! `hansa admin cut|heal`: the demo serves `Admin.SetLink` on its admin port.
+//! Serves `Admin.SetLink` on the demo's admin port. `hansa admin cut` and `hansa admin heal` call it.
 
 use std::net::SocketAddr;
 use std::pin::Pin;

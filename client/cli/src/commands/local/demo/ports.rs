@@ -1,11 +1,12 @@
-//! The demo's ports: fixed, so that commands can be printed and typed, and shifted by `--port-base`.
+//! The demo's ports. They are fixed, so that the demo can print commands that work as shown. `--port-base` shifts them
+//! all.
 //!
-//! | what | default | from the base |
+//! | Purpose | Default | Offset from the base |
 //! | --- | --- | --- |
-//! | demo admin | 7100 | 0 |
-//! | clients, one per node | 7101.. | 1.. |
-//! | metrics, one per node | 7201.. | 101.. |
-//! | peers, one per node, then one per link | 7301.. | 201.. |
+//! | Demo admin | 7100 | 0 |
+//! | Clients, one per node | 7101.. | 1.. |
+//! | Metrics, one per node | 7201.. | 101.. |
+//! | Peers, one per node, then one per link | 7301.. | 201.. |
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 

@@ -1,4 +1,4 @@
-//! When the cluster is ready: every node votes and reaches every other one.
+//! Waits until the cluster is ready: every node votes, accepts writes and reaches all its peers.
 
 use std::time::Duration;
 

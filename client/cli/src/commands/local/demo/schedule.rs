@@ -1,4 +1,4 @@
-//! Cuts that happen by themselves: `--cut REGION@20s..40s`.
+//! Scheduled network partitions: `--cut REGION@20s..40s`.
 
 use std::str::FromStr;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! What `hansa demo --secure` has besides: certificates, users, encrypted stores, a restricted part and erasable values.
+//! The additions of `hansa demo --secure`: certificates, users, encrypted stores, keys that are restricted by
+//! residency, and erasable values.
 
 use std::fs::{self, File};
 use std::io::Write as _;

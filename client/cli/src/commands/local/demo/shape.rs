@@ -1,4 +1,4 @@
-//! The shape of the demo's cluster: regions, nodes, round trips between regions.
+//! The layout of the demo's cluster: its regions, its nodes and the round-trip times between regions.
 
 use std::str::FromStr;
 use std::time::Duration;

@@ -1,10 +1,20 @@
-//! `demo --smoke`: the whole story by itself, with checks.
+//! `hansa demo --smoke`: a scripted end-to-end test of a cluster under faults.
 //!
-//! Every level from every region; background load; many clients at once; one direction of a region's
-//! links cut, then the region cut off: writes on both sides, strong served by the majority and refused
-//! at once in the minority; a node killed with SIGKILL and back; heal; equal digests; no acknowledged
-//! write missing; no session ever went back; a few seconds of quiet. Progress goes to standard error,
-//! one JSON line of figures to standard output.
+//! An *actor* is a client that runs one operation at a time. The *ledger* records which writes were acknowledged. The
+//! test fails if an acknowledged write is missing at the end, or if a session ever reads a state older than one it has
+//! seen. Progress goes to standard error. The verdict and the measurements go to standard output as one line of JSON.
+//!
+//! Read `actor.rs` and `ledger.rs` first. The test has these parts:
+//!
+//! * `levels.rs`: uses every consistency level from every region.
+//! * `load.rs`: runs background load during the faults.
+//! * `burst.rs`: runs many clients at once and counts disk syncs.
+//! * `one_way.rs`: cuts one direction of a region's links.
+//! * `cut.rs`: isolates a region, and later heals the cut. Both sides must accept eventual writes. The majority must
+//!   serve strong operations, and the minority must reject them immediately.
+//! * `crash.rs`: kills a node with SIGKILL and restarts it.
+//! * `final_state.rs`: checks that the replicas converge and have every acknowledged write.
+//! * `quiet.rs`: measures the traffic of the idle cluster.
 
 mod actor;
 mod burst;

@@ -1,4 +1,5 @@
-//! The live table: redrawn on a terminal, one line per period elsewhere.
+//! The demo's live statistics. On a terminal, the table is redrawn in place. Other outputs get one line per period. The
+//! tests are in `table/tests.rs`.
 
 use std::fmt::Write as _;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! The light mixed workload behind the table: in every region, at every level, a few operations per
-//! second on keys that all regions share.
+//! The light workload that the live table reports on. It runs a few operations per second in every region and at every
+//! level, on keys that all regions share.
 
 use std::sync::Arc;
 use std::time::Duration;

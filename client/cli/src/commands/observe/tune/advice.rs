@@ -1,4 +1,4 @@
-//! Which default level a keyspace should have, and why.
+//! Recommends a default consistency level for a keyspace, and gives the reason.
 
 use hansa_client::admin::KeyspaceInfo;
 

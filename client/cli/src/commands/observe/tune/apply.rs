@@ -1,4 +1,4 @@
-//! `hansa tune apply`: another default level for a keyspace, after a look at what it costs.
+//! `hansa tune apply`: previews the cost of a different default level for a keyspace, and applies it with `--yes`.
 
 use std::time::Duration;
 

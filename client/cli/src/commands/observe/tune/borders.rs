@@ -1,5 +1,5 @@
-//! What really goes on between the regions: how late data comes, how many bytes cross each border, and whether strong requests get in
-//! each other's way.
+//! Measurements between regions: replication lag, the bytes that cross each region boundary, and contention between
+//! strong requests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Access rules for people: as a file, and what differs between two.
+//! Formats access rules as a file, and lists the differences between two sets of rules.
 
 use std::collections::BTreeSet;
 

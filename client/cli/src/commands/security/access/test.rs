@@ -1,4 +1,4 @@
-//! `hansa access test`: what a node would say, by the functions that it decides with.
+//! `hansa access test`: checks whether a user has a permission, using the same functions as a node.
 
 use hansa_node::access::{Need, ROOT, Rules, Verb};
 use hansa_node::residency::barred_by;

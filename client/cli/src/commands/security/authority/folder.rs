@@ -1,4 +1,4 @@
-//! The files of certificates, as they are made and found.
+//! Reads and writes the files in a certificate directory.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};

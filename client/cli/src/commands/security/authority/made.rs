@@ -1,4 +1,4 @@
-//! What stands in a new certificate.
+//! The contents of a new certificate, such as its names and validity period.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,4 +1,10 @@
-//! A table with a header as changes: its columns are chosen by name.
+//! Converts the rows of a CSV file to writes. The file must have a header, because columns are selected by name.
+//!
+//! Reading order:
+//!
+//! 1. `rows.rs`: splits the text into rows and cells.
+//! 2. `cell.rs`: interprets numbers, dates and booleans, whose spelling depends on the locale.
+//! 3. This file: detects the separator, finds the selected columns, and builds a write from each row.
 
 mod cell;
 mod rows;

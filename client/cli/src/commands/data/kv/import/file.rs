@@ -1,4 +1,4 @@
-//! The file that `import` and `atomic` read: a change in each JSON object, or in each row of a table.
+//! The input file of `import` and `atomic`. Each JSON object or CSV row describes one write.
 
 use std::fs::File;
 use std::io::{self, Read, stdin};

@@ -1,4 +1,4 @@
-//! Changes as JSON objects: one per line, or over several lines as a formatter writes them, or in an array.
+//! Reads writes from JSON. The objects may be one per line, pretty-printed over several lines, or inside an array.
 
 use std::io::{self, BufRead as _, Read as _};
 

@@ -1,5 +1,7 @@
-//! Which lines of an import may be written side by side: those about different rows. Lines about one row take effect in the order of the
-//! file, so each waits until the one before it has ended.
+//! Decides which writes of an import may run concurrently.
+//!
+//! Writes to different rows are independent. Writes to the same row must take effect in file order, so each waits for
+//! the previous write to finish. Increments that only add commute, and do not wait for each other.
 
 use std::collections::{HashMap, VecDeque};
 

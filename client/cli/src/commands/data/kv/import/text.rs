@@ -1,4 +1,4 @@
-//! The text of a file, whatever it was saved in: UTF-8 as it is, UTF-16 and the code pages decoded while they are read.
+//! Reads a file as UTF-8. UTF-16 and legacy code pages are decoded as the file is read.
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::sync::Arc;

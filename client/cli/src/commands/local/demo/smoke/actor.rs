@@ -1,5 +1,5 @@
-//! A client of the smoke run: does one operation at a time, records it, enters writes into the
-//! ledger, and notices when its session goes back.
+//! A client of the smoke test. It runs one operation at a time, records it in the history, enters its writes in the
+//! ledger, and detects when its session reads a state older than one it has seen.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Many clients of one region at once: how many syncs their durable writes cost.
+//! Runs many clients in one region at once, and counts the disk syncs that their durable writes need.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A node is killed with SIGKILL under load and comes back with its data.
+//! Kills a node with SIGKILL under load, restarts it, and checks that it still has the writes that it acknowledged.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A region is cut off, both sides go on, and the cut is healed.
+//! Isolates a region, checks the behavior of both sides of the partition, and heals the cut.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! After the heal: equal digests everywhere, and every acknowledged write in every region.
+//! Checks the cluster after the cut is healed: all nodes have equal digests, and every region has every acknowledged
+//! write.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,9 +1,8 @@
-//! What was acknowledged in a smoke run, and whether the final state holds it.
+//! Records the writes of a smoke test, and checks that the final state includes those that were acknowledged.
 //!
-//! The keys are the smoke run's own. Written values are unique, and every increment is named by the
-//! bit it sets: eventual and session ones by every other bit below 2^40, strong ones count in units
-//! of 2^40. So a total says which increments it contains, and one counted twice shows as a bit that
-//! nobody added.
+//! Only the smoke test writes to these keys, and every written value is unique. Each eventual or session increment adds
+//! a different power of two, using every second bit below 2^40. Strong increments count in units of 2^40. A total
+//! therefore shows which increments it includes, and an increment that was applied twice sets an unused bit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};

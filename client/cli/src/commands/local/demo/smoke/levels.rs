@@ -1,4 +1,4 @@
-//! Every level from every region, on an undisturbed cluster.
+//! Checks every consistency level from every region, on a cluster without faults.
 
 use std::sync::Arc;
 use std::time::Duration;

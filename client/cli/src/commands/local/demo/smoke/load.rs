@@ -1,5 +1,5 @@
-//! The load of a smoke run: clients of every region at every level, and sessions that hop between
-//! regions, on few shared keys. What fails is recorded; nothing here decides whether that is right.
+//! The background load of a smoke test. Clients in every region use a few shared keys at every level, and some sessions
+//! move between regions. This module records failed operations but does not judge whether they were allowed to fail.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! One direction of a region's links is cut: the region hears everybody and nobody hears it.
+//! Cuts one direction of a region's links, so that the region receives messages but its own messages are not delivered.
 
 use std::sync::Arc;
 use std::time::Duration;

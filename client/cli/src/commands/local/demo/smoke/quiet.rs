@@ -1,4 +1,4 @@
-//! Nobody asks anything: what a pair of nodes still says to each other.
+//! Measures the traffic between pairs of nodes while the cluster is idle.
 
 use std::time::Duration;
 

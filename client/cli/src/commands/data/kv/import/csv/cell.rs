@@ -1,5 +1,7 @@
-//! What a cell of a table says. Spreadsheets write numbers, dates and truth values as the region of their user has them, so the same table
-//! is saved in several ways. What can be read in two ways is refused until `--cells` says which one holds.
+//! Interprets the cells of a CSV file.
+//!
+//! Spreadsheets format numbers, dates and booleans according to the user's locale, so the same table can be saved in
+//! several ways. An ambiguous cell is rejected unless `--cells` selects an interpretation.
 
 use std::net::Ipv4Addr;
 

@@ -1,4 +1,4 @@
-//! The rows of a table whose cells a sign separates, as spreadsheets and databases save them.
+//! Splits delimiter-separated text, as saved by spreadsheets and databases, into rows and cells.
 
 use std::io::BufRead as _;
 
