@@ -1,21 +1,44 @@
-//! Changes as a stream: what happened to a keyspace since a [`Cursor`], read from the logs that every replica keeps.
+//! Change streams: the changes to a keyspace since a [`Cursor`], read from the replication logs.
 //!
-//! A stream is a read that is repeated. Each tells the entries above the cursor and at or below the [resolved times](Resolved), in
-//! the order of their clocks. Everything up to those times is applied and everything later lies above them, so reads cut each region's
-//! entries without gap or overlap. All replicas hold the same entries, so any of them serves the next read, and none remembers a reader.
+//! A stream is a series of calls to [`read`]. Each call returns a [`Page`] of changes and the cursor for the next call.
+//! Replicas keep no state for a reader, and all replicas of a shard have the same entries, so any of them can serve the
+//! next call. `docs/build/change-streams.md` describes streams from the user's side.
 //!
-//! A change is a version that a row got. That of a register is told with its own value, once, and is *current* if the row still
-//! shows it. Of the types that merge an entry means nothing to a client: there a change says what the row shows.
+//! # Terms
 //!
-//! | file | what |
+//! - A *cursor* has one timestamp per region. The reader has received the region's entries up to that timestamp.
+//! - A region's [*resolved timestamp*](Resolved) is the time up to which this node has applied all of the region's
+//!   writes to the keyspace. Every entry that arrives later has a higher timestamp.
+//! - A *change* reports a new version of a row. For a register, it contains the value of that version, and it is
+//!   *current* if the row still has that version. For a counter or another merging type, a log entry means nothing to a
+//!   client, so the change contains the row's present value.
+//!
+//! # Example
+//!
+//! The cursor is `{a: 100, b: 80}`, and the resolved timestamps are `{a: 130, b: 90}`. The logs contain entries from
+//! region `a` at 110 and 140, and an entry from region `b` at 85. The read returns the entries at 85 and 110, in that
+//! order, and the cursor `{a: 130, b: 90}`. The entry at 140 must wait, because an entry from `a` at 135 could still
+//! arrive.
+//!
+//! # Invariants
+//!
+//! - A read covers the entries above the cursor and at or below the resolved timestamps, in timestamp order.
+//!   Consecutive reads therefore divide each region's entries without gaps or overlaps.
+//! - A read never skips an entry silently. If the change history no longer has the entry, the read fails with
+//!   [`ChangesError::TooOld`].
+//! - If a cursor is ahead of this node, it moves back, and [`Page::again`] warns that changes may repeat.
+//!
+//! # Reading order
+//!
+//! | File | Contents |
 //! | --- | --- |
-//! | `chosen` | level strong |
-//! | `cursor` | where a reader is, and its portable form |
-//! | `ends` | values whose time to live is over |
-//! | `gather` | one page out of those of several nodes |
-//! | `logs` | the entries between two times, none left out |
-//! | `repeats` | versions that stand in several logs |
-//! | `rows` | the rows themselves, for who begins with them |
+//! | `cursor.rs` | Cursors and their encoding |
+//! | `logs.rs` | Merging the entries of several logs by timestamp |
+//! | `repeats.rs` | Deduplication of versions that appear in several logs |
+//! | `chosen.rs` | Streams at the `strong` level |
+//! | `ends.rs` | Expiry of values that have a time to live |
+//! | `rows.rs` | Streams that start with the existing rows |
+//! | `gather.rs` | Combining the pages of several nodes |
 
 mod chosen;
 mod cursor;

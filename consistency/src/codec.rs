@@ -1,11 +1,15 @@
-//! The canonical binary form of everything that is stored, logged or digested.
+//! The canonical binary encoding of everything that is stored, logged or hashed into a digest.
 //!
-//! One value has exactly one encoding, so that equal values have equal digests.
-//! Every top-level record starts with its format version ([`FORMAT`]); a newer
-//! one is refused by name, never guessed at. Behind the known fields a record may
-//! carry an *extension*: bytes of a later minor format that are kept and relayed.
+//! A type implements [`Encode`] by writing its fields to an [`Encoder`] and reading them from a [`Decoder`]. Numbers
+//! are LEB128 varints, byte strings have a length prefix, and maps are sorted.
 //!
-//! Numbers are LEB128 varints, byte strings are length-prefixed, maps are sorted.
+//! - A value has exactly one encoding, so equal values have equal digests on all replicas.
+//! - A *record* is a top-level value. It starts with its format version ([`FORMAT`]). A record with a newer version is
+//!   rejected with an error that names the version.
+//! - A record can have an *extension* after its known fields: bytes from a later minor format, which this version
+//!   preserves and forwards.
+//!
+//! `codec/round_trip.rs` contains the property tests that every encoded type uses.
 
 #[cfg(test)]
 pub(crate) mod round_trip;

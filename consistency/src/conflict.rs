@@ -1,7 +1,8 @@
-//! Register writes that met without having seen each other: one wins, the other one's value is kept as a [`Conflict`].
+//! Conflicts: concurrent writes to a register. One write wins, and the other write's value is kept as a [`Conflict`].
 //!
-//! A write that wins never lies below one that it has seen, so the loser has not seen the winner. Whether the winner had
-//! seen the loser says its causal history (`value/causal_history.rs`): then one simply followed the other.
+//! A write is always ordered after the writes that it has seen, so the loser cannot have seen the winner. The winner's
+//! causal history (`value/causal_history.rs`) shows whether it had seen the loser. If it had, the write is an ordinary
+//! overwrite instead of a conflict.
 
 use std::cmp::Ordering;
 

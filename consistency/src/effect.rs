@@ -1,14 +1,15 @@
-//! Everything a replica can ask for.
+//! The outputs of a step, and the rules for the driver that executes them.
 //!
-//! Effects are carried out in order. A [`Effect::Persist`] must be durable before any
-//! later [`Effect::Send`] or [`Effect::Reply`] of the same or a later step leaves,
-//! except one that says it need not wait ([`Effect::Reply::waits`]) and whose step read
-//! no row that is still pending. A whole turn's writes may be one batch with one sync.
+//! The driver executes effects in order. It may combine the writes of several steps into one batch with one sync. An
+//! [`Effect::Persist`] must be durable before any later [`Effect::Send`] or [`Effect::Reply`] of the same or a later
+//! step leaves the node. A write that is not durable yet is *pending*.
 //!
-//! A driver may let a [`Effect::Send`] overtake writes of *earlier* steps only if its own step
-//! wrote nothing and read no pending row, and the message claims nothing that those writes hold:
-//! a question, but no acknowledgement, entry, outcome of a write, or vote. A ballot claims the
-//! clock's bound ([`crate::layout::CLOCK`]). Drivers that hold back every send are right too.
+//! There are two exceptions. Both are optional, so a driver that holds back every message and reply is also correct.
+//!
+//! - A reply may leave early if [`Effect::Reply::waits`] is false and its step read no pending row.
+//! - A message may overtake the writes of *earlier* steps if its own step wrote nothing and read no pending row, and
+//!   the message does not depend on those writes. A query can qualify. An acknowledgement, a log entry, the outcome of
+//!   a write or a vote cannot. A ballot depends on the stored upper bound of the clock ([`crate::layout::CLOCK`]).
 
 use std::time::Duration;
 

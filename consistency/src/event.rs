@@ -1,4 +1,4 @@
-//! Everything that can happen to a replica.
+//! The inputs of a step: client requests, peer messages, link changes, timer ticks and operator commands.
 
 use std::sync::Arc;
 

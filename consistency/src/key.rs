@@ -1,16 +1,15 @@
-//! Names of things: nodes, regions, keyspaces, shards and rows, and the byte
-//! order in which rows are stored.
+//! The IDs of nodes, regions, keyspaces and shards, and the storage keys of rows.
 //!
-//! A [`Row`] is the unit of everything: of storage, of the ballot register, of
-//! a log entry's change. A register or counter is one row; a set is one row per
-//! element, a map one per field (`key/field.rs`). Its bytes are its storage key:
+//! A [`Row`] is the unit of storage, of strong operations and of the changes in a log entry. A register or a counter is
+//! one row. A set has one row per element, and a map has one row per field (`key/field.rs`). The bytes of a [`Row`] are
+//! its storage key:
 //!
 //! ```text
 //! keyspace u16 BE | shard u16 BE | partition key | 00 01 | sort key | 00 01 [ element ]
 //! ```
 //!
-//! with `00` inside the keys written as `00 ff`, so that byte order is the order of
-//! (partition key, sort key, element) and no row is a prefix of another key's row.
+//! A `00` byte inside the partition key or sort key is escaped as `00 ff`. Byte order therefore equals the order of
+//! (partition key, sort key, element), and a row is never a prefix of a row with a different key.
 //!
 //! An [internal row](Row::internal) has an empty partition key, which no client can use.
 

@@ -1,15 +1,66 @@
-//! Hansa's pure core: replication, sessions and the strong register.
+//! The core of Hansa, a geo-distributed key-value database: replication, sessions, strong operations and membership as
+//! one deterministic state machine.
 //!
-//! No clock, no I/O, no threads, no ambient randomness: time, events and a read-only
-//! view of storage go into [`replica::Replica::step`], effects come out in order. The
-//! node's driver carries them out for real; the simulator carries them out in virtual
-//! time. What each level promises stands in `docs/reference/guarantees.md`.
+//! The core makes every decision that affects consistency, but it has no clock, I/O, threads or randomness of its own.
+//! The caller passes the time, one [event](event::Event) and a read-only [view of the store](port::Reader) to
+//! [`replica::Replica::step`]. The step returns an ordered list of [effects](effect::Effect), such as "write these
+//! records" or "send this message". In production, the node's driver executes the effects with real disks and sockets.
+//! In tests, the simulator executes them in virtual time, so both run the same protocol code.
 //!
-//! Reading order: [`key`], [`clock`], [`version`] (names and orders) - [`value`],
-//! [`record`], [`conflict`] (what is stored) - [`session`], [`quorum`], [`roster`], [`topology`] (who has seen
-//! what, who must agree) - [`register`] (the strong register's arithmetic) - [`tombstone`], [`eviction`] (what may be forgotten, and without whom) -
-//! [`sketch`] (what two replicas hold differently) - [`message`], [`event`], [`effect`] (the borders) - [`replica`]
-//! (everything together) - [`changes`] (what it has logged, as a stream).
+//! `docs/internals/architecture.md` shows how the core fits into a node. `docs/reference/guarantees.md` states the
+//! guarantees of each consistency level, and `docs/reference/glossary.md` defines the terms.
+//!
+//! # Terms
+//!
+//! - A *row* is the unit of storage and replication, such as a register, a counter or one element of a set.
+//! - A *keyspace* is a named collection of rows. It is divided into *shards* by partition key.
+//! - A *region* is a group of nodes in one location. Each region of a keyspace stores every shard on one or more nodes,
+//!   the shard's *replicas*. A shard has no leader.
+//! - A request selects a *consistency level*. A replica serves an `eventual` request from its own rows. It serves a
+//!   `session` request once it has every write that the client has seen. A `strong` request is a round of Paxos on one
+//!   row among a majority of regions.
+//!
+//! # Invariants
+//!
+//! - The same inputs and the same seed produce the same effects.
+//! - Any two states of a row can be merged. Replicas that have applied the same writes have the same rows, regardless
+//!   of order and duplicates.
+//! - A message or reply that depends on a write leaves the node only after the write is durable. The caller must
+//!   enforce this rule; see [`effect`].
+//!
+//! # Reading order
+//!
+//! | Module | Contents |
+//! | --- | --- |
+//! | [`key`] | IDs of nodes, regions, keyspaces and shards; row keys |
+//! | [`clock`] | The hybrid logical clock |
+//! | [`version`] | IDs of log entries, ballots, and the order of register writes |
+//! | [`value`] | Value types and their merge functions |
+//! | [`record`] | Stored rows and log entries |
+//! | [`conflict`] | Concurrent writes to a register |
+//! | [`topology`] | Regions, nodes, keyspaces and shard placement |
+//! | [`session`] | Session tokens |
+//! | [`quorum`] | Quorum arithmetic |
+//! | [`register`] | The Paxos rules of strong operations |
+//! | [`request`] | Client requests, replies and errors |
+//! | [`message`] | Messages between nodes |
+//! | [`event`], [`effect`], [`port`] | The inputs and outputs of a step |
+//! | [`replica`] | The state machine, which combines the other modules |
+//! | [`changes`] | Change streams, which read the replication logs |
+//!
+//! Read the other modules when you need them:
+//!
+//! | Module | Contents |
+//! | --- | --- |
+//! | [`configuration`] | Versioned cluster metadata and rebalancing |
+//! | [`roster`] | The lists of a region's writers in stored format 1 |
+//! | [`eviction`] | Records of evicted regions |
+//! | [`gap`] | Time ranges in which a region lost writes |
+//! | [`tombstone`] | Messages of tombstone collection |
+//! | [`sketch`] | Set reconciliation, which finds the rows that differ between two replicas |
+//! | [`layout`], [`codec`] | Storage keys and the encoding of stored values |
+//! | [`limits`] | Size limits, intervals and timeouts |
+//! | [`mutants`] | Deliberate bugs that verify the tests |
 
 #![forbid(unsafe_code)]
 #![forbid(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -1,4 +1,4 @@
-//! Every bound of the core, in one place, with its unit and its reason.
+//! The size limits, intervals and timeouts of the core, each with its unit and its reason.
 
 /// Longest partition key plus sort key, bytes. Keys are held in memory by open operations.
 pub const KEY_BYTES_MAX: usize = 4096;

@@ -1,7 +1,23 @@
-//! What replicas say to each other.
+//! The messages that nodes send to each other.
 //!
-//! The transport may lose, repeat and reorder messages; every kind is safe under
-//! that. Requests that expect an answer carry a number the answer repeats.
+//! Each [`Message`] is sent in an [`Envelope`], which identifies the cluster and the sender, and contains the sender's
+//! clock, store sequence and configuration version. This module only defines the types. The subsystems of
+//! [`crate::replica`] implement the protocols, and `replica/dispatch.rs` maps each message to its handler.
+//!
+//! The transport may lose, duplicate and reorder messages, and every handler must tolerate that. A reply identifies its
+//! request, usually by repeating a number from it.
+//!
+//! This file defines the messages for log replication, heartbeats, forwarding and strong operations. Read it first, and
+//! then the file for the protocol that you need:
+//!
+//! | File | Contents |
+//! | --- | --- |
+//! | `seal.rs` | Sealing a writer's logs |
+//! | `transfer.rs` | Copying a shard's state to another replica |
+//! | `history.rs` | Copying a shard's change history |
+//! | `repair.rs` | Comparing and repairing rows |
+//! | `format1.rs` | Recovering votes in stored format 1 |
+//! | `keyspaces.rs` | The keyspaces that a message refers to, for data residency |
 
 use std::sync::Arc;
 

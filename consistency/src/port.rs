@@ -1,10 +1,8 @@
-//! The core's view of storage: it reads through [`Reader`] and writes only by
-//! leaving [`Write`]s among its effects.
+//! The core's interface to storage. The core reads through a [`Reader`], and writes only by emitting [`Write`]s as
+//! effects.
 //!
-//! Keys and values are opaque bytes to the store. What they mean is decided in
-//! `layout.rs` (keys) and `codec.rs` (values, each starting with its format
-//! version); the store adds a checksum around every value and verifies it on
-//! every read.
+//! The store treats keys and values as opaque bytes. `layout.rs` defines the keys. `codec.rs` defines the values, each
+//! of which starts with its format version. The store adds a checksum to every value and verifies it on every read.
 
 use std::ops::ControlFlow;
 

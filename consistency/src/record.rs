@@ -1,6 +1,7 @@
-//! What is stored: the eventual view's row ([`Record`]) and the log's [`Entry`].
+//! The stored forms of a row ([`Record`]) and of a log entry ([`Entry`]).
 //!
-//! The eventual view is the join of log entries, applied one by one or taken over with another replica's rows.
+//! A replica's rows, its *eventual view*, are the merge of all log entries that it has applied, either one at a time or
+//! by copying another replica's rows.
 
 use bytes::Bytes;
 

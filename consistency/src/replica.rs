@@ -1,33 +1,61 @@
-//! A node's replica of everything it holds, as one state machine with one mutator.
+//! The state machine of one node. A [`Replica`] manages all shards that the node stores.
 //!
-//! [`Replica::step`] takes the time, one event and a read-only view of storage, and
-//! leaves effects. It never waits, never fails and reads nothing else. The caller's
-//! duties stand at [`crate::effect`]; in short: carry effects out in order, and let
-//! nothing that stands behind a write leave before the write is durable.
+//! [`Replica::open`] loads the state from the store. After that, only [`Replica::step`] changes it. A *step* takes the
+//! time, one event and a read-only view of the store, and produces effects. It never blocks, never fails and reads no
+//! other input. The caller must execute the effects in order, and must hold back messages and replies until the writes
+//! before them are durable. [`crate::effect`] has the exact rules.
 //!
-//! The folders are *wings*. Each keeps its state in one value with private fields, whose methods reach nothing else and may be called
-//! from anywhere. So may methods of [`Replica`] that only look. Those that change it a wing calls only in the wings below; for those above
-//! it leaves `internal_events`. So no wing is entered again while it is at work. From top to bottom:
+//! A step first runs the timers that are due, and then handles its event. It collects its writes and messages in a
+//! `Turn`, and its reads see its own writes. At the end, it emits all writes as one atomic batch, followed by the
+//! messages and replies. Work that needs several steps, such as a request that waits for a peer, is kept in memory and
+//! resumed by a later message or timer.
 //!
-//! | folder | what |
+//! # Subsystems
+//!
+//! Each folder is a subsystem. The table lists them from the highest layer to the lowest. Start with `dispatch/` to see
+//! where an event goes, and then read from the bottom up.
+//!
+//! | Folder | Responsibility |
 //! | --- | --- |
-//! | `dispatch/` | which wing gets an event, a message, a timer or news |
-//! | `membership/` | who counts, and how a node comes back |
-//! | `maintenance/` | housekeeping: tombstones, repair, conflicts |
-//! | `strong/` | operations at level strong |
-//! | `sessions/` | up to when the writes of others are here, and who waits for that |
-//! | `eventual/` | operations at levels eventual and session |
-//! | `logs/` | how entries reach the other replicas |
+//! | `dispatch/` | Routes requests, messages, timers and internal events to the other subsystems |
+//! | `membership/` | Startup checks, recovery, seals, configuration changes and rebalancing |
+//! | `maintenance/` | Tombstone collection, repair and the conflict log |
+//! | `strong/` | Strong operations |
+//! | `sessions/` | Heartbeats, closed timestamps, clocks and waiting sessions |
+//! | `eventual/` | Eventual and session operations |
+//! | `logs/` | Appending, committing, shipping, applying and truncating log entries |
 //!
-//! Below all of them lie this file and those beside the folders:
+//! These rules ensure that a subsystem is never re-entered while it is running:
 //!
-//! | file | what |
+//! - A subsystem keeps its state in one struct with private fields. The methods of that struct cannot reach other
+//!   state, so any code may call them.
+//! - Any code may call the read-only methods of [`Replica`].
+//! - A subsystem may call a mutating method of [`Replica`] only if the method belongs to its own or a lower layer.
+//! - To notify a higher layer, a subsystem queues an *internal event*. `dispatch/` handles all queued events before the
+//!   step ends.
+//!
+//! # Shared files
+//!
+//! This file and the following files are below all subsystems.
+//!
+//! | File | Contents |
 //! | --- | --- |
-//! | `step`, `internal_events`, `pending` | one step at work; what is left to do in it; open requests |
-//! | `admission`, `replies` | which requests are taken; what clients are told |
-//! | `stored`, `rows`, `damage` | reading records, pages and runs; what follows when a row changes, or is not what was written |
-//! | `peer`, `seen`, `shard`, `seals`, `tally` | what is known of one peer and of its store, of one shard and its writers, of all shards together |
-//! | `status` | what operators see |
+//! | `step.rs` | `Turn`: the writes and effects of the current step |
+//! | `internal_events.rs` | Notifications from lower to higher subsystems |
+//! | `pending.rs` | Requests in progress, called jobs |
+//! | `shard.rs` | The in-memory state of one shard, including its log positions |
+//! | `seals.rs` | The promised and accepted ballots for each writer's logs |
+//! | `tally.rs` | Totals and digests across all shards |
+//! | `peer.rs` | The state of one peer |
+//! | `trips.rs` | Round-trip times to a peer |
+//! | `seen.rs` | The durable record of how far a peer's store has advanced |
+//! | `admission.rs` | Request validation |
+//! | `replies.rs` | Answers and errors that all consistency levels share |
+//! | `stored.rs` | Helpers that read records, pages and log entries |
+//! | `rows.rs` | Reading and merging rows |
+//! | `damage.rs` | The reaction to damaged records and lost data |
+//! | `random.rs` | The seeded random number generator |
+//! | `status.rs` | The status that operators see |
 
 mod admission;
 mod damage;

@@ -1,4 +1,4 @@
-//! What clients ask of a replica, and what they are told.
+//! Client requests, and the replies and errors that a replica returns.
 
 use std::time::Duration;
 

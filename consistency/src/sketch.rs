@@ -1,21 +1,39 @@
-//! What two replicas hold differently, at a price that depends on the difference alone.
+//! Set reconciliation: finds the rows that differ between two replicas. The amount of data exchanged depends only on
+//! the size of the difference. Repair uses it (`replica/maintenance/repair.rs`).
 //!
-//! Every row is an [`Item`]: a keyed hash of its name and of its state. A set of items makes an endless stream of *coded
-//! symbols*, each the sum of some of them (a rateless invertible Bloom lookup table: Yang, Gilad, Alizadeh, "Practical
-//! Rateless Set Reconciliation", 2024). What two sets share cancels out when the symbols of one are taken from those of
-//! the other. So a stream can be decoded once it has a few more symbols than there are differing items, 1.35 to 1.7 for each,
-//! however large the sets are. A symbol is 17 bytes long.
+//! Each row is represented by an [`Item`], a keyed hash of the row's key and state. A set of items defines an endless
+//! stream of *coded symbols*, each of which is the sum of some of the items. This is a rateless invertible Bloom lookup
+//! table (Yang, Gilad and Alizadeh, "Practical Rateless Set Reconciliation", 2024).
 //!
-//! Symbols are linear. An item can be taken out again ([`Symbols::remove`]), those of several sets add up to those of all their
-//! items ([`Symbols::merge`]), and only who needs more than there are goes through the items once more ([`Symbols::following`]).
+//! When one set's symbols are subtracted from another's, the common items cancel out. The result can be decoded from
+//! 1.35 to 1.7 symbols per differing item, regardless of the size of the sets. A symbol has 17 bytes, so 100 differing
+//! items need about 2.5 kB.
 //!
-//! How two replicas use it: one asks; the other one sends its symbols, in pieces that fit into messages
-//! ([`Symbols::pieces`]), until it is told to stop; the first one takes its own from them ([`Symbols::minus`]) and feeds the
-//! rest to a [`Difference`], which says when it knows all. That is one round trip. A row that both hold in different states
-//! differs by two items, one on each side, with the same [`Item::row`].
+//! # Usage
 //!
-//! All symbols of a stream have to be of one set. Where rows are written meanwhile, whoever goes through the items once more
-//! takes those writes back in what comes of it, which linear symbols allow; else the stream begins anew.
+//! A comparison takes one round trip:
+//!
+//! 1. Replica A requests symbols from replica B.
+//! 2. B sends its symbols in pieces that fit in messages ([`Symbols::pieces`]), until A tells it to stop.
+//! 3. A subtracts its own symbols ([`Symbols::minus`]) and passes the result to a [`Difference`], which reports when it
+//!    has decoded all items.
+//!
+//! A row that both replicas have in different states appears as two items, one on each side, with the same
+//! [`Item::row`].
+//!
+//! Symbols are linear. An item can be removed ([`Symbols::remove`]), and the symbols of several sets can be added
+//! ([`Symbols::merge`]). The items must be scanned again only if more symbols are needed ([`Symbols::following`]).
+//!
+//! All symbols of a stream must describe the same set. If rows change before such a second scan, the caller must undo
+//! those changes in the new symbols, or start a new stream.
+//!
+//! # Reading order
+//!
+//! | File | Contents |
+//! | --- | --- |
+//! | `item.rs` | Items, and the symbols that each item belongs to |
+//! | `symbols.rs` | Building, combining and encoding symbols |
+//! | `difference.rs` | Decoding a difference |
 
 mod difference;
 mod item;

@@ -1,4 +1,4 @@
-//! What the replicas of a shard tell each other to forget deleted rows together: see `replica/maintenance/tombstones.rs`.
+//! The messages of tombstone collection. `replica/maintenance/tombstones.rs` explains the protocol.
 
 use crate::clock::Hlc;
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};

@@ -1,18 +1,35 @@
-//! Values: what a row holds, how two states merge, and their canonical form.
+//! Value types: the [`State`] of a row, its merge function and its canonical encoding.
 //!
-//! Every state is a join-semilattice (Shapiro et al., 2011): `merge` is associative,
-//! commutative and idempotent, so replicas that saw the same entries in any order
-//! hold equal states, with equal encodings and equal digests. A log entry's change
-//! is itself a state (a delta, Almeida et al. 2018), so applying it twice is harmless.
+//! Several regions can write a row at the same time, so every type is a conflict-free replicated data type (CRDT;
+//! Shapiro et al., 2011). `merge` is associative, commutative and idempotent. Replicas that have applied the same
+//! entries in any order therefore have equal states, with equal encodings and equal digests. The change in a log entry
+//! is itself a state, a *delta* (Almeida et al., 2018), so applying it twice is harmless.
 //!
-//! * register: last writer wins by [`Stamp`], over `crdts::LWWReg`;
-//! * counter: absolute totals of increments and decrements per actor, and the totals that
-//!   deletes observed (`value/counter.rs`); strong operations share one reserved actor;
-//! * quota: a counter that never goes below zero, with a share of it for each node (`value/quota.rs`);
-//! * distinct: the highest rank of each place that items were hashed to (`value/distinct.rs`);
-//! * element of a set: the newest live add per origin and what was removed, over
-//!   `crdts::VClock`; a concurrent add wins over a remove;
-//! * siblings: every value that no later write has replaced (`value/siblings.rs`).
+//! | Type | State and merge rule |
+//! | --- | --- |
+//! | Register | The write with the higher [`Stamp`] wins. Built on `crdts::LWWReg`. |
+//! | Counter | Totals of increments and decrements per actor, and the totals that deletes observed. The maximum wins. |
+//! | Quota | A counter that never goes below zero, with a share for each node. |
+//! | Distinct count | The highest rank in each hash bucket. |
+//! | Set element | The newest live add per origin, and the removed adds. A concurrent add wins. Built on `crdts::VClock`. |
+//! | Siblings | Every value that no later write has replaced. |
+//!
+//! An [`Actor`] is a writer with its own totals. Each origin (the writer of a log) is an actor, and all strong
+//! operations share one reserved actor. For example, if actor A has added 5 and actor B has added 3, merging A's new
+//! total of 7 gives the value 10, no matter how often it is merged.
+//!
+//! # Reading order
+//!
+//! This file defines [`State`], registers and set elements. Read the other files in any order:
+//!
+//! | File | Contents |
+//! | --- | --- |
+//! | `counter.rs` | Counters |
+//! | `quota.rs` | Quotas |
+//! | `distinct.rs` | Distinct counts |
+//! | `siblings.rs` | Multi-value registers |
+//! | `causal_history.rs` | The earlier writes that a register write replaced |
+//! | `chains.rs` | Restoring a state into another cluster |
 
 use std::time::Duration;
 

@@ -1,5 +1,8 @@
-//! Level strong: the versions that entries carry as chosen. Whoever answers a strong operation logs its value so, unless its region knows
-//! it. The entries of two regions may come in either order: a version is left out where the reader has passed a newer one.
+//! Change streams at the `strong` level, which report only the versions that log entries mark as chosen.
+//!
+//! A node that answers a strong operation logs the chosen value, unless its region already knows that value. Entries
+//! from two regions can arrive in either order, so a version is skipped if the reader has already passed a newer
+//! version.
 
 use super::ChangeReader;
 use crate::clock::Hlc;

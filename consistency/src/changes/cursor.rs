@@ -1,7 +1,11 @@
-//! Where a reader is: one clock value per region. It names no node, shard or log, so it holds at every replica, whatever comes and goes.
+//! A reader's position in a change stream: one timestamp per region.
 //!
-//! Portable form, version 1: version u8 | keyspace u16 | length u8 | [session token](crate::session) | while rows are read: 1, place |
-//! check u32.
+//! A cursor does not name a node, shard or log, so it is valid on every replica, also after the membership changes. Its
+//! encoding, version 1, contains a [session token](crate::session):
+//!
+//! ```text
+//! version u8 | keyspace u16 | length u8 | session token | while rows are read: 1, place | checksum u32
+//! ```
 
 use bytes::Bytes;
 

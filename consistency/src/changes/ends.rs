@@ -1,7 +1,11 @@
-//! The end of a time to live is a change that no entry tells. It is told by the read whose cursor's newest clock passes it, if the row
-//! still has that version and the reader was told so. A version that had ended when its entry is told comes as its end at once.
+//! Reports the expiry of values, which the code calls *ends*.
 //!
-//! No record lists rows by their ends: who follows a keyspace finds them once and keeps them in memory, as [`Ends`].
+//! An expiry has no log entry. A read reports it when the newest timestamp of the cursor passes the expiry time, if the
+//! row still has that version and the reader has received it. A version that has already expired when its entry is read
+//! is reported directly as an expiry.
+//!
+//! The store has no index by expiry time. The caller that follows a keyspace scans its rows once, and keeps the index
+//! in memory as [`Ends`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -99,6 +103,10 @@ impl Ends {
             self.by_row.insert(row.clone(), ends);
             self.by_time.insert((ends, row));
         }
+        debug_assert!(
+            self.by_row.len() == self.by_time.len(),
+            "every row must have exactly one expiry time"
+        );
         match self.by_row.len() <= ENDS_MAX {
             true => Ok(()),
             false => Err(ChangesError::TooManyEnds),

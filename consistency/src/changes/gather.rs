@@ -1,6 +1,8 @@
-//! One page from several nodes, each of which holds some shards. All read from the same cursor up to the same times. Where one of them
-//! ends sooner, since it has not come so far or its page is full, the others read again up to there: a page can not be cut afterwards,
-//! because what it tells at one entry stands for later ones, too.
+//! Combines the pages of several nodes, each of which stores some of the keyspace's shards.
+//!
+//! All nodes read from the same cursor up to the same timestamps. If one node stops earlier, because it is behind or
+//! its page is full, the others must read again up to that point. A page cannot be shortened afterwards, because a
+//! change reported for one entry can also represent later entries.
 
 use super::{Cursor, Kind, Page, RowChange};
 use crate::clock::Hlc;

@@ -1,4 +1,5 @@
-//! The entries of several logs between two times, merged by their clocks. Entries are counted: one that is missing is an error.
+//! Reads the entries of several logs between two times, merged in timestamp order. Sequence numbers are checked, so a
+//! missing entry is an error.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};

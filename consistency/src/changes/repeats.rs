@@ -1,8 +1,11 @@
-//! One version may stand in several logs: a strong write in each region that answered somebody with it, an eventual one once more where
-//! a strong operation absorbed it. It is told at the first of these entries that a cursor passes.
+//! Deduplicates versions that appear in several logs.
 //!
-//! Whether an entry up to the cursor carries it depends on logs and cursor alone, not on who is asked. A version's own clock below the
-//! cursor proves nothing: its entry may have been void, or lost with a disk. Where history is too short to tell, the version comes again.
+//! A strong write is logged in each region that returned it to a client. An eventual write is logged again if a strong
+//! operation absorbs it. The stream reports such a version at the first of these entries that the cursor passes.
+//!
+//! To detect a repeat, the reader searches the logs up to the cursor, so the result is the same on every replica. It is
+//! not enough that the version's own timestamp is below the cursor: its original entry may have been void, or lost with
+//! a disk. If the history is too short to decide, the version is reported again.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,7 @@
-//! Rows first: each read tells the changes of the rows that the reader has, and then a page of further rows. So the cursor stays at the
-//! resolved times however long it takes, and needs no long history.
+//! Change streams that start with the existing rows.
+//!
+//! Each read first reports the changes to the rows that the reader already has, and then a page of further rows. The
+//! cursor therefore keeps up with the resolved timestamps, and a slow scan does not need a long change history.
 
 use std::ops::ControlFlow;
 

@@ -1,11 +1,11 @@
-//! Fields of a map: what stands in the place of the element in their rows' names.
+//! The fields of a map. In a row's storage key, the field takes the place of the element:
 //!
 //! ```text
-//! name | 00 01 | r, c, s or f | element, where it is a set
+//! name | 00 01 | type: r, c, s or f | element, if the field is a set
 //! ```
 //!
-//! The type is part of the name, so two regions that use one word for two types have two fields, and nothing of different types
-//! ever meets. Byte order is the order of (name, type, element).
+//! The type is part of the key. If two regions use the same name with different types, they create two fields, so
+//! values of different types are never merged. Byte order equals the order of (name, type, element).
 
 use bytes::{BufMut, Bytes, BytesMut};
 

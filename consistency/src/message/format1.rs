@@ -1,4 +1,4 @@
-//! How nodes of format 1 ask for votes, and tell them: see `replica/membership/format1.rs`.
+//! Messages with which a node recovers its lost votes in stored format 1. See `replica/membership/format1.rs`.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! Of which keyspaces a message tells: what a node needs to know to keep rows within their regions.
+//! Lists the keyspaces that a message refers to. The node uses this to keep a keyspace's data within its regions.
 //!
-//! No match here has a wildcard, so that a new message does not compile before somebody has decided.
+//! The matches in this file have no wildcard, so a new message does not compile until it is classified here.
 
 use super::{Message, Repair};
 use crate::key::{KeyspaceId, Row};

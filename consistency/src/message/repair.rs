@@ -1,6 +1,7 @@
-//! What replicas say to each other about rows that differ though neither lacks an entry of any log.
+//! Messages that compare and repair rows. See `replica/maintenance/repair.rs`.
 //!
-//! It travels in its stored form, as symbols and records do.
+//! These messages are sent in the [stored encoding](crate::codec), like the sketch symbols and records that they
+//! contain.
 
 use bytes::Bytes;
 

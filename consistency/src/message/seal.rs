@@ -1,4 +1,4 @@
-//! What the replicas of a region say to each other about the seal of one writer's logs: see `replica/membership/seal.rs`.
+//! Messages with which the replicas of a region seal one writer's logs. See `replica/membership/seal.rs`.
 
 use super::Run;
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};

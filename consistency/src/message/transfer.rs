@@ -1,4 +1,4 @@
-//! What a replica asks the holders of a shard, and what they answer: see `replica/membership/transfer.rs`.
+//! Requests for a shard's state from its replicas, and their replies. See `replica/membership/transfer.rs`.
 
 use std::sync::Arc;
 

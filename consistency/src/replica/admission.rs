@@ -1,4 +1,5 @@
-//! Whether a request is one that its keyspace takes, at its level and within its bounds. Every level begins with this.
+//! Request validation: checks that the keyspace supports the operation at the requested level, and that the request is
+//! within the limits. Requests of every level pass this check first.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,6 @@
-//! What any wing does when it finds that the store is not what was written.
+//! The reaction to a damaged record or to lost data, shared by all subsystems.
+//!
+//! A damaged row is fetched from a peer. Any other damaged record stops the node from voting.
 
 use crate::effect::Note;
 use crate::port::{Damaged, Family};

@@ -1,9 +1,24 @@
-//! Which wing gets each event, message, timer and piece of news. Nothing calls into this folder but whoever runs the replica.
+//! The entry point of the state machine. [`Replica::step`] routes each event to the subsystem that handles it.
 //!
-//! | file | what |
+//! This is the highest layer: it calls all other subsystems, and none of them calls it. A step has five parts:
+//!
+//! 1. Determine the current time, taking the clocks of peers into account.
+//! 2. Run the timers that are due.
+//! 3. Handle the event. A message from a peer is dropped if it comes from another cluster, from an unknown node or from
+//!    an earlier run of the peer, or if its timestamp is too far ahead.
+//! 4. Handle the internal events that subsystems have queued, until none is left.
+//! 5. Add the changed log positions, the clock's upper bound and the store sequence to the step's writes as needed.
+//!    Then emit the writes, followed by the messages and replies.
+//!
+//! No internal event outlives its step, and log positions are stored in the same batch as the entries and rows that
+//! they describe.
+//!
+//! Read this file first, and then:
+//!
+//! | File | Contents |
 //! | --- | --- |
-//! | `links` | what all wings do when a peer is heard, comes or goes |
-//! | `requests` | the way of a request to the wing that serves it |
+//! | `requests.rs` | Admission and routing of client requests |
+//! | `links.rs` | Sender checks, heartbeats, and peers that connect or disconnect |
 
 mod links;
 mod requests;

@@ -1,14 +1,33 @@
-//! Operations at levels eventual and session: served from the rows here, and written to the own log.
+//! Operations at the `eventual` and `session` levels.
 //!
-//! | file | what |
+//! A read returns the replica's own rows, the *eventual view*. A write becomes one entry in the node's own log, and the
+//! client gets its reply when `logs/` has committed the entry in the region. The entry contains a state to merge into
+//! the row instead of the command. For example, an increment by 2 is logged as "this writer's total is now 7", which is
+//! safe to apply twice.
+//!
+//! Both levels use the same code. A session request arrives here only after `sessions/` has confirmed that the replica
+//! has every write in the session token. A write involves another region only if the client sets `ack_regions`, or if a
+//! quota needs the shares of other nodes.
+//!
+//! # Invariants
+//!
+//! - A write is exactly one log entry, even if it changes several rows.
+//! - New counter and quota totals include the node's uncommitted entries, so consecutive writes do not hide each other.
+//! - A node spends or transfers only its own share of a quota.
+//! - A retry with the same request ID gets the original answer or an error. `RecentRequests` in `retries.rs` documents
+//!   the limits of this protection.
+//!
+//! # Reading order
+//!
+//! | File | Contents |
 //! | --- | --- |
-//! | `atomic` | writes of several rows, all or none |
-//! | `escrow` | quotas: taking from the own share, asking others for theirs |
-//! | `local` | reads, writes and scans |
-//! | `merge` | rows of a backup |
-//! | `retries` | requests that were taken, for who repeats them |
-//! | `siblings` | writes to rows that keep concurrent values |
-//! | `spreading` | quotas: spreading shares across regions in the background |
+//! | `local.rs` | Reads, scans and writes |
+//! | `retries.rs` | Deduplication of retried writes |
+//! | `atomic.rs` | Atomic writes to several rows |
+//! | `siblings.rs` | Writes to multi-value registers |
+//! | `escrow.rs` | Quotas: spending the local share and requesting more |
+//! | `spreading.rs` | Quotas: spreading shares across regions in the background |
+//! | `merge.rs` | Restoring rows from a backup |
 
 pub(super) mod atomic;
 pub(super) mod escrow;

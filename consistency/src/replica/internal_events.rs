@@ -1,5 +1,7 @@
-//! What a wing has to tell those above it. It can not call them, so it leaves this with the [`Turn`](super::step::Turn), and `dispatch`
-//! does what follows from it in the same step, when the wing has finished.
+//! Notifications from a subsystem to the subsystems above it.
+//!
+//! A subsystem cannot call a higher one, so it queues an event in the [`Turn`](super::step::Turn). `dispatch.rs`
+//! handles the event in the same step, after the subsystem has returned.
 
 use crate::key::{NodeId, ShardId};
 

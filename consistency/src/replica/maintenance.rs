@@ -1,12 +1,25 @@
-//! Housekeeping: what keeps a replica small and whole, and has time. It has a timer of its own, because heartbeats go out fifty times
-//! a second while somebody waits for a region that is away.
+//! Background maintenance: tombstone collection, repair and the conflict log.
 //!
-//! | file | what |
+//! - A deleted row remains as a *tombstone*, so that an older write that arrives late cannot restore it. *Tombstone
+//!   collection* removes the tombstone once all replicas agree that no older write can arrive.
+//! - *Repair* compares the rows of two replicas. It finds rows that a disk has lost or damaged, which anti-entropy
+//!   cannot detect because no log entry is missing.
+//! - The *conflict log* keeps register values that were overwritten by a concurrent write.
+//!
+//! Neither collection nor repair may bring back a deleted row. Both can be interrupted at any point and repeated. They
+//! scan rows in small batches, because client requests wait while a step runs.
+//!
+//! Maintenance has its own timer, which normally fires once per second. It does not share the heartbeat timer, which
+//! fires 50 times per second while a request is waiting for an unreachable region.
+//!
+//! # Reading order
+//!
+//! | File | Contents |
 //! | --- | --- |
-//! | `conflicts` | the conflict log: register values that lost to writes that had not seen them |
-//! | `deleted` | which rows were deleted long enough ago |
-//! | `repair` | rows that differ though no entry is missing, and damaged ones |
-//! | `tombstones` | tombstone collection: deletes that are forgotten, and stay deleted |
+//! | `tombstones.rs` | The protocol of tombstone collection |
+//! | `deleted.rs` | The search for tombstones that are old enough to collect |
+//! | `repair.rs` | Comparing and repairing rows |
+//! | `conflicts.rs` | The conflict log |
 
 pub(super) mod conflicts;
 pub(super) mod deleted;

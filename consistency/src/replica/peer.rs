@@ -1,5 +1,5 @@
-//! What a replica knows of one peer: whether it answers, how far away it is, and up to
-//! when its writes are known here.
+//! The state that a replica keeps for one peer: its reachability, its round-trip time, and its closed timestamp, the
+//! time up to which this replica has all of the peer's writes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

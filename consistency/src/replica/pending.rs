@@ -1,4 +1,5 @@
-//! Open requests: who asked, until when, and how far each came.
+//! Requests in progress, called *jobs*. A job records the requester, the deadline and the stage that the request has
+//! reached.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,8 @@
-//! One replica whose peers are played by hand: what it sends and keeps for streams of entries.
+//! Unit tests of replication. Each test drives one replica with scripted peer messages, and checks the messages that it
+//! sends and the state that it keeps.
+//!
+//! `replication_tests/forwarding.rs` covers forwarded requests, and `replication_tests/large_sets.rs` covers the cost
+//! of changing a large set.
 
 mod forwarding;
 mod large_sets;

@@ -1,4 +1,4 @@
-//! What clients are told at every level: of a row's state, and of writes that it does not take.
+//! Builds the answers and errors that all consistency levels share.
 
 use bytes::Bytes;
 

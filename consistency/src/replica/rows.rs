@@ -1,4 +1,5 @@
-//! Rows of the eventual view, and what is kept track of when one changes: by an entry, a transfer or a repair.
+//! Reads and merges the rows of the eventual view, and updates the bookkeeping when a log entry, a shard transfer or a
+//! repair changes a row.
 
 use crate::clock::Hlc;
 use crate::conflict::Conflict;

@@ -1,4 +1,5 @@
-//! What a replica keeps of the seals of one shard: for each writer of its region, the acceptor of that one's logs.
+//! The acceptor state for the seals of one shard: the promised and accepted ballots for each writer in this node's
+//! region. `membership/seal.rs` explains the protocol.
 
 use std::collections::BTreeMap;
 

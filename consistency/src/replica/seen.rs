@@ -1,5 +1,7 @@
-//! What this node has seen of a peer's store is written down before anything rests on it. So it can tell the peer when that store
-//! comes back shorter (`membership/rejoin/start.rs`).
+//! Records durably how far a peer's store has advanced, before this node relies on that store.
+//!
+//! If the peer later restarts with an older or empty store, this record reveals the loss
+//! (`membership/rejoin/start.rs`).
 
 use crate::key::NodeId;
 use crate::layout;

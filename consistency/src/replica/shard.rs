@@ -1,4 +1,5 @@
-//! What a replica keeps in memory of one shard it holds.
+//! The in-memory state of one shard: its placement, log positions, uncommitted entries, waiting replies and watermarks.
+//! `logs.rs` explains the log positions.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::ops::RangeInclusive;
@@ -110,6 +111,10 @@ impl Uncommitted {
                 log.remove();
             }
         }
+        debug_assert!(
+            !self.entries.is_empty() || (self.logs.is_empty() && self.bytes == 0),
+            "the totals must be zero when no entry is uncommitted"
+        );
     }
 
     /// How many there are.

@@ -1,4 +1,4 @@
-//! What operators see of a replica.
+//! The status of a replica, as reported to operators.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

@@ -1,4 +1,5 @@
-//! One step at work: what it reads, what it wrote so far, what it will say.
+//! The working state of one step: the time, the view of the store, and the writes, effects and internal events produced
+//! so far.
 
 use std::cell::Cell;
 use std::collections::btree_map::Range;
@@ -194,6 +195,14 @@ impl<'a> Turn<'a> {
 
     /// Writes first, then what was said.
     pub(crate) fn finish(self, store_sequence: u64, effects: &mut Vec<Effect>) {
+        debug_assert!(
+            self.internal_events.is_empty(),
+            "internal events must be handled in the step that queued them"
+        );
+        debug_assert!(
+            self.moved.is_empty(),
+            "log positions must be stored in the step that changed them"
+        );
         if !self.written.is_empty() {
             let writes = self
                 .written

@@ -1,4 +1,5 @@
-//! Going through what is stored: single records, those of one name, a page of a shard, a run of a log.
+//! Helpers that read from the store: one record, all records with a key prefix, a page of a shard, or a run of log
+//! entries.
 
 use std::ops::{ControlFlow, RangeInclusive};
 

@@ -1,5 +1,7 @@
-//! What is known of all shards together. Whoever changes a shard brings it up to date, so that a node pays for the shards that are
-//! written, not for those that it has.
+//! Totals and digests across all shards.
+//!
+//! They are updated incrementally for the shards that change, so the cost depends on the number of shards that are
+//! written, not on the number that the node stores.
 
 use std::collections::BTreeSet;
 use std::ops::RangeBounds;

@@ -1,4 +1,4 @@
-//! How long messages take to a peer and back, as its echoes tell.
+//! Round-trip times to a peer, measured from the echoes of heartbeats.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Items: what stands for a row in a sketch, and which symbols it is in.
+//! Items: the hash that represents a row in a sketch, and the indexes of the symbols that include it.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Coded symbols: kept up to date, added up, taken from each other, and sent.
+//! Coded symbols: updating, adding, subtracting and encoding them.
 
 use std::ops::Range;
 

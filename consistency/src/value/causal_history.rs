@@ -1,8 +1,8 @@
-//! Which write of a register was made over which: what tells a write that followed another from one that never saw it.
+//! The causal history of a register write, which distinguishes an ordinary overwrite from a concurrent write.
 //!
-//! Clocks do not tell it: of two writes the later one may have seen the other, or not. So every write names what was
-//! there when it was made: the write that it replaced, and what that one had replaced. One clock value for each node is
-//! enough, because a node's writes follow each other.
+//! Timestamps cannot make this distinction, because the later of two writes may or may not have seen the earlier one.
+//! Each write therefore records the write that it replaced, and that write's own history. One timestamp per node is
+//! enough, because the writes of one node are ordered.
 
 use crate::clock::Hlc;
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};

@@ -1,13 +1,14 @@
-//! A state on its way to another cluster.
+//! Converts a state for another cluster, for example when a backup is restored there.
 //!
-//! Stamps, dots and totals are named by origins. Those are random and never used twice, so they hold in any cluster.
-//! What strong operations counted, added and removed is numbered along the row's chain of chosen values instead,
-//! and every cluster has a chain of its own, which begins anew. Joined as they are, totals of two chains would hide
-//! each other, and a removal would hide adds to come.
+//! Stamps, dots and totals are identified by origins. Origins are random and never reused, so they are valid in any
+//! cluster. The increments, adds and removes of strong operations are instead numbered along the row's *chain*, its
+//! sequence of chosen values. Each cluster starts its own chain from the beginning. If two chains were merged directly,
+//! their totals would hide each other, and a remove from one chain would cancel future adds in the other.
 //!
-//! So they go under the name of an origin that stands for all chains of their cluster. When they come back home
-//! they get their own name again: no cluster ever holds that origin of its own. Chains only grow, so a state that
-//! is moved twice, or an older and a newer one, merge as they do at home.
+//! The conversion therefore assigns these parts to a synthetic origin that represents the chains of the source cluster.
+//! If the state returns to that cluster, the conversion is reversed, so no cluster ever stores its own synthetic
+//! origin. Chains only grow, so a state that is moved twice, or an older and a newer state, merge as they would in the
+//! source cluster.
 
 use crdts::VClock;
 

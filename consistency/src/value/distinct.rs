@@ -1,9 +1,11 @@
-//! How many different items were counted, estimated: a `HyperLogLog` (Flajolet et al., 2007).
+//! An estimate of the number of distinct items: a `HyperLogLog` (Flajolet et al., 2007).
 //!
-//! Each item's hash names one of [`PLACES`] places and a rank there, which is rarer the higher it is; a place keeps the
-//! highest. So an item counts once however often and wherever it is added, states merge by the maximum, and an add is a
-//! state of one place: a log entry of some bytes. The estimate is Ertl's (2017), which needs no corrections for few or
-//! many items; its standard error is 1.04 / sqrt([`PLACES`]), 1.6 %.
+//! An item's hash selects one of [`PLACES`] buckets, called *places*, and a rank. Higher ranks are rarer, and each
+//! place keeps its highest rank. An item therefore counts once, no matter how often or where it is added. States merge
+//! by taking the maximum in each place. An add is a state with one place, so its log entry is small.
+//!
+//! The estimator is Ertl's (2017), which needs no corrections for small or large counts. Its standard error is 1.04 /
+//! sqrt([`PLACES`]), or 1.6%.
 
 use std::collections::BTreeMap;
 

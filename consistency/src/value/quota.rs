@@ -1,9 +1,10 @@
-//! A counter that never goes below zero, though regions take from it without asking each other: the *bounded counter* of
-//! Balegas et al., "Extending Eventually Consistent Cloud Databases for Enforcing Numeric Invariants" (2015).
+//! A counter that never goes below zero, although regions decrement it without coordination. This is the *bounded
+//! counter* of Balegas et al., "Extending Eventually Consistent Cloud Databases for Enforcing Numeric Invariants"
+//! (2015).
 //!
-//! What a node adds it may take again by itself: that is its *share*. Nodes give parts of their shares to each other. All
-//! shares together are what is left, so what one takes nobody else can. As in a counter, each origin keeps absolute totals
-//! of its own that nobody else writes, and states merge by the maximum.
+//! The amount that a node adds becomes its *share*, which it can spend without contacting other nodes. A node can also
+//! transfer part of its share to another node. The shares add up to the quota's value, so no two nodes can spend the
+//! same unit. As in a counter, each origin has totals that only it writes, and states merge by taking the maximum.
 
 use std::collections::BTreeSet;
 

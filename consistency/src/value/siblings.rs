@@ -1,12 +1,15 @@
-//! What a `multi` row holds: every value that no later write has replaced.
+//! The state of a `multi` row, a multi-value register: every value that no later write has replaced.
 //!
-//! A write replaces what its writer had read and nothing else. So writes that did not know of each other stand side by side as
-//! *siblings*, until somebody who has read them writes what they come to.
+//! A write replaces only the values that its client had read. Concurrent writes therefore remain as *siblings*, until a
+//! client reads them and writes a value that resolves them.
 //!
-//! Each value has a name: who wrote it, and a number that rises along the row's writes of that writer. Of a log entry it is its
-//! dot; what strong operations write is numbered by the strong version that it made, which only one write of a chain has. A row is
-//! complete per writer: who holds a value has applied everything the same writer wrote to the row before. So the highest number
-//! of each writer says exactly what a reader has seen ([`Seen`]), and the row need not remember what was replaced one by one.
+//! Each value has an ID: its writer, and a number that increases with that writer's writes to the row. For a log entry,
+//! the ID is the entry's dot. For a strong write, the number is the strong version that the write created, which is
+//! unique among the row's chosen values.
+//!
+//! A replica that has a value has also applied all earlier writes to the row by the same writer. The highest number per
+//! writer therefore describes exactly what a reader has seen ([`Seen`]), and the row does not need a list of replaced
+//! values.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,11 @@
-//! Integration tests of the core: laws, scripts and generated scenarios. They share one executable, because each executable
-//! is linked separately. Add a new file to the list below.
+//! Integration tests of the core. They run real replicas with in-memory disks in virtual time, or check algebraic laws
+//! on generated values.
+//!
+//! Start with `support/mod.rs`, the test cluster. `scripts.rs` runs the scenario scripts on it, and `matrix.rs` checks
+//! the guarantees of each consistency level. `story/mod.rs` supports tests with generated faults. `laws.rs`,
+//! `siblings.rs` and `sketch.rs` test data structures. Each other module tests one property, which its header states.
+//!
+//! The tests share one executable, because each executable is linked separately. Add a new file to the list below.
 
 #![allow(
     clippy::unwrap_used,

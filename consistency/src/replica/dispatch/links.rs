@@ -1,4 +1,5 @@
-//! What the wings do when a peer is heard, when a link to it stands or breaks, and when heartbeats are due.
+//! Peer events that concern several subsystems: checking the sender of a message, connecting, disconnecting, and
+//! sending and receiving heartbeats.
 
 use std::time::Duration;
 

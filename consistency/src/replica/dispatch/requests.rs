@@ -1,4 +1,5 @@
-//! The way of a request: it is refused, waits, goes to another node, or reaches the wing of its level.
+//! Routes a client request: rejects it, delays it, forwards it to another node, or passes it to the subsystem for its
+//! consistency level.
 
 use crate::effect::Note;
 use crate::key::OpId;

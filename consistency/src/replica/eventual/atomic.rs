@@ -1,9 +1,8 @@
-//! Atomic writes: several rows of one partition key, all changed or none.
+//! Atomic writes: changes to several rows of one partition key that take effect together or not at all.
 //!
-//! They are one entry of the own log. An entry is applied in one step, which is one batch of the store, wherever it
-//! comes to; so nobody is shown a part of it, and what has gone out in full or not at all needs no protocol of its own.
-//! Rows of one partition key lie in one shard, and so in one log. Strong operations are about one row each, so there is
-//! nothing like it at level strong.
+//! The rows of a partition key are in one shard, so all changes fit in one log entry. Every replica applies an entry in
+//! one step, and stores the step as one batch. Readers therefore never see a partial write, and no commit protocol is
+//! needed. The `strong` level has no equivalent, because a strong operation covers one row.
 
 use std::collections::BTreeSet;
 

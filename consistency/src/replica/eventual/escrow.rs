@@ -1,10 +1,13 @@
-//! Quotas: how much of one a node takes by itself, and where more comes from.
+//! Spends quotas, and moves shares to the node that needs them. `value/quota.rs` defines quotas and shares.
 //!
-//! A write that takes more than this node's share waits while others are asked for theirs, the nearest first, until it is
-//! enough. Who is asked gives that, and of the rest so much that both have the same, so that the next write need not ask. A gift is an entry like any
-//! other: once it is applied here the write goes on. One round trip between regions, as a rule, and none where the share
-//! does. What nodes hold that do not answer is not to be had: nobody can tell how much of it they take meanwhile.
-//! `spreading` limits how much that can be.
+//! A write that fits in the node's own share needs no other node. A larger write waits while the node requests the
+//! missing amount from other replicas, nearest first. Each of them transfers the requested amount, plus enough of its
+//! remainder to leave both nodes with equal shares, so that the next write does not have to wait. The transfer is an
+//! ordinary log entry, and the write resumes when that entry is applied here. This usually takes one round trip between
+//! regions.
+//!
+//! The shares of unreachable nodes are unavailable, because those nodes may be spending them. `spreading.rs` limits how
+//! large those shares can be.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -294,6 +297,10 @@ impl Replica {
             false => amount.min(share),
         };
         let gift = asked + share.saturating_sub(asked).saturating_sub(theirs) / 2;
+        debug_assert!(
+            gift <= share || self.rules.has_mutant(),
+            "a node must transfer only its own share"
+        );
         if gift > 0 {
             self.give_shares(turn, row, &quota, &[(from, gift)]);
         }

@@ -1,4 +1,4 @@
-//! Levels eventual and session: reads from the local rows, writes to the own log.
+//! Serves eventual and session requests: reads return the local rows, and writes are appended to the node's own log.
 
 use std::ops::ControlFlow;
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! Rows of a backup, merged in as ordinary entries of the own log.
+//! Restores rows from a backup by appending them to the node's own log as ordinary entries.
 //!
-//! A row's state is a join, so what a backup holds of it can be merged into whatever is there, and again. It keeps its
-//! stamps and dots; what was done strongly in another cluster gets a name of its own here (`value/chains.rs`). What its
-//! writers had seen is not taken along: the rows of a backup are not of one moment.
+//! Merging is idempotent, so a row can be restored over any existing state, and more than once. The row normally keeps
+//! its stamps and dots. The results of another cluster's strong operations are renamed (`value/chains.rs`). The causal
+//! dependencies of the original writes are not restored, because a backup is not a snapshot of one moment.
 
 use crate::clock::Hlc;
 use crate::key::{ClusterId, Row, ShardId};

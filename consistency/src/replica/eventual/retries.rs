@@ -1,4 +1,4 @@
-//! Requests at levels eventual and session that were taken, to answer who repeats them.
+//! Remembers recent eventual and session writes by request ID, so that a retry is answered without being applied again.
 
 use std::collections::BTreeMap;
 
@@ -63,6 +63,10 @@ impl<K: Ord + Clone, V> BoundedMap<K, V> {
         if let Some((put, _)) = self.known.insert(key, (self.puts, value)) {
             self.order.remove(&put);
         }
+        debug_assert!(
+            self.known.len() == self.order.len(),
+            "every key must have exactly one place in the eviction order"
+        );
         let first = (self.known.len() > self.max).then(|| self.order.pop_first())?;
         self.known.remove(&first?.1).map(|(_, value)| value)
     }

@@ -1,7 +1,7 @@
-//! Writes to rows that keep concurrent values, at levels eventual and session.
+//! Eventual and session writes to multi-value registers (`value/siblings.rs`).
 //!
-//! A client that read nothing replaces nothing: its value becomes a sibling of what is there. One that names what it has read
-//! replaces that, here and wherever the entry comes.
+//! A plain put replaces nothing: its value becomes a sibling of the existing values. A write that names the values that
+//! its client has read replaces exactly those values, on every replica that applies the entry.
 
 use bytes::Bytes;
 

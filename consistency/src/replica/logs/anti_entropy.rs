@@ -1,12 +1,17 @@
-//! Anti-entropy: version vectors over contiguous origin logs (as in scuttlebutt, van
-//! Renesse et al. 2008), so that finding and shipping what is missing costs what is
-//! missing. An idle pair exchanges one digest a second.
+//! Anti-entropy: finds and fetches the log entries that pushes did not deliver.
 //!
-//! A heartbeat carries a digest of the sender's vectors. Where it differs from our
-//! own, we send one digest per group of shards, get the vectors of the groups that
-//! differ, and pull what we lack. Anybody who holds entries may serve them: a replica
-//! cut off from an origin learns its entries, and up to when they are complete, from a
-//! third one.
+//! Logs have no gaps, so a version vector describes exactly which entries a replica has (as in Scuttlebutt, van Renesse
+//! et al. 2008). The cost therefore depends on the number of missing entries. An idle pair of nodes exchanges one
+//! digest per second.
+//!
+//! 1. Each heartbeat contains a digest of the sender's version vectors for the shards that both nodes store.
+//! 2. If the digest differs from its own, the receiver sends `ExchangeRequest` with one digest per group of shards.
+//! 3. The peer returns the vectors of the groups that differ, in `ExchangeReply`.
+//! 4. The receiver sends `Pull` for each shard in which it is behind, and gets `Entries`.
+//!
+//! Any replica that has an entry can serve it. `Entries` also contains *statements*: the closed timestamp of each
+//! writer, with the log positions that it depends on. A replica that is cut off from a writer can therefore get both
+//! the writer's entries and its closed timestamp from a third replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

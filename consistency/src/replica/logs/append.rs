@@ -1,9 +1,9 @@
-//! Origin logs: appending to the own one, and committing it in the region.
+//! Appends entries to the node's own logs, and commits them in the region. This file also receives pushed entries and
+//! acknowledgements.
 //!
-//! An own entry is durable here with the step's batch. With one replica in the
-//! region that commits it; with more, it is committed once a majority of the region's
-//! replicas hold it durably, and only then is it applied, acknowledged to the
-//! client and shipped to other regions.
+//! A new entry becomes durable with the batch of its step. If the region has one replica of the shard, that commits the
+//! entry. Otherwise, the node pushes the entry to the region's other replicas, and commits it when a majority has
+//! stored it durably. Only then does the node apply the entry, reply to the client and ship the entry to other regions.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -153,6 +153,10 @@ impl Replica {
         }
         let pushed = held.pushed.entry((origin, node)).or_default();
         pushed.upto = upto + entries.len() as Seq;
+        debug_assert!(
+            pushed.upto <= logged,
+            "a node must push only entries that it has logged"
+        );
         if !under_way {
             pushed.waits_since = turn.now.monotonic;
         }
@@ -322,6 +326,10 @@ impl Replica {
             ready.extend(done.into_iter().map(|w| (w, regions.clone())));
         }
         for (mut waiting, regions) in ready {
+            debug_assert!(
+                regions.len() > usize::from(waiting.ack_regions),
+                "a write must be durable in the requested regions before its reply"
+            );
             // A strong reply names the quorum that chose it; other writes, where they are durable.
             if let Ok(reply) = &mut waiting.result
                 && reply.level != Level::Strong

@@ -1,5 +1,7 @@
-//! Logging the entries of others, and applying everybody's. The eventual view changes here, and where a transfer brings what dropped
-//! entries did (`membership/transfer/rows`).
+//! Stores the entries that peers send, and applies committed entries from all logs to the rows.
+//!
+//! The resulting rows are the *eventual view*, which eventual and session reads return. If the entries have been
+//! truncated, a shard transfer delivers their effects instead (`membership/transfer/rows.rs`).
 
 use std::collections::BTreeMap;
 
@@ -64,6 +66,10 @@ impl Replica {
                 turn.note(Note::ClockRefused);
                 break;
             }
+            debug_assert!(
+                seq - 1 <= logged.max(applied) || self.rules.has_mutant(),
+                "a log must not have gaps"
+            );
             if seq > logged {
                 bytes += record.len() as u64;
             }
@@ -147,6 +153,10 @@ impl Replica {
         let held = self.shards.get_mut(&shard);
         if let (Some((seq, hlc)), Some(held)) = (last, held) {
             let log = held.logs.entry(origin).or_default();
+            debug_assert!(
+                seq > log.applied || self.rules.has_mutant(),
+                "the applied position of a log must only advance"
+            );
             log.applied = seq;
             log.hlc = hlc;
             turn.move_log(shard, origin);

@@ -1,17 +1,23 @@
-//! History: entries that no replica needs any more stay for a while, for those who read [changes](crate::changes).
+//! The change history: truncated entries that stay in the store for [change streams](crate::changes).
 //!
-//! A keyspace's history is a row of *segments*. One is closed when it has its part of the time or of the bytes that history may have;
-//! each log then notes how far it had come. The oldest segment goes as a whole, so no entry is read to find out what may go. Where
-//! there are too many bytes, the keyspace that has most gives way: a bulk load costs the others nothing.
+//! The history is limited by age and by size. To enforce the limits without reading entries, each keyspace's history is
+//! divided into *segments*. Truncation adds entries to the open segment. That segment is closed when it has used its
+//! fraction of the age or size limit, and each log then records its position in a *mark*. The oldest segment is
+//! discarded as a whole. If the history is too large, the largest keyspace loses a segment, so a bulk load does not
+//! shorten the history of smaller keyspaces.
 //!
-//! Where a log's history *begins* is stored. Behind that place every applied entry is in the store. At or before it the store may show
-//! anything, void entries too.
+//! For example, with a limit of 16 hours and 16 segments, a segment is closed every hour. Suppose that a log has the
+//! marks (09:00, entry 120) and (10:00, entry 300). At 01:00 on the next day, the first segment expires. The log's
+//! history now begins after entry 120, and the store may delete the entries up to there.
 //!
-//! | file | what |
+//! The *beginning* of each log's history is stored. Every applied entry after that position is in the store. At or
+//! before it, the store may return anything, including void entries, so readers must not look there.
+//!
+//! | File | Contents |
 //! | --- | --- |
-//! | `backfill` | older entries from another replica, for a shard that moves to this node |
-//! | `horizon` | the time before which a store that began empty has no history |
-//! | `reach` | how far back the history is complete |
+//! | `reach.rs` | How far back the history is complete |
+//! | `horizon.rs` | The time before which a store that began empty has no history |
+//! | `backfill.rs` | Copying older entries from another replica when a shard moves to this node |
 
 mod backfill;
 mod horizon;
@@ -214,6 +220,10 @@ impl Replica {
             upto = upto.min(kept.map_or(0, |it| it.begin.0));
         }
         if upto > told {
+            debug_assert!(
+                log.is_some_and(|it| upto <= it.applied) || self.rules.has_mutant(),
+                "the store must keep entries that are not applied"
+            );
             turn.say(Effect::Dispensable {
                 shard,
                 origin,
@@ -326,6 +336,10 @@ impl Replica {
         };
         let behind_last = segments.closed.back().map(|it| Hlc(it.0.0 + 1));
         let closed = Hlc::from_ms(turn.now.wall_ms).max(behind_last.unwrap_or_default());
+        debug_assert!(
+            segments.open_bytes == segments.open.values().sum::<u64>(),
+            "the size of the open segment must be the sum over its logs"
+        );
         let bytes = std::mem::take(&mut segments.open_bytes);
         segments.closed.push_back((closed, bytes));
         for ((shard, origin), bytes) in std::mem::take(&mut segments.open) {
@@ -354,6 +368,10 @@ impl Replica {
             for (origin, kept) in &mut logs.0 {
                 if kept.marks.first().is_some_and(|it| it.closed <= closed) {
                     shortened.push((*shard, *origin, kept.begin.0));
+                    debug_assert!(
+                        kept.begin.0 <= kept.marks[0].end.0 || self.rules.has_mutant(),
+                        "discarding a segment must not move the start of the history back"
+                    );
                     kept.begin = kept.marks.remove(0).end;
                     history.unstored.insert(*shard);
                 }

@@ -1,5 +1,8 @@
-//! Under which origin this node writes. No place of a log is ever used twice, so it takes a fresh one when it is not sure where its
-//! log ends; else the log goes on over restarts.
+//! Chooses the origin under which this node appends entries.
+//!
+//! A node normally continues its logs after a restart. If its store may have lost the end of a log, however, continuing
+//! could give two different entries the same number. A node that must write while it is not sure where its logs end
+//! therefore takes a new origin, which starts new logs.
 
 use std::collections::BTreeSet;
 
@@ -79,6 +82,10 @@ impl Replica {
 
     /// Writes down the own origins.
     fn store_origins(&self, turn: &mut Turn<'_>) {
+        debug_assert!(
+            self.logs.origins.lost <= self.logs.origins.all.len(),
+            "origins that ended with a loss must stay in the list"
+        );
         turn.store(Family::Meta, layout::ORIGINS.into(), &self.logs.origins);
     }
 

@@ -1,11 +1,12 @@
-//! What carries data crosses a border once: one replica of a region gets it for all of them, and hands it on.
+//! Sends log entries and proposed values to another region once, instead of once per replica.
 //!
-//! Entries and proposed values are sent to each replica of another region. Links between regions are slow and paid for by
-//! the byte; those within one are neither. So one of the replicas, the *relay*, gets the message and the names of
-//! the others. It hands them the message as it came, in the first sender's name, at once: nothing of the relay's own
-//! store is claimed by that, and whoever gets it answers the first sender. A relay keeps nothing in mind and is safe to lose: a
-//! lost message is one like any other. Questions are small and go to everybody directly, as does whatever is said again and
-//! whatever somebody waits for in other regions.
+//! Links between regions are slow and billed by the byte, and links within a region are not. The sender therefore picks
+//! one replica in the region, the *relay*, and sends it the message with a list of the other receivers. The relay
+//! immediately forwards the message under the original sender's name, and each receiver replies to the original sender.
+//! The forwarded message claims nothing about the relay's own store.
+//!
+//! A relay keeps no state, so its failure is equivalent to a lost message. Small requests, retransmissions and entries
+//! for which a client awaits other regions go directly to every receiver.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
-//! Committed own entries on their way to other regions. `relay.rs` has them cross each border once.
+//! Pushes the node's committed entries to other regions, and notifies its own region of the commit.
+//!
+//! No timer repeats a push: a receiver that misses one pulls the entries (`anti_entropy.rs`). Unless a client is waiting
+//! for other regions, each region receives one copy (`relay.rs`).
 
 use bytes::Bytes;
 
@@ -48,6 +51,7 @@ impl Replica {
         first: Seq,
         entries: Vec<(Hlc, Bytes)>,
     ) {
+        debug_assert!(!entries.is_empty(), "a push must contain an entry");
         let roster = self.newest_accepted(shard);
         let Some(held) = self.shards.get(&shard) else {
             return;

@@ -1,8 +1,15 @@
-//! Under which ballot a writer's entries are taken by the other replicas of its region, and confirmed.
+//! Terms: the ballots under which the replicas of a region store and acknowledge a writer's uncommitted entries.
 //!
-//! A writer appends in a *term*: a ballot of its own that a majority has accepted (`membership/seal.rs`). Places behind the ends of one
-//! term are used again in the next, so a replica that has missed a term may hold *void* entries there. It drops what it has not applied
-//! when it hears of the term, and words about places that are not committed name the term that they mean.
+//! A writer appends in a *term*, which is one of its own ballots that a majority of its region has accepted
+//! (`membership/seal.rs`). The next term reuses the positions beyond the end of the previous term. A replica that
+//! missed the change may still have *void* entries at those positions. Two rules keep it from applying or acknowledging
+//! them:
+//!
+//! - When a replica learns of a newer term, it removes the writer's entries that it has not applied.
+//! - `Acknowledge` and `Committed` messages name their term. Within a region, the receiver ignores them if it knows a
+//!   different term.
+//!
+//! In stored format 1, rosters take the place of seals (`membership/format1/rosters.rs`).
 
 use crate::key::{NodeId, ShardId};
 use crate::layout;
@@ -354,6 +361,10 @@ impl Replica {
         let behind = end.max(log.applied) + 1..=log.logged;
         log.bytes -= log.bytes_of(log.logged - end.max(log.applied));
         log.logged = end.max(log.applied);
+        debug_assert!(
+            *behind.start() > log.applied,
+            "a seal must not remove applied entries"
+        );
         for seq in behind {
             turn.delete(Family::Log, layout::entry(shard, origin, seq));
         }

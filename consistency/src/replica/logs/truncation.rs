@@ -1,9 +1,13 @@
-//! What logs need not hold any more.
+//! Log truncation: drops the entries that replication no longer needs.
 //!
-//! An entry is there to reach the other replicas. It is dropped when all of them hold it; or, so that one that is away
-//! fills nobody's disk, when logs have grown too large or it has grown too old. Who lacks it then gets the shard's rows
-//! (`membership/transfer/rows`). What no other replica has of the own logs is never dropped: if that alone is too large, the node takes
-//! no more eventual writes.
+//! An entry is dropped when all replicas have it. So that an unreachable replica cannot fill the disks of the others,
+//! an entry is also dropped when the logs exceed a size or age limit of [`Retention`]. A replica that lacks a dropped
+//! entry receives the shard's rows instead (`membership/transfer/rows.rs`).
+//!
+//! These limits never drop a node's own entries if no other replica has them. If those entries alone reach the size
+//! limit, the node rejects further eventual and session writes.
+//!
+//! A dropped entry stays in the store while it is part of the change history (`history.rs`).
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -200,6 +204,10 @@ impl Replica {
     ) {
         let held = self.shards.get_mut(&shard);
         if let Some(log) = held.and_then(|held| held.logs.get_mut(&origin)) {
+            debug_assert!(
+                upto <= log.applied || self.rules.has_mutant(),
+                "truncation must drop only applied entries"
+            );
             let bytes = log.bytes_of(upto.saturating_sub(log.dropped));
             let before = std::mem::replace(&mut log.dropped, upto);
             log.bytes -= bytes;

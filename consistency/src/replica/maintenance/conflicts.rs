@@ -1,14 +1,16 @@
-//! The conflict log: register values that lost to writes that had not seen them (`conflict.rs`).
+//! The conflict log: register values that lost to a concurrent write. [`crate::conflict`] defines a conflict.
 //!
-//! Every node keeps what meets on it, in the batch that writes the row: no node asks another one, and nothing is done where
-//! writes follow each other. The node that took the losing write finds it in any case, when the winner arrives there; as a
-//! rule the others do, too. So the conflict logs of several nodes name one conflict several times, under one id.
+//! Each node records the conflicts that it observes, in the same batch as the row. This needs no messages, and writes
+//! that follow each other record nothing. The node that accepted the losing write always detects the conflict when the
+//! winning write arrives, and the other replicas usually detect it too. Several nodes can therefore report the same
+//! conflict, under the same ID.
 //!
-//! Of a node that was cut off and wrote a row over and over, only what it wrote last lost to the others: what went before
-//! was replaced by its own next write. Here those come one by one. So each takes the place of the one before.
+//! Suppose that a partitioned node writes a row many times. Only its last write loses to the other regions, because the
+//! node itself replaced the earlier ones. The other replicas receive these writes one at a time, however, so each new
+//! conflict replaces the previous conflict for the same row and losing node.
 //!
-//! The conflict log is a list of which the oldest go: when it has grown too large, or they too old. The conflicts of a keyspace
-//! also go when the keyspace leaves the region, because they contain its values.
+//! The oldest conflicts are removed when the log exceeds its size or age limit. A keyspace's conflicts are also removed
+//! when the keyspace leaves the region, because they contain its values.
 
 use std::collections::{BTreeMap, BTreeSet};
 

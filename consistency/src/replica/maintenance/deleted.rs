@@ -1,5 +1,7 @@
-//! Which rows were deleted long enough ago to be forgotten (`tombstones`). Shards are looked at when something in them is due, and in
-//! small steps: somebody who reads meanwhile waits for one.
+//! Finds the rows that were deleted long enough ago for tombstone collection (`tombstones.rs`).
+//!
+//! A shard is scanned only when one of its rows is due. The scan runs in small steps, so a concurrent read waits for at
+//! most one of them.
 
 use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};

@@ -1,12 +1,23 @@
-//! Rows that differ though neither replica lacks an entry: one was lost or damaged on a disk, or an old state came back.
+//! Repair: finds and fixes rows that differ between replicas although no log entry is missing.
 //!
-//! Logs tell nothing of it, so rows themselves are compared, some shards at a time and peer by peer, once in a while or when
-//! somebody asks. The one who leads asks the other for a sketch of its rows ([`crate::sketch`]), makes its own of the same
-//! shards meanwhile, and finds from both which rows differ. It asks for those that it lacks and sends those that the other
-//! lacks; both join what they get. Reading all rows is also what finds damaged ones (`damaged`).
+//! This happens when a disk loses or damages a row, or returns an old version of it. The logs do not reveal such
+//! faults, so replicas compare the rows themselves, periodically or at an operator's request. A *comparison* covers a
+//! few shards and two replicas, the *leader* and the *follower*:
 //!
-//! A row that is written just then may differ for that reason alone. It is exchanged like the others, which does no harm:
-//! rows are joins.
+//! 1. The leader requests a [sketch](crate::sketch) of the follower's rows, and builds its own sketch of the same
+//!    shards.
+//! 2. The leader decodes the difference between the sketches, which identifies the rows that differ.
+//! 3. The leader requests the rows that it lacks, and sends the rows that the follower lacks.
+//! 4. Both replicas merge the rows that they receive.
+//!
+//! A row may differ only because it is being written. Exchanging it is harmless, because rows are merged instead of
+//! overwritten. Building a sketch reads every row, so it also finds damaged records.
+//!
+//! | File | Contents |
+//! | --- | --- |
+//! | `pass.rs` | The incremental scan of the rows |
+//! | `damaged.rs` | Rebuilding rows whose records cannot be read |
+//! | `progress.rs` | Progress reports for operators |
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -1,26 +1,31 @@
-//! Deletes are forgotten, and stay deleted.
+//! Tombstone collection: removes the markers of deleted rows without allowing the rows to return.
 //!
-//! A deleted row stays as a *tombstone*: older writes that come late lose to it. It may go when none can come any more, which no
-//! age and no clock can tell. So one replica leads a collection of what it finds deleted, in three steps. Each
-//! takes the word of every replica of the shard; while one is away, nothing is forgotten.
+//! A deleted row remains as a *tombstone*, which wins over older writes that arrive late. The tombstone can be removed
+//! when no such write can arrive, and neither its age nor a clock can prove that. One replica therefore leads a
+//! *collection* of the tombstones that it has found. Each of the three phases needs an answer from every replica of the
+//! shard, so an unreachable replica blocks collection.
 //!
-//! 1. *Agree*: everybody has just this tombstone. Whoever writes the row from now on does it on top of it. All say how far
-//!    they know every log.
-//! 2. *Retire*: once a replica has applied all that, no older write can reach it. It drops the row's slot, behind a watermark
-//!    ([`Watermark`]) that keeps every older ballot out, and keeps the row as retired: its own clients still write on
-//!    top of it, but whatever comes wins over it. For soon somebody will write without having known it.
-//! 3. *Forget*: everybody has retired it, so nobody needs it.
+//! 1. *Agree*: each replica confirms that it has exactly this tombstone, so its later writes to the row will be ordered
+//!    after the delete. It also reports how far it knows each log.
+//! 2. *Retire*: once a replica has applied the logs up to the reported positions, no older write can reach it. It drops
+//!    the row's acceptor state (its *slot*), and raises a [`Watermark`] that rejects all older ballots. It marks the
+//!    row as retired. Local writes are still ordered after the tombstone, but any incoming write wins over it, because
+//!    other replicas will soon write without knowing of the tombstone.
+//! 3. *Forget*: all replicas have retired the row, so each of them removes it.
 //!
-//! A row that anybody writes strongly meanwhile is left out. Any step may be repeated, and any collection may end in the middle:
-//! what is retired or forgotten at some replicas is found again by another one. Two may lead at once, and a replica retires rows
-//! in the order in which their collections began.
+//! A row that receives a strong write during the collection is skipped. Any phase can be repeated, and a collection can
+//! stop at any point: a later collection finds the rows that only some replicas have retired or removed. Two replicas
+//! can lead at the same time. A replica retires rows in the order in which their collections began.
 //!
-//! What was forgotten comes back in no other way either. Log entries up to what all had applied are dropped, so that nobody who lost
-//! data applies them alone; and rows that come from another replica (`membership/transfer/rows`) say up to which clock value it has
-//! retired rows: what is older there and missing was deleted.
+//! Two more rules keep a removed row from returning:
 //!
-//! The rules about slots are those of "GC of tombstones" in the `CASPaxos` paper (Rystsov 2018), with one watermark instead of a number for
-//! each proposer.
+//! - The log entries that all replicas had applied are truncated, so a node that lost its data cannot replay an old
+//!   write without the delete.
+//! - Rows copied from another replica (`membership/transfer/rows.rs`) come with the timestamp up to which that replica
+//!   has retired rows. An older row that is missing from the copy was deleted.
+//!
+//! The rules for slots follow "GC of tombstones" in the `CASPaxos` paper (Rystsov 2018), with one watermark instead of
+//! a number for each proposer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,6 +1,8 @@
-//! One key, written strongly from every region again and again: nobody starves, and half of all writes take no more than
-//! three round trips to the writer's nearest quorum. And keys that one region writes: one round trip, whatever
-//! the number of regions and nodes. Time is virtual, so this is exact.
+//! The latency of strong writes, measured exactly in virtual time.
+//!
+//! When every region repeatedly writes the same key, no writer starves, and half of all writes take at most three round
+//! trips to the writer's nearest quorum. When only one region writes a key, a write takes one round trip, regardless of
+//! the number of regions and nodes.
 
 use std::time::Duration;
 

@@ -1,5 +1,7 @@
-//! What it costs to find rows that differ and to make them equal: rows are written to and lost on disks directly, of which no
-//! replica is told. Bytes are those of what the replicas say about it, without the rows themselves.
+//! The cost of finding and repairing rows that differ.
+//!
+//! The tests add and remove rows directly on the disks, without notifying the replicas. The byte counts cover the
+//! repair messages, excluding the rows themselves.
 
 use std::ops::Range;
 use std::time::Duration;

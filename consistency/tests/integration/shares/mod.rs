@@ -1,5 +1,4 @@
-//! Quotas under faults: whoever takes from one, wherever and whatever is cut off or crashes meanwhile, together they never take more
-//! than was added.
+//! Quotas under faults: despite network partitions and crashes, all clients together never take more than was added.
 
 use std::time::Duration;
 

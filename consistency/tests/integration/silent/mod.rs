@@ -1,5 +1,7 @@
-//! A strong read while its nearest region says nothing: all voters are asked at once, so it takes as long as the next
-//! nearest majority, and waits for no hedge. Nobody is told of the silence. Time is virtual, so this is exact.
+//! The latency of a strong read when the nearest region stops responding without notice.
+//!
+//! The read queries all voters at once, so it takes one round trip to the next nearest majority and does not wait for a
+//! timeout. Time is virtual, so the measurement is exact.
 
 use std::time::Duration;
 

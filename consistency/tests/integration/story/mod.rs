@@ -1,4 +1,4 @@
-//! Requests and faults in whatever order a test makes up.
+//! Support for generated tests. A *story* is a sequence of requests and faults in an order that the test generates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

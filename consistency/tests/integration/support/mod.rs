@@ -1,9 +1,19 @@
-//! A little cluster of real replicas under a script.
+//! A small cluster of real replicas that tests control with text commands.
 //!
-//! Three regions a, b and c, with 90, 150 and 220 ms between a-b, a-c and b-c, virtual
-//! time, disks in memory, and messages that can be held back, dropped and delivered by
-//! name. [`Play`] runs one command line and says what came of it; the commands are
-//! listed there.
+//! By default, it has three regions, a, b and c. The round-trip times are 90 ms for a-b, 150 ms for a-c and 220 ms for
+//! b-c. Time is virtual and disks are in memory. A test can hold back, drop and deliver messages by kind. [`Play`] runs
+//! one command and returns its output as text.
+//!
+//! | File | Contents |
+//! | --- | --- |
+//! | `play.rs` | The list of commands, and their implementation |
+//! | `configure.rs` | Commands that change the configuration |
+//! | `readers.rs` | The `changes` command |
+//! | `cluster.rs` | The nodes, and the loop that advances time |
+//! | `post.rs` | The network |
+//! | `disk.rs` | The in-memory disk |
+//! | `words.rs` | Parsing of commands |
+//! | `render.rs` | Formatting of replies and rows |
 
 pub(crate) mod cluster;
 mod configure;

@@ -1,5 +1,5 @@
-//! Siblings under faults: an acknowledged value stays until a write replaces it whose client had read it, whatever the levels, and
-//! whatever is cut off or crashes meanwhile.
+//! Siblings under faults: an acknowledged value remains until a client that has read it replaces it. This holds at
+//! every consistency level, despite network partitions and crashes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

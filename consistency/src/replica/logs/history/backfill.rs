@@ -153,6 +153,10 @@ impl History {
         let bytes = run.bytes() as u64;
         let kept = self.change(shard, run.origin);
         let end = kept.begin;
+        debug_assert!(
+            run.begin.0 + run.entries.len() as Seq == end.0,
+            "copied entries must end where the history begins"
+        );
         kept.begin = (run.begin.0, run.begin.1.min(end.1));
         // Older entries must not expire later than newer entries.
         let next = kept.marks.first().map(|it| it.closed);

@@ -1,7 +1,8 @@
-//! Damaged rows are fetched from a peer, by name.
+//! Rebuilds damaged rows from a peer's copy.
 //!
-//! What was in one is not known, but what had been applied to it is: a peer's row contains what that one has applied, and the
-//! entries behind that are in the logs here. So the row is what it had been, whoever sends it.
+//! The contents of a damaged row are unknown, but the log positions that had been applied to it are known. The peer
+//! sends its row together with its own log positions, and this node reapplies the later entries from its local logs.
+//! The result includes every write that the row had, regardless of which peer answers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Going through the rows of some shards a few at a time, so that nothing else waits for long.
+//! Scans the rows of a comparison's shards in small batches, so that other work does not wait for long.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::ControlFlow;

@@ -1,4 +1,4 @@
-//! What operators see of comparisons.
+//! The progress and results of comparisons, as reported to operators.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
