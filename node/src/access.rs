@@ -1,14 +1,21 @@
-//! Who may do what.
+//! Access control: users, roles and grants.
 //!
-//! | file | what |
-//! | --- | --- |
-//! | `rules` | users, roles and tokens, as operators write them and as they are stored |
-//! | `grant` | what one grant covers |
-//! | `credentials` | what came with a connection and a request |
-//! | `asker` | who that is under the rules, and the one function that decides |
+//! The *access rules* are one versioned document. A *grant* allows a set of permissions (`Verb` in the code),
+//! optionally limited to a keyspace, key prefix, consistency level or region. A *role* is a named list of grants. For
+//! each request, the node resolves the caller's credentials to an `Asker`, and checks every `Need` of the request
+//! against the caller's grants. Grants only allow: a request that no grant covers is rejected.
 //!
-//! Here: the rules as this node applies them now. They are a strong register, of which every node keeps a copy in its data
-//! directory: no request waits for another node to be allowed, also not after a start in a region that is cut off.
+//! The cluster stores the rules in a strong register, and every node keeps a copy in its data directory. Authorization
+//! uses that copy, so it does not depend on other nodes, even after a restart in a region that is cut off. This file
+//! holds the copy. `service/security/rules.rs` keeps it current, and `service/request/gate.rs` enforces it. See
+//! `docs/operate/security.md` for the operator's view.
+//!
+//! # Reading order
+//!
+//! 1. `access/rules.rs`: users, roles and tokens, as operators write them and as nodes store them.
+//! 2. `access/grant.rs`: one grant and the requests that it covers.
+//! 3. `access/credentials.rs`: the certificate and token that a caller presents.
+//! 4. `access/asker.rs`: the caller's identity and the authorization decision.
 
 mod asker;
 mod credentials;

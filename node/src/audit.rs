@@ -1,8 +1,20 @@
-//! The audit log of a node with certificates: who did what, without keys and values.
+//! The audit log: a tamper-evident record of the actions of each user. A node writes it if it has certificates. It
+//! contains no keys or values.
 //!
-//! Requests are counted, and written now and then, so the log grows with users and not with load. What operators change has lines
-//! of its own, durable before it is done and before it is answered. Each line holds the hash of the one before (`line`), and
-//! neighbours write down each other's newest: so `verify` finds a log that was changed or cut short.
+//! Requests are counted and the counts are written periodically, so the log grows with the number of users and not with
+//! load. An operator's change has its own lines: one is durable before the change is made, and one before the change is
+//! acknowledged.
+//!
+//! Each line contains the hash of the previous line, and nodes record the newest hashes of each other's logs.
+//! Verification can therefore detect a log that was modified or truncated. `service/security/audited.rs` decides which
+//! events are logged.
+//!
+//! # Reading order
+//!
+//! 1. `audit/line.rs`: the format of a line and its hash.
+//! 2. `audit/files.rs`: the log's files and their rotation.
+//! 3. This file: the writer.
+//! 4. `audit/verify.rs`: verification.
 
 mod files;
 mod line;

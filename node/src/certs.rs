@@ -1,5 +1,8 @@
-//! This node's certificates: read at its start, looked at again and again, and used for each new connection. One that
-//! stands goes on with what it began with.
+//! The node's TLS certificates.
+//!
+//! The node reads its certificates at startup, and `certs/reload.rs` reloads them when their files change. Each new
+//! connection uses the current certificates. An established connection keeps the certificates with which it started.
+//! See `docs/operate/certificates.md`.
 
 mod reload;
 

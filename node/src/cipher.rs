@@ -1,7 +1,7 @@
-//! The one cipher and the one hash of everything that is encrypted or chained outside of TLS.
+//! The cipher and the hash function for all encryption and hash chains outside TLS.
 //!
-//! AES-256-GCM-SIV (RFC 8452): a nonce that is used twice tells that two messages are equal, and nothing else. So nonces may be
-//! counted from a short random beginning, or be made of a row's name.
+//! The cipher is AES-256-GCM-SIV (RFC 8452). Reusing a nonce reveals only whether two messages are equal. Nonces can
+//! therefore be counters with a short random prefix, or be derived from a row's name.
 
 use std::fmt::{self, Write as _};
 

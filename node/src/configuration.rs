@@ -1,8 +1,10 @@
-//! The cluster's configuration as a node goes by it. From the first `apply` on its topology stands in for the file, which then only tells
-//! where peers may be.
+//! Applies the cluster's configuration to a node.
 //!
-//! The core decides and stores it. From then on the data directory has a copy, since names are needed before the store is opened, and a store may be
-//! put aside:
+//! The *configuration* is the versioned metadata that all nodes agree on. After the first `hansa topology apply`, its
+//! topology replaces the node's topology file, which then only supplies possible addresses of peers.
+//!
+//! The core decides each version and saves it in the store. The data directory also holds a copy, because the node
+//! needs the topology before it opens the store, and because a store can be set aside:
 //!
 //! ```text
 //! DATA/configuration    xxh3-64 of the rest, LE | the configuration in the core's encoding

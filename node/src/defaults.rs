@@ -1,7 +1,9 @@
-//! The level of requests that name none: what the topology file says of their keyspace, until operators choose another one.
+//! Default consistency levels, which apply to requests that specify no level.
 //!
-//! What they chose is a field of the configuration, written here as JSON. Every node keeps the newest in its data directory: it counts
-//! from the first request after a start, also with a new store, and while nobody else answers.
+//! A keyspace's default comes from the topology file until an operator sets another level. The operator's choices are a
+//! field of the configuration, which this module encodes as JSON. Every node keeps the newest version in its data
+//! directory. The defaults therefore apply from the first request after startup, even if the store is new or no peer is
+//! reachable.
 
 use std::collections::BTreeMap;
 use std::fs;

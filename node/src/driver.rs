@@ -1,29 +1,74 @@
-//! The only caller of [`Replica::step`]: events in, effects carried out in order.
+//! The driver: runs the core, and executes its effects on the disk and the network.
 //!
-//! One thread owns the replica of all shards. It takes waiting events, steps each over the store with the
-//! writes that are not yet durable laid on top, and collects what the steps want. While one group is being
-//! made durable the next one grows, so a slow disk makes groups larger and not more numerous (group commit).
+//! The core ([`Replica`]) is a state machine without I/O that holds all shards of a node. One call of
+//! [`Replica::step`], a *step*, takes an event and returns effects: writes, messages and replies. The driver is the
+//! node's only caller of that function. Async tasks reach the driver through a [`DriverHandle`].
 //!
-//! What leaves when:
-//! * a reply that need not wait, of a step that read nothing pending: at once;
-//! * a message of a step that neither wrote nor read anything pending, when nothing is under way or when it claims
-//!   nothing that is (`claim`): at once;
-//! * everything else: in order, after its group's one atomic batch and one sync; votes also after the
-//!   small sequence file holds the group's store sequence. What the node says to itself takes the same way.
+//! # Group commit
 //!
-//! When the disk fails:
-//! * A batch refused for want of space, or any failed sync, ends the replica's *life*: the replica in memory is
-//!   ahead of the store, so it is thrown away, with everything that was stepped and is not durable. Whoever
-//!   waits for a write is refused: `applied NO` when nothing of it can have reached the store or a peer, else
-//!   `applied MAYBE`. Nothing more is written or sent; peers see the node fall silent.
-//! * Reads at level eventual go on, from what the store holds. They add nothing to a session's context, because
-//!   what they show may not survive.
-//! * A full disk is tried again every [`DISK_FULL_RETRY`](crate::limits::DISK_FULL_RETRY). When there is space a new replica is opened from
-//!   the store under a fresh start number, as after a restart.
-//! * A read that fails ends the life too, with nothing of its step carried out: the core can not tell it from
-//!   damage, which would cost the vote. When the system was only short of files or memory it is tried again the
-//!   same way.
-//! * Any other failure lasts until the node is restarted: after a failed sync nobody can tell what the disk holds.
+//! A *group* collects the effects of consecutive steps. Its writes go to the store as one atomic batch with one sync.
+//! Three threads form a pipeline:
+//!
+//! - The *driver thread* steps the core and fills the open group.
+//! - The *commit thread* applies and syncs one group at a time.
+//! - The *release thread* sends the messages and replies of each durable group.
+//!
+//! The open group grows while the previous group is being synced, so a slow disk leads to larger groups instead of more
+//! syncs. A write that is not yet durable is *pending*. Each step reads the store with the pending writes laid over it,
+//! so the core always sees its own writes.
+//!
+//! # When replies and messages leave
+//!
+//! The core's memory is ahead of the disk. The driver must therefore hold back anything that a crash could make untrue:
+//!
+//! - A reply leaves immediately if the core marks it as not needing to wait, as for an eventual read, and its step read
+//!   no pending write.
+//! - Any other reply, and any message, may leave immediately only if its step wrote nothing and read no pending write.
+//!   The reply also requires that no group is in flight. The message requires that the state that it reports is durable
+//!   (`driver/claim.rs`). A message that the node only relays for another node is exempt from the condition on its
+//!   step.
+//! - Everything else leaves in order, after the sync of its group. Messages from the node to itself follow the same
+//!   rules.
+//! - A vote also waits until the sequence file holds its group's *store sequence*, a counter that increases as the node
+//!   writes. That file lets the next startup detect a store that lost its newest writes ([`crate::store::sequence`]).
+//!
+//! For example, on a single-node cluster, three eventual requests arrive while group 7 is being synced:
+//!
+//! 1. `put a = 1` adds its writes and its reply to group 8.
+//! 2. `get a` reads the pending write, so its reply also waits in group 8. An earlier reply could show a value that a
+//!    crash then loses.
+//! 3. `get b` reads only durable data and is answered immediately.
+//!
+//! When group 7 is durable, the commit thread syncs group 8, and the release thread then sends the first two replies.
+//!
+//! # Disk failures
+//!
+//! - A batch that is rejected for lack of space, or any failed sync, ends the replica's *life*. The replica in memory
+//!   is ahead of the store, so the driver discards it together with all pending writes. Waiting writes fail with
+//!   `applied NO` if no part of them can have reached the store or a peer, and with `applied MAYBE` otherwise. The node
+//!   writes and sends nothing more, so its peers see it fall silent.
+//! - Eventual reads continue from the store. They add nothing to a session token, because the values that they return
+//!   may not survive.
+//! - The driver probes a full disk every [`DISK_FULL_RETRY`](crate::limits::DISK_FULL_RETRY). When there is space, it
+//!   opens a new replica from the store under a new start number, as after a restart.
+//! - A failed read also ends the life, and no effect of its step is executed. The core cannot distinguish such a
+//!   failure from damaged data, which would cost the node its vote. If the system was only short of file descriptors or
+//!   memory, the driver retries as for a full disk.
+//! - Any other failure lasts until the node is restarted, because the disk's contents are unknown after a failed sync.
+//!
+//! # Reading order
+//!
+//! 1. This file: starting and stopping the driver, and its handle.
+//! 2. `driver/mailbox.rs`: the queues of events that wait for the driver thread.
+//! 3. `driver/caller.rs`: fair shares of capacity for each caller.
+//! 4. `driver/turns.rs`: the loop of the driver thread.
+//! 5. `driver/group.rs`: the contents of a group.
+//! 6. `driver/claim.rs`: the state that must be durable before each kind of message leaves.
+//! 7. `driver/pipeline.rs`: the commit and release threads.
+//! 8. `driver/failure.rs`: the errors for open requests after a disk failure.
+//! 9. `driver/tips.rs`: durable positions for change streams.
+//! 10. `driver/wanted.rs`: cancellation of long scans.
+//! 11. `driver/clock.rs`: the time that the core sees.
 
 mod caller;
 mod claim;

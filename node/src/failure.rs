@@ -1,7 +1,8 @@
-//! Refusals as clients see them. The only file that names gRPC codes.
+//! Errors as clients see them. This is the only file that maps errors to gRPC codes.
 //!
-//! Every refusal has a stable reason, says whether anything was applied, and what to do. A unary call says it
-//! in its status and `google.rpc` details; a Pipe says the same in an `Error` message.
+//! Every error has a stable reason, states whether the request may have been applied, and suggests a fix. A unary call
+//! returns this information in its status and `google.rpc` details. A Pipe returns it in an `Error` message. See
+//! `docs/reference/errors.md`.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,10 +1,11 @@
-//! Feeds: one reader for each keyspace whose changes somebody waits for, so that an entry is read and decoded once for all of them.
+//! Feeds: shared readers for change streams, so that each log entry is read and decoded once for all waiting calls.
 //!
-//! A feed reads from [tip](crate::driver::Tip) to tip and keeps the last pages, its *tail*. A call whose cursor is where one of those
-//! begins takes its changes from there: that is the same as if it had read at each tip itself. Any other call reads the store up to the
-//! feed's tip, and is in the tail from then on. A slow reader so costs nobody anything.
+//! A keyspace has a feed while calls wait for its changes. The feed reads from one [tip](crate::driver::Tip) to the
+//! next and caches the latest pages, its *tail*. A call whose cursor is at the start of a cached page takes its changes
+//! from the tail, with the same result as if it had read at each tip itself. Any other call reads the store up to the
+//! feed's tip and can use the tail from then on. A slow reader therefore does not delay other readers.
 //!
-//! Calls that want ends have a feed of their own, which keeps the rows that have one.
+//! Calls that request expiry events (*ends*) use a separate feed, which tracks the rows that have a time to live.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,13 +1,13 @@
-//! Formats: a number that says how records lie in a store and how nodes speak with each other.
+//! Stored formats: the version number of the on-disk records and the peer protocol.
 //!
-//! A build reads every format up to [`newest`]. Which one a node writes is decided with the others
-//! ([`crate::greeting`]), so that a cluster is upgraded node by node, and can go back.
+//! A build reads every format up to [`newest`]. Nodes negotiate the format that they write ([`crate::greeting`]), so a
+//! cluster can be upgraded one node at a time and can be rolled back.
 //!
-//! | format | what it brings |
+//! | Format | Changes |
 //! | --- | --- |
-//! | 1 | the first release |
-//! | 2 | seals in place of rosters, so that a log goes on over restarts; a [configuration](crate::configuration) |
-//! | 3 | counter resets; change history that moves with its shard; new consumer records; reuse of node numbers |
+//! | 1 | The first release |
+//! | 2 | Seals replace rosters, so that a log continues across restarts; the [configuration](crate::configuration) |
+//! | 3 | Counter resets; change history that moves with its shard; new consumer records; reuse of node numbers |
 
 /// The format of the first release, and the oldest there is.
 pub const FORMAT: u8 = 1;

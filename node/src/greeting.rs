@@ -1,15 +1,16 @@
-//! What nodes say to each other first: who they are, and which formats they write and read.
+//! The handshake between nodes, in which each node states its identity and the stored formats that it writes and reads.
 //!
-//! A node writes the newest format that every node of the topology reads, so that nodes of two versions understand each
-//! other while a cluster is upgraded. When the last one is upgraded all begin to write the next format, and an older version
-//! refuses that data by name. Who wants to be able to go back sets `format_max` before.
+//! A node writes the newest format that every node of the topology reads, so two versions can work together during an
+//! upgrade. When the last node is upgraded, all nodes start to write the next format, and an older version rejects that
+//! data with an error that names the format. To keep a rollback possible, set `format_max` before the upgrade.
 //!
-//! A node that starts writes records in the oldest format until it has heard all others. From format 3 on, the agreement is permanent,
-//! because rows and messages in that format may exist anywhere in the cluster:
+//! After startup, a node writes records in the oldest format until it has heard from all other nodes. From format 3 on,
+//! the agreement is permanent, because rows and messages in that format may exist anywhere in the cluster:
 //!
 //! - The core stores the agreed format in a record of that format, so an older version cannot open the store.
 //! - A node keeps writing the agreed format after a restart, while other nodes join, and despite a lower `format_max`.
-//! - Its handshake names that format, so an older version cannot connect, and a node with an empty disk adopts the format at once.
+//! - Its handshake names that format, so an older version cannot connect, and a node with an empty disk adopts the
+//!   format at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};

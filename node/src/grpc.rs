@@ -1,4 +1,24 @@
-//! The gRPC transport: thin tonic services that pass each call to the [`Edge`].
+//! The gRPC transport: tonic services that pass each call to the [`Edge`], the state that all request handlers share.
+//!
+//! A node serves gRPC on two ports. [`client_routes`] builds the services for clients and operators, and
+//! [`peer_routes`] builds the service for other nodes, which `peers/inbound.rs` implements. Behavior that must be the
+//! same over HTTP belongs in `service/`, not here.
+//!
+//! Every call of `hansa.v1` on the client port is authorized. `Kv` calls are checked in `service/request/serve.rs`,
+//! because their permissions depend on the keys in the request. `Cluster.Join` does its own check. All other calls pass
+//! the middleware in `grpc/gate.rs`, which rejects any call that it does not know.
+//!
+//! # Reading order
+//!
+//! 1. `grpc/kv.rs`: `hansa.v1.Kv`, the calls for data.
+//! 2. `grpc/pipe.rs`: `Kv.Pipe`, one stream that carries many concurrent requests.
+//! 3. `grpc/gate.rs`: the authorization middleware.
+//! 4. `grpc/admin.rs`: `hansa.v1.Admin`, for status, backups and other operations.
+//! 5. `grpc/cluster.rs`: `hansa.v1.Cluster`, for topology changes and joining.
+//! 6. `grpc/security.rs`: `hansa.v1.Security`, for access rules, auditing, keys and erasure.
+//! 7. `grpc/health.rs`: the standard health service.
+//!
+//! The modules `backup`, `peer`, `status` and `wire` only re-export items, to keep their released paths valid.
 
 pub mod admin;
 mod cluster;

@@ -1,17 +1,22 @@
-//! What a node serves over HTTP, beside gRPC.
+//! The HTTP transport: a JSON gateway to the gRPC API, and a web console.
 //!
-//! | path | what |
-//! | --- | --- |
-//! | `/metrics`, `/healthz` | for Prometheus and probes: [`crate::metrics`] |
-//! | `/v1/kv/CALL`, `/v1/admin/CALL` | `gateway`: calls of `hansa.v1`, as JSON |
-//! | `/v1/changes/KEYSPACE` | `events`: changes as server-sent events |
-//! | `/v1/rows/KEYSPACE/KEY` | `rows`: a get that HTTP caches understand |
-//! | `/openapi.json` | `openapi`: what they take and give |
-//! | `/ui` | `console`: a page for people, made from all of the above |
-//! | anything else | `hints`: what there is |
+//! The gateway calls the same request handlers as gRPC, so both transports have the same consistency levels, access
+//! checks and errors. `http/tests/conformance.txt` tests one list of calls over both. See `docs/build/http.md` for the
+//! user's view.
 //!
-//! Without certificates whoever asks may do everything: all but the first line is for this machine only, unless the setting `console`
-//! says otherwise, and `guard` keeps the pages of strangers out that a browser shows.
+//! | Path | File | Purpose |
+//! | --- | --- | --- |
+//! | `/v1/kv/CALL`, `/v1/admin/CALL` | `http/gateway.rs` | Calls of `hansa.v1` as JSON. Read this file first. |
+//! | `/v1/rows/KEYSPACE/KEY` | `http/rows.rs` | A get that HTTP caches understand |
+//! | `/v1/changes/KEYSPACE` | `http/events.rs` | A change stream as server-sent events |
+//! | `/openapi.json` | `http/openapi.rs` | The OpenAPI description |
+//! | `/ui` | `http/console.rs` | The web console, which uses the other paths |
+//! | `/metrics`, `/healthz` | `metrics/http.rs` | Prometheus metrics and health probes |
+//! | Any other path | `http/hints.rs` | An error that lists the valid paths |
+//!
+//! Without certificates, every caller has all permissions. All paths except `/metrics` and `/healthz` are then served
+//! only to the local machine, unless the setting `console` says otherwise. `http/guard.rs` blocks requests that other
+//! websites make through the user's browser.
 
 mod console;
 mod events;

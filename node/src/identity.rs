@@ -1,10 +1,11 @@
-//! Who the data directory belongs to: the identity file.
+//! The identity file, which ties a data directory to one node of one cluster.
 //!
-//! It names the cluster and the node, the incarnation under which the node's log entries and ballots are
-//! numbered, and the number of its newest start. It is text, so that people can read it, and ends with a
-//! checksum, so that nobody edits it by accident. It is replaced as a whole: written beside, synced, renamed,
-//! and the directory synced. It belongs into no backup: a copy of it put beside older data would let the
-//! node vote as if it remembered what it has forgotten.
+//! The file also holds the number of the node's latest startup, and the *incarnation* that identifies the node's log
+//! entries and ballots. It is readable text, and ends with a checksum to detect accidental edits. An update writes and
+//! syncs a temporary file, renames it, and syncs the directory.
+//!
+//! Never include this file in a backup. Restored next to older data, it would let the node vote as if it remembered
+//! votes that it has lost.
 
 use std::fs;
 use std::io;

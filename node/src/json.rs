@@ -1,10 +1,11 @@
-//! The messages of `hansa.v1` as JSON.
+//! Converts the messages of `hansa.v1` to and from JSON.
 //!
-//! As [Protobuf's own mapping](https://protobuf.dev/programming-guides/json/) has it, in which 64-bit numbers are written as texts
-//! (and read as either), with the field names of the `.proto` files, and two differences for people's sake:
+//! The conversion follows [Protobuf's JSON mapping](https://protobuf.dev/programming-guides/json/), with the field
+//! names of the `.proto` files. 64-bit numbers are written as strings, and read as strings or numbers. Two differences
+//! improve readability:
 //!
-//! - bytes are texts: `"ada"`; bytes that are no text are `{"base64": "/w=="}`;
-//! - values of enums are words: `"strong"`, not `"LEVEL_STRONG"`.
+//! - Bytes are strings, such as `"ada"`. Bytes that are not text are written as `{"base64": "/w=="}`.
+//! - Enum values are plain words: `"strong"` instead of `"LEVEL_STRONG"`.
 
 use std::slice;
 

@@ -1,8 +1,10 @@
-//! What was written in a region that was evicted goes in again.
+//! Merges *late writes* back into the cluster: writes that an evicted region acknowledged and that other regions may
+//! lack.
 //!
-//! Such a node begins anew with an empty store (`open`). Nobody else has what its clients wrote there in the meantime, or not all
-//! of it. Once the node votes, the rows of the old store that its region touched since are merged in like those of a backup: what
-//! is there already changes nothing. The old store stays where it is; an operator may delete it.
+//! A node of an evicted region restarts with an empty store and sets its old store aside (`open/renewal.rs`). Once the
+//! node votes again, this module merges the old store's rows that may contain late writes, in the same way as a backup
+//! is restored. Merging a row that the cluster already has changes nothing. The old store stays on disk until an
+//! operator deletes it.
 
 use std::io;
 use std::ops::ControlFlow;

@@ -1,7 +1,6 @@
-//! Every bound of a node outside the core, in one place, with its unit and its reason.
+//! The node's limits and timeouts outside the core, each with its unit and its reason.
 //!
-//! The bounds of keys, values, deadlines and the protocol are the core's:
-//! [`hansa_consistency::limits`].
+//! The limits on keys, values, deadlines and the protocol are in [`hansa_consistency::limits`].
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Locks whose contents are whole at every moment, so that a panic of one holder need not end the others.
+//! Locks a mutex and ignores poisoning, so that a panic in one thread does not spread. Use it only for data that is
+//! valid at every moment.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

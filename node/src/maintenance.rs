@@ -1,9 +1,11 @@
-//! Gives disk space back by itself: what was overwritten, deleted or forgotten lies in the engine's files until they are
-//! merged, and replaced files until the engine looks at them again.
+//! Background compaction, which reclaims disk space.
 //!
-//! Done while hardly anything is written, and only when enough was written since the last time: so that all merging together
-//! costs no more than a few times what is written. How much that is outlives the process, in the file `DATA/unmerged`.
-//! After a rotation of data keys it is done at once, however much is written.
+//! Overwritten, deleted and forgotten records stay in the engine's files until those files are compacted (*merged*).
+//! Replaced files stay until the engine next checks them.
+//!
+//! Compaction runs while the node is nearly idle, and only if enough data was written since the last run. Its total
+//! cost is therefore a small multiple of the data written. The file `DATA/unmerged` keeps the byte count across
+//! restarts. After a rotation of data keys, compaction runs immediately, regardless of load.
 
 use std::fs;
 use std::path::{Path, PathBuf};

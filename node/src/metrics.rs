@@ -1,7 +1,16 @@
-//! What a node counts and measures: one registry per node, so that several nodes fit into one process.
+//! Prometheus metrics. Each node has its own registry, so that several nodes can run in one process.
 //!
-//! [`METRICS`] is the whole catalogue. Names start with `hansa_`, end in their unit, and carry the labels
-//! `region` and `node`; no label ever holds a key, a value or anything else a client chose.
+//! [`METRICS`] is the complete catalog, from which `docs/reference/metrics.md` is generated. Names start with `hansa_`
+//! and end in their unit, and every series has the labels `region` and `node`. A label never contains a key, a value or
+//! any other string that a client chose.
+//!
+//! # Reading order
+//!
+//! 1. This file: the catalog and the registry.
+//! 2. `metrics/peers.rs`: series for each peer.
+//! 3. `metrics/streams.rs`: change streams and consumers.
+//! 4. `metrics/security.rs`: access rules, residency, data keys and the audit log.
+//! 5. `metrics/http.rs`: the `/metrics` and `/healthz` endpoints.
 
 mod http;
 mod peers;

@@ -1,37 +1,48 @@
-//! The guarded opening of a node: nothing is served before it is known what the disk still holds.
+//! Opens a node's data directory, and checks it for damage and lost data before the node serves anything.
+//!
+//! A node that has forgotten its votes must not vote, and a node that has forgotten its log entries must not reuse
+//! their IDs. Those IDs include the node's *incarnation*, a random number. This module detects the losses that are
+//! visible locally, and gives a replacement store a new incarnation. The core detects other losses with the help of
+//! peers, and recovers the data (`docs/internals/membership.md`).
+//!
+//! # The data directory
 //!
 //! ```text
-//! DATA/LOCK                  held while the node runs
-//! DATA/identity              who the directory belongs to (`identity`)
-//! DATA/sequence              the small file with the store sequence (`store::sequence`)
-//! DATA/store/                the store (`store`)
-//! DATA/quarantine-START/     a damaged or shortened store, put aside by the start of that number
-//! DATA/unmerged              how much was written since the store's files were merged last (`maintenance`)
-//! DATA/fetched-topology.toml what a node that joined by a URL began with (`configuration`)
-//! DATA/default-levels        the level of requests that name none, as operators chose it (`defaults`)
-//! DATA/configuration         a copy of the cluster's configuration (`configuration`)
-//! DATA/access                the access rules (`access`)
-//! DATA/audit/                the audit log (`audit`)
-//! DATA/keys                  the keys of an encrypted store, wrapped (`store::keyring`)
-//! DATA/renewal               while a store is outdated: what the next one begins with (`renewal`)
-//! DATA/outdated-NUMBER/      an outdated store, put aside; its rows are merged in again (`late`)
+//! DATA/LOCK                   held while the node runs
+//! DATA/identity               the cluster and node that own the directory (identity.rs)
+//! DATA/sequence               a copy of the store sequence, which reveals a truncated store (store/sequence.rs)
+//! DATA/store/                 the store (store.rs)
+//! DATA/quarantine-START/      a damaged or truncated store, set aside by the startup with number START
+//! DATA/unmerged               the bytes written since the last full compaction (maintenance.rs)
+//! DATA/fetched-topology.toml  the first topology of a node that joined by URL (configuration.rs)
+//! DATA/default-levels         the default consistency levels that operators chose (defaults.rs)
+//! DATA/configuration          a copy of the cluster's configuration (configuration.rs)
+//! DATA/access                 the access rules (access.rs)
+//! DATA/audit/                 the audit log (audit.rs)
+//! DATA/keys                   the wrapped data keys of an encrypted store (store/keyring.rs)
+//! DATA/renewal                after an eviction: the initial state of the next store (open/renewal.rs)
+//! DATA/outdated-NUMBER/       the store from before an eviction, whose rows are merged back in (late.rs)
 //! ```
 //!
-//! | found | what happens |
+//! # Outcomes
+//!
+//! | State of the directory | Outcome |
 //! | --- | --- |
-//! | nothing at all | a first start; the peers tell whether the node was there before |
-//! | `renewal` | the region was evicted: as after a loss, but for what the file tells; no data was lost |
-//! | identity, no store | data was lost: new incarnation, empty store, refilled from the peers, no vote |
-//! | a damaged record, a store that does not open, or one behind its sequence file | refused, naming the way out; with `rebuild` put aside, and then as above |
-//! | a store without its identity | refused; with `rebuild` as above |
-//! | somebody else's directory, another engine's or a newer format | refused, always |
-//! | encrypted records without their key | refused, always |
-//! | an unavailable key provider | waits until the provider is available |
-//! | a path or a record the system does not let it look at | refused, always |
+//! | Empty | A first startup. The peers report whether the node has run before. |
+//! | A `renewal` file | The region was evicted. The node starts as after a loss, but keeps the state in that file. No data was lost. |
+//! | An identity without a store | Data was lost. The node takes a new incarnation and refills an empty store from its peers. It does not vote meanwhile. |
+//! | A damaged record, a store that does not open, or a store behind its sequence file | An error that names the fix. With `rebuild`, the store is quarantined and the node starts as after a loss. |
+//! | A store without an identity | An error. With `rebuild`, the node starts as after a loss. |
+//! | Another node's directory, another engine or a newer format | Always an error |
+//! | Encrypted records without their key | Always an error |
+//! | An unavailable key provider | The node waits for the provider. |
+//! | A path or record that the operating system does not let the node read | Always an error |
 //!
-//! Every new store is made by `new_store`, and one that takes the place of another has a new incarnation.
+//! `new_store` creates every new store, and a store that replaces another always has a new incarnation. The identity
+//! file records a data loss until the node is readmitted, so a restart does not hide the loss.
 //!
-//! A node that lost data stays so over restarts: its identity says it until it is readmitted.
+//! Read this file first, then `open/renewal.rs` for the restart after an eviction, and `open/key_provider.rs` for the
+//! wait for the key provider.
 
 mod key_provider;
 pub(crate) mod renewal;

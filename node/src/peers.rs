@@ -1,12 +1,25 @@
-//! The links to the other nodes: one outgoing stream each.
+//! Links to the other nodes, which carry the core's messages.
 //!
-//! A node dials every peer and says everything on the streams it opened itself; what a peer says comes in on the
-//! stream that peer opened (`inbound`). So a cut in one direction stops one stream and not the other. A link
-//! that breaks is dialled again after a jittered pause that doubles up to
+//! A *link* is a gRPC stream that carries messages in one direction. A node dials every peer and sends only on the
+//! streams that it opened. It receives on the streams that its peers opened. A network failure in one direction
+//! therefore stops only one of the two links. A broken link is redialed after a jittered pause that doubles up to
 //! [`RECONNECT_PAUSE_MAX`](crate::limits::RECONNECT_PAUSE_MAX).
 //!
-//! A link carries what fits its outbox and drops the rest, counted: the core tolerates loss. A message that is too long for the wire
-//! would end the link, and again after each new dial: it is measured before, and dropped, counted and logged by name.
+//! Sending never blocks the driver, and delivery is not guaranteed, because the core tolerates message loss. Each link
+//! has a bounded queue, its *outbox*. Messages that do not fit are dropped and counted. A message that exceeds the
+//! wire's size limit would break the link after every reconnection, so it is measured first, and then dropped, counted
+//! and logged with its kind.
+//!
+//! # Reading order
+//!
+//! 1. This file: the set of links, and the driver's way to send on them.
+//! 2. `peers/outbox.rs`: the queue for one peer.
+//! 3. `peers/link.rs`: the sending end of a link.
+//! 4. `peers/inbound.rs`: the receiving end of a link.
+//! 5. `peers/trips.rs`: periodic reports of round-trip times.
+//! 6. `peers/start.rs`: compatibility with the released signatures of `Peers::start`.
+//!
+//! [`crate::greeting`] describes the handshake, and `wire/envelope.rs` encodes the messages.
 
 pub(crate) mod inbound;
 mod link;

@@ -1,5 +1,5 @@
-//! Key providers: who keeps the key under which the keys of a store or a backup lie. Asked at a start and at a rotation, never for
-//! a request.
+//! Key providers: files or commands that wrap and unwrap the encryption keys of a store or a backup. A node calls its
+//! provider at startup and during a key rotation, never for a client request.
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};

@@ -1,11 +1,16 @@
-//! Where the rows of a restricted keyspace may be: [`permits`] decides, at every way by which rows leave a node.
+//! Data residency: keeps the keys and values of a *restricted* keyspace within that keyspace's regions.
 //!
-//! | way | asked in |
+//! [`permits`] makes the decision on both paths by which rows leave a node:
+//!
+//! | Path | Enforced by |
 //! | --- | --- |
-//! | messages to peers, and from them | `Border`, here |
-//! | replies to clients and operators | [`barred_by`], which `service/request/gate.rs` asks |
+//! | Messages to and from peers | `Border`, in this file |
+//! | Replies to clients and operators | [`barred_by`], called from `service/request/gate.rs` |
 //!
-//! No call lifts the rule, and what a node's own topology file restricts no other node can free.
+//! No call can override the rule, and no other node can lift a restriction in a node's own topology file.
+//!
+//! This file also defines the signed *statement* in which a node reports its compliance. `residency/erasure.rs` removes
+//! a keyspace from the node's files after the keyspace has moved to other regions.
 
 mod erasure;
 

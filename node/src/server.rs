@@ -1,4 +1,4 @@
-//! A node from start to stop, top to bottom.
+//! Starts, runs and stops a node. This module connects all other modules of the crate.
 //!
 //! Startup:
 //!
@@ -10,17 +10,22 @@
 //!
 //! 1. Health checks report `NOT_SERVING`. New requests from clients and peers are rejected as not applied.
 //! 2. Requests in progress finish, within [`DRAIN_WITHIN`].
-//! 3. Pipes end with a status that tells clients to resend their unanswered requests. Then the listeners close.
+//! 3. Pipes (the clients' request streams) end with a status that tells clients to resend their unanswered requests.
+//!    Then the listeners close.
 //! 4. The peers end their links to this node, so no more forwarded requests are in transit.
 //! 5. The node sends its last replies and log entries, and ends its own links.
 //! 6. The driver stops. Everything acknowledged is durable, and requests that are still open fail.
 //! 7. The remaining connections are cut, the store is closed, and the directory is unlocked.
 //!
-//! A node whose region was evicted stops like that when it hears of it, but for its sockets, and starts anew on them with an
-//! empty store. So does one without data whose file does not fit the cluster's configuration. For its supervisor it runs all the time.
+//! A node restarts within its process in two cases: it learns that its region was evicted, or it has no data and its
+//! topology file conflicts with the cluster's configuration. The node shuts down as above but keeps its listening
+//! sockets, and starts again with an empty store. Its supervisor sees no exit.
 //!
-//! The services run on a runtime of their own. When it ends every connection ends, so a client that keeps a
-//! stream open can not keep the node from stopping.
+//! The services run on their own async runtime. Ending that runtime closes every connection, so a client that keeps a
+//! stream open cannot prevent the shutdown.
+//!
+//! Read this file first, then `server/rpc.rs` for that runtime, and `server/connections.rs` for connection limits and
+//! TLS handshakes.
 
 mod connections;
 mod rpc;

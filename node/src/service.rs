@@ -1,4 +1,25 @@
-//! Request handling, independent of the transport. Each directory adds its methods to [`Edge`] and owns one of its fields.
+//! Request handling, independent of the transport.
+//!
+//! This layer lies between the transports (`grpc/`, `http/`) and the driver. It authorizes requests, converts them to
+//! requests of the core, and builds the replies. It also implements features that are built on top of the core's
+//! operations, such as named consumers and encryption per data subject.
+//!
+//! [`Edge`] is the state that all handlers of one node share. Each directory below adds methods to `Edge` and owns one
+//! of its fields. Handlers take and return the protobuf messages of `hansa.v1`, and fail with a [`Failure`], which each
+//! transport converts to its own kind of error. `Edge::ask` submits a request to the core, and `Edge::keep` runs the
+//! background tasks.
+//!
+//! The topology can change at any time. A handler gets the current topology from `Edge::names` and must not keep it
+//! beyond one request.
+//!
+//! # Reading order
+//!
+//! 1. `service/request.rs`: the steps that every request for data passes, such as authorization and metrics.
+//! 2. `service/kv.rs`: reads and writes.
+//! 3. `service/streams.rs`: change streams and named consumers.
+//! 4. `service/admin.rs`: status, health, backups and repair.
+//! 5. `service/topology.rs`: changes to the cluster's configuration.
+//! 6. `service/security.rs`: access rules, auditing, encryption and erasure.
 
 pub(crate) mod admin;
 pub(crate) mod kv;

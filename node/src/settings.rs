@@ -1,11 +1,28 @@
-//! What a node is told before it starts: plain values, where each came from, and what is wrong with them.
+//! The settings of a node: their values, the source of each value, and validation.
 //!
-//! Two files. `topology.toml` is the same on all nodes ([`TopologySettings`]); its order gives regions, nodes
-//! and keyspaces their numbers ([`Names`]) until the cluster has a [configuration](crate::configuration). `node.toml` is a node's own. Each of its values may also come from
-//! the environment or a flag: flag over environment over file over default ([`FIELDS`]).
+//! There are two files:
 //!
-//! Unknown fields are refused. Every [`Problem`] names the file and line (or flag, or variable), the field and
-//! what to do. Relative paths in a file are relative to that file's folder; elsewhere to the working directory.
+//! - `topology.toml` describes the cluster and is the same on all nodes ([`TopologySettings`]). Until the cluster has a
+//!   [configuration](crate::configuration), the order of the file's entries assigns the numbers by which the core
+//!   identifies regions, nodes and keyspaces ([`Names`]).
+//! - `node.toml` belongs to one node. Each of its values can also come from the environment or a flag ([`FIELDS`]). A
+//!   flag overrides the environment, which overrides the file, which overrides the default.
+//!
+//! Unknown fields are rejected. Every [`Problem`] names the field, the fix, and the source: a file and line, a flag or
+//! a variable. A relative path in a file is relative to that file's directory. Other relative paths are relative to the
+//! working directory.
+//!
+//! # Reading order
+//!
+//! 1. `settings/fields.rs`: the table of node settings.
+//! 2. `settings/source.rs`: reading and merging the sources.
+//! 3. This file: the resulting settings.
+//! 4. `settings/problem.rs`, `settings/lines.rs`: errors and their line numbers.
+//! 5. `settings/topology.rs`: the topology and changes to it.
+//! 6. `settings/live.rs`: the current topology of a running node.
+//! 7. `settings/units.rs`, `settings/filter.rs`, `settings/history.rs`: sizes and durations, the log filter, and the
+//!    size of the change history.
+//! 8. `settings/example.rs`: example files.
 
 mod example;
 mod fields;

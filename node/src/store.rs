@@ -1,22 +1,42 @@
-//! What a node keeps: ordered, checksummed records in families, changed by atomic batches.
+//! The node's local storage: ordered, checksummed records that change in atomic batches.
 //!
-//! [`open`] gives a [`Store`] over one of the engines of [`Engine`]. Whatever the engine, the store
-//! wraps every value with a format version and a checksum (`record`), encrypts it where the node has keys (`keyring`),
-//! refuses what is out of bounds,
-//! keeps a reserve of free disk space, and stops taking writes for good after a failed sync (`checked`).
-//! An engine itself only moves raw bytes (`raw`).
+//! A *record* is a key and a value in one of several column *families*. The core defines their contents
+//! (`docs/internals/architecture.md`). [`open`] returns a [`Store`] on top of an [`Engine`]. The engine only stores raw
+//! bytes. A shared layer above it adds a format version and a checksum to every value, encrypts values if the node has
+//! keys, enforces size limits, and keeps a reserve of free disk space.
 //!
-//! What is durable when: after [`Store::apply`] a batch is visible to every reader and may or may not
-//! survive a crash, whole or not at all; after [`Store::sync`] returned `Ok`, every batch applied before
-//! the call is on stable storage.
+//! # Invariants
+//!
+//! - After [`Store::apply`], a batch is visible to every reader. A crash keeps either the whole batch or none of it.
+//! - After [`Store::sync`] returns `Ok`, every batch applied before the call is on stable storage.
+//! - A failed engine write or sync *poisons* the store: it rejects all writes until it is reopened, because the disk's
+//!   contents are unknown. Reads continue.
+//! - A record that fails its checksum is returned as an error, never as a value.
+//!
+//! # Files on disk
 //!
 //! ```text
-//! DIR/LOCK              held while a store is open
-//! DIR/failed            a write or a sync failed: the next start writes again what the disk may lack
+//! DIR/LOCK              held while the store is open
+//! DIR/failed            a write or sync failed, so the next startup rewrites data that the disk may lack
 //! DIR/current/FORMAT    the engine's name and the version of this layout
 //! DIR/current/db/       the engine's own files
-//! DIR/creating/         a store under construction; never holds anything acknowledged
+//! DIR/creating/         a store under construction, which never holds acknowledged data
 //! ```
+//!
+//! # Reading order
+//!
+//! 1. This file and `store/error.rs`: the interface and its errors.
+//! 2. `store/checked.rs`: the layer that all engines share.
+//! 3. `store/record.rs`: the encoding of a value.
+//! 4. `store/raw.rs`: the interface of an engine.
+//! 5. `store/fjall.rs`: the default engine. `store/sled.rs` is an alternative, and `store/memory.rs` is for tests.
+//! 6. `store/overlay.rs`: the core's view, which includes writes that are not yet durable.
+//! 7. `store/warm.rs`: a cache of recently used rows.
+//! 8. `store/directory.rs`: creating and locking the directory.
+//! 9. `store/verify.rs`: the check of all records at startup.
+//! 10. `store/sequence.rs`: the file that reveals a truncated store.
+//! 11. `store/forgotten.rs`: key ranges that compaction may drop.
+//! 12. `store/keyring.rs`: the keys for encryption at rest.
 
 mod checked;
 pub(crate) mod directory;

@@ -1,12 +1,15 @@
-//! The keys of data subjects, and values under them.
+//! Encryption keys of data subjects, and the encoding of values that are encrypted with them.
+//!
+//! A *data subject* is a partition key whose values have their own encryption key, so that they can be erased together.
 //!
 //! ```text
 //! a key's row:  id 8 | key 32
 //! a value:      0x01 | id 8 | ciphertext | tag 16       the tag covers keyspace and sort key
 //! ```
 //!
-//! Equal values of one row stay equal, so that conditions, siblings and retries work on ciphertext: the nonce is fixed, and
-//! GCM-SIV makes its own of the text and its place. A key is random: who comes back after an erasure gets another one.
+//! Equal values in one row have equal ciphertexts, so conditions, siblings and retries work on ciphertext. For this
+//! purpose the nonce is fixed, and GCM-SIV derives its own from the plaintext and the value's location. Keys are
+//! random, so a subject that returns after an erasure gets a different key.
 
 use std::collections::HashMap;
 use std::sync::{Arc, PoisonError, RwLock};

@@ -1,4 +1,4 @@
-//! Logs: one line per event, text or JSON, to standard error. Keys and values never stand in them.
+//! Logging to standard error, with one line of text or JSON per event. Logs never contain keys or values.
 
 use std::io;
 

@@ -1,7 +1,8 @@
-//! One span for every traced request of a client, sent to an OpenTelemetry collector over OTLP.
+//! Exports one span for each traced client request to an OpenTelemetry collector over OTLP.
 //!
-//! Whether a request is traced is up to its caller, who says so in a W3C trace context: nothing is sampled here, and requests without
-//! one cost nothing. Spans carry no key and no value. What the collector does not take is lost; no request waits for it.
+//! The client decides whether a request is traced, by sending a W3C trace context. The node does no sampling, and
+//! untraced requests cost nothing. Spans contain no keys or values. Spans that the collector does not accept are
+//! dropped, so a request never waits for the collector.
 
 use std::collections::HashMap;
 use std::time::{Duration, SystemTime};

@@ -1,7 +1,26 @@
-//! Wire messages and core types, both ways, as functions: both kinds are foreign here, so `From` is no choice.
+//! Conversions between protobuf messages and the core's types.
 //!
-//! * this file: what requests and replies of clients have in common;
-//! * `envelope`: messages between nodes; `forward`: client requests on their way between nodes.
+//! The core does not depend on protobuf, so client requests and peer messages are converted here. Client messages
+//! identify keyspaces and regions by name, while peer messages use the core's numbers. Decoding also validates, and
+//! returns an error for malformed input. The conversions are functions because both sets of types belong to other
+//! crates, which rules out `From`.
+//!
+//! # Client messages
+//!
+//! - This file: the fields that requests and replies share.
+//! - `wire/wanted.rs`: the requested consistency.
+//! - `wire/request_ids.rs`: the node and the attempt in a request ID.
+//!
+//! # Peer messages
+//!
+//! - `wire/envelope.rs`: the entry point for all messages of the core.
+//! - `wire/forward.rs`: forwarded client requests and their outcomes.
+//! - `wire/heartbeat.rs`: heartbeats.
+//! - `wire/snapshot.rs`: shard transfers.
+//! - `wire/handover.rs`: recovery of lost votes.
+//! - `wire/changes.rs`: pages of a change stream.
+//!
+//! A conversion of a peer message must not lose any field. `wire/tests/every_field.rs` checks this.
 
 mod changes;
 mod envelope;

@@ -1,4 +1,5 @@
-//! Who somebody is under the rules, and [`Asker::check`]: the one function that decides what they may do.
+//! Resolves credentials to a user under the access rules. [`Asker::check`] is the only function that decides whether
+//! the rules allow a request.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! What somebody has shown: a certificate with the connection, a token with the request.
+//! The credentials that a caller presents: a certificate with the connection, and a token with the request.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! One grant, and what it covers. Grants only allow: what none of a user's covers is refused.
+//! A grant and the requests that it covers. Grants only allow: a request is rejected unless one of the user's grants
+//! covers it.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,6 +1,7 @@
-//! The access rules as a document: `access.toml` for operators, and with version and tokens as JSON for nodes.
+//! The access rules as a document. Operators write `access.toml`. Nodes store JSON, which also has the version and the
+//! tokens.
 //!
-//! Unknown fields are refused in both: one that a later version adds may narrow a grant.
+//! Both forms reject unknown fields, because a field from a later version might narrow a grant.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! The files of an audit log: `N.log` begins with line N. The newest grows, and the oldest go.
+//! The files of an audit log. `N.log` starts with line N. Lines are appended to the newest file, and the oldest files
+//! are deleted.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};

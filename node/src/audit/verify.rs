@@ -1,6 +1,7 @@
-//! Whether audit logs are as they were written: each by its own chain, and against what the others wrote down of it.
+//! Verifies audit logs: checks each log's hash chain, and compares it with the hashes that other nodes recorded.
 //!
-//! The chain has no secret. Who can write the files can make all hashes anew; that, and a missing end, only a witness shows.
+//! The chain uses no secret, so an attacker who can write the files can recompute all hashes. Only another node's
+//! record reveals such a rewrite, or a truncated log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;

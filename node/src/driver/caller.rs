@@ -1,4 +1,5 @@
-//! Who asks, so that one who asks much is told apart from the others.
+//! Identifies the caller of each request and limits its share of the driver's capacity, so that a busy caller cannot
+//! starve others.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

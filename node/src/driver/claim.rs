@@ -1,7 +1,8 @@
-//! What a message claims of its sender's disk: decides what it has to wait for.
+//! Classifies each peer message by the state that must be durable before the message leaves.
 //!
-//! The replica in memory is ahead of the disk by what is under way. A message built from memory may therefore
-//! claim what a crash takes back, even when its own step wrote nothing and read no pending row.
+//! The replica in memory is ahead of the disk by the groups in flight. A message built from memory can therefore
+//! *claim* state that a crash would lose, even if its own step wrote nothing and read no pending write.
+//! `driver/claim/kinds.rs` tests the classification.
 
 use hansa_consistency::message::{Message, Transfer};
 use hansa_consistency::request::{Answer, Level, Refusal, Reply};

@@ -1,4 +1,4 @@
-//! The only place where the node asks what time it is.
+//! Reads the system's clocks. This is the only source of the time that the core sees.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

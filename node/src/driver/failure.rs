@@ -1,4 +1,4 @@
-//! What it means for open requests that a group could not be made durable.
+//! The errors that open requests receive when a group cannot be made durable.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What leaves the driver's thread together: writes, and what may be said once they are durable.
+//! A group: the writes of one atomic batch, and the replies and messages that wait until the batch is durable.
 
 use bytes::Bytes;
 use hansa_consistency::key::{NodeId, ShardId};

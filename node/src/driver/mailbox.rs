@@ -1,11 +1,11 @@
-//! Where events wait for the driver's thread.
+//! The queues in which events wait for the driver thread.
 //!
-//! Requests wait in a queue for each caller, and are taken from these in turn. A caller may fill half of the room for requests, or as
-//! much as the others leave free; one more request is refused at once. So nobody waits behind another's thousand requests, nor is
-//! refused because of them.
+//! Each caller has its own queue of requests, and the driver serves the queues in turn. A caller may use half of the
+//! capacity for requests, or as much as the other callers leave free. Further requests are rejected immediately. One
+//! caller's backlog therefore neither delays other callers nor causes their requests to be rejected.
 //!
-//! Messages of peers wait apart, and are bounded by bytes of their own: their link waits, and with it the sender. Everything else is
-//! bounded by what causes it: one cancellation per request, one report per group.
+//! Peer messages have a separate queue with its own byte limit. When it is full, the link waits, which slows the sender
+//! down. All other events are bounded by their causes: one cancellation per request, and one report per group.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};

@@ -1,12 +1,12 @@
-//! The two threads behind the driver's: one makes groups durable, one says what waited for that.
+//! The commit thread, which makes groups durable, and the release thread, which then sends their replies and messages.
 //!
 //! ```text
 //! driver: step group 3 | commit: apply and sync group 2 | release: sequence file, sends, replies of group 1
 //! ```
 //!
-//! The small sequence file is written after the batch it counts is on stable storage, and while the next
-//! batch is being synced. Written side by side with its own batch it could be the one that survives a power cut,
-//! and every later start would take the store for a shortened one, though no vote had left.
+//! The sequence file is written after the batch that it counts is on stable storage, while the next batch is being
+//! synced. If the file were written concurrently with its own batch, a power cut could keep the file and lose the
+//! batch. Every later startup would then treat the store as truncated, although no vote had left the node.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

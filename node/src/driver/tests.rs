@@ -1,4 +1,5 @@
-//! The driver over one node that is a whole cluster, with a store whose disk obeys the test.
+//! Tests of the driver on a single-node cluster, with a store whose disk the test controls. The submodules cover
+//! messages to peers, tips for change streams, and disk mutants.
 
 use std::future::Future;
 use std::ops::ControlFlow;

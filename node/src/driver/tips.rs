@@ -1,8 +1,12 @@
-//! Tips: the resolved times of a keyspace, with a snapshot in which all of that is durable.
+//! Tips: the positions up to which change streams may read.
 //!
-//! While somebody listens, the driver's thread adds the times to the group that it hands on. The commit thread takes the snapshot after
-//! that group's sync and before the next batch, and both are said with the group's replies. So no change is told that a crash takes
-//! back, and the driver's thread reads nothing for it.
+//! A *tip* holds a keyspace's resolved timestamps, up to which the node has all writes of each region, and a store
+//! snapshot in which those writes are durable.
+//!
+//! While a keyspace has listeners, the driver thread adds the timestamps to each group that it hands over. The commit
+//! thread takes the snapshot after that group's sync and before the next batch. The release thread publishes both with
+//! the group's replies. A stream therefore never reports a change that a crash could undo, and the driver thread does
+//! no reads for it.
 
 use std::fmt;
 use std::sync::{Arc, Weak};

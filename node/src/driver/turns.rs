@@ -1,4 +1,5 @@
-//! The driver's thread: takes mail, steps the replica, sorts the effects.
+//! The loop of the driver thread. Each *turn* takes events from the mailbox, steps the core, and either executes each
+//! effect immediately or adds it to the open group.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

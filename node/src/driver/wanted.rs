@@ -1,4 +1,4 @@
-//! Long reads beside the driver: only for as long as somebody waits for them, so that the store can be closed.
+//! Ends a long scan when its caller stops waiting, so that an abandoned scan does not keep the store open.
 
 use std::ops::ControlFlow;
 use std::sync::Weak;

@@ -1,4 +1,4 @@
-//! The gRPC service `hansa.v1.Admin`, of a node and of a demo that only controls links.
+//! The gRPC service `hansa.v1.Admin`. One implementation serves a node, and another only controls the links of a demo.
 
 use std::future::Future;
 use std::sync::Arc;

@@ -1,18 +1,19 @@
-//! Which levels a node can serve now, as `grpc.health.v1` and as `/healthz`.
+//! Reports the consistency levels that a node can serve now, through `grpc.health.v1` and `/healthz`.
 //!
-//! | service | SERVING when |
+//! | Service | Condition for `SERVING` |
 //! | --- | --- |
-//! | the empty name, `hansa.v1.Kv` | the driver runs and has a replica to read from |
-//! | `hansa.v1.Kv/eventual` | that replica is not still fetching what it lost |
-//! | `hansa.v1.Kv/session` | the node takes writes, too: its data, its clock and its disk are in order |
-//! | `hansa.v1.Kv/strong` | it votes, too, and reaches a quorum of every shard it holds |
+//! | The empty name, `hansa.v1.Kv` | The driver runs and has a replica to read from. |
+//! | `hansa.v1.Kv/eventual` | In addition, the replica is not fetching lost data. |
+//! | `hansa.v1.Kv/session` | In addition, the node accepts writes: its data, clock and disk are healthy. |
+//! | `hansa.v1.Kv/strong` | In addition, the node votes and reaches a quorum of every shard that it holds. |
 //!
-//! A node that lost data lists eventual only, though it answers those session reads it has everything for: who
-//! asks for a node to hold a session with wants one that takes writes. A node that stops serves nothing.
-//! A drained node, a witness and a node in the last stage of its removal say that they serve nothing, too.
-//! `/healthz?level=strong` says the same of a level with 200 and 503. `/healthz` answers
-//! 200 with the levels, also with none on a drained node
-//! and while lost data is fetched: a restart would only begin that again. It answers 503 when nothing answers.
+//! A node that lost data lists only `eventual`. It answers the session reads for which it has the data, but a client
+//! that chooses a node for a session also needs to write. A node reports that it serves nothing if it is stopping,
+//! drained, a witness, or in the last stage of its removal.
+//!
+//! `/healthz?level=strong` reports one level with status 200 or 503. Plain `/healthz` returns 200 with the list of
+//! levels, or 503 if the node cannot answer at all. It returns 200 even with an empty list on a drained node, and while
+//! the node fetches lost data, because a restart would only start the fetch again.
 
 use std::sync::Arc;
 

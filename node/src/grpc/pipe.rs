@@ -1,13 +1,15 @@
-//! One long-lived stream for many requests: client-chosen numbers, replies in any order.
+//! `Kv.Pipe`: one long-lived stream for many requests. The client numbers its requests, and replies arrive in any
+//! order.
 //!
-//! No task and no queue of its own: the stream of replies drives the open requests while the connection asks it
-//! for more, and reads further requests only while fewer than
-//! [`PIPE_IN_FLIGHT_MAX`](crate::limits::PIPE_IN_FLIGHT_MAX) are open. When the connection
-//! goes, everything open is dropped, and with it cancelled. A request that can not be read ends the stream, after
-//! everything before it was answered. So does a topology under which keys may no longer come here: clients learn that from a hello.
+//! A Pipe has no task or queue of its own. The reply stream drives the open requests whenever the connection polls it,
+//! and reads further requests only while fewer than [`PIPE_IN_FLIGHT_MAX`](crate::limits::PIPE_IN_FLIGHT_MAX) are open.
+//! When the connection closes, the open requests are dropped, which cancels them.
 //!
-//! Reads that wait for changes have their own limit, so they never keep other requests from being read. Cancellations and
-//! pings are read even when the Pipe is full.
+//! An unreadable request ends the stream after all earlier requests are answered. So does a topology change after which
+//! some keys may no longer be sent to this node. Clients learn the new topology from the hello of their next Pipe.
+//!
+//! Reads that wait for changes have their own limit, so they never keep other requests from being read. Cancellations
+//! and pings are read even when the Pipe is full.
 
 use std::collections::HashMap;
 use std::pin::Pin;

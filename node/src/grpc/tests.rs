@@ -1,4 +1,5 @@
-//! The services over a real driver, on loopback: one node that is a whole cluster, asked by generated clients.
+//! Tests of the gRPC services. Generated clients call a single-node cluster with a real driver over loopback. This file
+//! has the shared setup, and each submodule covers one feature.
 
 mod atomic;
 mod backups;

@@ -1,5 +1,7 @@
-//! A page that shows how the node is, and what a read gives at each level. One binary: its files are in it, and it asks
-//! for nothing from anywhere else.
+//! The web console: a page that shows the node's state and the result of a read at each consistency level.
+//!
+//! The files in `http/console/` are compiled into the binary, starting with `index.html`. The page loads nothing from
+//! other servers.
 
 use axum::Router;
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName};

@@ -1,7 +1,9 @@
-//! `GET /v1/changes/KEYSPACE`: `Kv.Changes` again and again, as [server-sent events](https://html.spec.whatwg.org/multipage/server-sent-events.html).
+//! `GET /v1/changes/KEYSPACE`: repeats `Kv.Changes` and streams the replies as [server-sent
+//! events](https://html.spec.whatwg.org/multipage/server-sent-events.html).
 //!
-//! Each reply is one event, and its cursor the event's `id`. A browser names the last one when it connects again, so it goes on by itself.
-//! It connects again when a stream ends, and never after a status other than 200: so a refusal that may pass is an event.
+//! Each reply is one event, whose `id` is the cursor. A browser sends the last ID when it reconnects, so it resumes
+//! automatically. A browser reconnects when a stream ends, but never after a status other than 200. A temporary error
+//! is therefore sent as an event.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! The calls of `hansa.v1` as JSON over HTTP: the same requests, levels, tokens and receipts as over gRPC.
+//! The calls of `hansa.v1` as JSON over HTTP, with the same requests, levels, tokens and receipts as over gRPC.
 //!
-//! `POST /v1/kv/get` takes what `Kv.Get` takes, and so on. A refusal is an `Error` of `hansa.v1` under the HTTP status that
-//! fits its code.
+//! For example, `POST /v1/kv/get` takes the request of `Kv.Get`. A failure is returned as a `hansa.v1` `Error`, with
+//! the HTTP status that corresponds to its code.
 
 use std::sync::Arc;
 

@@ -1,10 +1,10 @@
-//! Keeps strangers' web pages out: a browser that can reach this node shows them, and would ask for them what only its user may.
+//! Blocks requests that other websites make through the browser of a user who can reach this node.
 //!
-//! - A page may send a plain form anywhere. Calls are taken as `application/json` only, for which a browser asks first and is
-//!   refused.
-//! - A page may have its own name point to this node (DNS rebinding), and is of this server then as far as the browser knows. So where a
-//!   page asks, which browsers say of every call, the server must be named by its address or as `localhost`. Of a page's own
-//!   `GET` they do not say it, so changes and rows are sent to nobody who names the server otherwise.
+//! - Cross-site request forgery: a page can submit a plain form to any server. Calls must therefore have the content
+//!   type `application/json`, for which a browser first sends a preflight request, which the node rejects.
+//! - DNS rebinding: a page can point its own host name at this node, and the browser then treats both as one origin. A
+//!   request from a page must therefore address the node by IP address or as `localhost`. Browsers mark every call that
+//!   comes from a page, but not a same-origin `GET`. For changes and rows, the rule therefore applies to all clients.
 
 use std::net::IpAddr;
 

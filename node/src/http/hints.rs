@@ -1,4 +1,4 @@
-//! What somebody is told who types an address that is none, into a browser or for `curl`.
+//! Helpful errors for users who request an unknown path or use the wrong method, in a browser or with `curl`.
 
 use axum::extract::{Path, Request};
 use axum::http::header::ALLOW;

@@ -1,4 +1,4 @@
-//! What the gateway takes and gives, as OpenAPI 3.1: made from the descriptors and comments of the `.proto` files.
+//! Generates the gateway's OpenAPI 3.1 description from the descriptors and comments of the `.proto` files.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! `GET /v1/rows/KEYSPACE/KEY`: `Kv.Get` for those who cache by HTTP, with `ETag`, `If-None-Match` and 304
-//! ([RFC 9110](https://www.rfc-editor.org/rfc/rfc9110#section-13.1.2)).
+//! `GET /v1/rows/KEYSPACE/KEY`: `Kv.Get` for HTTP caches, with `ETag`, `If-None-Match` and status 304 ([RFC
+//! 9110](https://www.rfc-editor.org/rfc/rfc9110#section-13.1.2)).
 
 use std::sync::Arc;
 

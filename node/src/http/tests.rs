@@ -1,4 +1,5 @@
-//! The gateway over a real node, and one suite of calls over both ways to ask it.
+//! Tests of the HTTP gateway on a real node. `http/tests/conformance.txt` lists calls that must behave the same over
+//! HTTP and gRPC.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! The HTTP server beside the RPC ones, and two of its pages: `/metrics` for Prometheus, `/healthz` for probes.
+//! The HTTP endpoints `/metrics` for Prometheus and `/healthz` for probes, and a server for them.
 
 use std::future::Future;
 use std::io;

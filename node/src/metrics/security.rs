@@ -1,4 +1,4 @@
-//! What is counted of access rules, residency, data keys and the audit log.
+//! Metrics for access rules, residency, data keys and the audit log.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;

@@ -1,4 +1,4 @@
-//! What is counted of changes, their history and their consumers.
+//! Metrics for change streams, the change history and consumers.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,3 +1,5 @@
+//! Tests of the metrics and their HTTP endpoints. `metrics/tests/reference.rs` generates the reference page.
+
 use std::collections::BTreeSet;
 use std::path::Path;
 

@@ -1,11 +1,14 @@
-//! What outlives the outdated store of a node whose region was evicted (`hansa_consistency::replica::outliving`). It is only a note
-//! from the running node, which learns that its store is outdated, to the next opening, which makes the new store as after any loss.
+//! The renewal file, which carries state from the outdated store of an evicted node to its replacement.
+//!
+//! A running node that learns of its region's eviction writes the state that must survive
+//! (`hansa_consistency::replica::outliving`) to this file. The next startup reads the file, and otherwise creates the
+//! new store as after any data loss.
 //!
 //! ```text
-//! DATA/renewal               written when the old store was closed; what the next start begins with
-//! DATA/outdated-NUMBER/      the old store; NUMBER is that of the eviction
-//! DATA/outdated-NUMBER/late  the same file, once the new store stands: there are rows to be merged in again
-//! DATA/outdated-NUMBER/merged  the same file, when that was done (`late`)
+//! DATA/renewal                 written after the old store is closed; the initial state of the next store
+//! DATA/outdated-NUMBER/        the old store; NUMBER identifies the eviction
+//! DATA/outdated-NUMBER/late    the same file once the new store exists; rows remain to be merged back in
+//! DATA/outdated-NUMBER/merged  the same file after those rows are merged (late.rs)
 //! ```
 
 use std::fs;

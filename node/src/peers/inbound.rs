@@ -1,8 +1,9 @@
 //! The receiving end of the links between nodes.
 //!
-//! A peer that dials says hello; if it is one of ours it hears our hello, and from then on only speaks. What it
-//! says goes to the driver one message after the other: while the driver has too much to do the stream is not
-//! read, and flow control slows the peer down. A node that shuts down sends `closing`, and reads until the peer ends the stream.
+//! A peer that connects sends a hello. If the peer belongs to this cluster, the node replies with its own hello, and
+//! from then on the peer sends messages. The node passes them to the driver one at a time. While the driver is
+//! overloaded, the node stops reading the stream, and flow control slows the peer down. A node that shuts down sends
+//! `closing`, and reads until the peer ends the stream.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;

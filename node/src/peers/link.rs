@@ -1,4 +1,5 @@
-//! One link: dial, greet, send until it breaks, pause, dial again.
+//! The sending end of one link: connects, performs the handshake, sends until the link breaks, and reconnects after a
+//! pause.
 
 use std::error::Error;
 use std::sync::Arc;

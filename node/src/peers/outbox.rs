@@ -1,7 +1,7 @@
-//! What waits to go to one peer.
+//! The queue of messages for one peer, limited by count and by bytes.
 //!
-//! Bounded by number and bytes. Closed while the link is down: then everything is dropped at once, because a
-//! message that waited for a link to come back would mostly be of no use when it does.
+//! While the link is down, the queue is closed and drops every message, because most messages would be obsolete by the
+//! time the link returned.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};

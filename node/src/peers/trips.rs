@@ -1,5 +1,5 @@
-//! What nodes tell each other of their round trips, so that each knows the ways between all regions. What they tell of access
-//! rules and audit logs goes with it.
+//! Periodically sends this node's round-trip times to its peers, so that every node knows the latency between all
+//! regions. The same report carries the state of the node's access rules and audit log.
 
 use std::sync::Arc;
 

@@ -1,9 +1,10 @@
-//! Connections a node accepts: bounded, because each costs a file and buffers.
+//! Accepts connections, up to a limit, because each connection costs a file descriptor and buffers.
 //!
-//! One too many is closed at once and counted. Whoever is connected is not disturbed.
+//! A connection beyond the limit is closed immediately and counted. Existing connections are not affected.
 //!
-//! Where the cluster has certificates, who connects proves who it is, in a task of its own and within [`HANDSHAKE_WITHIN`]: nobody
-//! waits for a slow one. The first byte tells TLS from plain text, so that one port takes both ([`Certs::plain`] says from whom).
+//! If the cluster has certificates, each TLS handshake runs in its own task and must finish within
+//! [`HANDSHAKE_WITHIN`], so a slow client does not delay others. The first byte distinguishes TLS from plain text, so
+//! one port accepts both. [`Certs::plain`] determines which clients may use plain text.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;

@@ -1,7 +1,7 @@
-//! The runtime on which everything runs that talks to the network.
+//! The async runtime for all network tasks.
 //!
-//! It is ended as a whole. tonic's own shutdown waits for every stream to end, and a client may keep one open
-//! for ever.
+//! The node shuts down this runtime as a whole. tonic's own shutdown waits for every stream to end, and a client can
+//! keep a stream open forever.
 
 use std::error::Error;
 use std::future::Future;

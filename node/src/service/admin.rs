@@ -1,4 +1,15 @@
-//! Operator requests. This file has status, topology and digests.
+//! Handlers for operator requests. Most of them report the state of the node that receives the request.
+//!
+//! This file serves the node's status, the topology, hot keys and *digests*, which are hashes of a shard's rows that
+//! show whether replicas agree. Requests that change the cluster's configuration are in `service/topology.rs`. The
+//! other files are independent of each other:
+//!
+//! - `admin/health.rs`: the consistency levels that the node can serve now.
+//! - `admin/backup.rs`: reading shards for a backup, and merging them back in.
+//! - `admin/repair.rs`: starting a repair and reporting its progress.
+//! - `admin/conflicts.rs`: reading the conflict log.
+//! - `admin/lost.rs`: reporting keyspaces that lost their only voting replica.
+//! - `admin/trips.rs`: round-trip times between other regions.
 
 pub(crate) mod backup;
 mod conflicts;

@@ -1,4 +1,19 @@
-//! Reads and writes of single rows, and of several at once.
+//! Handlers for reads and writes: get, put, delete, compare-and-set, update, atomic writes and batch gets.
+//!
+//! A handler receives a request that `service/request/serve.rs` has already authorized. It resolves the keyspace's name
+//! to a `Target`, validates the fields, builds a `Command` for the core, and submits the command through `Edge::ask`.
+//! The core provides the consistency guarantee. The handler converts the core's answer to a reply, whose header reports
+//! the level that was achieved.
+//!
+//! # Reading order
+//!
+//! 1. This file: start with `put` and `write`, then `get`.
+//! 2. `kv/defaults.rs`: requests that specify no consistency level.
+//! 3. `kv/wishes.rs`: reads with ranked consistency preferences.
+//! 4. `kv/scan.rs`: paginated scans.
+//! 5. `kv/bundle.rs`: several registers that are stored as one object.
+//! 6. `kv/overlap.rs`: the size of the intersection of two sets.
+//! 7. `kv/hot.rs`: sampling of the most requested keys.
 
 pub(super) mod bundle;
 mod defaults;

@@ -1,4 +1,22 @@
-//! Access rules, auditing, encryption and erasure. This file has `Security.Residency` and `Security.Keys`.
+//! Handlers for access rules, auditing, encryption and erasure.
+//!
+//! The mechanisms are in `access.rs`, `audit.rs`, `residency.rs`, `subjects.rs` and `store/keyring.rs`. This directory
+//! connects them to requests and keeps their state current across the cluster. This file holds that state, and serves
+//! `Security.Residency` and `Security.Keys`.
+//!
+//! There are two independent kinds of encryption. *Encryption at rest* protects a node's files, and happens in the
+//! store. *Encryption per data subject* gives each partition key its own encryption key, and happens here, so the core
+//! sees only ciphertext. Destroying that key *erases* the subject: its stored values become unreadable. See
+//! `docs/operate/security.md`.
+//!
+//! # Reading order
+//!
+//! 1. `security/documents.rs`: versioned cluster-wide settings that every node polls and caches.
+//! 2. `security/rules.rs`: reading, changing and refreshing the access rules.
+//! 3. `security/audited.rs`: the events that go into the audit log.
+//! 4. `security/heard.rs`: the state that peers report, such as the version of their access rules.
+//! 5. `security/encrypted.rs`: encryption per data subject.
+//! 6. `security/erase.rs`: erasure of a data subject.
 
 pub(super) mod audited;
 pub(super) mod documents;

@@ -1,4 +1,13 @@
 //! Change streams and named consumers.
+//!
+//! A *change* reports a new version of a row. Clients can read the changes of a keyspace in two ways:
+//!
+//! - With a *change stream*, the client keeps its own position, a *cursor*, which is valid on every node.
+//! - With a *named consumer*, the cluster stores the position, divides the work among workers, and redelivers each
+//!   change until a worker acknowledges it.
+//!
+//! Consumers are built on change streams, so read `streams/changes.rs` first and then `streams/consumers.rs`. See
+//! `docs/build/change-streams.md` for the user's view.
 
 pub(super) mod changes;
 mod consumers;

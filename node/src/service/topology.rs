@@ -1,5 +1,22 @@
-//! `Cluster.ApplyTopology`: makes the next topology of the newest one, has the core decide it, and begins again where another one came
-//! first. And how a node without data comes to a configuration that does not fit its file.
+//! Handlers that change the cluster's configuration: its topology, default levels and evictions.
+//!
+//! The *topology* lists the regions, nodes and keyspaces. The *configuration* is the versioned metadata that all nodes
+//! agree on, and it contains the topology. The core runs the consensus on each version
+//! (`docs/internals/membership.md`), `settings/topology/apply.rs` computes and validates the next topology, and
+//! `configuration.rs` applies each decided version to the node. This directory turns operator requests into proposals.
+//!
+//! This file serves `Cluster.ApplyTopology`. It derives the next topology from the newest version and proposes it. If
+//! another change is decided first, it starts again from that version. A node proposes only one change at a time. This
+//! file also handles a node without data whose topology file conflicts with the cluster's configuration.
+//!
+//! # Reading order
+//!
+//! 1. `topology/deciding.rs`: proposing a change and waiting for the decision.
+//! 2. This file: topology changes.
+//! 3. `topology/joining.rs`: nodes that wait to join.
+//! 4. `topology/eviction.rs`: evicting a region.
+//! 5. `topology/defaults.rs`: setting default levels.
+//! 6. `topology/format1.rs`: default levels in a cluster that has no configuration yet.
 
 mod deciding;
 mod defaults;

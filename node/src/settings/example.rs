@@ -1,4 +1,4 @@
-//! Complete examples of both files: what `hansa config init` writes. Tests keep them valid.
+//! The complete examples of `topology.toml` and `node.toml` that `hansa config init` writes. Tests keep them valid.
 
 /// A `node.toml` with every setting.
 pub const NODE_EXAMPLE: &str = r#"# Settings for one Hansa node. All settings are described in docs/reference/settings.md.

@@ -1,4 +1,4 @@
-//! What is logged, as a text.
+//! Parses the log filter, which selects the events to log.
 
 use tracing_subscriber::EnvFilter;
 

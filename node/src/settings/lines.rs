@@ -1,4 +1,4 @@
-//! Where in a TOML file each value stands, so that whatever is wrong with it names its line.
+//! Finds the line of each value in a TOML file, for error messages.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

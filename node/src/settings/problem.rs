@@ -1,4 +1,4 @@
-//! What is wrong with settings, said so that the reader can mend it.
+//! Errors in settings. Each error gives the location, the problem and the fix.
 
 use std::fmt;
 use std::path::PathBuf;

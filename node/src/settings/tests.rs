@@ -1,3 +1,6 @@
+//! Tests of parsing and validating settings. `settings/tests/places.rs` checks the locations in error messages, and
+//! `settings/tests/reference.rs` generates the reference page.
+
 use std::path::Path;
 
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId};

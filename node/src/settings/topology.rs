@@ -1,4 +1,22 @@
-//! A topology by names: who there is, what is kept where, and what may be wrong with that. `file` reads and writes it.
+//! The topology as operators describe it: regions, nodes and keyspaces by name, with validation.
+//!
+//! Operators and clients use names, but the core and the stored data use numbers. A number must keep its meaning in
+//! later topologies, because existing records contain it. This directory parses topologies, assigns the numbers, and
+//! computes the next topology from a requested change. `service/topology.rs` proposes the result to the cluster. See
+//! `docs/operate/topology.md` for the operator's view.
+//!
+//! # Reading order
+//!
+//! 1. This file: the types and their validation.
+//! 2. `topology/file.rs`: parsing and printing `topology.toml`.
+//! 3. `topology/names.rs`: lookups between names and numbers.
+//! 4. `topology/numbers.rs`: assigning numbers to regions and nodes.
+//! 5. `topology/change.rs`: the differences between two topologies.
+//! 6. `topology/apply.rs`: the next topology, and the changes that a running cluster rejects.
+//! 7. `topology/values.rs`: overrides with `--set`.
+//! 8. `topology/fleet.rs`: regions that specify only a node count.
+//! 9. `topology/dropped.rs`: dropped keyspaces.
+//! 10. `topology/protection.rs`: residency, read-only regions and encryption.
 
 pub(super) mod apply;
 pub(super) mod change;

@@ -1,4 +1,4 @@
-//! Sizes and times as people write them: a number and its unit.
+//! Sizes and durations, written as a number with a unit.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,4 +1,7 @@
-//! What every engine's store does alike: bounds, checksums, the space reserve and poisoning.
+//! The layer that turns a raw engine into a [`Store`], so that all engines give the same guarantees.
+//!
+//! It enforces size limits and the reserve of free disk space, encodes and verifies records, and rejects all writes
+//! after a failed batch or sync. The tests are in `checked/tests.rs`.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, Hasher};

@@ -1,7 +1,7 @@
-//! The directory of a store: who may open it, which engine made it, and how it comes into being.
+//! Creates and locks a store's directory, and checks which engine created it.
 //!
-//! A new store is made whole under `creating/` and renamed to `current/`, so that a crash in the middle
-//! leaves either nothing or a store, and never half of one.
+//! A new store is built completely under `DIR/creating` and then renamed to `DIR/current`. A crash therefore leaves
+//! either no store or a complete store. The tests are in `directory/tests.rs`.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};

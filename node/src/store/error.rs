@@ -1,4 +1,4 @@
-//! Why a store refused or failed.
+//! The errors of a store.
 
 use std::io;
 use std::path::PathBuf;

@@ -1,11 +1,25 @@
-//! The adapter for `fjall`: one of its keyspaces per family, one journal under all of them.
+//! The adapter for `fjall`, a log-structured merge tree and the default engine.
 //!
-//! A batch goes into the journal as one checksummed entry, so it is there whole or not at all; a sync is
-//! one `fdatasync` of the journal. What `fjall` does not do, and this adapter or its callers must:
-//! it reads single keys at their newest state, even in the middle of a batch (we read through snapshots);
-//! it drops a damaged journal tail without a word (the store sequence notices), but for one with a gap, which it does not
-//! open, and it does not always tell us that the journal could not be synced (`journal`); it compacts only
-//! as a side effect of writes (`maintain`).
+//! Each family is one `fjall` keyspace, which is unrelated to a Hansa keyspace. All families share one *journal*, the
+//! engine's write-ahead log. A batch is one checksummed journal entry, which makes it atomic, and a sync is one
+//! `fdatasync` of the journal.
+//!
+//! The adapter and its callers compensate for these properties of the engine:
+//!
+//! - A point read returns the newest state of a key, even in the middle of a batch. The adapter reads through
+//!   snapshots.
+//! - The engine silently drops a damaged journal tail. The store sequence detects the loss (`store/sequence.rs`).
+//! - The engine does not open a journal whose tail has a gap, and does not always report a failed journal sync. The
+//!   adapter handles both.
+//! - The engine compacts only as a side effect of writes. `maintain` compacts on request.
+//!
+//! # Reading order
+//!
+//! 1. This file: reads, writes and compaction.
+//! 2. `fjall/journal.rs`: checking and syncing the journal.
+//! 3. `fjall/manifest.rs`: checking each tree's metadata before the engine opens it.
+//! 4. `fjall/filter.rs`: dropping and re-encrypting records during compaction.
+//! 5. `fjall/erasure.rs`: removing deleted values from all files.
 
 mod erasure;
 mod filter;

@@ -1,10 +1,12 @@
-//! What nobody reads any more: ranges of keys, whose records `fjall` gets rid of (`fjall/filter.rs`).
+//! *Forgotten* key ranges: records that will never be read again, and that compaction may drop
+//! (`store/fjall/filter.rs`).
 //!
-//! Deleting a record costs an engine of this kind as much as writing it did. Compaction reads and writes every record now and
-//! then anyway, and leaves out what it is told to: so forgotten records cost nothing but the space they take until
-//! then. Each file that is written holds the ends of all logs, so the files of logs are merged again and again, and what was
-//! dropped takes no more than some write buffers. Nothing is written down here: whoever forgets says so again when the store
-//! was opened.
+//! In a log-structured merge tree, deleting a record costs as much as writing it. Compaction rewrites every record
+//! periodically anyway and can omit records, so a forgotten record costs only its space until then. Every new file
+//! contains the ends of all replication logs, so the files with logs are compacted often, and truncated entries occupy
+//! no more than a few write buffers.
+//!
+//! The ranges are not persisted. The caller must declare them again after it opens the store.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

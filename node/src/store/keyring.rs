@@ -1,8 +1,11 @@
-//! A node's data keys: one for each keyspace, one for all other records, and older ones as long as records may be under them.
+//! The *data keys* that encrypt a node's records at rest.
 //!
-//! A key is durable in its file before a record is encrypted with it. After a rotation the engine writes all its tables again,
-//! under the new keys. Old ones are dropped by a start only, which reads every record: until then the engine's journal may bring
-//! old records back.
+//! There is one current key for each keyspace and one for all other records. Older keys are kept while records may
+//! still use them. `keyring/file.rs` stores the keys, protected by the key provider.
+//!
+//! A key is durable in that file before any record is encrypted with it. After a rotation, the engine rewrites all its
+//! tables with the new keys. Old keys are dropped only at startup, which reads every record. Until then, the engine's
+//! journal could bring back records that use an old key.
 
 mod file;
 

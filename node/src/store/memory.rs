@@ -1,4 +1,4 @@
-//! The engine that keeps nothing over a restart: one ordered map per family. For tests.
+//! An in-memory engine for tests, with one ordered map per family. It keeps nothing across a restart.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};

@@ -1,8 +1,8 @@
-//! What the core reads: the store, with the batches that are not yet durable laid over it.
+//! The core's view of the store: the stored records, with the writes that are not yet durable laid over them.
 //!
-//! The driver steps the next group while the last one is being synced. The core must see every earlier
-//! write, durable or not, but a reply that rests on a write that is not yet durable has to wait for its
-//! sync. So the overlay says which group a read touched.
+//! The driver steps the next group of events while the previous group is being synced. The core must see every earlier
+//! write, durable or not, but a reply that depends on a pending write must wait for its sync. The overlay therefore
+//! reports the newest pending group that a read touched. See [`crate::driver`] for an example.
 
 use std::cell::{Cell, RefCell};
 use std::collections::btree_map::{Entry, Range};

@@ -1,4 +1,4 @@
-//! What an engine adapter does: move raw bytes. Checks, checksums and poisoning stand above it, in `checked`.
+//! The interface of an engine adapter, which stores raw bytes. `store/checked.rs` adds limits, checksums and poisoning.
 
 use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,18 +1,17 @@
-//! How a value lies in an engine: wrapped with a format version and a checksum over where it belongs.
+//! The encoding of a stored value, with a format version and a checksum.
 //!
 //! ```text
 //! plain:      format u8        | checksum u64 LE | payload
 //! encrypted:  0x80 + format u8 | checksum u64 LE | data key u32 LE | nonce 12 | ciphertext | tag 16
 //! ```
 //!
-//! The checksum is xxh3-64 chained over family name, format, key and payload, so that a value read back
-//! under another key or family does not pass. No engine finds all bit rot by itself, and some return
-//! wrong bytes; this finds every single flip, and misses other damage once in 2^64.
-//! Every later format keeps the first nine bytes as they are: that is how a newer
-//! record is told from a damaged one.
+//! The checksum is xxh3-64, chained over the family name, format, key and payload, so a value that is read under
+//! another key or family fails the check. No engine detects all bit rot, and some engines return wrong bytes. The
+//! checksum detects every single bit flip, and misses other damage once in 2^64 cases. Every later format must keep the
+//! first nine bytes, which lets a node distinguish a newer record from a damaged record.
 //!
-//! The checksum is over what is stored, so that a flipped bit is damage, which peers mend, and never taken for a wrong key. The tag
-//! covers format, family and key, too.
+//! For an encrypted record, the checksum covers the ciphertext. A flipped bit is therefore reported as damage, which
+//! peers can repair, and never as a wrong key. The authentication tag also covers the format, family and key.
 
 use bytes::{Buf as _, Bytes};
 use hansa_consistency::port::{Damaged, Family};

@@ -1,8 +1,11 @@
-//! The small file with the store sequence: a number that only grows, durable before any vote that
-//! counts on it. A store that was shortened behind the node's back is behind this number.
+//! The sequence file, which detects a store that has lost its newest writes.
 //!
-//! Two slots of one disk block each are written in turn, so that a write torn by a crash leaves
-//! the other slot, which holds the last number that was acknowledged or the one before the torn one.
+//! The *store sequence* is a counter in the store that increases as the node writes. This file holds a copy, which is
+//! durable before any vote that depends on it leaves the node. A store whose counter is lower than the copy has been
+//! truncated.
+//!
+//! The file has two slots of one disk block each, which are written alternately. If a crash tears a write, the other
+//! slot still holds the previous number.
 //!
 //! ```text
 //! slot, at 0 and at 4096:  "hansaseq" | format u8 | sequence u64 LE | xxh3-64 of the 17 bytes before, LE

@@ -1,12 +1,14 @@
-//! The adapter for `sled` 0.34: one tree, with what the engine leaves out added.
+//! The adapter for `sled` 0.34, an alternative engine. All families share one tree.
 //!
-//! - `flush` does not make the file's new length durable (on a power cut everything was lost), so
-//!   [`SledStore::sync`] adds an `fdatasync` of the file `db`.
-//! - A tree node of more than a quarter of a segment goes into a file of its own under `blobs/` that is never
-//!   synced. So values are cut into chunks, segments are as long as the engine allows, and a sync
-//!   fails when there is a blob all the same. Arithmetic: see [`SEGMENT_BYTES`].
-//! - It has no snapshots: `snapshot` keeps the values that later batches overwrite.
-//! - It panics on damaged files: every call is guarded.
+//! The adapter compensates for these properties of the engine:
+//!
+//! - `flush` does not make the file's new length durable, so a power cut can lose everything. [`SledStore::sync`] adds
+//!   an `fdatasync` of the file `db`.
+//! - A tree node larger than a quarter of a segment goes into a separate blob file that is never synced. The adapter
+//!   therefore splits values into chunks, uses the largest segment size, and fails a sync if a blob exists anyway.
+//!   [`SEGMENT_BYTES`] has the calculation.
+//! - The engine has no snapshots. `sled/snapshot.rs` emulates them.
+//! - The engine panics on damaged files. The adapter catches panics around every call.
 //!
 //! ```text
 //! key:        family u8         | key               ->  00 | value   or   01 | number of chunks u32 BE

@@ -1,7 +1,8 @@
-//! The full verification pass: every record of every family read and its checksum checked.
+//! Reads every record of every family and verifies its checksum.
 //!
-//! Run after opening and before serving. Takes as long as reading all data. Finds damaged records; what
-//! is missing altogether (a journal tail cut off) is noticed by the store sequence.
+//! The node runs this pass after it opens the store and before it serves requests. The pass takes as long as reading
+//! all data. It finds damaged records but not missing records, such as a truncated journal tail. The store sequence
+//! detects those losses.
 
 use std::fmt;
 use std::ops::ControlFlow;

@@ -1,10 +1,10 @@
-//! Rows of the eventual view that were read or written lately, as the store holds them.
+//! A cache of the recently read or written rows of the eventual view, in their stored form.
 //!
-//! Every write reads its row first, on every node. In the engine's tables that is some twenty pointers to follow, most
-//! of them to memory that the processor has not at hand: a seventh of all that a durable write took.
+//! Every write first reads its row, on every node. In the engine's tables, that read follows about twenty pointers,
+//! most of which miss the CPU cache. Without this cache, it takes a seventh of the time of a durable write.
 //!
-//! Two generations: what is used is in the young one. When that is full it becomes the old one, and what was not used
-//! since the last time is forgotten.
+//! The cache has two generations. A row that is used goes into the young generation. When the young generation is full,
+//! it replaces the old generation, which evicts the rows that were not used since the previous replacement.
 
 use std::cell::RefCell;
 use std::collections::HashMap;

@@ -1,4 +1,4 @@
-//! A page of changes on its way between two nodes of a region.
+//! Converts a page of changes that one node sends to another node of its region.
 
 use std::time::Duration;
 

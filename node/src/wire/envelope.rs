@@ -1,4 +1,4 @@
-//! Messages between nodes, one to one.
+//! Converts the core's peer messages to and from protobuf, field by field.
 
 use std::sync::Arc;
 

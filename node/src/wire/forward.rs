@@ -1,6 +1,7 @@
-//! Client requests and their outcomes on their way between two nodes.
+//! Converts the client requests that one node forwards to another, and their outcomes.
 //!
-//! Between nodes rows travel as storage keys and everything by number: both sides have the same topology.
+//! Rows are sent as storage keys and everything else is identified by number, because both nodes have the same
+//! topology.
 
 use std::time::Duration;
 

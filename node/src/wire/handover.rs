@@ -1,4 +1,4 @@
-//! What a node that forgot its votes asks for, and what voters hand over to it.
+//! Converts the messages with which a node that lost its votes recovers them from other voters.
 
 use std::sync::Arc;
 

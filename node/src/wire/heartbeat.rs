@@ -1,4 +1,4 @@
-//! Heartbeats between nodes, one to one.
+//! Converts heartbeats to and from protobuf, field by field.
 
 use std::sync::Arc;
 

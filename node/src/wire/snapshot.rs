@@ -1,4 +1,4 @@
-//! Rows of a shard on their way to a replica that lacks entries.
+//! Converts the messages that copy a shard's rows to a replica that lacks log entries.
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::message::{End, Prefix, Snapshot};

@@ -1,3 +1,6 @@
+//! Tests of the conversions between protobuf messages and the core's types. `wire/tests/every_field.rs` checks that
+//! peer messages lose no field.
+
 mod every_field;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! What a client wants its answer to be worth: one level, a bound of staleness, or ranked wishes.
+//! Parses the consistency that a client requests: one level, a staleness bound, or ranked preferences (*wishes*).
 
 use std::time::Duration;
 

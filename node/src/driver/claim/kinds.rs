@@ -1,4 +1,4 @@
-//! What the core takes for the word of a store waits for that store, whatever the kind of message.
+//! Tests that a message waits for the store whenever the core treats it as evidence of the sender's stored state.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,10 @@
-//! What a backup is made of: shards read page by page, and pages merged back in.
+//! The node's side of backup and restore: reads shards page by page, and merges pages back in.
 //!
-//! A page is a record in the core's encoding: format version | cluster | rows up to the end, each with partition key,
-//! sort key, element and state. No storage keys: they name keyspace and shard by number, and the next cluster has
-//! other ones.
+//! A *page* is a record in the core's encoding. It holds the format version, the cluster, and then rows until its end.
+//! Each row has a partition key, a sort key, an element and a state. A page contains no storage keys, because they
+//! identify the keyspace and shard by number, and the numbers can differ in the cluster that restores the backup.
+//!
+//! See `docs/operate/backup.md`. The tests are in `backup/tests.rs`.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

@@ -1,4 +1,5 @@
-//! The conflict log, page by page: what this node keeps of rows that it holds, and nothing that has ended.
+//! `Admin.Conflicts`: reads the node's conflict log page by page. The result covers only rows that the node holds, and
+//! omits expired values.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

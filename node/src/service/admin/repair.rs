@@ -1,4 +1,4 @@
-//! `Admin.Repair`: how far a node's rows are compared with those of its peers.
+//! `Admin.Repair`: starts a comparison of the node's rows with the rows of its peers, and reports the progress.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Round trips between other regions, as their nodes tell them.
+//! The round-trip times between other regions, as reported by their nodes.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

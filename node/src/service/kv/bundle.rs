@@ -1,4 +1,5 @@
-//! Bundles: requests about registers, in terms of the one stored register that holds them all.
+//! Bundles store all registers of one partition key as one object. This file translates requests for those registers
+//! into operations on that object.
 
 use bytes::Bytes;
 use hansa_consistency::limits::ATOMIC_CHANGES_MAX;

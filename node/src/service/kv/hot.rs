@@ -1,7 +1,7 @@
-//! The keys that clients ask for most, as far as samples tell.
+//! Estimates the most requested keys from a sample of requests.
 //!
-//! Counted with as many counters as [`HOT_KEYS_COUNTED`]: a key without one takes over the smallest (Space-Saving; Metwally, Agrawal
-//! and El Abbadi, ICDT 2005). What it took over is not shown as its own.
+//! The algorithm is Space-Saving (Metwally, Agrawal and El Abbadi, ICDT 2005) with [`HOT_KEYS_COUNTED`] counters. A key
+//! without a counter takes over the smallest counter. The reported count excludes the amount that the key inherited.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};

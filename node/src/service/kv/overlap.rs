@@ -1,4 +1,4 @@
-//! `Kv.Overlap`: how many elements two sets share, for who may learn nothing else of them.
+//! `Kv.Overlap`: counts the elements that two sets share, for callers that may not read the elements.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;

@@ -1,4 +1,4 @@
-//! Pages of rows: of one key, of one set, or of a whole keyspace, shard by shard.
+//! Paginated scans of one partition key, one set, or a whole keyspace, shard by shard.
 
 use std::time::Duration;
 

@@ -1,8 +1,10 @@
-//! Reads that may be served at several levels: the best of their ranked wishes that holds.
+//! Reads with ranked consistency preferences (*wishes*). The node serves the highest-ranked preference that it can
+//! meet.
 //!
-//! The idea is that of the consistency-based SLAs of Pileus (Terry et al., SOSP 2013), decided by the node instead of the client.
-//! A wish that can not hold by the measured round trips is passed over. Strong and session ones are asked for side by side, since they
-//! may have to wait; the others when their turn comes, since they are fresher then.
+//! The idea comes from the consistency-based SLAs of Pileus (Terry et al., SOSP 2013), but the node decides instead of
+//! the client. The node skips a preference that the measured round-trip times rule out. It starts strong and session
+//! reads concurrently, because they may have to wait. It starts the other reads only when their turn comes, because
+//! their results are fresher then.
 
 use std::time::Duration;
 

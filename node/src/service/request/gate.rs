@@ -1,5 +1,6 @@
-//! Who gets through: [`Edge::permit`] holds everything that is asked against the access rules and the residency of its rows, before
-//! anything is looked up. Requests for data come here from `serve`, all other calls by the table [`CALLS`].
+//! Authorization. [`Edge::permit`] checks a request against the access rules and the residency of its rows, before any
+//! row is read. Requests for data come here from `service/request/serve.rs`. The table [`CALLS`] gives the permission
+//! that each other call requires.
 
 use tokio::time::timeout;
 

@@ -1,5 +1,5 @@
-//! A request for data, taken apart into what it does to which rows. One that reaches beyond its grants is refused as a whole, and
-//! never answered in part.
+//! Breaks a request for data down into *needs*: the permissions that it requires on specific rows. A request that
+//! exceeds the caller's grants is rejected as a whole, and never answered in part.
 
 use hansa_consistency::key::KeyspaceId;
 use hansa_proto::v1;

@@ -1,7 +1,8 @@
-//! Keyspaces with parts: a request that names the whole is handed to the part in which its key lives.
+//! Routes a request for a keyspace to the *part* that stores its key. A part is a separate keyspace for the keys with a
+//! given prefix.
 //!
-//! A scan goes through the keyspace and then through its parts. No page is of two, since they may answer in different regions: its
-//! token says of which one it is.
+//! A scan reads the keyspace and then each of its parts. A page never spans two of them, because they may be served in
+//! different regions. The page token identifies the part.
 
 use bytes::Bytes;
 use hansa_consistency::key::KeyspaceId;

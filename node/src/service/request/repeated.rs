@@ -1,10 +1,12 @@
-//! Writes that may be repeated without saying so.
+//! Routes retries that are not marked as retries.
 //!
-//! Who did not hear what became of a call over HTTP, or of a unary one, sends the same text again: its request id names no
-//! attempt and no node. Below strong only the node that took the first attempt knows it again. So such an id belongs to the node
-//! that told the clock value in it, which stands in that value's lowest bits, and every other node hands the write there.
+//! A client that gets no reply to an HTTP or unary gRPC write resends the identical request, so its request ID has no
+//! attempt number and no node. Below level `strong`, only the node that received the first attempt can recognize the
+//! duplicate. Such an ID therefore belongs to the node that issued its clock value, whose lowest bits hold that node's
+//! number. Every other node forwards the write to that node.
 //!
-//! On a `Pipe` an id that names no attempt is a first one, since clients there take their clock values from several nodes.
+//! On a `Pipe`, an ID without an attempt number is a first attempt, because clients there take clock values from
+//! several nodes.
 
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_request::Body;

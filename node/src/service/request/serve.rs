@@ -1,5 +1,7 @@
-//! The one way to data. Each call of `hansa.v1.Kv`, whether it came by itself, over a `Pipe` or as JSON over HTTP, is the body of
-//! a `Pipe`'s request and passes [`Edge::serve`], so that what holds for every request stands there once.
+//! The single entry point for requests for data.
+//!
+//! Every call of `hansa.v1.Kv` is represented as the body of a `Pipe` request, whether it arrived as a unary call, on a
+//! `Pipe` or over HTTP. It then passes through [`Edge::serve`], so the rules for all requests are implemented once.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Slow requests are logged: what they were, never what they were about. A line a second at most, since when a disk or a link hangs
-//! all of them are slow.
+//! Logs slow requests, without their keys or values. The log is limited to one line per second, because a stalled disk
+//! or link makes every request slow.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};

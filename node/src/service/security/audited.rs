@@ -1,4 +1,5 @@
-//! What goes into the audit log, and when; and `Security.Audit`, which reads it.
+//! Decides which events go into the audit log and when they are written. Also serves `Security.Audit`, which reads the
+//! log.
 
 use std::sync::Arc;
 use std::time::Instant;

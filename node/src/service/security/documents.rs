@@ -1,5 +1,6 @@
-//! Access rules, and the default levels of format 1. Each is one strong register in
-//! [`KeyspaceId::SYSTEM`] with a version, which every node reads again and again, and of which it keeps the newest on its disk.
+//! *Documents* are versioned cluster-wide settings: the access rules, and the default levels of stored format 1. Each
+//! document is one strong register in [`KeyspaceId::SYSTEM`]. Every node polls the register and keeps the newest
+//! version on its disk.
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,8 @@
-//! Keyspaces that are `encrypted_by` subjects' keys: values are encrypted on their way in and decrypted on their way out, at a node
-//! of a home region. The core, other regions and backups see ciphertext. A value whose key is gone is not there.
+//! Encryption per data subject, for keyspaces with the setting `encrypted_by`.
+//!
+//! A node in a *home region*, which stores the subjects' keys, encrypts the values in requests and decrypts the values
+//! in replies. The core, other regions and backups see only ciphertext. A value whose key was destroyed is treated as
+//! absent.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,8 @@
-//! `Security.Erase`: the steps by which a subject's key is destroyed. `security.proto` has their order, `hansa erase` takes them.
+//! `Security.Erase`: the steps that destroy a data subject's key. `security.proto` defines their order, and
+//! `hansa erase` runs them.
 //!
-//! Every node of the home regions has to confirm, not a majority: one that lags would go on decrypting, and would encrypt new values
-//! under a key that nobody else has.
+//! Every node of the home regions must confirm the erasure. A majority is not enough: a lagging node would continue to
+//! decrypt, and would encrypt new values with a key that no other node has.
 
 use std::sync::Arc;
 use std::time::Duration;

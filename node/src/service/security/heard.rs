@@ -1,4 +1,4 @@
-//! What nodes tell each other of their access rules, audit logs, configuration versions and lost keyspaces.
+//! The reports that nodes exchange about their access rules, audit logs, configuration versions and lost keyspaces.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};

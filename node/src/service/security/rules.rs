@@ -1,4 +1,4 @@
-//! `Security.Access` and `SetAccess`, and how a node comes to know the access rules.
+//! Serves `Security.Access` and `Security.SetAccess`, and keeps the node's copy of the access rules current.
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,16 @@
-//! `Kv.Changes`: what changed since a cursor, and waiting if nothing did. `changes/wire` has its messages, `changes/gather` asks other
-//! nodes for shards that this one cannot serve.
+//! `Kv.Changes`: returns the changes after a cursor, and waits if there are none yet.
+//!
+//! The request carries the reader's whole position, so a node keeps no state per reader and any node can serve the next
+//! request. The core reads changes from the replication logs ([`hansa_consistency::changes`]). A call reads only up to
+//! a *tip*, a position up to which the logs are complete and durable (`driver/tips.rs`), so it never returns a change
+//! that a crash could undo. Calls for the same keyspace share one reader (`feed.rs`).
+//!
+//! # Reading order
+//!
+//! 1. `changes/wire.rs`: parsing the request and building the reply.
+//! 2. This file: reading and waiting on the local node.
+//! 3. `changes/gather.rs`: fetching from other nodes the shards that this node cannot serve.
+//! 4. `changes/stalled.rs`: detecting readers that do not advance.
 
 mod gather;
 mod stalled;

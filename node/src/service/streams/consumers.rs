@@ -1,11 +1,16 @@
-//! `Kv.Consumers`: named consumers are made, listed, rewound and deleted. [`state`] says how they work.
+//! Named consumers: change streams whose position the cluster stores, similar to Kafka consumer groups.
 //!
-//! | file | what |
-//! | --- | --- |
-//! | `pull` | `Kv.Pull` and `Kv.Ack` |
-//! | `member` | what a node does while it is pulled from: its lease, and the changes of its slices |
-//! | `letters` | dead letters |
-//! | `parked` | the stored copies of failing changes |
+//! Workers fetch changes with `Kv.Pull` and acknowledge them with `Kv.Ack`. Delivery is at least once. [`state`]
+//! defines the terms and the protocol, and has no I/O. The other files add the storage, timers and request handling.
+//!
+//! # Reading order
+//!
+//! 1. `consumers/state.rs`: the protocol, including retries.
+//! 2. This file: `Kv.Consumers`, which creates, lists, rewinds and deletes consumers.
+//! 3. `consumers/pull.rs`: `Kv.Pull` and `Kv.Ack`.
+//! 4. `consumers/member.rs`: the tasks that renew a node's lease, read changes and save progress.
+//! 5. `consumers/dead_letters.rs`: storage of changes that have used up their attempts.
+//! 6. `consumers/parked.rs`: storage of failing changes that are still being retried.
 
 mod dead_letters;
 mod member;

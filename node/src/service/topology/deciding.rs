@@ -1,4 +1,5 @@
-//! How a node has the next version of the configuration decided, whatever it changes: one at a time, and within [`APPLY_WITHIN`].
+//! Proposes a configuration change to the core and waits for the next version. A node proposes one change at a time,
+//! and waits at most [`APPLY_WITHIN`].
 
 use std::sync::Arc;
 

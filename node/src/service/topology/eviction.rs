@@ -1,4 +1,4 @@
-//! `Admin.EvictRegion`: a region that will not be back soon is given up.
+//! `Admin.EvictRegion`: lets tombstone collection continue without a region that will be down for a long time.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Default levels while a cluster has no configuration: a strong register, as nodes of format 1 read it.
+//! Default levels in a cluster that has no configuration yet. They are stored in a strong register, where nodes of
+//! stored format 1 read them.
 
 use std::io;
 use std::sync::Arc;

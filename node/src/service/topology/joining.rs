@@ -1,4 +1,5 @@
-//! `Cluster.Join`: nodes that wait to join. Each tells every node of itself again and again, so nothing of this is stored or decided.
+//! `Cluster.Join`: tracks the nodes that wait to join the cluster. Each waiting node announces itself to every node
+//! repeatedly, so the list needs neither storage nor consensus.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

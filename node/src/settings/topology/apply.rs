@@ -1,4 +1,5 @@
-//! The topology that follows the one that runs, by what an operator wants, and what a running cluster refuses.
+//! Computes the next topology from the current topology and an operator's request. Rejects changes that a running
+//! cluster does not support.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! How one topology differs from another, by names, and what it takes to get from there to here.
+//! Compares two topologies by name, and determines the action that each difference requires.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,5 +1,7 @@
-//! Keyspaces that a topology names no more. Each keeps its number. Until it is *purged* its replicas keep its data, too, and a
-//! topology that names it again brings it back.
+//! Dropped keyspaces, which the topology no longer lists.
+//!
+//! A dropped keyspace keeps its number. Its replicas also keep its data until it is *purged*. Until then, a topology
+//! that lists the keyspace again restores it.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! `topology.toml` as it is written, with what may be left out, and as it is printed.
+//! Parses and prints `topology.toml`, and fills in the defaults of omitted fields.
 //!
 //! The comments on the fields of the serde structs are for users: `docs/reference/settings.md` is generated from them.
 

@@ -1,4 +1,5 @@
-//! Which nodes a region has when a topology says only how many: those that it has now, and those that wait to join it.
+//! Chooses the nodes of a region for which the topology gives only a count. The candidates are the region's current
+//! nodes and the nodes that wait to join it.
 
 use crate::limits::NODES_MAX;
 use crate::settings::{

@@ -1,4 +1,4 @@
-//! Names and numbers: people and clients use names, the core uses numbers.
+//! Maps between the names that operators and clients use and the numbers that the core uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -1,12 +1,15 @@
-//! The numbers under which regions and nodes stand in stored data. They begin as the positions in the first topology file. Once nodes
-//! have come or gone the configuration lists them: a region that comes back gets its own number again.
+//! The numbers that identify regions and nodes in stored data.
 //!
-//! From stored format 3 on, a new node can get the number of a removed node, so the list does not grow with the number of joins. For
-//! the rest of the cluster, this is like a shard that returns to a former replica. These conditions make it safe:
+//! The numbers start as the positions in the first topology file. Once nodes have been added or removed, the
+//! configuration lists the numbers explicitly. A region that returns gets its former number.
+//!
+//! From stored format 3 on, a new node can get the number of a removed node, so the list does not grow with the number
+//! of joins. For the rest of the cluster, this is like a shard that returns to a former replica. These conditions make
+//! it safe, and `numbers/tests.rs` tests the reuse:
 //!
 //! - The number stays in its region, because rows and logs derive a write's region from the node number.
-//! - The former node handed over all its writes. The number of a force-removed node is never reused, because the ends of its logs
-//!   are unknown.
+//! - The former node handed over all its writes. The number of a force-removed node is never reused, because the ends
+//!   of its logs are unknown.
 //! - Every member knows a configuration without the former node, so no member confuses the two nodes.
 //! - The list records when each node joined, and the handshake rejects a node whose number has a later holder.
 

@@ -1,5 +1,5 @@
-//! What the topology file says of where a keyspace may be, where it is only read, and who can read it. To the core a part is a keyspace,
-//! and subjects' keys are registers.
+//! The topology settings that protect a keyspace: residency, parts, read-only regions and encryption per data subject.
+//! The core sees a part as an ordinary keyspace, and the subjects' keys as registers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! Single values on top of a topology: `--set PATH=VALUE`. They change the tables of its file, which is then read as any other.
+//! Overrides of single topology values with `--set PATH=VALUE`. An override edits the file's TOML tables, which are
+//! then parsed like any other topology file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

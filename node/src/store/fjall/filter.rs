@@ -1,6 +1,7 @@
-//! What becomes of a record when the engine merges its files: a forgotten one is left out, one under an old data key is encrypted
-//! anew. The engine shows every version of a record but no deletion, and a replaced value keeps its place among the versions
-//! (`lsm-tree`, `compaction/stream.rs`): so nothing that is written meanwhile is overwritten.
+//! The compaction filter, which drops forgotten records and re-encrypts records that use an old data key.
+//!
+//! The engine passes every version of a record to the filter, except deletions. A replaced value keeps its position
+//! among the versions (see `compaction::stream` in `lsm-tree`), so the filter never overwrites a concurrent write.
 
 use std::sync::Arc;
 

@@ -1,5 +1,6 @@
-//! The newest journal, looked after where the engine does not. How a journal is written and read back stands in the
-//! engine's `journal/entry.rs` and `journal/batch_reader.rs`.
+//! Checks and syncs the newest `fjall` journal, in the cases that the engine does not handle.
+//!
+//! The engine defines the format in its `journal::entry` and `journal::batch_reader` modules:
 //!
 //! ```text
 //! batch:   1 | items u32 | sequence u64 | each item | 3 | xxh3-64 of the items u64 | "FJL" 3
@@ -7,7 +8,8 @@
 //!     or   4 | tree u64
 //! ```
 //!
-//! Numbers are LE. Behind the last batch there is nothing, or zeros: files are made long ahead.
+//! Numbers are little-endian. The last batch is followed by the end of the file or by zeros, because files are
+//! preallocated. The tests are in `journal/tests.rs`.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};

@@ -1,5 +1,7 @@
-//! What heads each tree of the engine. Over damage there it panics while it holds its locks, and once more while it cleans up, which
-//! ends the process without a word of what to do. So these few bytes are looked at before.
+//! Checks the metadata at the head of each `fjall` tree before the engine opens it.
+//!
+//! If these bytes are damaged, the engine panics while it holds its locks, and panics again during cleanup. The second
+//! panic aborts the process without a useful error.
 
 use std::io::Read as _;
 use std::path::Path;

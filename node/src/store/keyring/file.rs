@@ -1,12 +1,14 @@
-//! The file `DATA/keys`: a node's data keys, encrypted under one key that the provider has wrapped. So a start asks the provider
-//! once, and for 32 bytes, however many keys there are.
+//! The file `DATA/keys`, which holds a node's data keys.
+//!
+//! The data keys are encrypted with one key that the key provider has wrapped. Startup therefore calls the provider
+//! once, for 32 bytes, regardless of the number of data keys.
 //!
 //! ```text
 //! hansa keys
 //! format = 1
 //! wrapped = BASE64     the file's own key, as the provider wrapped it
 //! keys = BASE64        nonce | `Listed` as JSON, encrypted | tag
-//! sum = XXH3           of the lines before it: damage is told from a wrong key
+//! sum = XXH3           of the preceding lines, to distinguish damage from a wrong key
 //! ```
 
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Snapshots for an engine that has none: each keeps the values that batches overwrote since it was taken,
-//! and lays them over the engine's present state.
+//! Emulates snapshots for `sled`. Each snapshot saves the values that later batches overwrite, and lays them over the
+//! engine's current state.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

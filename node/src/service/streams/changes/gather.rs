@@ -1,5 +1,8 @@
-//! Changes of shards that this node cannot serve: it asks the nodes of its region that hold them, over the connections of its links, and
-//! [joins](hansa_consistency::changes::join) their pages. Each is asked twice: whether it has something, and then up to common times.
+//! Fetches the changes of shards that this node cannot serve.
+//!
+//! The node queries the nodes of its region that hold those shards, over the connections of its peer links, and
+//! [joins](hansa_consistency::changes::join) their pages. It queries each node twice: first to learn whether the node
+//! has changes, and then to read up to timestamps that all the nodes have reached.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

@@ -1,4 +1,4 @@
-//! What a request for changes means, and what its reply says.
+//! Parses a request for changes and builds its reply.
 
 use std::time::Duration;
 

@@ -1,5 +1,7 @@
-//! Dead letters: changes that failed too often, as rows of a keyspace of the user's choice. The key is the consumer's name, the sort key
-//! `SLICE/CLOCK/HASH`, the value a `DeadLetter` as JSON. What is encrypted stays so, and an erasure reaches it.
+//! Dead letters: changes that have used up their delivery attempts, stored as rows of a keyspace that the user chooses.
+//!
+//! The partition key is the consumer's name, the sort key is `SLICE/CLOCK/HASH`, and the value is a `DeadLetter` as
+//! JSON. Values that are encrypted per subject stay encrypted, so an erasure makes them unreadable.
 
 use std::sync::LazyLock;
 

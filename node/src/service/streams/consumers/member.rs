@@ -1,5 +1,5 @@
-//! A node is a member of a consumer for as long as it is pulled from: it keeps a lease, reads the changes of its slices, and saves how
-//! far they are done.
+//! A node's membership in a consumer. While workers pull from the node, it renews its lease, reads the changes of its
+//! slices, and saves its progress.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! `Kv.Pull` and `Kv.Ack`: changes are handed out, and answered for.
+//! `Kv.Pull`, which delivers changes to a worker, and `Kv.Ack`, with which the worker reports their outcomes.
 
 use std::time::Duration;
 

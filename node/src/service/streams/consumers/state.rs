@@ -1,13 +1,25 @@
-//! Named consumers: cursors that the cluster keeps, and changes that are handed out until somebody says that they are done.
+//! The state and rules of a named consumer. This module does not wait, read a clock or access a disk; its parent does.
 //!
-//! A consumer is one strong register. The nodes that are pulled from are its *members*: each holds some of its *slices* under a lease,
-//! reads their changes, and saves by compare-and-set the cursor before the oldest one that is not done. Safety rests on that, and on no
-//! clock: for a moment two nodes may hand out the same change, and none is left out.
+//! A consumer is stored in one strong register. Its keyspace is divided into *slices*, which are subsets of the shards.
+//! The nodes from which workers pull are the consumer's *members*. Each member holds some slices under a lease and
+//! reads their changes into a *window*, the changes that are read but not yet done.
 //!
-//! The changes of failing keys are *parked*: they are copied into a snapshot that the register refers to, so that the cursor can move
-//! past them and does not fall out of the change history.
+//! A member saves its progress with a compare-and-set on the register. It saves the cursor before the oldest change
+//! that is not done. For example, if a member has delivered changes 1 to 5 and workers have acknowledged 1, 2 and 4,
+//! the saved cursor advances at most to just before change 3. If the member then crashes, the next holder of the slice
+//! delivers 3, 4 and 5 again.
 //!
-//! Nothing here waits, or reads a clock or a disk: the parent module does.
+//! Safety depends on this rule and not on clocks. Two nodes may briefly deliver the same change, but no change is
+//! skipped.
+//!
+//! The changes of failing keys are *parked*: they are copied into a snapshot that the register refers to, so that the
+//! cursor can move past them and does not fall out of the change history.
+//!
+//! # Reading order
+//!
+//! 1. `state/stored.rs`: the register's contents, including the leases.
+//! 2. `state/window.rs`: delivery order, acknowledgements and retries within one slice.
+//! 3. `state/parked.rs`: the snapshots of parked changes.
 
 mod parked;
 mod stored;

@@ -1,4 +1,4 @@
-//! What a consumer's register holds, as JSON, and how a member changes it.
+//! The contents of a consumer's register, stored as JSON, and the updates that members make to it.
 
 use std::collections::BTreeMap;
 

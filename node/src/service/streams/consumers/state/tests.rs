@@ -1,4 +1,5 @@
-//! Members and workers that come, fail and go at random, against one register.
+//! Randomized tests in which members and workers join, fail and leave while they share one register. `tests/parking.rs`
+//! covers parked changes.
 
 mod parking;
 

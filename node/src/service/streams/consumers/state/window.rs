@@ -1,5 +1,10 @@
-//! The changes of one slice that are read and not done. Of each partition key only the oldest is handed out, so its order holds over
-//! failures, and other keys go on meanwhile. Times are those of the monotonic clock.
+//! The window of one slice: the changes that a member has read and that are not yet done.
+//!
+//! Only the oldest change of each partition key is delivered. A key's changes therefore stay in order across failures,
+//! and a failing key does not block other keys. All times are on the monotonic clock.
+//!
+//! Read this file first, then `window/retries.rs` for acknowledgements and retries, and `window/parking.rs` for moving
+//! the cursor past failing keys.
 
 mod parking;
 mod retries;
