@@ -1,13 +1,18 @@
-//! Hansa's fault-injection harness.
+//! Hansa's test harness: fault injection, consistency checkers and benchmarks.
 //!
-//! A run leaves a *history*: one line per client operation and per fault. The checkers judge that history and
-//! nothing else, so the same verdict is reached for the simulator, for real processes, and for a history somebody
-//! else recorded.
+//! The harness runs clients against a database while it injects faults. It records a *history*, with one line per
+//! client operation and per fault. *Checkers* then test the history against each guarantee. They read only the history,
+//! so the same checkers work for the simulator, for real processes and for a history that another tool recorded.
+//! `docs/internals/harness.md` explains how to run the harness.
 //!
-//! Reading order: [`history`] (the format), [`checker`] (what is promised, one property a file), [`workload`] and
-//! [`nemesis`] (what is done), then the two engines: [`sim`] and [`run`].
+//! This package contains the `hansa-jepsen` binary (`main.rs`) and re-exports four crates. Read them in this order:
 //!
-//! This crate only re-exports. The code is in `hansa-jepsen-check`, `hansa-jepsen-sim`, `hansa-jepsen-cluster` and `hansa-jepsen-bench`.
+//! | Crate | Main modules | Purpose |
+//! | --- | --- | --- |
+//! | `hansa-jepsen-check` | [`history`], [`checker`], [`workload`], [`nemesis`] | The history format, the checkers, the workloads and the faults |
+//! | `hansa-jepsen-sim` | [`sim`], [`model`] | Tests of the core and of protocol models in virtual time |
+//! | `hansa-jepsen-cluster` | [`run`], [`target`], [`cluster`] | Tests of real processes on an emulated network |
+//! | `hansa-jepsen-bench` | [`mod@bench`] | Benchmarks, and comparisons with etcd and Redis |
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! The [hosts of the network](crate::network::hosts) by themselves, for whoever strikes them without a
+//! Re-exports the [packet-level network emulation](crate::network::hosts), for callers that inject faults without a
 //! [`Network`](crate::network::Network).
 
 pub use crate::network::hosts::*;

@@ -1,10 +1,39 @@
-//! How fast it is: one generator for Hansa and its peers, on the clusters that the harness starts.
+//! The load generator and the individual benchmarks.
 //!
-//! Reading order: `mix.rs` and `keys.rs` (what is asked), `schedule.rs` (when), `peer.rs` (whom), `load.rs` (all together),
-//! `figures.rs` (what came of it), `bars.rs` (what has to come of it), `gaps.rs` (what a lost
-//! region costs), `cut.rs` (what one costs that comes back), `space.rs` (what data takes on a disk), `age.rs` (what an old cluster costs),
-//! `security.rs` (what certificates, rules and encryption cost), `streams.rs` (how soon changes are told),
-//! `sweep.rs` (how it grows), `document.rs` (all of it, for others). No history is written and nothing is judged but speed and size. `repair.rs` stands alone: it starts no cluster.
+//! One generator drives Hansa, etcd and Redis, so that their results are comparable. It records no history.
+//!
+//! # Terms
+//!
+//! - A [`Load`] describes the operations, keys and clients. A [`Run`] is the result of one load on one cluster.
+//! - In a *closed loop*, each client sends its next operation after the previous reply. In an *open loop*, operations
+//!   are scheduled at a given rate, and latency counts from the scheduled time, so that it includes stalls.
+//! - A *bar* is a performance target.
+//! - A *peer* is a database that is measured.
+//!
+//! # Reading order
+//!
+//! The generator, in `bench/`:
+//!
+//! - `mix.rs`, `keys.rs` and `schedule.rs`: choose each operation, its key and its start time.
+//! - `peer.rs` and `redis.rs`: start and call the databases.
+//! - `load.rs`: runs one load.
+//! - `figures.rs` and `machine.rs`: record latencies, CPU time and disk speed.
+//! - `turns.rs`: compares clusters in alternating rounds.
+//! - `table.rs` and `document.rs`: text and JSON output.
+//!
+//! The benchmarks:
+//!
+//! - [`bars`]: the performance targets and their loads.
+//! - [`sweep`]: one load at several sizes.
+//! - [`gaps`]: the pause after a region fails.
+//! - [`cut`]: catch-up traffic after a partition.
+//! - [`grow`]: the cost of rebalancing.
+//! - [`space`]: disk usage.
+//! - [`age`]: the overhead of many restarts and deletions.
+//! - [`security`]: the cost of TLS, access rules and encryption.
+//! - [`streams`]: change stream latency and replay rate.
+//! - [`versions`]: throughput compared with an earlier binary.
+//! - [`repair`]: the cost of comparing two replicas. It does not start a cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! The `bench` command and its subcommands.
+//!
+//! [`mod@bench`] implements the main command. Each other module has the options of one subcommand, and runs the
+//! benchmark of the same name in `crate::bench`.
 
 pub mod age;
 pub mod bench;

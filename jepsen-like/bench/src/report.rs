@@ -1,6 +1,13 @@
-//! What people read of a benchmark: a single HTML file, in the style of the report of a run.
+//! The HTML report of a benchmark: one file of bounded size, in the style of a test run's report.
 //!
-//! Bars first, then each load with its table and its curves, then what it cost. Bounded, whatever was measured.
+//! The report shows the performance targets, then the table and latency curves of each load, and then the resource use.
+//! The files in `report/` each render one section:
+//!
+//! - `bars_table.rs`: the performance targets.
+//! - `curves.rs`: latency by percentile.
+//! - `scaling.rs`: results at several sizes.
+//! - `losses.rs`: the pause after a region fails.
+//! - `costs.rs`: CPU time, memory and disk speed.
 
 use std::fs;
 use std::path::Path;

@@ -1,8 +1,48 @@
-//! What the database promises, as functions from a history to a verdict. One property a file; the first line of
-//! each file is the definition and its source.
+//! Checkers: functions that test a history against one guarantee each.
 //!
-//! A checker judges only what the history proves. Where it cannot decide it says [`Verdict::Unknown`], and that
-//! counts as a failure: an undecided run is not a clean one.
+//! A checker reads a [`History`] and returns a [`Verdict`]. [`ALL`] lists the checkers, and [`check_all`] runs them.
+//! Each checker's file begins with the definition of its property and the source of that definition.
+//!
+//! # Terms
+//!
+//! - An operation is *invoked* when the client sends it, and *completes* when the client stops waiting.
+//! - A write is *acknowledged* if it succeeded. After a timeout its *outcome is unknown*: it may take effect at any
+//!   time after its invocation, or never.
+//! - An *attempt* is one try of a request. All attempts with the same request ID form one operation.
+//! - A *final read* is made after all faults have healed and replication has finished.
+//!
+//! # Invariants
+//!
+//! - A checker is pure: the same history always gets the same verdict.
+//! - A checker reports only violations that the history proves.
+//! - A checker that cannot decide returns [`Verdict::Unknown`], which counts as a failure.
+//!
+//! # Reading order
+//!
+//! Start with the checkers that apply to registers, counters and sets:
+//!
+//! - [`well_formed`]: the history follows the format's rules, which the other checkers assume.
+//! - [`durability`]: no acknowledged write is lost.
+//! - [`convergence`]: all replicas end in the same state.
+//! - [`phantom`]: reads never show failed or nonexistent writes.
+//! - [`linearizable`]: strong operations are linearizable per key.
+//! - [`read_your_writes`], [`monotonic_reads`], [`monotonic_writes`] and [`writes_follow_reads`]: the session
+//!   guarantees, all implemented in `causality.rs`.
+//! - [`request_ids`]: a retried write takes effect at most once.
+//! - [`receipts`] and [`staleness`]: the receipts in replies are accurate.
+//! - [`availability`] and [`resources`]: nodes keep serving during faults, and their resource use is bounded.
+//!
+//! [`counter_bounds`], [`counter_deletes`], [`atomic`], [`quotas`], [`siblings`], [`bundles`] and [`distincts`] each
+//! cover one value type or operation. The remaining files are helpers:
+//!
+//! - `index.rs`: groups operations by key, and joins the attempts of each request.
+//! - `spread.rs`: splits multi-key operations into single-key operations.
+//! - `finals.rs`: finds missing final reads.
+//! - `order.rs`: decides which earlier operations a read must have seen.
+//! - `totals.rs`: decides which totals a counter's increments can produce.
+//! - `receipt.rs`: parses receipts.
+//! - [`edn`]: exports a history for Jepsen's checkers.
+//! - `testing.rs`: builds histories for tests.
 
 use crate::history::History;
 

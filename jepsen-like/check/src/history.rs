@@ -1,8 +1,10 @@
-//! The history of a run: one JSON line per client operation and per nemesis event.
+//! The history of a test run: one JSON line per client operation and per fault.
 //!
-//! `docs/internals/history-format.md` describes the format for people who write or judge histories with other tools; the types
-//! here are that page in Rust. The format only grows: a reader keeps fields that it does not know, and refuses an
-//! operation, level or status that it does not know, because a checker that skips what it cannot read proves nothing.
+//! The types here implement `docs/internals/history-format.md`. Start with [`History`] and [`Record`]. [`events`]
+//! defines the lines that describe faults and resource use.
+//!
+//! The format only grows. A reader preserves unknown fields, but rejects an unknown operation, level or status, because
+//! a checker that skipped such lines could miss a violation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, Write};

@@ -1,9 +1,17 @@
-//! Faults: one vocabulary for the simulator, for real processes and for other databases.
+//! Fault definitions that the simulator and the tests of real processes share.
 //!
-//! A [`Nemesis`] is a kind of fault. [`Plan`] turns kinds into [`Action`]s at moments, by seed and nothing else; an
-//! engine carries actions out, or says why it can not ([`Refused`]), and the verdict names what was not carried out.
-//! The kinds are those of Jepsen's combined nemesis, `FoundationDB`'s swizzle, `TigerBeetle`'s storage faults and
+//! A [`Nemesis`] is a kind of fault, such as a partition or a killed process. A [`Plan`] turns kinds of fault into
+//! timed [`Action`]s. The same inputs and seed always give the same plan. An engine executes each action or returns
+//! [`Refused`] with a reason, and the verdict lists the faults that were not injected.
+//!
+//! The kinds come from Jepsen's combined nemesis, `FoundationDB`'s swizzle, `TigerBeetle`'s storage faults and
 //! `LazyFS`'s lost and torn writes.
+//!
+//! Read this file first, and then:
+//!
+//! - `nemesis/plan.rs`: schedules the actions.
+//! - `nemesis/wiring.rs`: tracks the active fault on each direction of each link.
+//! - `nemesis/situation.rs`: derives which regions are connected and must stay available.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! What a direction between two nodes does, without faults and under each fault of a plan. Every carrier and the simulator go by it.
+//! Defines the behavior of one direction of a link, with and without faults, for the simulator and the emulated
+//! networks.
 
 use std::num::NonZeroU64;
 use std::time::Duration;

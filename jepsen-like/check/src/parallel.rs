@@ -1,4 +1,4 @@
-//! Independent work on all cores, with its results in order.
+//! Runs independent jobs on all cores, and returns their results in order.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,4 @@
-//! The one source of chance of a run: everything that varies is drawn from it in order, so that a
-//! seed is a run.
+//! The seeded random number generator of the harness. The same seed always gives the same sequence of choices.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

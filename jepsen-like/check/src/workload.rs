@@ -1,8 +1,13 @@
-//! What clients do, whatever carries it out: the simulator, real processes, or another database.
+//! Workloads: the operations that test clients send, independent of the engine and the database.
 //!
-//! A [`Workload`] is a recipe; a [`Generator`] makes [`Intent`]s of it. Keys rotate, so that no key's history grows
-//! beyond what a checker can judge; values are unique for their key and amounts name their increment, so that what a
-//! read shows says which writes it has seen (`docs/internals/history-format.md`, Rules).
+//! A [`Workload`] names a mix of operations. A [`Generator`] turns it into [`Intent`]s, which an engine executes and
+//! records. The generator follows two rules that the checkers need (`docs/internals/history-format.md`, Rules):
+//!
+//! - Keys rotate, so that the history of each key stays small enough to check.
+//! - Values are unique per key, and amounts identify their increments, so that a read reveals which writes it saw.
+//!
+//! This file generates the basic operations on registers, counters and sets. [`further`] generates the other
+//! operations, and [`keyspaces`] defines the keyspaces that they use.
 
 use std::collections::BTreeMap;
 

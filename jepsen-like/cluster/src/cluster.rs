@@ -1,11 +1,19 @@
-//! Real `hansa serve` processes on this machine, and everything that can be done to them.
+//! A local cluster of `hansa serve` processes, and the faults that can be injected into it.
 //!
-//! Every node is a process of the `hansa` binary with a directory, settings and ports of its own. Every ordered pair
-//! of nodes has a link proxy, inside a region too, so each direction between two nodes can be faulted. No root is
-//! needed.
+//! Each node has its own directory, settings and ports. By default, every ordered pair of nodes has a link proxy, even
+//! within a region, so that each direction can fail separately. The proxies do not need root.
 //!
-//! Every action is total and leaves the same state when it is repeated: killing a dead node, or resuming one that
-//! runs, does nothing. What this machine has no means for is refused by name ([`Refused::NotHere`]).
+//! Every action is valid in every state, and is idempotent: killing a dead node or resuming a running node does
+//! nothing. An action that this machine cannot perform returns [`Refused::NotHere`].
+//!
+//! The files in `cluster/`, in reading order:
+//!
+//! - `spec.rs`: the parameters of a cluster.
+//! - `files.rs`: the nodes' settings, data directories and logs.
+//! - `process.rs`: one child process.
+//! - `clock.rs`: clock faults.
+//! - `data.rs`: faults in the data directory of a stopped node.
+//! - `copies.rs`: cloned nodes.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

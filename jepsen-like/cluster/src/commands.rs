@@ -1,4 +1,7 @@
 //! The commands that test real processes.
+//!
+//! [`mod@run`] implements `run` and `soak`, and [`mod@features`] implements `features` and `sdk`. With the `mutants`
+//! feature, `commands/mutants.rs` implements `mutants --processes`.
 
 pub mod features;
 #[cfg(feature = "mutants")]

@@ -1,50 +1,64 @@
-//! A file system in user space that keeps only what was synced, and can fail in every way a disk fails.
+//! A user-space (FUSE) file system that emulates power cuts and disk faults.
 //!
-//! [`Disk::mount`] serves it from threads of this process. A database is started with its data on it, is killed, and
-//! [`Disk::act_data`] takes away what it had not synced: that is a power cut.
+//! Killing a process does not lose its unsynced writes, because the kernel still has them. To emulate a power cut,
+//! mount this file system with [`Disk::mount`], start a database on it, kill the database, and call [`Disk::act_data`]
+//! to discard the unsynced data. Threads of the calling process serve the file system.
 //!
-//! # What is durable
+//! # Durability rules
 //!
-//! - The bytes and the size of a file: after `fsync` or `fdatasync` of it, or after a write with `O_SYNC` or
-//!   `O_DSYNC`. Nothing else counts: not `close`, not `sync_file_range`, not `sync` or `syncfs`.
-//! - A name, created, removed or renamed: after `fsync` of its directory. A rename is there or not, also between
-//!   directories, and what it depends on is there with it. What was replaced by a rename comes back with the old name.
-//! - The name of a file is also durable after a sync of the file itself, as on ext4, with the directories above it:
-//!   a new file's after `fsync` and `fdatasync`, a renamed file's after `fsync`. POSIX does not promise that, so
-//!   [`Entries::WithDirectory`] does without. A removal never is durable by a sync of the file.
-//! - Nothing else: but for a tear no dirty page is ever written back by itself. A file renamed over another one without having been
-//!   synced is empty after a cut, although ext4 tries to avoid just that (`auto_da_alloc`). Every state that is left
-//!   here can be left by a real disk.
-//! - Permissions, owners and times at once.
+//! - A file's contents and size are durable after `fsync` or `fdatasync` of the file, or after a write with `O_SYNC` or
+//!   `O_DSYNC`. `close`, `sync_file_range`, `sync` and `syncfs` have no effect.
+//! - A created, removed or renamed name is durable after `fsync` of its directory. A rename is atomic, even between
+//!   directories, and the changes that it depends on become durable with it. Undoing a rename restores the file that it
+//!   replaced.
+//! - As on ext4, syncing a file also makes its name and parent directories durable: `fsync` or `fdatasync` for a new
+//!   file, and `fsync` for a renamed file. POSIX does not promise this, so [`Entries::WithDirectory`] disables it.
+//!   Syncing a file never makes its removal durable.
+//! - Dirty pages are never written back automatically, except in a torn write. An unsynced file that was renamed over
+//!   another file is empty after a power cut, although ext4 tries to avoid this (`auto_da_alloc`). A real disk can
+//!   produce every state that this file system produces.
+//! - Permissions, owners and times are durable immediately.
 //!
-//! A torn write is a cut in the middle of the kernel's writing back: each file, by itself, has some of its first changes
-//! since its last sync in whole, and of the write behind those whole sectors of 512 bytes, a prefix or all but some; or it has any of
-//! the sectors that were changed; gaps are zeros. The first 4 MiB of a file's unsynced writes take part.
-//! A lost tail is a cut after which what was synced in the last up to 1000 ms is gone too: a drive that said yes and kept
-//! it in its cache. The files at the top are spared, as if they lay on another one, and names that were durable stay: a
-//! file that is younger than the tail is there and empty.
-//! A failed sync returns EIO and marks the dirty pages of 4 KiB as clean, as Linux does: later syncs succeed and do
-//! not write these pages, unless they are written again; the size of the file becomes durable by a later sync. Whoever had
-//! the file open apart from that is told as well, once, by the next sync of his own. After a failed sync of a directory its names
-//! are still to be synced.
-//! A full disk has as many bytes as are used at that moment, by file size in whole pages: what is removed makes room,
-//! creating something needs a page.
+//! # Faults
 //!
-//! # What is supported
+//! - A *torn write* is a power cut during write-back. Each file independently keeps either any subset of its changed
+//!   512-byte sectors, or its first few unsynced changes and some sectors of the next write (a prefix, or all but a
+//!   few). Gaps contain zeros. Only the first 4 MiB of a file's unsynced writes can survive.
+//! - A *lost tail* is a power cut that also loses the data synced in the last 1000 ms or less, like a drive that
+//!   acknowledges writes from its cache. Files in the top directory are exempt, as if they were on another drive.
+//!   Durable names remain, so a file that was created within the lost period exists but is empty.
+//! - A *failed sync* returns EIO and marks the dirty 4 KiB pages as clean, as Linux does. Later syncs succeed and make
+//!   the file's size durable, but skip those pages unless they are written again. Every other open handle of the file
+//!   also gets the error once, on its next sync. After a failed directory sync, the directory's names remain unsynced.
+//! - A *full disk* limits the capacity to the current usage, counted as file sizes in whole pages. Removing a file
+//!   frees space, and creating a file or directory needs one page.
 //!
-//! Files and directories, `flock` and record locks (by the kernel), `mmap` for reading, and for writing with `msync`,
-//! `O_DIRECT` (which is no sync). Not: hard and symbolic links, special files, `fallocate`, extended attributes. The
-//! kernel's write-back cache is off, so every `write` is seen at once; pages are cached for reading, and numbers of
-//! files change with every change from below, so that no cached page outlives it.
+//! # Supported operations
 //!
-//! A process that still runs when the data changes has handles that return ESTALE, but for pages that the kernel has.
+//! The file system supports files, directories, `flock` and record locks (through the kernel), `mmap` for reading and
+//! for writing with `msync`, and `O_DIRECT` (which does not sync). It does not support hard or symbolic links, special
+//! files, `fallocate` or extended attributes.
 //!
-//! # What it costs
+//! The kernel's write-back cache is off, so the file system sees every `write` immediately. The kernel caches pages for
+//! reading. Inode numbers change whenever a fault changes the data, so stale pages are not reused. If a process is
+//! still running at that time, its handles return ESTALE, except for pages that the kernel has cached.
 //!
-//! 200 bytes written and synced take 24 to 68 us, and 2.3 to 4.3 ms on the ext4 below it (two busy cores, n = 300, four
-//! runs): a hundredth to a thirtieth. A sync is a question to this process, and syncs nothing below.
-//! [`nemesis::Disk::Slow`] gives it the time that a disk takes; without that a process is hardly ever caught between a
-//! write and its sync.
+//! # Performance
+//!
+//! Writing and syncing 200 bytes takes 24 to 68 us, compared with 2.3 to 4.3 ms on the underlying ext4 (two busy cores,
+//! n = 300, four runs), because a sync does not reach the underlying disk. [`nemesis::Disk::Slow`] adds a realistic
+//! delay. Without it, a fault rarely falls between a write and its sync.
+//!
+//! # Reading order
+//!
+//! The files are in `disk/`:
+//!
+//! - `content.rs`: the visible and durable contents of one file.
+//! - `tree.rs`: the visible and durable directory tree.
+//! - `state.rs`: the disk's state and active faults.
+//! - `server.rs`: the FUSE request handlers.
+//! - `damage.rs`: corruption of stored data.
+//! - `late.rs`: delayed replies for slow syncs.
 
 use std::fmt;
 use std::path::{Path, PathBuf};

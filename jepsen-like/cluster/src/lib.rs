@@ -1,4 +1,19 @@
 //! Fault-injection tests on real Hansa and etcd processes, with an emulated network and emulated disks.
+//!
+//! These tests cover what the simulator replaces: the storage engine, gRPC, the SDK and the operating system. They use
+//! the same workloads, faults and checkers, from `hansa-jepsen-check`. A seed reproduces the workload and the faults,
+//! but not the timing. See `docs/internals/harness.md` for usage.
+//!
+//! Read the modules in this order:
+//!
+//! - [`run`]: runs rounds of load and faults, and checks each round's history.
+//! - [`target`]: adapts a database under test to a run.
+//! - [`cluster`]: starts and controls local `hansa serve` processes.
+//! - [`network`]: delays and breaks the links between nodes.
+//! - [`disk`]: a file system that emulates power cuts and disk faults.
+//! - [`report`]: renders a run as HTML.
+//! - `features.rs`: step-by-step tests of security, change streams, backups and the SDK.
+//! - [`commands`]: the command line.
 
 #![forbid(unsafe_code)]
 

@@ -1,8 +1,13 @@
-//! The emulated network between the processes of every target: Hansa, etcd and Redis.
+//! The emulated network between the processes of Hansa, etcd or Redis.
 //!
-//! A plan gives each direction between two nodes a [`Wire`]. [`state_for`] says what that wire does to the direction, to the
-//! simulator too. A [`Network`] keeps the wires and hands each state to its carrier: link proxies, which carry streams and need no
-//! root, or [`hosts`], which carry packets.
+//! A fault plan assigns a [`Wire`] to each direction between two nodes. [`state_for`] converts the wire into the state
+//! of that direction; the simulator uses the same function. A [`Network`] tracks the wires and applies each state to
+//! its *carrier*, which is one of two implementations:
+//!
+//! - `network/proxies.rs` forwards TCP streams through link proxies, and does not need root.
+//! - [`hosts`] forwards IP packets between network namespaces.
+//!
+//! `network/ports.rs` reserves the nodes' ports. `docs/internals/harness.md` compares the two carriers.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

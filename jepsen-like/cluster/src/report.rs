@@ -1,7 +1,20 @@
-//! What people read of a run: a single HTML file beside `verdict.json` and the histories.
+//! The HTML report of a run: one file, written next to `verdict.json` and the histories.
 //!
-//! It needs nothing else: no script, no font, no network. It is bounded, whatever the run was: figures are thinned, and
-//! what has no room is named and stands in the histories. The report of a benchmark is drawn from the same parts.
+//! The report is self-contained: it loads no scripts, fonts or network resources. Its size is bounded for any run.
+//! Charts are downsampled, and the report names omitted items, which remain in the histories. All text from a run must
+//! be escaped, because keys and values can contain anything.
+//!
+//! The files in `report/`, in reading order:
+//!
+//! - `page.rs`: the order of the sections.
+//! - `findings.rs` and `timeline.rs`: violations, and the operations that prove them.
+//! - `figures.rs`: the summary tables.
+//! - `coverage.rs`: the grid of workloads and faults.
+//! - `rounds.rs`, `chart.rs` and `faults.rs`: each round, its chart and its fault periods.
+//! - `shown.rs`: selects the rounds and findings that fit on the page.
+//!
+//! The benchmark report shares the helpers [`escape`], [`frame`], [`plot`], [`table`] and [`words`], and the test
+//! helper `markup.rs`.
 
 use std::fs::{self, File};
 use std::io::BufReader;

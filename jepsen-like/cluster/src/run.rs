@@ -1,11 +1,24 @@
-//! A run on real processes: load, faults, healing, liveness, verdict.
+//! A test run on real processes: applies load and faults, heals the faults, and checks the result.
 //!
-//! A run is a row of *rounds*. Each has a [`Cell`] (workload, levels, kinds of fault), a plan of faults drawn from its
-//! seed, keys of its own, and a history of its own that is judged by itself. Rounds follow each other on one cluster
-//! until a disk was destroyed or enough of them were done; then a fresh one is started.
+//! A run is a sequence of *rounds*. Each round has a [`Cell`] (a workload, consistency levels and kinds of fault), a
+//! fault plan drawn from its seed, and its own keys. Rounds do not share keys, so each round's history is checked
+//! separately. Up to six rounds share a cluster. A round that fails or destroys a disk is the last on its cluster.
 //!
-//! A round has two phases. First clients act while faults strike: safety. Then everything is healed, and within a bound
-//! every operation has ended, lag is zero and all replicas are equal: liveness.
+//! A round has two phases. First, clients send operations while faults are injected, which tests safety. Then all
+//! faults heal, which tests liveness: within a time limit, every operation must end, replication lag must reach zero,
+//! and all replicas must be equal. A *finding* is a failed check.
+//!
+//! The files in `run/`, in reading order:
+//!
+//! - `round.rs`: executes one round.
+//! - `cell.rs` and `pace.rs`: choose each round's cell and duration.
+//! - `load.rs`: the clients.
+//! - `strikes.rs`: injects and records the faults.
+//! - `gauge.rs`: samples the nodes' resource use.
+//! - `afterwards.rs`: checks that the cluster serves requests after healing.
+//! - `forgive.rs` and `shipping.rs`: identify the writes that a destroyed disk is allowed to lose.
+//! - `outcome.rs` and `progress.rs`: write `verdict.json` and the terminal output.
+//! - `mutants.rs`: rounds that must detect deliberate bugs.
 
 use std::collections::BTreeMap;
 use std::fs;

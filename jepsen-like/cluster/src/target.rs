@@ -1,7 +1,8 @@
-//! What a run needs of the database that it tests: clients, faults, and the state at the end.
+//! The interface between a run and the database under test.
 //!
-//! Hansa is one target, started by the harness as real processes; etcd is another, which shows that the checkers
-//! have teeth that are not ours.
+//! A [`Target`] provides clients, injects faults and reports the final state. Read the trait first, and then its
+//! implementations. [`hansa`] tests a local or remote Hansa cluster. [`etcd`] validates the checkers against an
+//! independent database.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

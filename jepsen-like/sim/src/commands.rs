@@ -1,4 +1,8 @@
-//! What the simulator's commands do and print.
+//! The simulator's commands and their output.
+//!
+//! This file runs random seeds and the protocol models. [`mod@planned`] simulates a chosen workload and fault plan, and
+//! [`mod@matrix`] simulates all combinations. With the `mutants` feature, `commands/mutants.rs` verifies that
+//! deliberate bugs are detected.
 
 use std::collections::BTreeMap;
 use std::fs::File;

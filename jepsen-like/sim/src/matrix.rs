@@ -1,7 +1,8 @@
-//! The matrix: every workload at every level under every fault, one simulated run a cell.
+//! The test matrix: one simulated run for each *cell*, which is a combination of workload, levels and fault.
 //!
-//! It shows coverage of operations rather than of seeds: which combinations were tried, which hold, which were not
-//! run, and which cannot be expressed and why.
+//! Random seeds do not show which combinations were covered. The matrix reports which cells passed, which were not run,
+//! and which the simulator does not support and why. `matrix/directed.rs` adds runs for code paths that no cell
+//! reaches.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

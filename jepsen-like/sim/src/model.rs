@@ -1,22 +1,44 @@
-//! The strong register alone, under random schedules.
+//! A model of the strong register, tested under random schedules.
 //!
-//! The simulator runs whole replicas; this model runs one row's ballots and nothing else, so it reaches schedules in
-//! microseconds that the simulator meets once in a night. It drives the product's own arithmetic
-//! (`hansa_consistency::register`, `quorum`, `record`, `value`); the coordinator around it, which lives in
-//! `hansa_consistency::replica`, is repeated here in its shortest form (`proposer`, `reading`, `voter`).
+//! The strong register is the consensus protocol behind strong operations; `docs/internals/strong-register.md` explains
+//! it and its terms. This model runs only the ballots of one row, so it quickly reaches interleavings that are very
+//! rare in the simulator. It calls the product's `hansa_consistency::register`, `quorum`, `record` and `value`. It
+//! reimplements the coordinator of `hansa_consistency::replica` in a minimal form, so a protocol change there needs a
+//! matching change here.
 //!
-//! A schedule: three regions with one or three acceptors each, or five with one, three proposers, four clients with up to eleven strong
-//! calls, up to five eventual writes. The network loses 6 %, doubles 4 % and reorders; nodes crash; clients ask again
-//! elsewhere under the same request id; acceptors lose everything and are readmitted in a new epoch. At the end all
-//! is quiet and one client reads once more.
+//! A *schedule* is one run, determined by a seed. It has three regions with one or three acceptors each, or five
+//! regions with one each. There are three proposers, four clients with up to eleven strong calls, and up to five
+//! eventual writes. The network drops 6% of messages, duplicates 4% and reorders them. Nodes crash, clients retry on
+//! other nodes with the same request ID, and acceptors lose their data and are readmitted in a new epoch. Finally the
+//! faults stop and one client reads again.
 //!
-//! What is checked, by the name that a violation carries:
+//! # Invariants
 //!
-//! * S1: a ballot carries one value. S3: chosen values form a chain. S6: each call takes effect once.
-//! * S4 and S5: the calls are linearizable, eventual writes joining as an environment, failed conditions as reads.
-//! * S7: the eventual view shows nothing unchosen. S8: in quiet a read is answered.
-//! * Replies cover the causes of what they show, etags never go back, and (E1) no reply lacks an eventual write that
-//!   its session's coordinator had applied, nor the last read any at all.
+//! - S1: a ballot carries only one value.
+//! - S3: chosen values form a chain.
+//! - S4 and S5: the calls are linearizable. Eventual writes may join the order, and failed conditions count as reads.
+//! - S6: each call takes effect at most once.
+//! - S7: the eventual view never shows a value that was not chosen.
+//! - S8: a read is answered once the faults stop.
+//! - E1: a reply includes every eventual write that its session's coordinator had applied. The last read includes all
+//!   eventual writes.
+//! - The context of a reply covers the causes of its value, and etags never decrease.
+//!
+//! # Reading order
+//!
+//! The files are in `model/`:
+//!
+//! - `world.rs` and `schedule.rs`: the state, and the random steps of a schedule.
+//! - `client.rs` and `calls.rs`: the clients and their results.
+//! - `voter.rs`, `proposer.rs` and `reading.rs`: the acceptor, strong writes and strong reads.
+//! - `kept.rs`, `delegation.rs` and `combining.rs`: optimizations of strong writes.
+//! - `logs.rs`: the replication logs and the eventual view.
+//! - `epochs.rs`: readmission after data loss.
+//! - `ledger.rs`, `linear.rs` and `causes.rs`: the checks.
+//! - `trace.rs`: the record of a schedule.
+//! - `mutants.rs` and `script.rs`: deliberate bugs, and fixed schedules that expose the rare ones.
+//!
+//! [`seal`] is a separate model, of log sealing.
 
 mod calls;
 mod causes;

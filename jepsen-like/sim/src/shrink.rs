@@ -1,8 +1,8 @@
-//! Shrinking: from a failing simulated run to a small one that fails in the same way.
+//! Shrinks a failing simulated run to a smaller run that fails in the same way.
 //!
-//! Planned faults are dropped by delta debugging (Zeller and Hildebrandt, 2002), then the load is shortened and
-//! clients are taken away, over and over until nothing helps or the runs are used up. A run is a function of its
-//! scenario, so the result is too.
+//! The shrinker drops planned faults by delta debugging (Zeller and Hildebrandt, 2002), shortens the load and removes
+//! clients. It repeats these steps until none helps or its budget of runs is spent. Runs are deterministic, so the
+//! result is too.
 
 use hansa_jepsen_check::nemesis::Planned;
 

@@ -1,9 +1,47 @@
-//! The deterministic simulator: the real core between simulated disks, clocks and a simulated network,
-//! in virtual time.
+//! The deterministic simulator: runs the real core in virtual time, with simulated disks, clocks and network.
 //!
-//! A run has two phases. First clients act while faults strike: safety must hold. Then everything
-//! heals, and within a bound every replica must show the same: liveness. The history is judged by the
-//! same checkers as one of real processes, and invariants no client can see are watched on the way.
+//! The [`World`] holds the nodes, the clients and a queue of future events. It repeatedly advances time to the next
+//! event and executes it. A *profile* sets the cluster size, the load and the fault rates. It is drawn from the seed,
+//! and a *shape* can steer it toward a rare situation. Faults are either drawn during the run, or follow the plan of a
+//! *scenario*.
+//!
+//! # Phases of a run
+//!
+//! 1. Clients send operations while faults are injected. Protocol invariants are checked throughout.
+//! 2. All faults heal. The replicas must converge within 60 virtual seconds.
+//! 3. The simulator finishes the change stream readers, tests repair, records the final reads and checks liveness.
+//! 4. The history is adjusted for anomalies that the guarantees allow, such as unreplicated writes on a destroyed disk.
+//!    It then goes to the same checkers as a history of real processes.
+//!
+//! A panic, including a failed assertion in the core, counts as a violation. A run must depend only on its inputs, so
+//! simulator code must not use wall time or unseeded randomness. [`Run::trace`] is a fingerprint for comparing two
+//! runs.
+//!
+//! # Reading order
+//!
+//! The simulation:
+//!
+//! - [`world`]: the event loop.
+//! - [`node`], [`disk`] and [`network`]: a replica and its environment.
+//! - [`client`] and [`several`]: single-key and multi-key client operations.
+//! - [`profile`] and [`scenario`]: the parameters of a run.
+//! - [`faults`] and [`random_faults`]: executing faults, and choosing them at random.
+//!
+//! Checks in addition to the history checkers:
+//!
+//! - [`invariants`]: protocol invariants that clients cannot observe.
+//! - [`readers`]: the guarantees of change streams.
+//! - [`liveness`]: operations succeed after healing.
+//! - [`repair`]: damaged rows are repaired.
+//! - `sim/shares.rs`: quotas are spread evenly among regions.
+//! - `sim/unrecoverable.rs`: unrecoverable shards are reported.
+//! - `sim/mutants.rs`: deliberate bugs that the checks must detect.
+//!
+//! Adjustments to the history:
+//!
+//! - [`loss`]: writes lost with a disk.
+//! - [`late_writes`]: writes of an evicted region.
+//! - [`forgotten`]: versions that restart after tombstone collection.
 
 pub mod client;
 pub mod disk;

@@ -1,5 +1,5 @@
-//! What age costs: an idle cluster after many restarts of its nodes and many deleted keys, beside one on its first day. Both are
-//! looked at in the same minute: what an idle process uses depends on what else the machine does, by a factor of five.
+//! Compares an idle cluster that has had many restarts and deletions with a new cluster. Both are measured in the same
+//! minute, because other work on the machine can change an idle process's usage by a factor of five.
 
 use std::time::{Duration, Instant};
 

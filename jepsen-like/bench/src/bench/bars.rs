@@ -1,7 +1,7 @@
-//! The bars that one run of minutes can decide, and the loads that they need.
+//! The performance targets (*bars*) that a run of a few minutes can test, and their loads.
 //!
-//! They hold where a disk sync takes no longer than [`SYNC_MAX_MS`] in the median: on a slower disk a bar that is missed
-//! is not decided, unless it is a latency missed by more than the disk can explain.
+//! The targets assume a median disk sync of at most [`SYNC_MAX_MS`]. On a slower disk, a missed target is reported as
+//! undecided, unless it is a latency that misses by more than the disk can explain.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! What a region costs that was cut off: the bytes that cross its border until it holds what all others do, beside the data
-//! that was written on both sides meanwhile.
+//! Measures the bytes that cross a region's boundary while it catches up after a partition, relative to the data that
+//! both sides wrote during the partition.
 
 use std::time::Instant;
 

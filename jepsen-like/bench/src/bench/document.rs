@@ -1,4 +1,4 @@
-//! All that was measured, and where: what `--json` prints and the report shows.
+//! The results and their environment, as printed by `--json` and shown in the report.
 
 use std::collections::BTreeMap;
 use std::path::Path;

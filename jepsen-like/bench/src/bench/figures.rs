@@ -1,4 +1,4 @@
-//! What was measured: latencies by operation, level and region, in bounded memory.
+//! Records latencies by operation, level and region, in bounded memory.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,8 +1,8 @@
-//! The longest time in which nothing succeeds when a region is lost: strong gets and puts are due at a constant rate in
-//! the regions that are left, whatever becomes of the ones before.
+//! Measures the longest period without a successful operation after a region fails. The remaining regions start strong
+//! gets and puts at a constant rate, without waiting for earlier replies.
 //!
-//! A third of the keys of three regions was written last by the region that is lost, and they are counted once more by
-//! themselves: what succeeds elsewhere is of no use to those who need just these.
+//! With three regions, the failed region was the last writer of a third of the keys. These keys are also reported
+//! separately, because successes on other keys could hide an outage of these keys.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};

@@ -1,9 +1,7 @@
-//! What it costs that a cluster changes its shape, on real processes.
+//! Measures the cost of rebalancing on real processes.
 //!
-//! | file | what |
-//! | --- | --- |
-//! | `steady` | strong writes while every region grows and shrinks again, beside the same before |
-//! | `copy` | how fast a new replica gets the rows, beside a backup of them |
+//! - `grow/steady.rs` compares strong writes before and during a change that grows and then shrinks every region.
+//! - `grow/copy.rs` compares the copy speed of a new replica with the speed of a backup.
 
 mod copy;
 mod steady;

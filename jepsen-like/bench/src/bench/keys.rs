@@ -1,4 +1,4 @@
-//! Which key is asked, by chance, and what it holds.
+//! Chooses random keys, and generates their values.
 
 use bytes::Bytes;
 use clap::ValueEnum;

@@ -1,4 +1,4 @@
-//! One load on a running cluster: keys are written first, then clients ask for a while.
+//! Runs one load on a cluster: writes the initial keys, and then runs the clients for a set time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! What the machine spends and how fast its disk is.
+//! Measures the machine's resource use and disk speed.
 
 use std::fs::File;
 use std::io::Write as _;

@@ -1,4 +1,4 @@
-//! What is asked: operations and levels by their chances.
+//! The mix of a load: the probability of each operation and consistency level.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -1,7 +1,7 @@
-//! The databases that are measured: how they are started, and how a client asks them.
+//! Starts the measured databases and sends requests to them.
 //!
-//! They are asked as a program would: Hansa through its SDK, etcd through its gRPC API, over one connection for each
-//! node that all clients there share. Redis has its own file.
+//! The benchmark calls Hansa through its SDK and etcd through its gRPC API. All clients of a node share one connection.
+//! `redis.rs` implements Redis.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,13 +1,17 @@
-//! Redis as a peer: one primary in the first region, a replica in each other one.
+//! Redis as a benchmark target: a primary in the first region, and a replica in each other region.
 //!
-//! Its servers sync every write before they answer (`appendfsync always`). What comes nearest to the levels of Hansa:
+//! The servers sync every write before they reply (`appendfsync always`). Hansa's levels map to the closest Redis
+//! behavior:
 //!
-//! - a get at level eventual is read from the replica of the region, any other from the primary;
-//! - a write goes to the primary, over the link of the region. At level eventual it is answered when the primary has
-//!   synced it; else `WAIT 1` follows, which is answered when one replica has it too.
+//! - An eventual get reads the local region's replica. Other gets read the primary.
+//! - A write goes to the primary over the region's link. An eventual write completes when the primary has synced it.
+//!   Other writes are followed by `WAIT 1`, which returns when one replica also has the write.
 //!
-//! None of this is linearizable when the primary is lost: replication is asynchronous, and `WAIT` does not undo what it
-//! did not get acknowledged.
+//! None of this is linearizable if the primary is lost: replication is asynchronous, and `WAIT` does not roll back an
+//! unacknowledged write.
+//!
+//! In `redis/`, `servers.rs` starts the processes, `resp.rs` implements the wire protocol, `connection.rs` pipelines
+//! commands, and `followed.rs` writes and reads a Redis stream.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! What it costs to find out what two replicas hold differently: by a sketch (`hansa_consistency::sketch`), and by a Merkle
-//! tree on the same rows.
+//! Measures the cost of finding the rows that differ between two replicas.
 //!
-//! Nothing is sent: the bytes are those of the messages' contents, and the time is that of this thread.
+//! The benchmark compares Hansa's sketch (`hansa_consistency::sketch`) with a Merkle tree (`repair/merkle.rs`) on the
+//! same rows. It uses no network: it counts the bytes of the message payloads and the time of the calling thread.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! When operations are due in an open loop: at times that the rate draws, whatever becomes of the ones before.
+//! Schedules the operations of an open loop at the requested rate, regardless of earlier replies.
 //!
-//! The runtime's timer counts whole milliseconds, which would be the largest part of a local latency, so a thread for
-//! each region waits and hands out what is due.
+//! The runtime's timer has a resolution of one millisecond, which would dominate a local latency. One thread per region
+//! therefore waits for the scheduled times and dispatches the operations.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! What security costs: three clusters side by side, which get the same loads in turn.
+//! Measures the cost of security features by running the same loads on three clusters in turn.
 
 use std::time::{Duration, Instant};
 

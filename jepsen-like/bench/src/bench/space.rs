@@ -1,5 +1,5 @@
-//! What data takes on the disks of nodes after it was written once, and after each key was overwritten several times: when the
-//! nodes have merged their files by themselves.
+//! Measures disk usage after the initial writes, and after several overwrites of each key, once automatic compaction
+//! has finished.
 
 use std::time::{Duration, Instant};
 

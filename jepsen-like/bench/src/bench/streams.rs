@@ -1,4 +1,6 @@
-//! How soon changes reach who waits for them, and how fast they are replayed: one node each of Hansa, etcd and Redis.
+//! Measures change stream latency and replay rate on one node each of Hansa, etcd and Redis.
+//!
+//! `streams/readers.rs` implements the writer and the readers for each database.
 
 mod readers;
 

@@ -1,4 +1,4 @@
-//! One load at several sizes of one thing, to see whether costs grow as they should.
+//! Runs one load at several values of one parameter, to show how the costs scale.
 
 use std::fmt::Display;
 

@@ -1,4 +1,4 @@
-//! What was measured, for people.
+//! Formats the results as text tables.
 
 use std::fmt::Write as _;
 

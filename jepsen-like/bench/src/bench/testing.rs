@@ -1,4 +1,4 @@
-//! Runs as they could have been, for tests.
+//! Sample benchmark results for tests.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Clusters side by side, which get their loads in turn. Each ratio is the median of those of the rounds, so that a machine that is slower
-//! for a while is so for both sides.
+//! Compares clusters by running their loads in alternating rounds. Each result is the median of the per-round ratios,
+//! so a temporary slowdown of the machine affects both sides.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

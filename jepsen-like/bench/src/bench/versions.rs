@@ -1,4 +1,4 @@
-//! Whether a version is as fast as an earlier one: a cluster of each, which get the same loads in turn.
+//! Compares the throughput of two Hansa binaries by running the same loads on a cluster of each in turn.
 
 use std::path::Path;
 use std::time::Duration;

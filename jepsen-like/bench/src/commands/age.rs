@@ -1,4 +1,4 @@
-//! `hansa-jepsen bench age`: what an old cluster costs beside a new one.
+//! `hansa-jepsen bench age`: compares an aged cluster with a new cluster.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! `hansa-jepsen bench`: how fast it is, beside a peer.
+//! `hansa-jepsen bench`: measures throughput and latency, and compares them with etcd or Redis.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

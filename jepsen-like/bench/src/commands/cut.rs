@@ -1,4 +1,4 @@
-//! `hansa-jepsen bench cut`: what a region costs that was cut off and comes back.
+//! `hansa-jepsen bench cut`: measures a region's catch-up traffic after a partition.
 
 use std::path::PathBuf;
 use std::time::Duration;

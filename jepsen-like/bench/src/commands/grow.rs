@@ -1,4 +1,4 @@
-//! `hansa-jepsen bench grow`: what it costs that a cluster changes its shape.
+//! `hansa-jepsen bench grow`: measures the cost of rebalancing.
 
 use std::path::PathBuf;
 

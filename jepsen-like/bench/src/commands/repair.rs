@@ -1,4 +1,4 @@
-//! `hansa-jepsen bench repair`: what it costs to find out what two replicas hold differently.
+//! `hansa-jepsen bench repair`: measures the cost of finding the rows that differ between two replicas.
 
 use anyhow::Result;
 use clap::Args;

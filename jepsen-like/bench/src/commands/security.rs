@@ -1,4 +1,4 @@
-//! `hansa-jepsen bench security`: what certificates, access rules and encryption cost.
+//! `hansa-jepsen bench security`: measures the cost of TLS, access rules and encryption.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `hansa-jepsen bench space`: what data takes on the disks of nodes.
+//! `hansa-jepsen bench space`: measures the nodes' disk usage.
 
 use std::path::PathBuf;
 use std::time::Duration;

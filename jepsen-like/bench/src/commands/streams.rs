@@ -1,4 +1,4 @@
-//! `hansa-jepsen bench streams`: how soon changes are told, beside etcd and Redis.
+//! `hansa-jepsen bench streams`: compares change stream latency with etcd and Redis.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! `hansa-jepsen bench versions`: the throughput of a `hansa` beside that of an earlier one.
+//! `hansa-jepsen bench versions`: compares the throughput of a `hansa` binary with an earlier binary.
 
 use std::path::PathBuf;
 use std::time::Duration;

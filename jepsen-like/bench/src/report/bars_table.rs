@@ -1,4 +1,4 @@
-//! The bars: what is asked, what was measured, and what came of it.
+//! The table of performance targets, with the measured value and the result of each.
 
 use hansa_jepsen_cluster::report::escape::{number, short, text};
 use hansa_jepsen_cluster::report::table::{row, table};

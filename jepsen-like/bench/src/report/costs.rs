@@ -1,4 +1,4 @@
-//! What an operation costs: processor time of servers and generator, memory, and how fast the disk was meanwhile.
+//! The table of resource use: server and generator CPU time per operation, memory, and disk speed.
 
 use hansa_jepsen_cluster::report::escape::{number, short};
 use hansa_jepsen_cluster::report::table::{row, table};

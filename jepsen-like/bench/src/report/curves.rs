@@ -1,5 +1,5 @@
-//! Latency over percentile: a line for each database and region, with as much room for the slowest of a thousand as for
-//! the faster half.
+//! Charts of latency by percentile, with a line per database and region. The axis stretches the tail, so that the
+//! slowest 0.1% get as much space as the fastest half.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What it costs to lose a region: the longest time in which nothing succeeded.
+//! The report's section on region failures: the longest period without a successful operation.
 
 use hansa_jepsen_cluster::report::escape::short;
 use hansa_jepsen_cluster::report::table::{row, table};

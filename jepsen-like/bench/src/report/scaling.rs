@@ -1,4 +1,4 @@
-//! How costs grow: throughput, processor time and memory over one dimension, a line for each database.
+//! Charts of throughput, CPU time and memory against one parameter, with a line per database.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,10 @@
-//! Atomic writes are seen whole or not at all: who reads rows in one page that are only ever written together finds the same
-//! write in all of them (atomic visibility; Bailis and others 2014, `docs/reference/guarantees.md`, Atomic writes).
+//! Atomic visibility: a page shows all of an atomic write or none of it (Bailis and others 2014;
+//! `docs/reference/guarantees.md`, Atomic writes).
 //!
-//! Judged are rows under one partition key to which every atomic write there does the same. They hold the same in every page,
-//! and at every node in the end. Registers have one version, too: of two concurrent writes the greater version wins, and
-//! one that were greater in one row and smaller in another would win half. What each row has to show for itself other
-//! checkers judge, which take an atomic write for one write of each row, and a page for one read of each.
+//! The checker covers rows under one partition key that every atomic write changes in the same way. These rows must be
+//! equal in every page, and on every node at the end. Registers must also have equal versions; otherwise a concurrent
+//! write could win in one row and lose in another. Other checkers test each row separately, treating an atomic write as
+//! one write per row and a page as one read per row.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,12 +1,12 @@
-//! Availability: an isolated region goes on serving eventual operations, and strong ones are served while a majority
-//! of the regions is connected (`docs/reference/guarantees.md`, An isolated region; "sticky available" and "total
-//! availability" as in Bailis and others 2013).
+//! Availability: an isolated region keeps serving eventual operations, and strong operations are served while a
+//! majority of regions is connected (`docs/reference/guarantees.md`, An isolated region; "sticky available" and "total
+//! availability" in Bailis and others 2013).
 //!
-//! Structured nemesis lines say when which regions are cut off and undisturbed, and when a majority is connected. In
-//! an isolated region, and in one of that majority, every eventual operation asked for there, from a grace after the
-//! change on and without further regions to wait for, is served. While a majority is connected, the longest time in which strong operations were
-//! tried and none was served is no longer than a stated bound. What the asker alone is to blame for is not judged. A
-//! history without structured nemesis lines has nothing to judge, and is no violation.
+//! Structured nemesis lines in the history state which regions are isolated but otherwise healthy, and when a majority
+//! is connected. After a grace period, an isolated region or a region of the majority must serve every eventual
+//! operation that does not wait for other regions. While a majority is connected, the longest period in which all
+//! attempted strong operations fail must stay within a bound. Failures caused only by the client are ignored. A history
+//! without structured nemesis lines passes.
 
 use std::collections::BTreeSet;
 

@@ -1,10 +1,10 @@
-//! A bundle is one object: its writes take effect one after another, each of them whole and on what the one before has left,
-//! between their invocation and their completion (Herlihy and Wing 1990).
+//! Linearizability of bundles: the writes to a bundle take effect atomically and one at a time, each between its
+//! invocation and its completion (Herlihy and Wing 1990).
 //!
-//! A write finds its conditions met, or is refused because one was not. A strong read shows what the last write before it
-//! has left, and so does every region in the end. A weaker read shows what some write has left, earlier perhaps, and none
-//! that is older than what its session wrote or read itself. A write of unknown outcome may take effect at any time after
-//! its invocation, or never.
+//! A write succeeds if its conditions hold, and is rejected if one does not. Strong reads and final reads return the
+//! state after the latest write. A weaker read may return the state after an earlier write, but not a state older than
+//! its session has written or read. A write with an unknown outcome may take effect at any time after its invocation,
+//! or never.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,22 +1,29 @@
-//! What each session must already see: the engine behind the four session guarantees of Terry and others 1994.
+//! The shared implementation of the four session guarantees (Terry and others 1994).
 //!
-//! Every session keeps a log of what it learned: its own acknowledged writes and what its reads showed. A write
-//! remembers how long the logs were that its session knew when it was invoked. Whoever reads that write knows those
-//! logs from then on, as far as they went. So a read must show, of the cell that it reads, at least
+//! The checker keeps a log for each session of what the session has learned: its acknowledged writes and the results of
+//! its reads. Each write records the lengths of the logs that its session knew at its invocation. A session that reads
+//! the write then knows those log prefixes too. A read must therefore include, for the cell that it reads:
 //!
-//! - what the session itself wrote (read your writes) and read (monotonic reads);
-//! - what was written (monotonic writes) and read (writes follow reads) in another session before a write of that
-//!   session that was read here, and whatever that session knew in turn (writes follow reads).
+//! - the session's own writes (read your writes) and earlier read results (monotonic reads);
+//! - for each write that the session has observed, the writer's earlier writes (monotonic writes), the writer's earlier
+//!   read results, and everything that the writer knew in turn (writes follow reads).
 //!
-//! A write at session or strong level must get a version above those that its session knows of its key, by the same
-//! rules. Operations at eventual level are not judged and pass nothing on; the exception is an eventual write that
-//! returned a token, which its own session must see. Writes of unknown outcome count from the moment they are seen.
+//! For example, session A writes `x` and then `y`. If session B reads A's `y`, then B's next read of `x` must return
+//! A's version or a newer version.
 //!
-//! A *cell* is a register, a counter, or one element of a set. Registers are compared by version. Counters are
-//! compared by the mask of their low increments and, where no strong increment is negative, by a lower bound of their
-//! strong part; strong increments pass nothing on, as a sum does not name them. An element that is missing is a
-//! fault only if no removal can explain it; one that is there although it was removed, only if the remover's session
-//! knew of every add that can explain it (a removal takes away what its replica has seen, and no more).
+//! By the same rules, a session or strong write must get a higher version than any that its session knows for the key.
+//! Eventual operations are not checked and create no dependencies, except that a session must see its own eventual
+//! write if the write returned a token. A write with an unknown outcome counts from the moment that a read observes it.
+//!
+//! A *cell* is a register, a counter or one element of a set. `causality/cells.rs` compares their states:
+//!
+//! - Registers are compared by version.
+//! - Counters are compared by the bit mask of their non-strong increments. If no strong increment is negative, a lower
+//!   bound on the strong part is also checked. Strong increments create no dependencies, because a sum does not
+//!   identify them.
+//! - A missing set element is a violation only if no removal can explain it. An element that is present after a removal
+//!   is a violation only if the remover's session knew every add that could explain it, because a removal affects only
+//!   the adds that its replica has seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

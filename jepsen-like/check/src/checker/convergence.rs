@@ -1,8 +1,8 @@
-//! Convergence: once no more writes come and everything healed, all replicas hold the same state (strong eventual
-//! consistency; Shapiro and others 2011).
+//! Convergence: after writes stop and all faults heal, all replicas have the same state (strong eventual consistency;
+//! Shapiro and others 2011).
 //!
-//! Judged on the final reads, which must agree in value and, for registers, in version for every key, and on the
-//! last digest that each node reported for each label. Digests are optional, final reads or digests are not.
+//! The final reads of each key must agree in value, and for registers also in version. The last digests that the nodes
+//! reported for each label must agree too. A history must contain final reads or digests.
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,11 @@
-//! Counters stay within what was added: what was acknowledged, and no more than what was tried (the counter checker
-//! of Jepsen; Kingsbury).
+//! Counter bounds: a counter includes every acknowledged increment, and only increments that were attempted (Jepsen's
+//! counter checker; Kingsbury).
 //!
-//! Judged on plain sums per key, so it needs no bits: it is for histories of other databases as much as for ours.
-//! A final total is the sum of all acknowledged increments and of any of those whose outcome is unknown. A total read
-//! before is at most the sum of the positive increments invoked until it was there, and at least that of the negative
-//! ones; a strong one contains every strong increment acknowledged before it was asked for. Every attempt of one
-//! request counts once.
+//! The checker uses plain sums per key, so it also works on histories whose amounts do not identify their increments. A
+//! final total is the sum of all acknowledged increments and any subset of those with an unknown outcome. An earlier
+//! read lies between the sums of the negative and the positive increments that were invoked before it completed. A
+//! strong read includes every strong increment that was acknowledged before its invocation. All attempts of a request
+//! count as one increment.
 
 use super::index::{self, KeyIndex, Kind, Outcome};
 use super::spread::Spread;

@@ -1,9 +1,10 @@
-//! A distinct count has every item in it once that must be there, and none that nobody can have added (a grow-only sketch;
-//! Flajolet and others 2007).
+//! Distinct counts: a count includes every item that the read must have seen, and only items that may have been added
+//! (a grow-only sketch; Flajolet and others 2007).
 //!
-//! What a count tells is an estimate, but the estimate of known items is known: more items never make it less. So a read
-//! tells at least what the items come to that it must have seen, by its session or its level, and at most what all come to
-//! that may have been added until then. In the end every region must have seen all.
+//! A count is an estimate, but the estimate for a given set of items is deterministic, and adding items never lowers
+//! it. The lower bound for a read is therefore the estimate for the items that its session or level requires. The upper
+//! bound is the estimate for all items that may have been added by then. Final reads must include all acknowledged
+//! items.
 
 use hansa_consistency::value::{Distinct, State};
 

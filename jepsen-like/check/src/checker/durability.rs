@@ -1,10 +1,12 @@
-//! No acknowledged write is lost: no acknowledged write is followed by a final state that does not descend from it
-//! (after Jepsen's definition of a lost write; Kingsbury, "Jepsen: Cassandra" 2013).
+//! Durability: the final state reflects every acknowledged write (after Jepsen's definition of a lost write; Kingsbury,
+//! "Jepsen: Cassandra" 2013).
 //!
-//! After everything healed and drained, every region's final read must show, for a register a version not below that
-//! of any acknowledged write; for a counter every acknowledged increment exactly once and nothing else but increments
-//! of unknown outcome; for a set every element whose acknowledged add no removal can have followed, and no element
-//! whose removal knew of every add.
+//! After all faults have healed and replication has finished, each region's final read must show:
+//!
+//! - For a register, a version at least as high as that of every acknowledged write.
+//! - For a counter, every acknowledged increment exactly once. Any other increment must have an unknown outcome.
+//! - For a set, every element with an acknowledged add that no removal can have followed, and no element whose removal
+//!   knew of every add.
 
 use super::causality;
 use super::finals::Finals;

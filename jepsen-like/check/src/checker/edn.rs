@@ -1,8 +1,8 @@
-//! Histories for checkers that we did not write: as EDN, the way Jepsen's tools read them.
+//! Exports a history as EDN, the format that Jepsen's checkers read.
 //!
-//! Every operation is two maps, its invocation and its completion, in order of time. What Jepsen asks beyond our
-//! format is done here: the attempts of one request are one operation, and a process whose operation has an unknown
-//! outcome goes on under a new number. `docs/internals/history-format.md` describes the maps.
+//! Each operation becomes two maps, its invocation and its completion, in time order. As Jepsen requires, the attempts
+//! of a request are merged into one operation, and a process gets a new number after an operation with an unknown
+//! outcome. `docs/internals/history-format.md` describes the maps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

@@ -1,4 +1,4 @@
-//! The final reads of a history: which regions must have answered for each key, and which did not.
+//! Finds the regions whose final read of a key is missing from a history.
 
 use std::collections::{BTreeMap, BTreeSet};
 

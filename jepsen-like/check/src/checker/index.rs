@@ -1,4 +1,5 @@
-//! A history as the checkers want it: per key, attempts of one request joined, writes found by value and by version.
+//! An index of a history for the checkers: groups operations by key, joins attempts, and finds writes by value or
+//! version.
 
 use std::collections::BTreeMap;
 

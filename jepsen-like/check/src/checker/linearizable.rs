@@ -1,13 +1,23 @@
-//! Linearizability of strong operations per key: they take effect one after another, each between its invocation and
-//! its completion (Herlihy and Wing 1990), and weaker writes join this order as an environment.
+//! Linearizability: the strong operations on a key take effect one at a time, each between its invocation and its
+//! completion (Herlihy and Wing 1990).
 //!
-//! A strong operation of unknown outcome may take effect at any time after its invocation, or never. An eventual or
-//! session write may take effect in the strong order at most once, at any time after its invocation (its completion
-//! says nothing: it was acknowledged by its region, not by the order), and need not. A condition that did not hold
-//! is a read. Linearizability is local, so every key is judged by itself, and every element of a set.
+//! Linearizability is a local property, so each key and each set element is checked separately. A failed condition
+//! counts as a read. Two kinds of write form the *environment*, which the search may insert into the order at most
+//! once, at any time after the write's invocation:
 //!
-//! Versions are judged too: a strong register operation shows no version below one that a strong operation had
-//! shown before it began, and a write gets a greater one.
+//! - Strong writes with an unknown outcome.
+//! - Eventual and session writes. Their completion does not constrain the order, because only their own region
+//!   acknowledged them.
+//!
+//! Versions are also checked. A strong register operation never returns a lower version than a strong operation that
+//! completed before it began, and a write gets a higher version.
+//!
+//! Read the files in this order:
+//!
+//! - `linearizable/search.rs`: searches for a valid order, given a sequential model.
+//! - `linearizable/register.rs`: the model of a register or set element.
+//! - `linearizable/counter.rs`: the model of a counter.
+//! - `linearizable/minimise.rs`: shrinks a violation to a few operations.
 
 use std::collections::BTreeMap;
 

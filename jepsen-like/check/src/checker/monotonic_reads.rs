@@ -1,7 +1,7 @@
 //! Monotonic reads: a read shows everything that earlier reads of its session showed (Terry and others 1994).
 //!
-//! Judged over session and strong operations of a session, wherever its token was carried; the engine and its limits
-//! are described in `causality`.
+//! The checker covers a session's operations at levels `session` and `strong`, on any node. `causality.rs` describes
+//! the algorithm and its limits.
 
 use super::Verdict;
 use super::causality::{self, Guarantee};

@@ -1,4 +1,4 @@
-//! Which earlier operations a read must have seen, whatever it reads.
+//! Decides whether a read must observe an earlier operation, based on their sessions and levels.
 
 use super::index::is_strong;
 use crate::history::{Level, Op, Record};

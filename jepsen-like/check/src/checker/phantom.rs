@@ -1,9 +1,9 @@
-//! Nothing failed and nothing never invoked is ever visible (reads are of values that some operation wrote: G1a and
-//! the "no phantom" rule of Jepsen's set and register tests; Adya 1999, Kingsbury).
+//! No phantom values: a read never shows a write that failed or was never invoked (G1a in Adya 1999, and the "no
+//! phantom" rule of Jepsen's set and register tests; Kingsbury).
 //!
-//! Judged over reads of every level and over the final reads: what they show was put there by an operation that was
-//! invoked before the read completed and did not fail. A register's value is always shown under one version, and a
-//! version always shows one value. A scan shows no row twice.
+//! The checker covers reads at every level, including final reads. Each value must come from an operation that was
+//! invoked before the read completed and did not fail. A register's values and versions must correspond one to one. A
+//! scan must not return a row twice.
 
 use std::collections::BTreeMap;
 

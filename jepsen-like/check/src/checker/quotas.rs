@@ -1,10 +1,10 @@
-//! Quotas never go below zero, and everything that was added and taken counts once (the bounded counter of Balegas and
-//! others 2015).
+//! Quotas never go below zero, and each addition and withdrawal counts once (the bounded counter of Balegas and others
+//! 2015).
 //!
-//! Whenever a taking is acknowledged, all that was taken by then and acknowledged is no more than all that was added,
-//! or may have been. No read shows less than nothing, or more than was added until then. What every region shows in
-//! the end is what was acknowledged, together with some of what has an unknown outcome; nothing, where that is below
-//! zero, since what was added may be lost with a disk that had it alone, and what was taken of it is not.
+//! Whenever a withdrawal is acknowledged, the acknowledged withdrawals must not exceed the amount that may have been
+//! added. A read lies between zero and the amount added so far. A final read equals the acknowledged operations plus a
+//! subset of those with an unknown outcome, or zero if that sum is negative. The sum can be negative because a
+//! destroyed disk may lose an addition while a withdrawal from it survives.
 
 use super::Verdict;
 use super::index::{self, KeyIndex, KeyViolation, Operation, Outcome};

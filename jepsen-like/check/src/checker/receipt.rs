@@ -1,5 +1,5 @@
-//! The receipt of a reply, as histories record it: the JSON of `hansa --json`. Every field may be missing, so that
-//! another database can record what it has.
+//! Parses the receipt of a reply, in the JSON format of `hansa --json`. All fields are optional, so that other
+//! databases can record partial receipts.
 
 use serde::Deserialize;
 

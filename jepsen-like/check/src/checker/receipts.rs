@@ -1,11 +1,14 @@
-//! Receipts tell the truth: what a reply says of its level, who served it and where it is durable is so (own
-//! definition, `docs/reference/guarantees.md`, Receipts).
+//! Receipts are accurate about the level, the serving node and durability (own definition;
+//! `docs/reference/guarantees.md`, Receipts).
 //!
-//! The level reached is not below the level asked for. The node and region that served are those that were asked. A
-//! strong operation was decided by a majority of the regions, and where there are several it paid a round trip
-//! between them; a strong read is not stale at all. A weaker write is durable in the region that served it and in as
-//! many others as were asked for, and only one that had to wait for others, or for their shares of a quota, paid for them. That a stated staleness
-//! holds is the property `staleness`. Fields that a receipt does not have are not judged.
+//! - The achieved level is at least the requested level.
+//! - The serving node and region are the ones that the client called.
+//! - A strong operation was decided by a majority of regions. With several regions, it took a round trip between them.
+//!   A strong read has no staleness.
+//! - A weaker write is durable in the serving region and in the requested number of other regions. It took a round trip
+//!   between regions only if it had to wait for them or for their shares of a quota.
+//!
+//! Missing fields are not checked. The `staleness` checker verifies the reported staleness.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,10 @@
-//! Request ids: an operation retried under one id takes effect at most once, and its attempts agree on the outcome
-//! (exactly-once semantics as in RIFL; Lee and others 2015).
+//! Request IDs: an operation that is retried with the same ID takes effect at most once, and its attempts agree on the
+//! outcome (exactly-once semantics as in RIFL; Lee and others 2015).
 //!
-//! Judged over operations with several attempts: several lines of one request id, or one line whose receipt counts
-//! several, because the client library itself repeated it. A register's write that took effect twice shows its value under two
-//! versions; a counter's shows in a total that is right only if the increment is counted again. Linearizability and
-//! durability see the same faults, this property names them.
+//! The checker covers operations with several attempts: several lines with one request ID, or one line whose receipt
+//! shows that the SDK retried. A duplicated register write appears as one value with two versions. A duplicated
+//! increment appears as a total that counts it twice. The linearizability and durability checkers detect the same bugs,
+//! but this checker names the cause.
 
 use super::Verdict;
 use super::index::{

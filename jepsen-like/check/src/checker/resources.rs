@@ -1,8 +1,8 @@
-//! Memory, disk and open files stay bounded, whatever happens to a node (own definition, the bounds below).
+//! Resource bounds: a node's memory, disk usage and open files stay bounded under all faults (own definition, with the
+//! bounds below).
 //!
-//! Judged are the usage lines: each tells what one node used at one moment. A node's data may grow with what was
-//! written until then, by a stated factor, and by a stated amount that does not depend on it. A history without usage
-//! lines has nothing to judge, and is no violation.
+//! Each usage line of the history is one sample of one node. A node's data may grow by a fixed multiple of the data
+//! written so far, plus a constant. A history without usage lines passes.
 
 use super::{Verdict, Violation};
 use crate::history::events::UsageEvent;

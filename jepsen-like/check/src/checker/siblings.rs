@@ -1,12 +1,17 @@
-//! A write to siblings replaces exactly what it names as read, and nothing else makes an acknowledged value go away
+//! Siblings: a write replaces exactly the values that its writer had read, and no other acknowledged value disappears
 //! (dotted version vectors; Preguica and others 2010, `docs/reference/guarantees.md`, Siblings).
 //!
-//! A write names the read that it rests on by that read's etag, and has in its past what the read showed and whatever is in
-//! the past of that. Wherever a write has arrived, nothing of its past is there any more, and its own value is, unless
-//! something has replaced it: a write that has it in its past, or a deletion that names no read and may have met it.
+//! A write identifies the read that it is based on by that read's etag. The write's *past* contains the values of that
+//! read and, transitively, their pasts. A read that the write has reached must not return any value from that past. It
+//! must return the write's value, unless that was replaced by a write that has it in its past, or by a delete without
+//! an etag that may have observed it.
 //!
-//! A write has arrived at a read that shows its value; at a read of its own session, or of one that has read its value
-//! before; at strong reads, if it was strong or one of them has shown it before; and everywhere in the end.
+//! A write has *reached* a read if:
+//!
+//! - the read returns the write's value;
+//! - the read's session made the write, or has already read its value;
+//! - the read is strong, and the write was strong or an earlier strong read returned it; or
+//! - the read is a final read.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,9 @@
-//! Operations on several keys as what they promise at least: one operation on each key for itself.
+//! Splits multi-key operations into single-key operations, so that the single-key checkers can test them.
 //!
-//! A batch or a scan becomes one `get` per key, invoked and completed with it, and every checker of single keys judges
-//! those. A batch names its keys. A scan covers every register of the history that begins with its key: what it does
-//! not list showed nothing. An atomic write becomes one write of each row, a page one read of each row of the history
-//! under its key. Only what succeeded shows anything; other reads are left out.
+//! A batch or scan becomes one `get` per key, with the same invocation and completion times. A batch lists its keys. A
+//! scan covers every register in the history that has its prefix, and an omitted register counts as absent. An atomic
+//! write becomes one write per row. A page becomes one read for each row that the history has under its key.
+//! Unsuccessful reads are dropped.
 
 use std::collections::BTreeMap;
 

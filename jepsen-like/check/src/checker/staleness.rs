@@ -1,11 +1,14 @@
-//! Staleness is never above the receipt's: a read shows everything that was acknowledged anywhere longer ago than its
-//! receipt says (`docs/reference/guarantees.md`, Receipts; bounded staleness as in Terry 2013 and Bailis and others 2012).
+//! Bounded staleness: a read includes every write that was acknowledged longer ago than its receipt's staleness
+//! (`docs/reference/guarantees.md`, Receipts; Terry 2013 and Bailis and others 2012).
 //!
-//! Judged are reads below level strong whose receipt states a bound. The bound holds at the moment the read was
-//! served, which is not before it was invoked, so every write acknowledged more than `staleness_ms` before the
-//! invocation must show: of a register, a version that is not below; of a counter, the bit of the increment or, of
-//! strong ones, the sum; of a set, the element, unless a removal can have taken it away. One clock measured all
-//! these times. A read whose version the history does not tell is not judged.
+//! The checker covers non-strong reads whose receipt states a bound. A read is served after its invocation, so it must
+//! include every write that was acknowledged more than `staleness_ms` before the invocation:
+//!
+//! - A register has at least the write's version.
+//! - A counter has the increment's bit or, for strong increments, their sum.
+//! - A set has the element, unless a removal may have deleted it.
+//!
+//! All times come from one clock. A read whose version is not known from the history is skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Short ways to write histories down, and a generator that is the same everywhere. For tests only.
+//! Test helpers: builders for histories, and a portable random number generator.
 
 use super::Verdict;
 use crate::history::{

@@ -1,4 +1,4 @@
-//! Which totals of a counter its increments can explain.
+//! Decides which totals a counter's increments can produce.
 
 use std::collections::BTreeSet;
 

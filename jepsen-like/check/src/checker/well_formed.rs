@@ -1,8 +1,8 @@
-//! The history can be judged: it follows the rules of the format that the other checkers rest on (own definition,
+//! Well-formedness: the history follows the format rules that the other checkers assume (own definition,
 //! `docs/internals/history-format.md`).
 //!
-//! A fault here is one of the workload or of the recorder, not of the database, so it is never a violation: the
-//! verdict is unknown, which counts as a failure all the same.
+//! A malformed history is a bug in the workload or the recorder, not in the database. The verdict is therefore unknown
+//! instead of a violation, which still fails the run.
 
 use std::collections::BTreeMap;
 

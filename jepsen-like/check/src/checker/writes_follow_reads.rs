@@ -1,7 +1,8 @@
-//! Writes follow reads: a write is ordered after what its session had read; who sees it sees that (Terry and others 1994).
+//! Writes follow reads: a session that sees a write also sees everything that the writer had read (Terry and others
+//! 1994).
 //!
-//! Judged over session and strong operations of a session, wherever its token was carried; the engine and its limits
-//! are described in `causality`.
+//! The checker covers a session's operations at levels `session` and `strong`, on any node. `causality.rs` describes
+//! the algorithm and its limits.
 
 use super::Verdict;
 use super::causality::{self, Guarantee};

@@ -1,5 +1,4 @@
-//! The lines of a history that no client wrote and that are judged all the same: what a fault left standing, and what
-//! a node uses.
+//! The history lines that describe the cluster: the state of the regions after a fault, and the resource use of a node.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};

@@ -1,4 +1,4 @@
-//! When which action is due: by seed, layout and time alone.
+//! Schedules fault actions deterministically from the seed, the cluster layout and the time.
 
 use std::time::Duration;
 

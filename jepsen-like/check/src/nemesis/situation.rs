@@ -1,4 +1,4 @@
-//! What the faults in force mean for the regions: who hears whom, and who is promised what.
+//! Derives from the active faults which regions are connected, and which must stay available.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

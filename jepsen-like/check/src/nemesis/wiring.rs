@@ -1,4 +1,4 @@
-//! Which fault of a plan is in force on which direction between two nodes.
+//! Tracks the active fault on each direction between two nodes.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What clients do beside reading and writing one register, counter or set.
+//! Generates the operations other than reads and writes of a single register, counter or set.
 
 use hansa_consistency::key::FieldType;
 use hansa_consistency::topology::ValueType;

@@ -1,4 +1,4 @@
-//! The keyspaces that workloads use, in every cluster that a harness starts.
+//! The keyspaces that the workloads use. Every cluster that the harness starts has them.
 
 use hansa_consistency::key::{FieldType, KeyspaceId};
 use hansa_consistency::topology::ValueType;

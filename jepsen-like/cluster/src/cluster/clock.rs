@@ -1,5 +1,5 @@
-//! Wall clocks that show what they are told, by `libfaketime`: it is loaded before the C library of a node and
-//! answers for the wall clock, from a file that is read anew each time. Clocks that only go forward stay true.
+//! Clock faults through `libfaketime`, which is preloaded into a node and rereads its setting from a file on every
+//! call. Only the wall clock is affected; monotonic clocks stay correct.
 
 use std::ffi::OsString;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Second processes of nodes, on copies of their data: what a copied disk image does to a cluster.
+//! Starts a second process on a copy of a node's data, to emulate a cloned disk image.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What can be done to the data directory of a node that does not run.
+//! Faults in the data directory of a stopped node.
 
 use std::fs;
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};

@@ -1,6 +1,6 @@
-//! One process: started, signalled, waited for, measured.
+//! Starts, signals, waits for and measures one child process.
 //!
-//! Signals go through a handle of the process (pidfd) and not to a number, so none can reach a stranger.
+//! Signals use a pidfd instead of a process ID, so they cannot reach an unrelated process that reuses the ID.
 
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};

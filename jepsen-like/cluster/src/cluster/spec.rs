@@ -1,4 +1,4 @@
-//! What a cluster is to be: shape, round trips, engine, binary.
+//! The parameters of a cluster: its size, round-trip times, storage engine and binary.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! `hansa-jepsen mutants --processes`: the same table for rules broken in real processes.
+//! `hansa-jepsen mutants --processes`: tests mutants on real processes, and prints the table of results.
 
 use std::fs::File;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! `hansa-jepsen run`: real processes, real faults, a verdict.
+//! `hansa-jepsen run` and `soak`: test real processes under load and faults.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,8 +1,7 @@
-//! The bytes of one file: what a process sees, and what a power cut leaves of them.
+//! The contents of one file: the bytes that a process sees, and the bytes that survive a power cut.
 //!
-//! The file on the backing file system holds what a process sees. What the disk has instead is kept in memory, block
-//! by block, from the first change of a block to the sync that makes it good. So a sync costs no copy, an append
-//! costs no copy at all, and a cut writes the old blocks back.
+//! The backing file holds the visible bytes. When a block first changes, its durable version is kept in memory until
+//! the next sync. Syncs and appends therefore copy nothing, and a power cut writes the old blocks back.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;

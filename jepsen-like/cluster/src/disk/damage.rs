@@ -1,4 +1,4 @@
-//! What happens to data at rest: bits that flip, blocks from elsewhere, old copies.
+//! Corrupts stored data with flipped bits, misdirected blocks and old copies.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,4 +1,4 @@
-//! Things to do later, on a thread of their own: a slow sync must not hold up anybody else.
+//! Runs delayed work on a separate thread, so that a slow sync does not block other requests.
 
 use std::collections::BTreeMap;
 use std::io;

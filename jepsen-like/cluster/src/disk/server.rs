@@ -1,5 +1,4 @@
-//! What the kernel asks, and what it is told. No request waits for another: a slow sync is answered by a thread that
-//! does nothing else.
+//! The FUSE request handlers. A separate thread replies to slow syncs, so they do not block other requests.
 
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! A disk and what is wrong with it. One lock over all of it: see [`SharedState`].
+//! The state of a disk and its active faults, behind one lock ([`SharedState`]).
 
 use std::collections::BTreeMap;
 use std::path::Path;

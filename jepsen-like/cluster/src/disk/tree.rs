@@ -1,4 +1,4 @@
-//! Files and directories: where each is for the process, and where a power cut leaves it.
+//! The directory tree: the names that a process sees, and the names that survive a power cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};

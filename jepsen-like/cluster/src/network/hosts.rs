@@ -1,17 +1,20 @@
-//! The carrier of packets: hosts in network namespaces behind a WAN that the harness emulates packet by packet.
+//! A packet-level emulation of a wide-area network (WAN) between network namespaces.
 //!
-//! Every node is a host: a network namespace of its own with one interface, `wan0`, which is a TUN device. The other
-//! end of all these devices is a thread of the harness (`hosts/router.rs`), which decides for each packet and each direction
-//! what becomes of it (`hosts/engine.rs`). The processes speak real TCP, so the emulation shows what a proxy of streams can
-//! not: retransmission, packets that overtake each other, handshakes that cost a round trip, lost and doubled packets.
-//! The harness is a host too, in the namespace it was started in, without delay and never cut off.
+//! Each node runs on a *host*: a network namespace with one interface, the TUN device `wan0`. A thread of the harness
+//! reads the packets of all devices, and delays, drops or forwards each packet. The processes use real TCP, so this
+//! emulation shows effects that a stream proxy cannot: retransmission, reordering, loss, duplication and the round trip
+//! of a handshake. The harness is also a host, in its original namespace. It has no delay and is never cut off.
 //!
-//! It needs root, `/dev/net/tun` and the program `ip`; [`possible`] says whether they are there.
+//! The emulation needs root, `/dev/net/tun` and the `ip` program; [`possible`] checks for them. Call [`Wan::start`],
+//! start processes with [`Host::command`], and inject faults with [`Wan::set`]. Stop the processes before
+//! [`Wan::stop`]. `docs/internals/benchmarks.md` reports the accuracy.
 //!
-//! A process is put into a host by [`Host::command`]. Order of use: [`Wan::start`], processes, [`Wan::set`], end of the
-//! processes, [`Wan::stop`].
+//! The files in `hosts/`, in reading order:
 //!
-//! What it costs and how exact it is: `docs/internals/harness.md`.
+//! - `engine.rs`: decides the fate of each packet, without I/O.
+//! - `router.rs`: the thread that moves packets between the devices and the engine.
+//! - `packet.rs`: the IPv4 and TCP headers.
+//! - `namespace.rs`: creates and removes namespaces.
 
 use std::ffi::OsStr;
 use std::io;

@@ -1,7 +1,7 @@
-//! Ports that the kernel gave, and that nobody else gets while a node that owns them is down.
+//! Reserves ports, so that no other process takes a node's port while the node is down.
 //!
-//! Each is held by a socket that is bound and never listens. A listener that reuses addresses, as the node's do, can
-//! be bound beside such a socket; the kernel gives the port to nobody who asks for any free one.
+//! A bound socket that never listens holds each port. The node's listener reuses addresses, so it can bind the same
+//! port, but the kernel does not assign the port to a caller that requests any free port.
 
 use std::net::{Ipv4Addr, SocketAddr};
 

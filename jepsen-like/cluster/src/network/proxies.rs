@@ -1,4 +1,4 @@
-//! The carrier of streams: one link proxy on loopback for every ordered pair of nodes.
+//! The stream-level network: one link proxy on loopback for every ordered pair of nodes.
 //!
 //! A node dials each of its peers itself, so a pair has two connections, one dialled by each. The state of one direction between
 //! two nodes is set on both: forward on the link that the sender dials, and backward on the one that the receiver dials.

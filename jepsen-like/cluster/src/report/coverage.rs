@@ -1,4 +1,4 @@
-//! Which workload met which kind of fault, as a grid.
+//! A grid of the combinations of workload and fault that a run covered.
 
 use clap::ValueEnum;
 use hansa_jepsen_check::nemesis::Nemesis;

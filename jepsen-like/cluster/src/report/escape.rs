@@ -1,5 +1,5 @@
-//! Text and numbers as they may stand in HTML and SVG. Everything that comes from a run goes through here: keys and
-//! values are whatever somebody else's database holds.
+//! Escapes text and formats numbers for HTML and SVG. All data from a run must pass through this module, because keys
+//! and values are untrusted.
 
 /// Text for content and for quoted attributes. Line ends stay; other control characters, and those that turn the
 /// direction of writing, are spelled out, so that what is shown is what there is.

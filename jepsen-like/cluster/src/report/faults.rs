@@ -1,7 +1,7 @@
-//! When faults were in force in a round, and which regions they touched: what figures shade.
+//! Finds the periods in which faults were active and the regions that they affected, for shading in charts.
 //!
-//! Each fault line of a history says how every region stands from then on. Regions are *whole* again when a line names
-//! none that is isolated or impaired.
+//! Each fault line of a history gives the state of every region from then on. The regions are *whole* again when a line
+//! lists none as isolated or impaired.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The tables of figures: operations and latencies, settling, gaps, rare paths, use of memory and disk.
+//! The summary tables: operations, latencies, convergence times, outages, rare code paths, and memory and disk use.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

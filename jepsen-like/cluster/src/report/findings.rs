@@ -1,4 +1,4 @@
-//! What is wrong: in words, as a timeline, as text, and as a history of its own.
+//! Renders each failed check as an explanation, a timeline, plain text and a history excerpt.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

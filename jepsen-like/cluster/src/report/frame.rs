@@ -1,4 +1,4 @@
-//! What all reports have in common: the document around them, its header, its facts.
+//! The parts that all reports share: the HTML document, its header and its list of facts.
 
 use super::escape::{short, text};
 

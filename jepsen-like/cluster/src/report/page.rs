@@ -1,4 +1,4 @@
-//! The page as a whole: verdict first, then what is wrong, figures, coverage, and each round.
+//! Assembles the page: the verdict, the findings, the summary tables, the coverage and the rounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 

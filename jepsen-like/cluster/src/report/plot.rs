@@ -1,4 +1,4 @@
-//! What all figures with axes are drawn from: the frame, rules, and the places of ticks.
+//! Drawing helpers for charts: frames, grid lines and tick positions.
 
 use super::escape::{number, text};
 

@@ -1,4 +1,4 @@
-//! A round: a line that says how it went, and behind it what it did, as tables and figures.
+//! Renders one round: a summary line, followed by tables and charts.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What has a place on the page, so that links lead somewhere: not all rounds and findings of a long run have one.
+//! Selects the rounds and findings that fit on the page, so that links point only to items that are shown.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Tables, as all reports have them.
+//! HTML tables for all reports.
 
 use super::escape::text;
 

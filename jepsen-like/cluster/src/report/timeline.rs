@@ -1,8 +1,7 @@
-//! The operations that prove a finding, as SVG: a lane per process, a bar from the request to the reply.
+//! Draws the operations that prove a finding as SVG, with a lane per client and a bar from each request to its reply.
 //!
-//! A proof may hold a write that took a millisecond and a read half a minute later. So time is not to scale: between
-//! any two moments that matter there is a little room, more when there is more time between them, in its logarithm.
-//! What came before what, and what overlapped, is as it was.
+//! A proof can contain a one-millisecond write and a read half a minute later, so time is not to scale. The distance
+//! between consecutive events grows with the logarithm of the time between them. Order and overlap are preserved.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Quantities in words, with a unit that keeps them short.
+//! Formats quantities with a suitable unit.
 
 /// A duration in microseconds: `850 us` (with the Greek letter), `1.25 ms`, `3.40 s`.
 pub fn micros(us: u64) -> String {

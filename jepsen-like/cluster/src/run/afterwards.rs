@@ -1,4 +1,4 @@
-//! After healing, every region serves every level again: not only the nodes say so, clients see it.
+//! Checks with client requests that every region serves every level again after healing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

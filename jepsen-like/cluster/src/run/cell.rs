@@ -1,4 +1,4 @@
-//! Which workload meets which faults in a round.
+//! Chooses the workload, levels and faults of each round.
 
 use std::collections::VecDeque;
 

@@ -1,10 +1,12 @@
-//! What a destroyed disk may cost.
+//! Adjusts a history for the writes that a destroyed disk is allowed to lose.
 //!
-//! At one replica per region a destroyed disk may lose what its region had acknowledged at level eventual and session
-//! and not shipped yet (`docs/reference/guarantees.md`); the receipt names the regions that had it. Such writes become
-//! `info` with error `DISK_LOST`, and what may have shown them loses its session, as in the simulator. Only writes that
-//! this node acknowledged in the last moments before the loss are treated so, or since faults keep this node from
-//! shipping ([`Shipping`](super::shipping::Shipping)): all others must be there.
+//! With one replica per region, a destroyed disk can lose eventual and session writes that were acknowledged but not
+//! yet replicated (`docs/reference/guarantees.md`). The receipt lists the regions that stored a write. As in the
+//! simulator, such writes get status `info` with error `DISK_LOST`, and operations that may have shown them are removed
+//! from their sessions.
+//!
+//! This applies only to writes that the node acknowledged shortly before the loss, or while faults prevented it from
+//! replicating ([`Shipping`](super::shipping::Shipping)). All other writes must survive.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What nodes use, measured all along a round: a peak counts, also one that is over when the round ends.
+//! Samples the nodes' resource use throughout a round, so that temporary peaks are checked too.
 
 use std::time::Duration;
 

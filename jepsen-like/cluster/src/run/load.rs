@@ -1,4 +1,4 @@
-//! The clients of a round: they act until the load is over, and every operation is recorded.
+//! Runs the clients of a round until the load ends, and records every operation.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

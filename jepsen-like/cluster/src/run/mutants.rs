@@ -1,7 +1,10 @@
-//! Rules broken in real processes, and the round in which each one matters.
+//! Mutation tests on real processes: each *mutant* disables one rule, and a round must detect the resulting bug.
 //!
-//! A round is one of `run`: the same plan of faults, the same load, the same checkers, on a fresh cluster. Only the
-//! binary differs: it is built with feature `mutants` and told which rule to leave out.
+//! The round runs on a fresh cluster, with the same fault plans, load and checkers as `run`. Only the binary differs:
+//! it is built with the `mutants` feature and started with the mutant enabled.
+//!
+//! `mutants/list.rs` assigns a load and faults to each mutant. `mutants/stages.rs` has fixed fault sequences for
+//! mutants that random plans rarely expose. See `docs/internals/mutants.md`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

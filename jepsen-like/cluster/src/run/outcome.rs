@@ -1,4 +1,4 @@
-//! What came of a run, as it is written down: `verdict.json` beside the histories.
+//! The result of a run, which is stored as `verdict.json` next to the histories.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! How long the load of each round is: as long as asked for, and shorter where too few rounds would fit into the run.
+//! Chooses the duration of each round's load, shortening it if too few rounds would otherwise fit into the run.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What the terminal shows while a run goes on: a line as each round ends, and the verdict last.
+//! The terminal output of a run: one line per round, and then the verdict.
 
 use super::{Outcome, Round};
 

@@ -1,9 +1,9 @@
-//! When each node could ship what it had acknowledged, and when faults kept it from that.
+//! Tracks the periods in which faults prevented a node from *shipping* (replicating) its writes to another region.
 //!
-//! A write is on one disk only until its node has shipped it to some other region. So a node is kept from shipping while
-//! it stands (ended, paused, throttled, replaced by a copy, or just started), or while in every other region there is
-//! a node that it does not reach: that one ended, stands, has a faulty disk, or a direction between the two does not
-//! carry everything. What only makes a direction late (delay, jitter, duplication) keeps nobody from shipping.
+//! A write exists on only one disk until it is shipped. A node cannot ship while it is stalled: stopped, paused,
+//! throttled, replaced by a copy or just started. It also cannot ship while every other region has a node that it
+//! cannot reach, because that node is stopped or stalled, has a faulty disk, or has a lossy link in either direction.
+//! Delay, jitter and duplication do not prevent shipping.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The faults of a round: carried out in time, and written into its history with what they mean.
+//! Injects a round's faults on schedule, and records them and their effects in the history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,11 +1,19 @@
-//! etcd as a target: a database that is not ours, to see that the checkers find in it what is known to be there.
+//! etcd as a test target, to validate the checkers against a database with known behavior.
 //!
-//! etcd's linearizable reads go through the leader's majority; its serializable reads are what the asked member happens
-//! to hold. [`Reads`] says which of the two the clients use while the history claims level strong for both: with the
-//! first a run is clean, with the second the checker `linearizable` has to object.
+//! etcd's linearizable reads need a quorum, while its serializable reads return the local state of one member.
+//! [`Reads`] selects which kind the clients use. The history labels both kinds as strong, so a run must pass with
+//! linearizable reads, and the `linearizable` checker must report a violation with serializable reads.
 //!
-//! The harness starts Debian's `etcd` (package `etcd-server`) as child processes on loopback, one member per region,
-//! joined by the link proxies of a [`Network`]. No root is needed.
+//! The harness starts one `etcd` process per region on loopback (Debian package `etcd-server`), connected through the
+//! link proxies of a [`Network`]. It does not need root.
+//!
+//! The files in `etcd/`, in reading order:
+//!
+//! - `member.rs`: one etcd process.
+//! - `doors.rs`: routes peer traffic through the emulated network.
+//! - `client.rs` and `ask.rs`: send operations and record their results.
+//! - `state.rs`: convergence and the final state.
+//! - `replace.rs`: replaces a member that lost its data.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

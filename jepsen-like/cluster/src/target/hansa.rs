@@ -1,4 +1,13 @@
-//! Hansa as a target: real processes, asked through the SDK.
+//! Hansa as a test target: real processes, called through the Rust SDK.
+//!
+//! The files in `hansa/`, in reading order:
+//!
+//! - `client.rs` and `ask.rs`: send operations and record their results.
+//! - `state.rs`: decides whether the cluster has converged.
+//! - `finals.rs`: collects the final reads and digests.
+//! - `operator.rs`: changes the topology during faults.
+//! - `probes.rs`: counts the rare code paths that the nodes reached.
+//! - `remote.rs`: tests an existing cluster that the harness does not control.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

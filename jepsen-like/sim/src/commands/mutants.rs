@@ -1,4 +1,4 @@
-//! `hansa-jepsen mutants`: breaks one rule after the other, and reports who noticed.
+//! `hansa-jepsen mutants`: enables each mutant in turn, and reports which check detected it.
 
 use std::fs::File;
 use std::time::Instant;

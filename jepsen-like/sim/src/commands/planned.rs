@@ -1,4 +1,4 @@
-//! `hansa-jepsen sim` with a workload, levels and faults of the shared vocabulary, or with a plan from a file.
+//! `hansa-jepsen sim` with a chosen workload, levels and faults, or with a fault plan from a file.
 
 use std::env;
 use std::fs::{self, File};

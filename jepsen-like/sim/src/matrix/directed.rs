@@ -1,5 +1,5 @@
-//! Runs that lead to what no cell can: epochs that rise, which the plans do not know yet, and a node that starts alone by a
-//! clock further off than a plan may put it, whose word the others have to refuse.
+//! Extra runs for code paths that no matrix cell reaches: shard epoch changes, which fault plans do not cause, and a
+//! node whose clock is further off than a plan allows, so that its peers must reject its timestamps.
 
 use hansa_consistency::mutants::Rules;
 

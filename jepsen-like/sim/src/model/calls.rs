@@ -1,4 +1,4 @@
-//! What clients saw: strong calls with their results, and eventual writes.
+//! The model's history: strong calls with their results, and eventual writes.
 
 use bytes::Bytes;
 use hansa_consistency::register::Operation;

@@ -1,5 +1,5 @@
-//! What replies promise about the past: contexts and versions never go back in real time, and no reply lacks an
-//! eventual write that it must show.
+//! Checks causality: the contexts and versions in replies never go backward in real time, and replies include the
+//! required eventual writes.
 
 use hansa_consistency::register::Action as Does;
 use hansa_consistency::session::Context;

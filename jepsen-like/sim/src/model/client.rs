@@ -1,5 +1,5 @@
-//! Clients: each makes one call after another, and asks again elsewhere, under the same request id, when a reply
-//! does not come.
+//! The model's clients. Each makes one call at a time, and retries on another node with the same request ID if it gets
+//! no reply.
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::record::RequestId;

@@ -1,5 +1,5 @@
-//! Combining, as `hansa_consistency::replica` does it: a proposer hands its group to another one, which proposes it with
-//! its own.
+//! Models combining in `hansa_consistency::replica`: a proposer forwards its batch to another proposer, which proposes
+//! both batches together.
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::mutants::Mutant;

@@ -1,7 +1,8 @@
-//! Delegation, as `hansa_consistency::replica` does it: a group goes from node to node until a quorum has promised, the
-//! last one executes it, and all accept what it made on the way back.
+//! Models delegation in `hansa_consistency::replica`. A batch travels from node to node until a quorum has promised.
+//! The last node executes the batch, and each node accepts the result on the way back.
 //!
-//! The product's ways lead through two regions; here they are any that lead to a quorum, through five regions, too.
+//! The product routes a batch through two regions. The model allows any route that reaches a quorum, including routes
+//! through five regions.
 
 use hansa_consistency::key::NodeId;
 use hansa_consistency::message::{Delegate, Delegated, Vote};

@@ -1,7 +1,8 @@
-//! Acceptors that lose everything, and their readmission in a new epoch.
+//! Models acceptors that lose their data, and their readmission in a new epoch.
 //!
-//! One that lost its data does not vote until every other replica has adopted an epoch that names its new
-//! incarnation and has handed over what it promised and accepted: it may have been the only witness but one of a value.
+//! Such an acceptor does not vote until every other replica has adopted an epoch that names its new incarnation, and
+//! has sent it all promises and accepted values. It must wait for all of them because only one other replica may still
+//! hold a value that it had accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Kept ballots, as `hansa_consistency::replica` does it: the next group of a repeated writer goes straight to accept.
+//! Models reserved ballots in `hansa_consistency::replica`: a proposer that writes again skips the prepare phase.
 
 use hansa_consistency::mutants::Mutant;
 use hansa_consistency::register::Action;

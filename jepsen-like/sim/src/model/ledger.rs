@@ -1,6 +1,6 @@
-//! What nobody inside the system knows: every proposal, who holds it, what is chosen; and the invariants over it.
+//! A global record of every proposal and its acceptors, which no node can see, and the invariants over that record.
 //!
-//! A ballot is *chosen* once a quorum of acceptors have held it as their accepted one within one epoch.
+//! A ballot is *chosen* once a quorum of acceptors have accepted it within one epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

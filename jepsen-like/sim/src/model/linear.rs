@@ -1,9 +1,9 @@
-//! Linearizability of a schedule's strong calls, with eventual writes as environment joins, by exhaustive search.
+//! Checks the linearizability of a schedule's strong calls by exhaustive search (Wing and Gong 1993, with memoization).
 //!
-//! Wing and Gong 1993 with memory: an order of calls is extended by any call that began before every call still to
-//! come has returned. A call without a reply may be put anywhere behind its invocation, or nowhere. An eventual
-//! write joins the row at most once, between two calls, after its invocation; it is put in only where a reply shows
-//! it, which loses nothing because an unseen one constrains nobody.
+//! The search extends an order with any call that began before all remaining calls returned. A call without a reply may
+//! be placed anywhere after its invocation, or omitted. An eventual write joins the row at most once, between two calls
+//! and after its invocation. The search inserts it only where a reply shows it, because an unobserved write does not
+//! constrain the order.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Origin logs and the eventual view, reduced to what the register meets: the view changes only by applying
-//! entries, each origin's in order, every replica at its own pace.
+//! Minimal replication logs and eventual views. A view changes only by applying each origin's entries in order, and
+//! each replica applies them at its own pace.
 
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;

@@ -1,4 +1,4 @@
-//! The broken rules that this model must notice.
+//! The mutants that the model of the strong register must detect.
 
 use hansa_consistency::mutants::Mutant;
 #[cfg(feature = "mutants")]

@@ -1,5 +1,5 @@
-//! The coordinator of strong writes, as `hansa_consistency::replica` does it: one group in flight, new ballots until
-//! it is chosen or nobody waits.
+//! Models the coordinator of strong writes in `hansa_consistency::replica`. It has one batch in flight, and retries
+//! with new ballots until the batch is chosen or no client is waiting.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -1,5 +1,6 @@
-//! The coordinator of strong reads, as `hansa_consistency::replica` does it: one round trip when the newest ballot is
-//! proven, the same ballot again when it is not, a proposal when eventual state must be absorbed.
+//! Models the coordinator of strong reads in `hansa_consistency::replica`. A read takes one round trip if the newest
+//! ballot is known to be chosen, and otherwise sends that ballot again. It makes a new proposal if it must absorb
+//! eventual writes.
 
 use std::sync::Arc;
 

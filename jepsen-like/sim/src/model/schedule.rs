@@ -1,4 +1,4 @@
-//! One random schedule: faults and calls by chance, then quiet and one last read, then the verdict.
+//! Runs one schedule: random calls and faults, then a fault-free period with a final read, and then the checks.
 
 use hansa_consistency::mutants::Rules;
 use hansa_jepsen_check::random::Random;

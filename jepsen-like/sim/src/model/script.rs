@@ -1,4 +1,4 @@
-//! Schedules written by hand, for rules that chance reaches too seldom.
+//! Fixed schedules for protocol rules that random schedules rarely exercise.
 
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::topology::ValueType;

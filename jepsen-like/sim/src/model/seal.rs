@@ -1,15 +1,27 @@
-//! The logs of one region alone, under random schedules: how they are sealed, and who vouches for a silent writer.
+//! A model of log sealing in one region, tested under random schedules.
 //!
-//! The protocol stands in `docs/internals/decisions/0030-a-log-is-sealed.md`. The model repeats that part of `hansa_consistency::replica` in its
-//! shortest form (`logs`, `ballots`, `vouching`), and counts majorities by the product's own `Committers`. `schedule` has the faults,
-//! `ledger` the invariants.
+//! A *seal* is a decision by a majority of a region's replicas about where one writer's logs end. The replicas can then
+//! *vouch* that an unresponsive writer has written nothing more. `docs/internals/decisions/0030-a-log-is-sealed.md`
+//! describes the protocol. The model reimplements that part of `hansa_consistency::replica` in a minimal form, and
+//! counts majorities with the product's `Committers`.
 //!
-//! It leaves out what the simulator and the scripts of the core run:
+//! Read the files of `seal/` in this order:
 //!
-//! * Several shards, several logs of one writer, and heartbeats that state only what has changed.
-//! * Pieces: a tail comes whole, and a replica that lacks entries need not ask for them.
-//! * A store that went back and does not know it: a lost disk is empty, and known to be.
-//! * The chain of configurations and the transfer of rows: stages follow each other by decree, and no move is taken back.
+//! - `world.rs`: the replicas and their messages.
+//! - `logs.rs`: appending, committing and applying entries.
+//! - `ballots.rs`: sealing a log.
+//! - `vouching.rs`: advancing closed timestamps.
+//! - `ledger.rs`: the invariants.
+//! - `schedule.rs`: the random steps and faults.
+//! - `mutants.rs`: deliberate bugs that the model must detect.
+//!
+//! The model omits the following, which the simulator and the core's scripted tests cover:
+//!
+//! - Multiple shards, multiple logs per writer, and heartbeats that contain only changes.
+//! - Chunked transfers. A log's tail arrives whole, and a replica does not have to request missing entries.
+//! - Undetected rollback of a store. A lost disk is empty, and its node knows that.
+//! - Agreement on configurations, and shard transfers. The schedule advances the rebalancing stages directly, and never
+//!   rolls back.
 
 mod ballots;
 mod ledger;

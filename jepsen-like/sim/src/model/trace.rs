@@ -1,4 +1,4 @@
-//! The trace of a schedule: a fingerprint always, readable lines when asked for.
+//! The trace of a schedule: always a fingerprint, and readable lines on request.
 
 use std::hash::Hash;
 

@@ -1,4 +1,4 @@
-//! The acceptor's side of a node: it answers questions, and writes what it promised before it does.
+//! The model's acceptor, which stores each promise before it replies.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! How simulated clients ask the core for what a workload intends, and how the answers are recorded.
+//! Simulated clients: translate workload operations into requests to the core, and record the replies.
 //!
-//! A process has one session and at most one operation in flight. It asks now this node, now that one.
+//! Each client has one session and at most one operation in flight. It switches between nodes.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! A simulated disk: writes become durable when a group is synced; a crash undoes what was not.
+//! A simulated disk. Writes become durable when their group is synced, and a crash discards unsynced writes.
 //!
-//! Worse disks are part of it: one whose sync does nothing, and one that loses the tail of what it
-//! had synced (a shortened journal), in which case only the separately synced sequence file tells.
+//! The disk can also be faulty: it can ignore syncs, or lose the tail of its synced data, like a truncated journal.
+//! Only the separately synced sequence file reveals a lost tail.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

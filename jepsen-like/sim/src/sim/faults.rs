@@ -1,18 +1,18 @@
-//! Actions of the shared vocabulary, carried out in the simulated world: those of a plan, and those of `random_faults`.
+//! Executes fault actions in the simulator, both from a fault plan and from `random_faults.rs`.
 //!
-//! | the plan says | here |
+//! | Fault | Simulated effect |
 //! | --- | --- |
-//! | black hole | messages vanish; the first ones after the cut wait and come out after it |
-//! | half open | messages vanish until the connection is noticed to be dead and made anew |
-//! | reset | both ends are told, and no new connection comes about |
-//! | kill | of what was not synced the oldest part had reached the system and stays |
-//! | stop | everything was synced |
-//! | failed sync, full disk | at the next sync the replica in memory is thrown away; until it is started again the node refuses everybody |
-//! | torn write | of the unsynced groups the oldest part is there, whole: a part of a group fails its checksum |
-//! | bit flip | a record in use is damaged within seconds, whether the node runs or not: one that runs may meet it |
-//! | misdirected block | a record is damaged before the start, whose check of all records finds it |
+//! | Black hole | Messages are dropped. The first messages after the cut are held, and delivered when it ends. |
+//! | Half open | Messages are dropped until the dead connection is detected and reopened. |
+//! | Reset | Both ends are notified, and new connections fail. |
+//! | Kill | A prefix of the unsynced writes has reached the operating system and survives. |
+//! | Stop | All writes are synced. |
+//! | Failed sync, full disk | The next sync discards the in-memory replica. The node rejects all requests until it restarts. |
+//! | Torn write | A prefix of the unsynced groups survives. A partial group fails its checksum. |
+//! | Bit flip | A live record is damaged within seconds, whether or not the node is running. A running node may read it. |
+//! | Misdirected block | A record is damaged before startup, and the startup check finds it. |
 //!
-//! A damaged store is put aside at the next start, at the latest when everything heals.
+//! A damaged store is set aside at the next startup, at the latest when all faults heal.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,6 +1,9 @@
-//! The checkers take a register's versions for rising. They do until a deletion is forgotten: the next write below level strong finds no
-//! row, and begins at strong version 0 again. Such a write is given the strong version of the deletion in the history, as it would
-//! have had a moment earlier. One that was asked before any replica had forgotten the row is left as it is.
+//! Adjusts the versions in a history after tombstone collection.
+//!
+//! The checkers assume that a register's versions only increase. After a tombstone is collected, however, the next
+//! non-strong write finds no row and restarts at strong version 0. This module gives such a write the strong version of
+//! the delete, which it would have had just before the collection. A write that was invoked before any replica
+//! collected the tombstone is not changed.
 
 use std::collections::BTreeMap;
 

@@ -1,14 +1,15 @@
-//! Invariants of the protocol that no client can see, watched on every message that leaves and every vote that
-//! is durable.
+//! Protocol invariants that clients cannot observe, checked on every outgoing message and every durable vote.
 //!
-//! * S1: at most one value per (row, ballot) in the whole cluster.
-//! * S7: no eventual or session read shows a strong write that is not chosen.
-//! * H1: no hybrid clock runs ahead by more than the bound of what its own wall clock or a majority of them ever did: one
-//!   wrong clock takes nobody along. Clocks that were ahead within two seconds of each other were so together.
-//! * C1: at most one configuration is told as chosen under each version.
-//! * Q1: the replicas that a strong reply names are a quorum of its shard's voters, in some topology that there was.
-//! * A1: a node goes on in the logs that it has: there is a new one only after a start that ended before its peers had
-//!   answered. Only watched where that is sure to happen ([`Profile::stays_connected`](super::profile::Profile)).
+//! - S1: the cluster has at most one value per row and ballot.
+//! - S7: an eventual or session read never shows a strong write that was not chosen.
+//! - H1: a hybrid clock never exceeds, by more than the bound, the furthest that its own wall clock or a majority of
+//!   wall clocks has been ahead. One wrong clock therefore cannot advance the others. Clocks that were ahead within two
+//!   seconds of each other count as ahead at the same time.
+//! - C1: at most one configuration is reported as chosen for each version.
+//! - Q1: the replicas that a strong reply names form a quorum of the shard's voters in some past or current topology.
+//! - A1: a node continues its existing logs. It starts a new log only after a startup that ended before its peers had
+//!   replied. This is checked only in profiles that guarantee it
+//!   ([`Profile::stays_connected`](super::profile::Profile)).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,11 +1,15 @@
-//! What an eviction gives up. *Late* writes are those that only the evicted region had when a node of it put its store aside. They stay
-//! acknowledged, so they have to be there in the end. Excused is only this:
+//! Adjusts a history for the anomalies that an eviction allows.
 //!
-//! * They are away until they are merged in, and come back without what their writers had seen. So they, and the reads that may have
-//!   shown them before, belong to no session, and no receipt's staleness covers them meanwhile.
-//! * They come back row by row, as from a backup: a page may show a part of an atomic write meanwhile.
-//! * A register's write comes back under another version, and is given a single one in the whole history. Only a late write may rise
-//!   by that, above a deletion that was forgotten: any other one would be a deleted row that returns.
+//! A write is *late* if only the evicted region had it when one of that region's nodes set its store aside. Late writes
+//! were acknowledged, so the final state must include them. Only these exceptions apply:
+//!
+//! - Late writes are invisible until they are merged, and return without their causal dependencies. They, and earlier
+//!   reads that may have shown them, are removed from their sessions. Staleness bounds do not cover them until the
+//!   merge.
+//! - They return row by row, as from a backup, so a page may temporarily show part of an atomic write.
+//! - A register write returns with a different version, so the history is rewritten to use one version for it. Only a
+//!   late write may rise above a collected tombstone in this way; for any other write, that would resurrect a deleted
+//!   row.
 
 use std::collections::BTreeMap;
 

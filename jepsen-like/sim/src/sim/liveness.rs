@@ -1,6 +1,6 @@
-//! Liveness of operations: once everything healed and all replicas are equal, a strong read of every key must be
-//! answered in every region that votes, and must show what everybody shows. And whatever is left of a quota can be taken
-//! at any node: no share of it is lost.
+//! Checks liveness after the replicas have converged. Every voting region must answer a strong read of every key with
+//! the converged value. Any node must be able to withdraw the whole remainder of a quota, which proves that no share
+//! was lost.
 
 use std::collections::BTreeMap;
 

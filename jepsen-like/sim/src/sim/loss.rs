@@ -1,12 +1,14 @@
-//! What a disk may take with it: at one replica per region, the acknowledged eventual and session writes that
-//! were durable nowhere else, as their receipts said. Exactly those become writes of unknown outcome.
+//! Adjusts a history for the writes that a destroyed disk is allowed to lose.
 //!
-//! A write is known by the log entry that carries it: at the crash those entries are noted that no other replica
-//! held durably, and at the end those of them count as lost that nobody holds even then (one may have been under
-//! way). The acknowledged write is the one whose reply named the entry's clock, or whose request id the entry
-//! carries; a receipt that names another region that has it is held to its word. Of sessions only those reads are no
-//! longer judged that may have shown a lost entry: reads of its key, before the crash, by a session whose token covers
-//! it. Strong writes are never forgiven: a quorum has them.
+//! With one replica per region, a disk can lose acknowledged eventual and session writes that were not durable
+//! elsewhere. Exactly those writes get an unknown outcome. Strong writes are never excused, because a quorum has them.
+//!
+//! At the crash, this module records the log entries that no other replica held durably. An entry counts as lost only
+//! if no replica has it at the end, because it may have been in flight. An entry is matched to its write by the
+//! timestamp in the reply or by the request ID. A write whose receipt names another region is not excused.
+//!
+//! A read is exempt from the session checks only if it may have shown a lost entry: it read the entry's key before the
+//! crash, with a token that covers the entry.
 
 use std::collections::BTreeMap;
 

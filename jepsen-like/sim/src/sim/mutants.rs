@@ -1,7 +1,7 @@
-//! Rules broken on purpose, and the shape of run in which each one matters.
+//! The mutants that the simulator must detect, and the simulation profile for each.
 //!
-//! Most mutants are looked for in the shapes the seeds draw. Where a rule guards against something rare,
-//! the shape is bent towards it; the checkers are the same for all.
+//! Most mutants use the profiles that the seeds select. If a rule guards against a rare situation, its profile makes
+//! that situation more likely. All mutants face the same checkers.
 
 use hansa_consistency::mutants::{Finder, Mutant, Rules};
 use hansa_jepsen_check::parallel::in_parallel;

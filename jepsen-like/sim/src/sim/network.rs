@@ -1,5 +1,5 @@
-//! A simulated network: delay, jitter, loss, duplication and reordering per message. A fault gives single directions a [`Wire`] of their
-//! own on top of that.
+//! A simulated network that delays, drops, duplicates and reorders messages. A fault additionally sets the [`Wire`] of
+//! individual directions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,6 +1,5 @@
-//! One simulated node: the real replica between a simulated disk and a simulated clock, driven as the
-//! real driver drives it. Everything a step says waits for the sync of everything written before it,
-//! except a local read that used nothing pending.
+//! One simulated node: the real replica with a simulated disk and clock. As in the real driver, a step's output is held
+//! until all earlier writes are synced, except for a local read that used no unsynced data.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! The shape of a run: how many replicas, how bad the network and disks, what clients do.
+//! The parameters of a simulated run: the cluster size, the network and disk faults, and the client load.
 //!
-//! Drawn from the seed, so that many seeds cover many shapes. A mutant may ask for a shape in which
-//! its rule matters.
+//! The seed determines the profile, so many seeds cover many kinds of run. A mutant can request a profile that
+//! exercises its rule.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Faults that a seed draws while a run goes on, by the weights of its profile. They are made of the actions of every plan, and `faults`
-//! carries them out. Unlike a plan they follow the cluster as it changes, and promise no region anything meanwhile.
+//! Chooses faults at random during a run, using the profile's weights. `faults.rs` executes them as ordinary actions.
+//! Unlike planned faults, they adapt to topology changes, and do not require any region to stay available.
 
 use hansa_consistency::event::Event;
 use hansa_consistency::key::NodeId;

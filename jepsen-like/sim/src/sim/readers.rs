@@ -1,15 +1,20 @@
-//! Readers of changes, which wander from node to node with their cursors, and what each is promised:
+//! Simulated change stream readers, which switch between nodes and resume from their cursors.
 //!
-//! * R1: a copy that is kept from the current changes ends equal to the database.
-//! * R2: every acknowledged write of a register below level strong is told, unless a loss or too short a history is.
-//! * R3: no version is told twice, unless `again` is said or history is too short to know.
-//! * R4: within a page entries come by their clocks.
-//! * R5: the current versions of a row only rise, unless `again` is said or a deletion lies between.
-//! * R6: history is too short only where it is meant to be, or a node got rows in place of entries outside of rebalancing.
-//! * R7: at level stable every replica has a version when it is told.
-//! * R11: rebalancing does not shorten the history: a new replica accepts the oldest cursor, even if no reader is that far behind.
+//! A page flagged `again` may repeat changes. A violation names one of these properties:
 //!
-//! `strong` has the readers of that level, `shares` the reads of several nodes.
+//! - R1: a copy that is maintained from the current changes ends up equal to the database.
+//! - R2: every acknowledged eventual or session write to a register is delivered, unless the stream reports lost writes
+//!   or an insufficient change history.
+//! - R3: no version is delivered twice, unless `again` is set or the change history is too short to know.
+//! - R4: the entries of a page are in timestamp order.
+//! - R5: the current versions of a row only increase, unless `again` is set or a deletion lies between them.
+//! - R6: the change history is too short only if the run intends that, or if a node received rows instead of log
+//!   entries outside of rebalancing.
+//! - R7: at level `stable`, every replica has a version by the time it is delivered.
+//! - R11: rebalancing does not shorten the change history. A new replica accepts the oldest cursor, even if no reader
+//!   is that far behind.
+//!
+//! `readers/strong.rs` has the strong readers and R8 to R10. `readers/shares.rs` builds a page from several nodes.
 
 mod shares;
 mod strong;

@@ -1,5 +1,5 @@
-//! Repair: once all replicas are equal, a disk loses some rows and damages others. No log tells of it, and every row has to
-//! come back.
+//! Tests repair. After convergence, a disk loses some rows and corrupts others without any log entry, and repair must
+//! restore every row.
 
 use std::collections::BTreeSet;
 

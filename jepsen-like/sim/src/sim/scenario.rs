@@ -1,4 +1,4 @@
-//! A run of the simulator in the shared vocabulary: a workload, its levels and a plan of faults.
+//! A simulated run described by a workload, its consistency levels and a fault plan.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

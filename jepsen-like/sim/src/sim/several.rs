@@ -1,8 +1,8 @@
-//! Operations that are several requests of the core, put together as a node puts them together (`node/src/service`).
+//! Client operations that need several requests to the core, combined as in the real node (`node/src/service`).
 //!
-//! A batch asks for each key under the same context, side by side; the first refusal refuses it. A scan asks range
-//! after range, each within one shard; what a page has shown, its later ranges show at least, and with a session so do
-//! later pages. The answer is the sum: the lowest level, all that was seen, the worst receipt.
+//! A batch requests all keys concurrently with the same context, and fails on the first error. A scan requests one
+//! range at a time, each within one shard. Later ranges of a page are at least as recent as earlier ranges; with a
+//! session, so are later pages. The combined reply has the lowest level, the merged context and the weakest receipt.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

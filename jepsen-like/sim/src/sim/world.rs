@@ -1,5 +1,14 @@
-//! The simulated world: virtual time, an ordered queue of what happens next, and everything it
-//! happens to. One seed, one run.
+//! The simulator's event loop: virtual time, a queue of future events, and the nodes and clients that they affect.
+//!
+//! [`World`] executes events in time order, so the same seed gives the same run. The files in `world/` extend it:
+//!
+//! - `answers.rs`: collects the replies to multi-request operations, and checks replies.
+//! - `cancelling.rs`: cancels client operations at random.
+//! - `reading.rs`: drives the change stream readers.
+//! - `configure.rs`: sets up the topology and proposes configurations.
+//! - `moves.rs`: changes the topology, which causes rebalancing.
+//! - `evictions.rs`: evicts a region and handles its return.
+//! - `end.rs`: tests for convergence and records the final state.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

@@ -1,4 +1,4 @@
-//! How fast a new replica gets the rows of its neighbour, beside `hansa backup create` from that one.
+//! Compares the speed of copying rows to a new replica with the speed of `hansa backup create` from the same source.
 
 use std::process::Stdio;
 use std::time::Instant;

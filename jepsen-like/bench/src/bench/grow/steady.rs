@@ -1,4 +1,4 @@
-//! Strong writes while every region gets more nodes, and gives them up again.
+//! Measures strong writes while nodes are added to every region and then removed.
 
 use std::time::{Duration, Instant};
 

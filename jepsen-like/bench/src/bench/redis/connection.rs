@@ -1,4 +1,5 @@
-//! One connection to a server, on which many ask without waiting for each other: replies come in the order of commands.
+//! A pipelined connection to Redis. Clients share it without waiting for each other, and replies arrive in command
+//! order.
 
 use std::net::SocketAddr;
 use std::time::Duration;

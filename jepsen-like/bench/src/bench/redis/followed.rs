@@ -1,4 +1,4 @@
-//! A stream of Redis, written by `XADD` and followed by `XREAD`.
+//! Writes a Redis stream with `XADD`, and follows it with `XREAD`.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! The protocol of Redis (RESP 2), as far as it is needed: commands, and replies piece by piece.
+//! The required subset of the Redis protocol (RESP 2): encodes commands and parses replies incrementally.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 

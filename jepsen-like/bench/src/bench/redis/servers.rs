@@ -1,4 +1,4 @@
-//! The processes of Redis, and the links between them: a primary, and replicas that follow it through their links.
+//! Starts a Redis primary, and replicas that follow it over emulated links.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

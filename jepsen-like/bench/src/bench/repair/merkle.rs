@@ -1,8 +1,9 @@
-//! The peer: a Merkle tree over the hashes of rows, with about one row in each leaf and sixteen children in each node.
+//! The baseline for the repair benchmark: a Merkle tree over row hashes, with a fan-out of 16 and about one row per
+//! leaf.
 //!
-//! One side asks for the children of nodes, the other one answers with a hash of 64 bits for each that is not empty, and so
-//! on down to the leaves, whose items it names. As good as we know how: nodes are named by one bit each, empty ones cost no more,
-//! and all nodes of a level travel together.
+//! One side requests the children of tree nodes, and the other replies with a 64-bit hash for each non-empty child. At
+//! the leaves, it lists the items. To keep the comparison fair, a request uses one bit per tree node, empty nodes cost
+//! nothing more, and each level takes one exchange.
 
 use anyhow::{Result, ensure};
 use hansa_consistency::sketch::{Differing, Item};

@@ -1,4 +1,4 @@
-//! Putting and following in each database: Hansa's changes, etcd's watch, a stream of Redis.
+//! Writes and follows changes in each database: a Hansa change stream, an etcd watch or a Redis stream.
 
 use std::net::SocketAddr;
 

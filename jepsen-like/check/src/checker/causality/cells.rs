@@ -1,4 +1,4 @@
-//! Cells: what an operation showed of each, what each session learned of each, and what is missing from a read.
+//! Compares the state of a cell (a register, counter or set element) in a read with the state that the session knows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -1,7 +1,7 @@
-//! The sequential counter, with eventual increments as environment.
+//! The sequential model of a counter, which eventual increments may join at any point after their invocation.
 //!
-//! A total is the sum of the strong increments above `2^LOW_BITS` and a mask of the others below. The mask may only
-//! grow along the order; the strong part must be exact.
+//! A total has two parts. The bits above `2^LOW_BITS` hold the sum of the strong increments, which must be exact. The
+//! low bits are a mask of the other increments, which may only grow along the order.
 
 use super::search::{Model, Span};
 use crate::checker::index::{Increment, Operation, Outcome, increments, split};

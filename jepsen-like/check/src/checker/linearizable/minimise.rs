@@ -1,8 +1,8 @@
-//! Makes a history without an order smaller, in steps that each follow from the one before: whoever accepts that the
-//! small history is wrong must accept that the whole one is.
+//! Shrinks a non-linearizable history. Each step only relaxes the history, so a violation in the result proves a
+//! violation in the original.
 //!
-//! The steps are: cut the end off (what had not completed becomes unknown), forget a read, forget when a write
-//! completed, leave out an unknown write that nobody can have observed.
+//! A step truncates the history (incomplete operations get an unknown outcome), drops a read, drops a write's
+//! completion time, or drops a write with an unknown outcome that no read can have observed.
 
 use super::super::index::{Operation, Outcome};
 use super::{Answer, Object};

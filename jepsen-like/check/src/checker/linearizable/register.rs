@@ -1,7 +1,8 @@
-//! The sequential register, and the single element of a set, with eventual writes as environment.
+//! The sequential model of a register or a set element, which eventual writes may join at any point after their
+//! invocation.
 //!
-//! What can be current is one of a few *classes*: a class of its own for every write whose value or version somebody
-//! can name, one for "nothing there" and one for "the element is there", where writes cannot be told apart.
+//! The state is a *class* of indistinguishable writes. Each write with an identifiable value or version has its own
+//! class. The other writes share the classes "absent" and "element present".
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

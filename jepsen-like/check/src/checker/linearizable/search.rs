@@ -1,7 +1,7 @@
-//! The search for a linearization: Wing and Gong 1993 with the memory of Lowe 2017.
+//! The search for a linearization: the algorithm of Wing and Gong 1993, with the memoization of Lowe 2017.
 //!
-//! Every call here has completed; operations of unknown outcome belong to the model's environment. The search knows
-//! nothing of values: a [`Model`] says which states a call can lead to.
+//! The search handles only completed calls, and is independent of the value type. A [`Model`] supplies the states that
+//! each call can lead to, and accounts for operations with an unknown outcome.
 
 use std::collections::HashSet;
 use std::hash::Hash;

@@ -1,12 +1,15 @@
-//! What becomes of each packet, and when: no sockets, no clock, no threads.
+//! Decides whether and when each packet is delivered. The engine uses no sockets, clocks or threads.
 //!
-//! A packet of a direction passes its cut, its chances, its bandwidth and its delay, in this order. What is to come
-//! is a heap of events by time; whoever drives the engine brings packets in ([`Engine::admit`]) and takes out what
-//! is due ([`Engine::due`]).
+//! A packet passes through its direction's cut, random loss and duplication, bandwidth limit and delay, in that order.
+//! Pending events are kept in a heap ordered by time. The caller adds packets with [`Engine::admit`], and collects due
+//! packets with [`Engine::due`].
 //!
-//! [`Cut`] in terms of packets: in a black hole they are dropped, and TCP sends them again after the heal. In a reset every TCP
-//! packet is answered with a reset to both ends, so that a connection ends when it is next used, and a new one is refused. A
-//! half-open direction drops, and goes on to drop the packets of every connection that it dropped one of, healed or not.
+//! Each kind of [`Cut`] treats packets differently:
+//!
+//! - A black hole drops them, and TCP retransmits them after healing.
+//! - A reset answers every TCP packet with a reset to both ends. Connections fail on their next use, and new
+//!   connections are refused.
+//! - A half-open direction drops them, and keeps dropping the packets of the affected connections after healing.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashMap, VecDeque};

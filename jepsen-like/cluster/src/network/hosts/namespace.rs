@@ -1,7 +1,7 @@
-//! Network namespaces and their addresses, by the program `ip`.
+//! Manages network namespaces and their addresses with the `ip` program.
 //!
-//! The name of a namespace tells whose it is: the process, and when that was started, since process ids are used
-//! again. What a process that is gone has left behind can be removed by anybody ([`clean`]).
+//! A namespace's name contains its owner's process ID and start time, because process IDs are reused. Any process can
+//! therefore remove the namespaces of an owner that has exited ([`clean`]).
 
 use std::fs;
 use std::io::Write as _;

@@ -1,4 +1,4 @@
-//! The little of IPv4 and TCP that the WAN has to understand (RFC 791, RFC 9293).
+//! The subset of IPv4 and TCP that the emulated network needs (RFC 791, RFC 9293).
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 

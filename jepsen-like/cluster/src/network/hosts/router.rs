@@ -1,4 +1,4 @@
-//! The thread between the hosts: it waits for packets and for moments, and asks the engine what becomes of them.
+//! The router thread: waits for packets and timers, and forwards packets between hosts as the engine decides.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};

@@ -1,4 +1,4 @@
-//! Which rules are broken in real processes, and under which load and faults.
+//! The mutants that are tested on real processes, with the load and faults for each.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,6 +1,6 @@
-//! Faults in an order and at moments that a plan drawn from a seed hardly ever comes to.
+//! Fixed fault sequences whose order and timing a random plan rarely produces.
 //!
-//! All of them are told to three regions of one node each: A, B and C.
+//! All sequences use three regions, A, B and C, with one node each.
 
 use std::time::Duration;
 

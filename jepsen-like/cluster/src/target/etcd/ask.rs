@@ -1,9 +1,8 @@
-//! What the harness asks etcd, and what the answers mean in a history.
+//! Sends requests to etcd, and converts the replies to history records.
 //!
-//! The version of a register is the revision of etcd's store at which it changed: one number for the whole cluster that
-//! grows with every change, as 16 hexadecimal digits. A key that is not there has none, because etcd keeps no tombstone
-//! that a read shows. A delete of nothing changes nothing and has no revision of its own, so it is recorded as refused
-//! ([`NOTHING_THERE`]).
+//! A register's version is the etcd revision of its last change, written as 16 hexadecimal digits. The revision is a
+//! cluster-wide counter. A missing key has no version, because etcd's reads do not expose tombstones. Deleting a
+//! missing key creates no revision, so it is recorded as rejected ([`NOTHING_THERE`]).
 
 use bytes::Bytes;
 use hansa_jepsen_check::history::{

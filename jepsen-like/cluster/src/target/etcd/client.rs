@@ -1,4 +1,4 @@
-//! A client of etcd: one operation at a time, at the member that it was told to ask.
+//! A test client for etcd, which sends one operation at a time to a given member.
 
 use std::time::Duration;
 

@@ -1,10 +1,10 @@
-//! How the members of an etcd cluster get into the network between them.
+//! Routes the traffic between etcd members through the emulated network.
 //!
-//! A member of etcd advertises one address, and everybody dials that. To tell apart who dials, every member is given an
-//! HTTP proxy of its own, its *door*: it asks the door for a tunnel to the advertised address (`CONNECT`), and the door
-//! leads it into the link of just this pair. The advertised addresses are of a network that exists nowhere (RFC 5737),
-//! so what does not go through the door goes nowhere. Go asks a proxy for a tunnel only where the other end speaks TLS;
-//! that is why peers do.
+//! An etcd member advertises one address to all peers, but each pair of members needs its own link. Each member
+//! therefore gets its own HTTP proxy, called its *door*. The member requests a tunnel to the advertised address
+//! (`CONNECT`), and the door connects it to that pair's link. The advertised addresses are reserved for documentation
+//! (RFC 5737), so traffic cannot bypass the door. The peers use TLS because Go requests a tunnel only for TLS
+//! connections.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! One member of an etcd cluster: a process, its directory, and what it uses.
+//! One etcd member: its process, its data directory and its resource use.
 
 use std::fs;
 use std::net::SocketAddr;

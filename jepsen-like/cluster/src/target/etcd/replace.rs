@@ -1,7 +1,7 @@
-//! What an operator does for a member that lost its data: removes it from the cluster and adds an empty one in its place.
+//! Replaces an etcd member that lost its data, by removing it from the cluster and adding an empty member.
 //!
-//! Started again as who it was, such a member would vote twice in one term and lack what it had acknowledged; etcd's
-//! documentation forbids it.
+//! etcd's documentation forbids restarting such a member with its old identity: it could vote twice in one term, and
+//! would lack writes that it had acknowledged.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! The state of an etcd cluster after healing: whether all members agree, and what they show.
+//! Checks that the etcd members agree after healing, and reads their final state.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! How calls of the SDK are asked, and what their answers are in a history.
+//! Builds SDK calls, and converts their results to history records.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

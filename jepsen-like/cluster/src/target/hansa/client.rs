@@ -1,4 +1,6 @@
-//! One logical client: does what is intended through the SDK and writes down how it went.
+//! A test client that executes workload operations through the SDK and records their results.
+//!
+//! `client/further.rs` handles quotas, siblings, bundles, distinct counts and atomic writes.
 
 use std::sync::Arc;
 use std::time::Duration;

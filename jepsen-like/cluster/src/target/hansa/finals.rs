@@ -1,4 +1,4 @@
-//! The state at the end: what every region shows of every key, and the digests of every node.
+//! Collects the final state: a read of every key in every region, and the digests of every node.
 
 use std::time::Duration;
 

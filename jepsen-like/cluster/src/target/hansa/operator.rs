@@ -1,7 +1,8 @@
-//! An operator who changes the topology while faults strike: a node leaves and comes back on an empty disk, a keyspace has fewer
-//! replicas or regions, and the first topology is applied again. Some changes are taken back.
+//! Changes the topology during faults, as an operator would: removes a node and adds it again with an empty disk,
+//! reduces a keyspace's replicas or regions, and reapplies the original topology. Some changes are rolled back.
 //!
-//! A move may wait for a fault to end. So each step only begins something, and the next one sees what came of it.
+//! Rebalancing may have to wait for a fault to end, so each step only starts an action, and the next step checks its
+//! result.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

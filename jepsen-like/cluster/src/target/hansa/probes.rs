@@ -1,4 +1,4 @@
-//! What nodes count of rare paths, over all their lives.
+//! Sums the nodes' counters of rare code paths across restarts.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

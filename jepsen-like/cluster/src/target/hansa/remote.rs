@@ -1,5 +1,4 @@
-//! A Hansa cluster that somebody else runs: the same load and the same checkers, and no faults but those that its
-//! operator brings about.
+//! An existing Hansa cluster as a target. The harness runs its usual load and checkers, but does not inject faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! How the nodes see themselves and each other, and what they hold: whether the cluster has settled.
+//! Decides whether the cluster has converged, from the nodes' status and data.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

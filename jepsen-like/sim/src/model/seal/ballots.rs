@@ -1,4 +1,5 @@
-//! How a log is sealed, by a neighbour or by its writer: `replica/membership/seal.rs` of the core, and its folder.
+//! Models the sealing of a log by its writer or by another replica of the region, as in the core's
+//! `replica/membership/seal.rs`.
 
 use hansa_consistency::mutants::Mutant;
 

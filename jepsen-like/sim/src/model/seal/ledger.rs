@@ -1,10 +1,13 @@
-//! What has been shown and believed anywhere, and the invariants on it. A violation begins with the name of one:
+//! A global record of the entries and closed timestamps that replicas have exposed, and the invariants over it. A
+//! violation begins with the name of an invariant:
 //!
-//! * `replaced`: every place of a log shows one entry, everywhere and for ever. `twice`: a write is shown in one place.
-//! * `minority`: when an entry is first shown a majority holds it, but for those that have lost their disks.
-//! * `closed`: nothing is ever committed up to a closed timestamp that its believer had not applied.
-//! * `session`: a read shows all that its session has written or seen.
-//! * `quiet`: in the end every live node votes, has all that anybody was shown, has answered its clients, and serves every session.
+//! - `replaced`: each log position exposes the same entry on all replicas, forever.
+//! - `twice`: a write appears at only one position.
+//! - `minority`: when an entry is first exposed, a majority has it, counting replicas that have since lost their disks.
+//! - `closed`: a replica that accepts a closed timestamp has applied every entry that ever commits at or below it.
+//! - `session`: a read includes everything that its session has written or seen.
+//! - `quiet`: at the end, every live node votes, has every exposed entry, has answered its clients and serves every
+//!   session.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The rules of the core that the model of seals has, too.
+//! The core's mutants that also apply to the model of log sealing.
 
 use hansa_consistency::mutants::Mutant;
 

@@ -1,8 +1,9 @@
-//! One schedule: what happens when, by a seed.
+//! Generates and runs one schedule from a seed.
 //!
-//! The region has one to five replicas, and in some schedules moves to another such set. The network loses, doubles, reorders
-//! and holds back messages, and nodes are cut off. Nodes crash, stay down, and lose their disks while a majority of each set keeps its
-//! own. Wall clocks differ, and anybody is taken for dead at any moment. At the end all is quiet, but a minority may stay dead.
+//! The region has one to five replicas, and some schedules rebalance to another such set. The network drops,
+//! duplicates, reorders and delays messages, and isolates nodes. Nodes crash, stay down and lose their disks, but a
+//! majority of each set keeps its disks. Wall clocks differ, and any node can be suspected of having failed at any
+//! time. At the end the faults stop, but a minority may stay down.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,5 @@
-//! Closed timestamps, on a writer's own word or on that of its region: `replica/sessions/heartbeat.rs` and `vouching.rs` of the core.
+//! Models closed timestamps, which a writer states itself or its region vouches for, as in the core's
+//! `replica/sessions/heartbeat.rs` and `vouching.rs`.
 
 use hansa_consistency::mutants::Mutant;
 

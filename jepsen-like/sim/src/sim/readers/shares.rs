@@ -1,4 +1,4 @@
-//! The nodes that make one page: the one that is asked, or several of its region with some shards each.
+//! Builds one page of changes, from the called node or from several nodes of its region that each supply some shards.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,9 @@
-//! Readers at level strong, and what each is promised:
+//! Change stream readers at level `strong`, and their properties:
 //!
-//! * R8: the versions of a row only rise, unless `again` is said, history is too short to know, or deletions are forgotten.
-//! * R9: no row is told of which no version was ever chosen.
-//! * R10: every acknowledged strong write is told, or a newer version of its row.
+//! - R8: a row's versions only increase, unless `again` is set, the change history is too short to know, or tombstones
+//!   were collected.
+//! - R9: a row is delivered only if some version of it was chosen.
+//! - R10: every acknowledged strong write, or a newer version of its row, is delivered.
 
 use std::collections::BTreeMap;
 

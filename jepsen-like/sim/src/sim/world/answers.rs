@@ -1,4 +1,4 @@
-//! What becomes of the answers to operations that are several requests, and what is watched in answers.
+//! Combines the replies of multi-request operations, and checks invariants on replies.
 
 use hansa_consistency::key::Row;
 use hansa_consistency::request::{Answer, Command, Level, Refusal, Reply};

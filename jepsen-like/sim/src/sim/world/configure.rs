@@ -1,4 +1,5 @@
-//! The topology of a run. Nodes compete for the next configuration, and add the keyspaces that their files lack.
+//! Sets up the topology of a run. Nodes compete to propose the next configuration, and add the keyspaces that their
+//! files lack.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! After everything healed: whether all is quiet, and what there is to see then.
+//! Tests whether the cluster has converged after healing, and records its final state.
 
 use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::{self, Obstacle, Standing};

@@ -1,5 +1,5 @@
-//! A region that is away is evicted. When its nodes hear of it they begin anew, and merge in what was written there late: as
-//! `node/src/open/renewal.rs` and `node/src/late.rs` do it.
+//! Simulates the eviction of an unreachable region. When its nodes learn of the eviction, they rebuild their stores and
+//! merge their late writes, as real nodes do.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

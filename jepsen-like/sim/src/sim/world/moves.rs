@@ -1,4 +1,8 @@
-//! Nodes and regions come and go, keyspaces change their regions, and changes are taken back.
+//! Simulated topology changes: adds and removes nodes and regions, changes the regions of keyspaces, and rolls changes
+//! back.
+//!
+//! A *move* is the rebalancing that follows a change; see `docs/internals/membership.md`. `moves/numbers.rs` reuses the
+//! numbers of removed nodes.
 
 mod numbers;
 

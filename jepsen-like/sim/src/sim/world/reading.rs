@@ -1,4 +1,4 @@
-//! Where [readers of changes](crate::sim::readers) meet the world.
+//! Connects the [change stream readers](crate::sim::readers) to the event loop.
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;

@@ -1,4 +1,4 @@
-//! How quotas, siblings, bundles, distinct counts and atomic writes are asked for.
+//! SDK calls for quotas, siblings, bundles, distinct counts and atomic writes.
 
 use hansa_client::Error;
 use hansa_jepsen_check::history::{Datum, Level, Op, Replacement};
