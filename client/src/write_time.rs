@@ -11,6 +11,10 @@ use crate::consistency::Consistency;
 /// deadline precedes the caller's.
 const MARGIN: Duration = Duration::from_millis(20);
 
+/// An estimate exceeds the peak by half, but by no more than this. During a bulk load, writes take
+/// seconds because they queue at the node, and a larger headroom would reject writes that can finish.
+const HEADROOM_MAX: Duration = Duration::from_millis(250);
+
 /// Writes that take a similar time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum WriteClass {
@@ -54,7 +58,7 @@ impl WriteTimes {
         total: Duration,
     ) -> Duration {
         let peak = self.0[class as usize].max(round_trip);
-        (peak * 3 / 2 + MARGIN).min(total / 2)
+        (peak + (peak / 2).min(HEADROOM_MAX) + MARGIN).min(total / 2)
     }
 }
 
@@ -72,5 +76,8 @@ mod tests {
         assert_eq!(times.needed(WriteClass::Remote, ms(2), ms(5000)), ms(230));
         assert_eq!(times.needed(WriteClass::Local, ms(2), ms(5000)), ms(23));
         assert_eq!(times.needed(WriteClass::Remote, ms(2), ms(50)), ms(25));
+        times.record(WriteClass::Local, ms(10_000));
+        let needed = times.needed(WriteClass::Local, ms(2), ms(30_000));
+        assert_eq!(needed, ms(10_270));
     }
 }

@@ -13,7 +13,8 @@ use hansa_proto::v1::pipe_request::Body as Request;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
-use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::server::TcpIncoming;
 use tonic::{Response, Status, Streaming};
 
 use crate::consistency::Consistency;
@@ -43,7 +44,7 @@ impl Service {
         let _ = tonic::transport::Server::builder()
             .add_service(KvServer::new(self.clone()))
             .add_service(AdminServer::new(self))
-            .serve_with_incoming(TcpListenerStream::new(listener))
+            .serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true)))
             .await;
     }
 

@@ -82,7 +82,8 @@ async fn health_moves_only_writes_off_a_node_that_answers_pings_but_stalls_write
     (0..1000).for_each(|_| cluster.nodes[1].fault(Fault::Silence));
     let ms = Duration::from_millis;
     let (mut clients, mut running) = (Vec::new(), tokio::task::JoinSet::new());
-    for (deadline, dropped_after) in [(50, 9000), (5000, 9000), (5000, 50)] {
+    // A write counts against a node only if it waits well beyond a round trip.
+    for (deadline, dropped_after) in [(300, 9000), (5000, 9000), (5000, 300)] {
         let client = builder(&cluster).region("eu-central").build();
         let client = client.await.unwrap();
         running.spawn(fails_over(client.clone(), ms(deadline), ms(dropped_after)));

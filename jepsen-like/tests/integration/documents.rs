@@ -13,7 +13,8 @@ const HARNESS: [&str; 5] = [
     "hansa-jepsen ",
     "target/release/hansa-jepsen ",
     "target/dist/hansa-jepsen ",
-    "target/fast/release/hansa-jepsen ",
+    // `hansa-sim` has a subset of the commands of `hansa-jepsen`, with the same options.
+    "cargo run --profile test --config .cargo/gates.toml -p hansa-jepsen-sim -- ",
     "cargo run --release -p hansa-jepsen -- ",
 ];
 
