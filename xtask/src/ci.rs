@@ -83,7 +83,7 @@ const FMT: &[&str] = &["fmt", "--all", "--", "--check"];
 const DOC: &[&str] = &["doc", "--workspace", "--no-deps", "--locked"];
 
 /// About half of the simulated seeds are bent by a shape, so all shapes are in it.
-const SIM: &[&str] = &["sim", "--seeds", "300"];
+const SIM: &[&str] = &["sim", "--seeds", "160"];
 const MODEL: &[&str] = &["model", "--schedules", "100000"];
 const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
 

@@ -61,11 +61,11 @@ fn commands(document: &str) -> Vec<&str> {
     calls.collect()
 }
 
-/// Measurements that say nothing of their time take a second for each load: what they find is not looked at here.
+/// Shortens a command, because this gate checks only that it works. A benchmark without `--time` runs each load for a second.
 fn shorter(words: &str) -> String {
     match words.strip_prefix("bench ") {
         Some(rest) if !rest.contains("--time") => format!("bench --warm-up 1 --time 1 {rest}"),
-        _ => words.to_owned(),
+        _ => words.replace("run --time 60", "run --time 15"),
     }
 }
 
@@ -93,7 +93,7 @@ mod tests {
             shorter("bench --mix b"),
             "bench --warm-up 1 --time 1 --mix b"
         );
-        assert_eq!(shorter("run --time 60"), "run --time 60");
+        assert_eq!(shorter("run --time 60"), "run --time 15");
         assert!(left_out("bench --bars --json").is_some());
         assert_eq!(left_out("run --time 60"), None);
     }
