@@ -88,7 +88,14 @@ const MODEL: &[&str] = &["model", "--schedules", "100000"];
 const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
 
 /// The fixed steps of the feature run.
-const FEATURES: &[&str] = &["features", "--out", "target/jepsen-features", "--replace"];
+const FEATURES: &[&str] = &[
+    "features",
+    "--seed",
+    "1",
+    "--out",
+    "target/jepsen-features",
+    "--replace",
+];
 
 /// The fixed steps of the SDK run.
 const SDK: &[&str] = &[
