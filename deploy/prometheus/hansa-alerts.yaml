@@ -34,6 +34,14 @@ groups:
         annotations:
           summary: "{{ $labels.node }} cannot write to its disk (condition: {{ $labels.condition }})"
           runbook: docs/operate/runbooks.md#hansadisktakesnowrites
+      - alert: HansaKeyspaceLost
+        expr: "hansa_lost_keyspaces > 0"
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.node }} lost the only voting replica of a keyspace and is rejecting requests to the lost shards"
+          runbook: docs/operate/runbooks.md#hansakeyspacelost
       - alert: HansaNotWritable
         expr: "hansa_writable == 0"
         for: 2m
@@ -186,6 +194,14 @@ groups:
         annotations:
           summary: "Consumer {{ $labels.consumer }} is lagging by {{ $value }} s"
           runbook: docs/operate/runbooks.md#hansaconsumerbehind
+      - alert: HansaConsumerNearHistoryEnd
+        expr: "min by (consumer) (hansa_consumer_position_lag_seconds) > scalar(min(hansa_history_seconds > 0)) / 2"
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Consumer {{ $labels.consumer }} is lagging by {{ $value }} s, which is more than half of the retained change history"
+          runbook: docs/operate/runbooks.md#hansaconsumernearhistoryend
       - alert: HansaDeadLetters
         expr: "max by (consumer) (increase(hansa_consumer_dead_total[1h])) > 0"
         for: 0m
