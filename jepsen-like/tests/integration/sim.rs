@@ -63,7 +63,8 @@ fn a_node_that_answers_with_heartbeats_all_the_time_is_vouched_for() {
 
 #[test]
 fn evicted_regions_begin_anew() {
-    for seed in [9, 10, 119] {
+    // Not every seed of this profile ends in an eviction. These do.
+    for seed in [10, 14, 119] {
         let run = run_shaped(seed, Rules::default(), Some(Shape::Evicting), |_| {});
         assert!(run.violations.is_empty(), "{seed}: {:?}", run.violations);
         for note in [

@@ -60,7 +60,7 @@ fn a_scan_that_forgets_a_row_is_caught() {
     let mut history = calm(Workload::Scan, Levels::Session);
     let written = |scan: &Record, key: &str| {
         history.records.iter().any(|it| {
-            let own = it.op == Op::Put && it.session == scan.session;
+            let own = it.op == Op::Put && it.status == Status::Ok && it.session == scan.session;
             own && it.tells_of(key) && it.complete_ns < Some(scan.invoke_ns)
         })
     };
