@@ -13,7 +13,7 @@
 //! - [`nemesis`]: the kinds of fault, and their schedule.
 //! - [`network`]: the effect of each fault on a link.
 //! - [`random`] and [`parallel`]: seeded random numbers, and running independent work on all cores.
-//! - [`commands`] and [`mutant_table`]: command-line code that the harness's binaries share.
+//! - [`commands`] and `mutant_table`: command-line code that the harness's binaries share.
 
 #![forbid(unsafe_code)]
 
