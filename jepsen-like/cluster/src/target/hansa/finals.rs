@@ -11,11 +11,11 @@ use hansa_jepsen_check::workload::further::BUNDLED;
 use hansa_jepsen_check::workload::keyspaces::holds;
 use hansa_jepsen_check::workload::split_key;
 
-use super::NodeClient;
 use super::ask::{
     RequestOptions, WriteIdentity, addressed, finish, got, registers, siblings, total,
 };
-use super::state::{Admins, Digests};
+use super::state::{Admins, Digests, difference};
+use super::{NodeClient, PollDeadline};
 use crate::target::{FINAL_PROCESS, RunClock};
 
 /// Reads under way at a time in each region.
@@ -23,6 +23,9 @@ const READERS: usize = 8;
 
 /// How long a read may take. Nothing is broken any more.
 const READ_WITHIN: Duration = Duration::from_secs(10);
+
+/// How long the digests may differ while a background write replicates.
+const DIGESTS_AGREE_WITHIN: Duration = Duration::from_secs(10);
 
 /// What every region shows of these keys, and the digests of every node. `urls` say where each node listens.
 pub(super) async fn all(
@@ -34,9 +37,30 @@ pub(super) async fn all(
     clock: RunClock,
 ) -> Vec<Record> {
     let mut records = states(seats, layout, keys, clock).await;
-    let nodes = seats.iter().zip(admins.digests(urls).await);
+    let patience = PollDeadline::new(DIGESTS_AGREE_WITHIN);
+    let mut replies = admins.digests(urls).await;
+    while wait_for_replication(&replies, &patience).await {
+        replies = admins.digests(urls).await;
+    }
+    let nodes = seats.iter().zip(replies);
     records.extend(nodes.flat_map(|(seat, digests)| self::digests(seat, digests, clock)));
     records
+}
+
+/// Waits briefly if the digests differ and time is left. Returns whether to read them again.
+///
+/// Nodes also write without a client: they spread the shares of a quota a few seconds after it changed, which can be after
+/// the cluster has settled. Digests that are read while such a write replicates differ, although the replicas converge.
+/// A difference that outlasts `patience` is recorded, and fails the convergence check.
+async fn wait_for_replication(
+    replies: &[Result<Digests, String>],
+    patience: &PollDeadline,
+) -> bool {
+    let answered: Vec<Digests> = replies.iter().flatten().cloned().collect();
+    match difference(&answered) {
+        Some(difference) => patience.wait(&difference).await.is_ok(),
+        None => false,
+    }
 }
 
 /// What every region shows of these keys. The nodes of a region take turns.
@@ -122,5 +146,24 @@ fn digests(seat: &NodeClient, digests: Result<Digests, String>, clock: RunClock)
             error: Some(why),
             ..line(Status::Fail)
         }],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn replies(digests: [&str; 3]) -> Vec<Result<Digests, String>> {
+        let reply = |digest: &str| Ok(vec![("quotas".to_owned(), digest.to_owned())]);
+        digests.map(reply).into()
+    }
+
+    #[tokio::test]
+    async fn final_digests_are_read_again_only_while_they_differ_and_time_is_left() {
+        let patience = PollDeadline::new(Duration::MAX);
+        assert!(!wait_for_replication(&replies(["1", "1", "1"]), &patience).await);
+        assert!(wait_for_replication(&replies(["1", "1", "2"]), &patience).await);
+        let expired = PollDeadline::new(Duration::ZERO);
+        assert!(!wait_for_replication(&replies(["1", "1", "2"]), &expired).await);
     }
 }

@@ -221,7 +221,7 @@ fn peer_fault(peer: &PeerStatus, may_be_lost: bool) -> Option<String> {
 }
 
 /// The keyspaces in which not all nodes agree, in words.
-fn difference(all: &[Digests]) -> Option<String> {
+pub(super) fn difference(all: &[Digests]) -> Option<String> {
     let (first, others) = all.split_first()?;
     let longest = all.iter().map(Vec::len).max().unwrap_or(0);
     let differs = |at: &usize| others.iter().any(|it| it.get(*at) != first.get(*at));
