@@ -17,6 +17,13 @@ const CALL: [&str; 2] = ["$ target/", "/hansa-jepsen "];
 /// Takes longer than all gates together, however short each load is.
 const TOO_LONG: &str = "--bars";
 
+/// The longest `run`, in seconds.
+const RUN_SECONDS_MAX: u64 = 15;
+
+/// The options with which `bench large` takes a few seconds. They replace the documented values.
+const LARGE_OPTIONS: [(&str, &str); 3] =
+    [("--warm-up", "0.1"), ("--time", "0.1"), ("--rows", "1000")];
+
 /// Programs that a measurement may need, by the word that asks for them.
 const NEEDED: [(&str, &str); 2] = [("etcd", "etcd"), ("redis", "redis-server")];
 
@@ -63,10 +70,36 @@ fn commands(document: &str) -> Vec<&str> {
 
 /// Shortens a command, because this gate checks only that it works. A benchmark without `--time` runs each load for a second.
 fn shorter(words: &str) -> String {
+    if let Some(options) = words.strip_prefix("bench large") {
+        let mut options = options.to_owned();
+        for (name, value) in LARGE_OPTIONS {
+            options = format!(" {name} {value}{}", take_option(&options, name).1);
+        }
+        return format!("bench large{options}");
+    }
+    if let Some(options) = words.strip_prefix("run") {
+        let (time, others) = take_option(options, "--time");
+        let time = time.and_then(|it| it.parse().ok()).unwrap_or(u64::MAX);
+        return format!("run --time {}{others}", time.min(RUN_SECONDS_MAX));
+    }
     match words.strip_prefix("bench ") {
         Some(rest) if !rest.contains("--time") => format!("bench --warm-up 1 --time 1 {rest}"),
-        _ => words.replace("run --time 60", "run --time 15"),
+        _ => words.to_owned(),
     }
+}
+
+/// Removes `NAME VALUE` or `NAME=VALUE` from a command line. Returns the value, and the other words, each after a space.
+fn take_option<'a>(options: &'a str, name: &str) -> (Option<&'a str>, String) {
+    let (mut value, mut others) = (None, String::new());
+    let mut words = options.split_whitespace();
+    while let Some(word) = words.next() {
+        match word.split_once('=') {
+            Some((option, given)) if option == name => value = Some(given),
+            None if word == name => value = words.next(),
+            _ => others.extend([" ", word]),
+        }
+    }
+    (value, others)
 }
 
 /// Why a command is not run, if it is not.
@@ -96,5 +129,30 @@ mod tests {
         assert_eq!(shorter("run --time 60"), "run --time 15");
         assert!(left_out("bench --bars --json").is_some());
         assert_eq!(left_out("run --time 60"), None);
+    }
+
+    #[test]
+    fn every_run_is_capped() {
+        for (documented, shortened) in [
+            ("run --time 600", "run --time 15"),
+            (
+                "run --secure --time=45 # tls",
+                "run --time 15 --secure # tls",
+            ),
+            ("run --time 5 --out a", "run --time 5 --out a"),
+            ("run --secure", "run --time 15 --secure"),
+        ] {
+            assert_eq!(shorter(documented), shortened);
+        }
+    }
+
+    #[test]
+    fn the_large_benchmark_is_made_small() {
+        let small = "bench large --rows 1000 --time 0.1 --warm-up 0.1";
+        assert_eq!(shorter("bench large"), small);
+        assert_eq!(
+            shorter("bench large --rows 2000000 --parts gets --time=9 > out"),
+            format!("{small} --parts gets > out")
+        );
     }
 }
