@@ -114,6 +114,10 @@ enum Part {
     ///
     /// Exits with code 1 if a performance target is missed.
     Space(commands::space::SpaceArgs),
+    /// Measure a node whose data is larger than its cache and whose disk is slow, compared with MongoDB.
+    ///
+    /// Exits with code 1 if a performance target is missed, or if a part could not be measured.
+    Large(Box<commands::large::LargeArgs>),
     /// Compare a cluster after many restarts and deletes with a new cluster.
     ///
     /// Exits with code 1 if a performance target is missed.
@@ -145,6 +149,7 @@ fn bench(part: Option<Part>, args: &commands::bench::BenchArgs) -> anyhow::Resul
         Some(Part::Repair(args)) => commands::repair::repair(&args),
         Some(Part::Cut(args)) => commands::cut::cut(&args),
         Some(Part::Space(args)) => commands::space::space(&args),
+        Some(Part::Large(args)) => commands::large::large(&args),
         Some(Part::Security(args)) => commands::security::security(&args),
         Some(Part::Grow(args)) => commands::grow::grow(&args),
         Some(Part::Streams(args)) => commands::streams::streams(&args),

@@ -29,6 +29,7 @@
 //! - [`cut`]: catch-up traffic after a partition.
 //! - [`grow`]: the cost of rebalancing.
 //! - [`space`]: disk usage.
+//! - `large.rs`: data that is larger than the cache, compared with MongoDB. It has its own servers and clients.
 //! - [`age`]: the overhead of many restarts and deletions.
 //! - [`security`]: the cost of TLS, access rules and encryption.
 //! - [`streams`]: change stream latency and replay rate.
@@ -52,6 +53,7 @@ mod figures;
 pub mod gaps;
 pub mod grow;
 pub mod keys;
+pub(crate) mod large;
 mod load;
 mod machine;
 pub mod mix;

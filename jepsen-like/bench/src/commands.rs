@@ -7,6 +7,7 @@ pub mod age;
 pub mod bench;
 pub mod cut;
 pub mod grow;
+pub mod large;
 pub mod repair;
 pub mod security;
 pub mod space;

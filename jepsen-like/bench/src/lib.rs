@@ -1,4 +1,4 @@
-//! Hansa's benchmarks, and their comparison with etcd and Redis.
+//! Hansa's benchmarks, and their comparison with etcd, Redis and MongoDB.
 //!
 //! The benchmarks start local clusters on the emulated network of `hansa-jepsen-cluster`. They measure speed and
 //! resource use, and do not check consistency. `docs/internals/benchmarks.md` has the method and the results.

@@ -333,6 +333,37 @@ fn growing_and_copying_are_measured() {
 }
 
 #[test]
+fn large_measures_every_part_and_deletes_its_data() {
+    let folder = tempfile::tempdir().unwrap();
+    let json = json_of(
+        "bench large --target hansa --rows 500 --load-with atomic --time 0.05 --warm-up 0 --clients 4 --dir",
+        &[folder.path().to_owned()],
+    );
+    assert_eq!(json["not_measured"], serde_json::json!([]));
+    let results = &json["results"][0];
+    for part in ["load", "restart", "copy"] {
+        assert!(results[part]["seconds"].as_f64().unwrap() > 0.0, "{part}");
+    }
+    // The node's reads pass through the library that delays them.
+    assert!(results["restart"]["reads"]["calls"].as_u64().unwrap() > 0);
+    assert_eq!(results["probed"]["clients"], 4);
+    assert_eq!(results["ycsb"].as_array().unwrap().len(), 8);
+    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn large_lists_what_its_time_limit_cancels_and_deletes_its_data() {
+    let folder = tempfile::tempdir().unwrap();
+    let json = json_of(
+        "bench large --target hansa --rows 100 --parts gets --time 3600 --within 1 --dir",
+        &[folder.path().to_owned()],
+    );
+    let reason = json["not_measured"][0].as_str().unwrap();
+    assert!(reason.contains("time limit"), "{reason}");
+    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+}
+
+#[test]
 fn changes_are_told_and_replayed() {
     let json = json_of(
         "bench streams --target hansa --puts 20 --readers 300 --replayed 500",

@@ -98,7 +98,7 @@ impl Facts {
 }
 
 /// The first line that a program prints about its version.
-fn version_of(program: &Path) -> Option<String> {
+pub(super) fn version_of(program: &Path) -> Option<String> {
     let said = Command::new(program).arg("--version").output().ok()?;
     let said = String::from_utf8_lossy(&said.stdout);
     said.lines().next().map(|line| line.trim().to_owned())

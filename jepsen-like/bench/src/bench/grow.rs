@@ -25,6 +25,7 @@ use hansa_jepsen_cluster::target::hansa::HansaTarget;
 use super::bars::{Bar, Threshold};
 use super::document::{Facts, VERSION};
 use super::figures::median;
+use super::large::COPY_MB_PER_SECOND_MIN;
 use super::peer::Setup;
 
 /// A move has to end this soon, and a node to answer.
@@ -98,7 +99,8 @@ pub async fn grow(setup: &Setup, facts: Facts, grow: Grow) -> Result<Document> {
         |it| Threshold::at_most(it, "times"),
         |it| Threshold::at_least(it, "times"),
     );
-    let speeds = copies.iter().map(|it| it.backup_seconds / it.copy_seconds);
+    let copied_mb = grow.keys as f64 * grow.value_bytes as f64 / 1e6;
+    let speeds = copies.iter().map(|it| copied_mb / it.copy_seconds);
     let bars = vec![
         bar("p99 in moves", at_most(3.0), times(|it| it.p99_ms)),
         bar("p50 in moves", at_most(1.2), times(|it| it.p50_ms)),
@@ -109,8 +111,8 @@ pub async fn grow(setup: &Setup, facts: Facts, grow: Grow) -> Result<Document> {
             during.failed as f64,
         ),
         bar(
-            "speed of a copy to a backup's",
-            at_least(0.7),
+            "copy rate of a new replica",
+            Threshold::at_least(COPY_MB_PER_SECOND_MIN, "MB/s"),
             median(speeds),
         ),
     ];

@@ -1,0 +1,372 @@
+//! Starts, observes and stops the server that holds one data set.
+
+use std::fmt::Write as _;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use hansa_client::admin::ApplyTopologyRequest;
+use hansa_client::{Admin, Client, Consistency, DEADLINE_MAX};
+use hansa_jepsen_cluster::cluster::process::{Process, Termination, mortal};
+use hansa_jepsen_cluster::cluster::{Addresses, Ports, data};
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::sleep;
+
+use super::connection::{Connection, KEYSPACE};
+use super::mongo;
+use super::plan::{Database, Plan};
+use super::results::Copied;
+use super::slow_reads::SlowReads;
+use crate::bench::machine;
+
+/// The node that is measured.
+const FIRST: usize = 0;
+/// The node that copies the data of the first node.
+const REPLICA: usize = 1;
+/// The longest time for a start or a stop.
+const PATIENCE: Duration = Duration::from_secs(600);
+/// The pause between attempts to reach a starting server, which is the resolution of the restart time.
+const POLL_START: Duration = Duration::from_millis(2);
+const POLL_COPY: Duration = Duration::from_millis(20);
+/// The number of log lines that an error shows.
+const LOG_LINES: usize = 5;
+/// The metric that counts the disk reads on Hansa's driver thread.
+const BLOCKING_READS: &str = "hansa_driver_blocking_reads_total";
+
+/// Returns whether a `hansa` binary has the `cache` setting. Earlier versions have a fixed cache.
+pub(super) fn has_cache_setting(program: &Path) -> Result<bool> {
+    let help = std::process::Command::new(program)
+        .args(["serve", "--help"])
+        .output()
+        .with_context(|| format!("cannot run {}", program.display()))?;
+    Ok(String::from_utf8_lossy(&help.stdout).contains("--cache <"))
+}
+
+/// A server and its data. The data stays across restarts, and is deleted when this is dropped.
+pub(super) struct Server<'a> {
+    pub(super) database: Database,
+    pub(super) reads: &'a SlowReads,
+    program: &'a Path,
+    plan: &'a Plan,
+    /// The cache size to request, or `None` if the server has no such setting.
+    cache_mib: Option<u64>,
+    ports: Ports,
+    processes: [Option<Process>; 2],
+    peak_memory_bytes: u64,
+    /// Declared last, so that it is deleted after the processes are killed.
+    folder: TempDir,
+}
+
+impl<'a> Server<'a> {
+    /// Creates the server's directory in `parent`, but does not start the server.
+    pub(super) fn new(
+        database: Database,
+        program: &'a Path,
+        plan: &'a Plan,
+        reads: &'a SlowReads,
+        parent: &Path,
+    ) -> Result<Server<'a>> {
+        let has_cache = database == Database::Mongodb || has_cache_setting(program)?;
+        Ok(Server {
+            database,
+            reads,
+            program,
+            plan,
+            cache_mib: has_cache.then_some(plan.cache_mib),
+            ports: Ports::take(2)?,
+            processes: [None, None],
+            peak_memory_bytes: 0,
+            folder: tempfile::tempdir_in(parent)?,
+        })
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.processes[FIRST].is_some()
+    }
+
+    /// Starts the server, and waits until it answers a strong get.
+    pub(super) async fn start(&mut self) -> Result<()> {
+        let began = Instant::now();
+        self.spawn(FIRST)?;
+        loop {
+            self.wait_for_port(FIRST).await?;
+            match self.first_get().await {
+                Ok(()) => return SlowReads::check_loaded(self.id(FIRST)?),
+                Err(error) if began.elapsed() > PATIENCE => return Err(error),
+                Err(_) => sleep(POLL_START).await,
+            }
+        }
+    }
+
+    async fn first_get(&self) -> Result<()> {
+        for mut connection in self.connect(1).await? {
+            connection.get(0, Consistency::Strong).await?;
+        }
+        Ok(())
+    }
+
+    async fn wait_for_port(&mut self, node: usize) -> Result<()> {
+        let give_up = Instant::now() + PATIENCE;
+        loop {
+            self.check_alive()?;
+            if TcpStream::connect(self.ports.of(node).client).await.is_ok() {
+                return Ok(());
+            }
+            ensure!(Instant::now() < give_up, "the server did not start in time");
+            sleep(POLL_START).await;
+        }
+    }
+
+    /// Fails, with the end of the log, if a process has exited unexpectedly.
+    pub(super) fn check_alive(&mut self) -> Result<()> {
+        for node in [FIRST, REPLICA] {
+            if let Some(status) = self.processes[node].as_mut().and_then(Process::ended) {
+                bail!("the server exited, {status}:\n{}", self.log_end(node));
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops the server with SIGTERM, and waits until it has exited.
+    pub(super) async fn stop(&mut self) -> Result<()> {
+        self.peak_memory_bytes = self.peak_memory_bytes();
+        let Some(mut process) = self.processes[FIRST].take() else {
+            return Ok(());
+        };
+        process.terminate().await;
+        match process.wait_or_kill(PATIENCE).await {
+            Termination::Itself(status) if status.success() => Ok(()),
+            other => bail!(
+                "the server did not stop cleanly ({other:?}):\n{}",
+                self.log_end(FIRST)
+            ),
+        }
+    }
+
+    /// Kills all processes, and then deletes the data.
+    pub(super) async fn discard(mut self) {
+        for process in self.processes.iter_mut().filter_map(Option::take) {
+            process.wait_or_kill(Duration::ZERO).await;
+        }
+    }
+
+    /// Opens `count` clients. Hansa's clients share one connection, and MongoDB's protocol needs one for each client.
+    pub(super) async fn connect(&self, count: usize) -> Result<Vec<Connection>> {
+        let mut connections = Vec::new();
+        match self.database {
+            Database::Hansa => {
+                let builder = Client::builder().endpoint_anywhere(self.url());
+                let client = builder.deadline(DEADLINE_MAX).build().await?;
+                connections.resize_with(count, || Connection::Hansa(client.clone()));
+            }
+            Database::Mongodb => {
+                for _ in 0..count {
+                    let connection = mongo::Connection::open(self.ports.of(FIRST).client).await?;
+                    connections.push(Connection::Mongodb(connection));
+                }
+            }
+        }
+        Ok(connections)
+    }
+
+    /// Adds a second Hansa node as a replica, without a rate limit, and waits until it has copied all shards.
+    pub(super) async fn copy_to_new_replica(&mut self) -> Result<Copied> {
+        self.spawn(REPLICA)?;
+        self.wait_for_port(REPLICA).await?;
+        let admin = Admin::connect_with(&self.url(), None, DEADLINE_MAX).await?;
+        let request = ApplyTopologyRequest {
+            file: self.topology(REPLICA + 1),
+            max_rate: u64::MAX,
+            ..ApplyTopologyRequest::default()
+        };
+        let reads_before = self.reads.total()?;
+        let began = Instant::now();
+        let version = admin.apply_topology(request).await?.configuration_version;
+        loop {
+            let topology = admin.topology().await?;
+            let is_copying = topology.moving.is_some_and(|it| it.stage == "learning");
+            if topology.configuration_version >= version && !is_copying {
+                break;
+            }
+            self.check_alive()?;
+            sleep(POLL_COPY).await;
+        }
+        Ok(Copied {
+            seconds: began.elapsed().as_secs_f64(),
+            reads: self.reads.since(reads_before)?,
+            disk_bytes: data::bytes(&self.data(REPLICA)),
+            peak_memory_bytes: peak_memory_of(self.id(REPLICA)?)?,
+        })
+    }
+
+    /// Returns the highest resident memory of any run of the first node.
+    pub(super) fn peak_memory_bytes(&self) -> u64 {
+        let current = self.id(FIRST).and_then(peak_memory_of);
+        self.peak_memory_bytes.max(current.unwrap_or(0))
+    }
+
+    pub(super) fn disk_bytes(&self) -> u64 {
+        data::bytes(&self.data(FIRST))
+    }
+
+    pub(super) fn cpu_seconds(&self) -> Result<f64> {
+        Ok(machine::cpu_of(&[self.id(FIRST)?]))
+    }
+
+    /// Returns the bytes that the running process has written to the disk.
+    pub(super) fn written_bytes(&self) -> Result<u64> {
+        written_by(&self.id(FIRST)?.to_string())
+    }
+
+    /// Returns the number of reads that have blocked Hansa's driver, or `None` if the server has no such metric.
+    pub(super) async fn blocking_reads(&self) -> Result<Option<f64>> {
+        if self.database != Database::Hansa {
+            return Ok(None);
+        }
+        let mut stream = TcpStream::connect(self.ports.of(FIRST).metrics).await?;
+        let request = b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n";
+        stream.write_all(request).await?;
+        let mut reply = String::new();
+        stream.read_to_string(&mut reply).await?;
+        let status = reply.lines().next().unwrap_or_default();
+        ensure!(status.contains(" 200"), "cannot read the metrics: {status}");
+        Ok(sum_of_samples(&reply, BLOCKING_READS))
+    }
+
+    fn spawn(&mut self, node: usize) -> Result<()> {
+        let Addresses {
+            client,
+            peer,
+            metrics,
+        } = self.ports.of(node);
+        let data = self.data(node);
+        let mut command = mortal(self.program);
+        command.env_clear().current_dir(self.folder.path());
+        self.reads.preload(&mut command);
+        match self.database {
+            Database::Hansa => {
+                let topology = data.with_extension("toml");
+                fs::write(&topology, self.topology(node + 1))?;
+                command.args(["serve", "--parent-pipe", "--node", &format!("node-{node}")]);
+                command.arg("--data-dir").arg(&data);
+                command.arg("--topology").arg(&topology);
+                command.args(["--listen", &client.to_string()]);
+                command.args(["--peer-listen", &peer.to_string()]);
+                command.args(["--metrics-listen", &metrics.to_string()]);
+                if let Some(mib) = self.cache_mib {
+                    command.args(["--cache", &format!("{mib}MiB")]);
+                }
+                if let Some(mib) = self.plan.history_mib {
+                    command.args(["--history-bytes", &format!("{mib}MiB")]);
+                }
+                if node == REPLICA {
+                    command.arg("--join");
+                }
+            }
+            Database::Mongodb => {
+                fs::create_dir_all(&data)?;
+                let cache_gib = self.plan.cache_mib as f64 / 1024.0;
+                command.args(["--nounixsocket", "--quiet"]);
+                command.arg("--dbpath").arg(&data);
+                command.args(["--bind_ip", &client.ip().to_string()]);
+                command.args(["--port", &client.port().to_string()]);
+                command.args(["--wiredTigerCacheSizeGB", &cache_gib.to_string()]);
+            }
+        }
+        self.processes[node] = Some(Process::start(command, &self.log(node))?);
+        Ok(())
+    }
+
+    /// Returns the topology file of one region, in which each of `nodes` nodes holds all rows.
+    fn topology(&self, nodes: usize) -> String {
+        let mut text = format!(
+            "cluster_id = \"bench\"\nepoch = 1\n\n[[keyspaces]]\nname = \"{KEYSPACE}\"\ntype = \"register\"\n\
+             replicas = {nodes}\n\n[[regions]]\nname = \"local\"\n"
+        );
+        for node in 0..nodes {
+            let Addresses { client, peer, .. } = self.ports.of(node);
+            // Writing to a string cannot fail.
+            let _ = writeln!(
+                text,
+                "\n[[regions.nodes]]\nname = \"node-{node}\"\npeer_address = \"{peer}\"\nclient_address = \"{client}\""
+            );
+        }
+        text
+    }
+
+    fn id(&self, node: usize) -> Result<u32> {
+        let process = self.processes[node].as_ref();
+        Ok(process.context("the server is not running")?.id())
+    }
+
+    fn url(&self) -> String {
+        format!("http://{}", self.ports.of(FIRST).client)
+    }
+
+    fn data(&self, node: usize) -> PathBuf {
+        self.folder.path().join(format!("node-{node}"))
+    }
+
+    fn log(&self, node: usize) -> PathBuf {
+        self.data(node).with_extension("log")
+    }
+
+    fn log_end(&self, node: usize) -> String {
+        let log = fs::read_to_string(self.log(node)).unwrap_or_default();
+        let lines: Vec<&str> = log.lines().collect();
+        lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
+    }
+}
+
+/// Returns the bytes that all exited servers have written to the disk, including their writes during shutdown.
+///
+/// Linux adds a child's I/O counters to its parent's when the parent waits for it. This process writes almost nothing.
+pub(super) fn written_by_exited_servers() -> Result<u64> {
+    written_by("self")
+}
+
+/// Returns the bytes that a process has made dirty in the page cache, minus those that it deleted before write-back.
+fn written_by(process: &str) -> Result<u64> {
+    let cancelled = proc_number(process, "io", "cancelled_write_bytes:")?;
+    Ok(proc_number(process, "io", "write_bytes:")?.saturating_sub(cancelled))
+}
+
+fn peak_memory_of(process: u32) -> Result<u64> {
+    Ok(proc_number(&process.to_string(), "status", "VmHWM:")? * 1024)
+}
+
+fn proc_number(process: &str, file: &str, label: &str) -> Result<u64> {
+    let path = format!("/proc/{process}/{file}");
+    let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
+    let line = text.lines().find_map(|line| line.strip_prefix(label));
+    let number = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
+    number.with_context(|| format!("{path} has no {label}"))
+}
+
+/// Adds up the samples of a metric over all its labels.
+fn sum_of_samples(metrics: &str, name: &str) -> Option<f64> {
+    let samples = metrics.lines().filter_map(|line| {
+        let rest = line.strip_prefix(name)?;
+        let (labels, value) = rest.rsplit_once(' ')?;
+        let is_this_metric = labels.is_empty() || labels.starts_with('{');
+        value.parse::<f64>().ok().filter(|_| is_this_metric)
+    });
+    samples.reduce(|sum, sample| sum + sample)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_metric_is_summed_over_its_labels_and_may_be_absent() {
+        let metrics =
+            "# HELP reads 9\nreads{kind=\"a\"} 2\nreads{kind=\"b\"} 3\nreads_other 7\nplain 4\n";
+        assert_eq!(sum_of_samples(metrics, "reads"), Some(5.0));
+        assert_eq!(sum_of_samples(metrics, "plain"), Some(4.0));
+        assert_eq!(sum_of_samples(metrics, "absent"), None);
+    }
+}
