@@ -267,6 +267,7 @@ impl Workload {
                 whole: 700,
                 batches: 100,
                 scans: 300,
+                deletes: 12,
                 rotate_after: 240,
                 ..only(3, 0, 1)
             },

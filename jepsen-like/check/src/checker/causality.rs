@@ -24,11 +24,19 @@
 //! - A missing set element is a violation only if no removal can explain it. An element that is present after a removal
 //!   is a violation only if the remover's session knew every add that could explain it, because a removal affects only
 //!   the adds that its replica has seen.
+//!
+//! Absence is a read result too, although a scan or a listing returns no version for a row that it omits. If a session
+//! knows a value and then reads nothing, it has observed a delete:
+//!
+//! - For a register, the session learns the lowest version that this delete can have.
+//! - For a set element, the session learns that every add that it knew is removed.
+//!
+//! A session that knew no value learns nothing from absence, because the replica may not have received any write.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use self::cells::{Cells, Observation};
+use self::cells::{Cells, Covered, Observation};
 use super::index::{self, KeyIndex, Outcome};
 use super::spread::Spread;
 use super::{Verdict, Violation};
@@ -238,33 +246,15 @@ impl<'h> Engine<'h> {
         }
         if is_learned(record) {
             let own = self.now[session].own;
-            let seen = self.adds_removed(session, known, line);
-            self.cells.learn(session, own, line, seen);
+            let upto = |learner: usize| match learner == session {
+                true => known.own,
+                false => known.full[learner],
+            };
+            let covered = is_judged(record).then_some(&upto as Covered<'_>);
+            self.cells.learn(session, own, line, covered);
             self.now[session].own += 1;
         }
         None
-    }
-
-    /// The adds that a removal must have taken away: those its session knew, if its level promises to see them.
-    fn adds_removed(
-        &self,
-        session: usize,
-        known: &Knowledge,
-        line: usize,
-    ) -> Option<BTreeSet<usize>> {
-        let cell = self.cells.removes(line)?;
-        let judged = is_judged(&self.history.records[line]);
-        judged.then(|| {
-            let learners = self.cells.learners(cell);
-            let known = learners.flat_map(|learner| {
-                let upto = match learner == session {
-                    true => known.own,
-                    false => known.full[learner],
-                };
-                self.cells.adds_known(cell, learner, upto)
-            });
-            known.collect()
-        })
     }
 
     fn judge_read(

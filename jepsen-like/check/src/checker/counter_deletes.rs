@@ -8,6 +8,9 @@
 //! * It lacks every increment that precedes a delete which precedes the read.
 //! * It contains every increment that precedes the read, unless a delete may have observed the increment.
 //!
+//! A session's reads are also monotonic. If a session knows an increment that is not strong and then reads a total without it, the
+//! session has observed a delete. Its later totals must lack that increment too. A page that omits a counter reads the total 0.
+//!
 //! An acknowledged operation *precedes* a later operation if both are strong, or if both carry the token of one session. It also
 //! precedes every final read.
 
@@ -60,7 +63,38 @@ fn judge(history: &History, key: &KeyIndex<'_>) -> Result<Option<KeyViolation>, 
             return Ok(Some((explanation, deletes.chain([line]).collect())));
         }
     }
-    Ok(None)
+    Ok(returned_increment(key, &increments))
+}
+
+/// Finds a total that contains an increment whose deletion the session has already observed.
+fn returned_increment(
+    key: &KeyIndex<'_>,
+    increments: &[(&Operation<'_>, Increment)],
+) -> Option<KeyViolation> {
+    let reads = key.operations.iter();
+    let reads: Vec<(&Operation<'_>, u64)> = reads
+        .filter(|it| it.op() == Op::Read && it.outcome == Outcome::Ok)
+        .filter_map(|it| Some((it, index::split(it.record.integer()?).1)))
+        .collect();
+    let added = increments.iter().filter_map(|it| match it.1 {
+        Increment::Low(bit) => Some((it.0, bit)),
+        Increment::High(_) => None,
+    });
+    let in_order = |first: &Operation<'_>, second: &Operation<'_>| {
+        share_token(first.record, second.record) && precedes(first, second.record, second.invoke)
+    };
+    reads.iter().find_map(|&(read, bits)| {
+        let earlier = reads.iter().copied().chain(added.clone());
+        let earlier = earlier.filter(|it| in_order(it.0, read));
+        let deleted = earlier.fold(0, |known, it| known | it.1) & !bits;
+        let mut later = reads.iter().filter(|it| in_order(read, it.0));
+        let (later, returned) = later.find(|it| it.1 & deleted != 0)?;
+        let explanation = format!(
+            "a total contains {}, although its session had observed the deletion of that amount",
+            returned & deleted
+        );
+        Some((explanation, vec![read.lines[0], later.lines[0]]))
+    })
 }
 
 /// Explains why a read cannot have returned `total`, or returns `None` if the total is possible.
@@ -117,15 +151,19 @@ fn presence(increment: &Operation<'_>, deletes: &[&Operation<'_>], read: &Record
 
 /// Whether `second`, whose first attempt was invoked at `invoked`, is guaranteed to observe `first`.
 fn precedes(first: &Operation<'_>, second: &Record, invoked: u64) -> bool {
-    let has_token = |record: &Record| {
-        record.session.is_some() && matches!(record.level, Some(Level::Session | Level::Strong))
-    };
-    let same_session =
-        has_token(first.record) && has_token(second) && first.record.session == second.session;
+    let same_session = share_token(first.record, second);
     let both_strong = first.is_strong() && index::is_strong(second);
     first.outcome == Outcome::Ok
         && first.complete < invoked
         && (second.op == Op::Final || same_session || both_strong)
+}
+
+/// Whether both operations carry the token of one session.
+fn share_token(first: &Record, second: &Record) -> bool {
+    let has_token = |record: &Record| {
+        record.session.is_some() && matches!(record.level, Some(Level::Session | Level::Strong))
+    };
+    has_token(first) && has_token(second) && first.session == second.session
 }
 
 #[cfg(test)]
@@ -164,6 +202,19 @@ mod tests {
         }
         let verdict = check(&with_final(&records, -4));
         assert_violation(&verdict, "total -4", &[1, 2, 3]);
+    }
+
+    #[test]
+    fn counter_deletes_rejects_an_increment_that_returns_to_a_session() {
+        let read = |total, at| op(1, Op::Read, Session, at, at + 5).session("s").int(total);
+        let writes = [incr(4, Eventual, 10), delete(Eventual, 20)];
+        let verdict = |reads: &[Record]| check(&history([&writes[..], reads].concat()));
+        let returned = verdict(&[read(4, 30), read(0, 40), read(4, 50)]);
+        assert_violation(&returned, "contains 4", &[3, 4]);
+        // The first replica may not have received the increment.
+        assert_eq!(verdict(&[read(0, 40), read(4, 50)]), Verdict::Ok);
+        let other = read(4, 50).session("other");
+        assert_eq!(verdict(&[read(4, 30), read(0, 40), other]), Verdict::Ok);
     }
 
     #[test]

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use hansa_jepsen_check::history::{DISK_LOST, Level, Record, Status};
+use hansa_jepsen_check::history::{self, DISK_LOST, Level, Record, Status};
 use hansa_jepsen_check::nemesis::NodeIndex;
 
 /// A disk that was destroyed.
@@ -39,6 +39,8 @@ pub(super) fn disk_lost(records: &mut [Record], node: &str, loss: &Loss) {
             record.status = Status::Info;
             record.error = Some(DISK_LOST.to_owned());
             keys.extend(record.key.clone());
+            // A page or a get names the rows of an atomic write, not its partition key.
+            keys.extend(history::keys(std::slice::from_ref(&*record)));
         }
     }
     // Whoever was shown such a write has seen what may be gone.

@@ -9,6 +9,9 @@ use super::super::index::{
 use super::is_known;
 use crate::history::{Datum, History, Op, Record, Status};
 
+/// For each session, the length of its log that an operation must have observed.
+pub(super) type Covered<'c> = &'c dyn Fn(usize) -> u32;
+
 /// What one operation says about one cell.
 #[derive(Clone, Debug)]
 pub(super) struct Observation<'h> {
@@ -24,12 +27,14 @@ enum State<'h> {
     Version(&'h str),
     /// That nothing is there, under no version: never written, or deleted.
     Absent,
+    /// The register was deleted at this version or a later version, so only a value with a higher version can be read.
+    Deleted(&'h str),
     /// Low mask and strong part of a counter.
     Total { mask: u64, strong: i64 },
     /// Whether the element is there. Of one that was learned, `since` is the time from which a removal counts: one
     /// that ended before cannot have taken the element away.
     Element { present: bool, since: u64 },
-    /// That the element was removed by somebody who knew these adds (positions of operations, sorted).
+    /// These adds of the element are removed (positions of operations, sorted).
     Removed { seen: Vec<usize> },
 }
 
@@ -219,31 +224,33 @@ impl<'h> Cells<'h> {
         first.collect()
     }
 
-    /// Notes what `session` learned from a completed operation, at position `at` of its log. Of a removal, `seen`
-    /// are the adds that the session knew when it was invoked.
+    /// Notes what `session` learned from a completed operation, at position `at` of its log. `covered` is `None` if the
+    /// operation's level does not promise to observe what the session knew.
     pub(super) fn learn(
         &mut self,
         session: usize,
         at: u32,
         line: usize,
-        seen: Option<BTreeSet<usize>>,
+        covered: Option<Covered<'_>>,
     ) {
-        for mut shown in self.shown(line) {
-            if shown.state == State::Absent {
-                continue;
-            }
-            if let State::Element { present, since } = &mut shown.state {
-                if !*present {
-                    continue;
+        for shown in self.shown(line) {
+            let state = match shown.state {
+                State::Absent => covered.and_then(|it| self.deletion(&shown, it)),
+                State::Element { present: false, .. } => {
+                    covered.and_then(|it| self.removal(shown.cell, it))
                 }
-                *since = self.added(shown.cell);
+                State::Element { present: true, .. } => Some(State::Element {
+                    present: true,
+                    since: self.added(shown.cell),
+                }),
+                _ => Some(shown.state.clone()),
+            };
+            if let Some(state) = state {
+                self.note(session, at, line, Observation { state, ..shown }, false);
             }
-            self.note(session, at, line, shown, false);
         }
-        let removed = seen.and_then(|seen| {
-            let seen = seen.into_iter().collect();
-            let (cell, until) = (self.removes(line)?, 0);
-            let state = State::Removed { seen };
+        let removed = self.removes(line).zip(covered).and_then(|(cell, covered)| {
+            let (state, until) = (self.removal(cell, covered)?, 0);
             Some(Observation { cell, state, until })
         });
         if let Some(shown) = self.put(line).or(removed) {
@@ -252,32 +259,57 @@ impl<'h> Cells<'h> {
     }
 
     /// The cell that an acknowledged removal took an element from.
-    pub(super) fn removes(&self, line: usize) -> Option<usize> {
+    fn removes(&self, line: usize) -> Option<usize> {
         let record = self.record(line);
         let done = record.status == Status::Ok && record.op == Op::Remove;
         let (number, _) = self.key(record).filter(|_| done)?;
         self.cells.get(&(number, record.text()?)).copied()
     }
 
-    /// Adds that `session` learned of at positions below `upto` of its log: own ones, and those its reads showed.
+    /// The covered prefixes of the cell's logs: for each session, its writes and its reads.
+    fn prefixes(&self, cell: usize, covered: Covered<'_>) -> Vec<[&[Learned<'h>]; 2]> {
+        let logs = self.logs[cell].iter();
+        logs.map(|(session, log)| {
+            let upto = covered(*session);
+            [&log.writes, &log.reads]
+                .map(|side| &side[..side.partition_point(|learned| learned.at < upto)])
+        })
+        .collect()
+    }
+
+    /// The state that a read proves by finding no value in a register. `None` if the session knew no version, or if no delete
+    /// explains the result, which is a violation of its own.
+    fn deletion(&self, shown: &Observation<'h>, covered: Covered<'_>) -> Option<State<'h>> {
+        let sides = self.prefixes(shown.cell, covered).into_iter().flatten();
+        let known = sides.filter_map(|side| side.last()?.sum.version()).max()?;
+        let key = &self.keys[self.names[shown.cell].0];
+        let versions = key.deletes_since(known, shown.until);
+        let lowest = versions.map(|version| version.unwrap_or(known)).min();
+        lowest.map(State::Deleted)
+    }
+
+    /// The state that an operation proves by removing an element or by not finding it. `None` if the session knew no add.
     ///
-    /// Only an add of a single attempt is known for sure: of several, one may have taken effect unseen.
-    pub(super) fn adds_known(&self, cell: usize, session: usize, upto: u32) -> BTreeSet<usize> {
+    /// A session knows its own adds, and an add that is the only explanation of one of its reads. Adds with several attempts
+    /// do not count, because one of the attempts may have taken effect unseen.
+    fn removal(&self, cell: usize, covered: Covered<'_>) -> Option<State<'h>> {
         let (key, element) = self.names[cell];
         let key = &self.keys[key];
-        let Some(log) = self.logs[cell].get(&session) else {
-            return BTreeSet::new();
-        };
-        let until = |side: &'_ [Learned<'h>]| side.partition_point(|learned| learned.at < upto);
-        let writes = log.writes[..until(&log.writes)].iter();
-        let own = writes.filter_map(|learned| self.operation_of.get(&learned.line).copied());
-        let read = (until(&log.reads) > 0).then(|| key.only_add(element));
-        own.chain(read.flatten())
-            .filter(|&at| {
-                let operation = &key.operations[at];
-                operation.op() == Op::Add && operation.lines.len() == 1
-            })
-            .collect()
+        let mut seen = BTreeSet::new();
+        for [writes, reads] in self.prefixes(cell, covered) {
+            let own = writes.iter().map(|learned| learned.line);
+            seen.extend(own.filter_map(|line| self.operation_of.get(&line).copied()));
+            let present = reads.iter();
+            let present = present.filter(|learned| matches!(learned.own, State::Element { .. }));
+            let ends = present.filter_map(|learned| self.record(learned.line).complete_ns);
+            seen.extend(ends.filter_map(|end| key.only_add_until(element, end)));
+        }
+        seen.retain(|at: &usize| {
+            let operation = &key.operations[*at];
+            operation.op() == Op::Add && operation.lines.len() == 1
+        });
+        let seen: Vec<usize> = seen.into_iter().collect();
+        (!seen.is_empty()).then_some(State::Removed { seen })
     }
 
     /// A removal that a final read shows undone: what is wrong, and the removal's line.
@@ -388,11 +420,20 @@ impl<'h> Cells<'h> {
     }
 }
 
-impl State<'_> {
+impl<'h> State<'h> {
+    /// The version that a register has reached.
+    fn version(&self) -> Option<&'h str> {
+        match self {
+            Self::Version(version) | Self::Deleted(version) => Some(*version),
+            _ => None,
+        }
+    }
+
     /// Both together. Strong increments of writes add up; strong totals of reads are bounds.
     fn join(&self, other: &Self, add: bool) -> Self {
         match (self, other) {
-            (Self::Version(a), Self::Version(b)) => Self::Version(a.max(b)),
+            (Self::Version(a) | Self::Deleted(a), Self::Version(b)) if a >= b => self.clone(),
+            (Self::Version(a) | Self::Deleted(a), Self::Deleted(b)) if a > b => self.clone(),
             (Self::Total { mask, strong }, Self::Total { mask: m, strong: s }) => Self::Total {
                 mask: mask | m,
                 strong: if add { strong + s } else { *strong.max(s) },
@@ -448,9 +489,30 @@ impl<'h> Key<'h> {
 
     /// The add that put the element there, if there is only one.
     fn only_add(&self, element: &str) -> Option<usize> {
+        self.only_add_until(element, u64::MAX)
+    }
+
+    /// The add of the element, if exactly one was invoked by the time `until`.
+    fn only_add_until(&self, element: &str, until: u64) -> Option<usize> {
         let all = self.elements.get(element)?.iter().copied();
-        let mut adds = all.filter(|&at| self.operations[at].op() == Op::Add);
+        let mut adds = all.filter(|&at| {
+            let operation = &self.operations[at];
+            operation.op() == Op::Add && operation.invoke <= until
+        });
         adds.next().filter(|_| adds.next().is_none())
+    }
+
+    /// The versions of the deletes that can have replaced version `known` by the time `until`. An unknown version is `None`.
+    fn deletes_since(&self, known: &str, until: u64) -> impl Iterator<Item = Option<&'h str>> {
+        let invoked = self.deletes.iter().filter(move |it| it.0 <= until);
+        let versions = invoked.map(|it| it.1);
+        versions.filter(move |version| version.is_none_or(|version| version >= known))
+    }
+
+    /// Whether the version is known to belong to a value, and not to a delete.
+    fn is_value(&self, version: &str) -> bool {
+        self.writers.by_version.contains_key(version)
+            && self.deletes.iter().all(|it| it.1 != Some(version))
     }
 
     /// What `shown` lacks of `known`.
@@ -459,11 +521,15 @@ impl<'h> Key<'h> {
             (State::Version(shown), State::Version(known)) if shown < known => {
                 Some(format!("version {shown} is below version {known}"))
             }
-            (State::Absent, State::Version(known)) => {
-                let mut deletes = self.deletes.iter();
-                let explained = deletes.any(|(invoke, version)| {
-                    *invoke <= shown.until && version.is_none_or(|version| version >= *known)
-                });
+            (State::Version(shown), State::Deleted(known))
+                if shown < known || (shown == known && self.is_value(shown)) =>
+            {
+                Some(format!(
+                    "version {shown} is older than the register's absence"
+                ))
+            }
+            (State::Absent, State::Version(known) | State::Deleted(known)) => {
+                let explained = self.deletes_since(known, shown.until).next().is_some();
                 (!explained).then(|| format!("version none is below version {known}"))
             }
             (State::Total { mask, strong }, State::Total { mask: m, strong: s }) => {
@@ -492,9 +558,7 @@ impl<'h> Key<'h> {
                         && seen.binary_search(at).is_err()
                 });
                 (!explained).then(|| {
-                    format!(
-                        "element {element} is present, although its removal had observed every add"
-                    )
+                    format!("element {element} is present, although every add preceded its removal")
                 })
             }
             _ => None,

@@ -2,7 +2,7 @@ use crate::checker::testing::*;
 use crate::checker::{
     Verdict, monotonic_reads, monotonic_writes, read_your_writes, writes_follow_reads,
 };
-use crate::history::{History, Op, Record};
+use crate::history::{Datum, History, Op, Record};
 
 const UNIT: i64 = 1 << super::index::LOW_BITS;
 
@@ -412,4 +412,71 @@ fn a_removal_takes_away_every_add_that_its_session_knew() {
     );
     // A lost remove or an unknown one proves nothing.
     kept(&[add, remove.info(), has("a", true, 30)]);
+}
+
+/// A scan of `t/` that lists no row.
+fn empty_scan(session: &str, at: u64) -> Record {
+    op(2, Op::Scan, Session, at, at + 1)
+        .session(session)
+        .key("t/")
+        .value(Datum::Rows([].into()))
+}
+
+fn delete(at: u64) -> Record {
+    op(3, Op::Delete, Eventual, at, at + 1)
+        .key("t/x")
+        .etag(&format!("{at:03}"))
+}
+
+#[test]
+fn a_register_that_a_scan_omitted_does_not_return() {
+    let (a, b) = (put("w", "t/x", "a", 10), put("w", "t/x", "b", 15));
+    let story = |delete: Record, last: Record| {
+        let (first, scan) = (get("s", "t/x", "a", 10, 12), empty_scan("s", 30));
+        [a.clone(), first, b.clone(), delete, scan, last]
+    };
+    let (old, newer) = (get("s", "t/x", "a", 10, 40), get("s", "t/x", "b", 15, 40));
+    let said = "is older than the register's absence, which the session itself read before";
+    broken(&story(delete(20), old.clone()), 1, said, &[4, 5]);
+    broken(&story(delete(20), newer.clone()), 1, said, &[4, 5]);
+    kept(&story(delete(20), nothing("s", "t/x", 40).etag("020")));
+    kept(&story(delete(20), nothing("s", "t/x", 40)));
+    // A delete with an unknown version may lie between the two puts.
+    broken(&story(delete(20).info(), old), 1, said, &[4, 5]);
+    kept(&story(delete(20).info(), newer.clone()));
+    // The scan may have observed the earlier of two deletes.
+    kept(&[&story(delete(20), newer)[..], &[delete(13)]].concat());
+    // A later write of the session must win over the delete.
+    let low = put("s", "t/x", "c", 40).etag("017");
+    broken(&story(delete(20), low), 3, said, &[4, 5]);
+}
+
+#[test]
+fn absence_proves_no_delete_to_a_session_that_knew_no_value() {
+    let (a, read) = (put("w", "t/x", "a", 10), get("s", "t/x", "a", 10, 40));
+    kept(&[a.clone(), delete(20), empty_scan("s", 30), read]);
+    // The session knows only the version of a delete whose reply was lost.
+    let tombstone = |at| nothing("s", "t/x", at).etag("020");
+    let scan = empty_scan("s", 30);
+    kept(&[a, delete(20).info(), tombstone(25), scan, tombstone(40)]);
+}
+
+#[test]
+fn an_element_that_a_listing_omitted_does_not_return() {
+    let write = |what, at| op(1, what, Eventual, at, at + 1).text("e");
+    let read = |what, value, at| op(2, what, Session, at, at + 1).session("s").value(value);
+    let has = |present, at| read(Op::Contains, asked("e", present), at);
+    let (add, remove) = (write(Op::Add, 10), write(Op::Remove, 20));
+    for absent in [read(Op::Members, members(&[]), 30), has(false, 30)] {
+        let (first, last) = (has(true, 12), has(true, 40));
+        let story = [add.clone(), first, remove.clone(), absent, last];
+        let with = |record| [&story[..], &[record]].concat();
+        broken(&story, 1, "element e is present", &[3, 4]);
+        // Only an add that was invoked in time explains the element.
+        broken(&with(write(Op::Add, 50)), 1, "is present", &[3, 4]);
+        kept(&with(write(Op::Add, 35)));
+        kept(&with(write(Op::Add, 11)));
+        // Without the first read, the replica may not have received the add.
+        kept(&[&story[..1], &story[2..]].concat());
+    }
 }
