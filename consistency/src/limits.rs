@@ -478,6 +478,9 @@ pub const CONFLICT_LOG_AGE_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 /// So many of them are dropped in one step at most, when there are too many or they are too old.
 pub const CONFLICT_LOG_DROPPED_AT_ONCE: usize = 64;
 
+/// Conflicts that one step checks for keyspaces that have left the region. The limit keeps the step short.
+pub(crate) const CONFLICTS_SWEPT_AT_ONCE: usize = 1024;
+
 /// Coded symbols of a sketch that are kept up to date whenever a row is written: enough to find some 700 differing items
 /// without going through all rows. Twice as many would make each write dearer by a tenth of what the first ones cost.
 pub const SKETCH_KEPT_SYMBOLS: u32 = 1024;

@@ -55,9 +55,13 @@
 //! | `rows.rs` | Reading and merging rows |
 //! | `damage.rs` | The reaction to damaged records and lost data |
 //! | `random.rs` | The seeded random number generator |
+//! | `batches.rs` | The sizes that divide long work into steps |
+//! | `audit.rs` | A comparison of the state in memory with the store, for tests |
 //! | `status.rs` | The status that operators see |
 
 mod admission;
+mod audit;
+mod batches;
 mod damage;
 mod dispatch;
 mod eventual;
@@ -99,6 +103,7 @@ use crate::request::{Reason, Refusal};
 use crate::topology::Topology;
 use crate::version::{Ballot, Origin};
 
+pub use batches::BatchSizes;
 pub(crate) use logs::history::{LogPosition, history_begin, log_ends};
 pub use logs::truncation::Retention;
 pub use maintenance::repair::{PairProgress, RepairProgress};
@@ -215,6 +220,7 @@ pub struct Replica {
     topology: Arc<Topology>,
     rules: Rules,
     retention: Retention,
+    batches: BatchSizes,
     clock: Clock,
     time: time::Time,
     random: Random,
@@ -278,6 +284,7 @@ impl Replica {
             topology,
             rules,
             retention: config.retention,
+            batches: BatchSizes::default(),
             random: Random::new(seed),
             store_sequence: stored.sequence,
             shards: stored.shards,
@@ -292,6 +299,11 @@ impl Replica {
             damage: None,
         };
         Ok(replica.restored(reader)?)
+    }
+
+    /// Replaces the default sizes of steps and messages. The nodes of a cluster may use different sizes.
+    pub fn set_batch_sizes(&mut self, batches: BatchSizes) {
+        self.batches = batches;
     }
 
     /// The durable store sequence: right after [`Replica::open`], what the store itself says.

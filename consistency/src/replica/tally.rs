@@ -3,7 +3,7 @@
 //! They are updated incrementally for the shards that change, so the cost depends on the number of shards that are
 //! written, not on the number that the node stores.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeBounds;
 
 use crate::clock::Hlc;
@@ -209,7 +209,10 @@ impl Replica {
             if let Some(peer) = self.peers.get_mut(&node) {
                 // A sum does not depend on the order, so neither side needs the other's.
                 let group = &mut peer.digests[group_of(shard)];
-                *group = group.wrapping_sub(before.digest).wrapping_add(now.digest);
+                *group = match self.rules.broken(Mutant::GroupDigestOfOneShard) {
+                    true => now.digest,
+                    false => group.wrapping_sub(before.digest).wrapping_add(now.digest),
+                };
                 peer.not_agreed.insert(shard);
             }
         }
@@ -228,6 +231,46 @@ impl Replica {
         moved.fold(self.tally.applied, |sum, (shard, held)| {
             sum - held.count.applied + count(shard, held, self.rules).applied
         })
+    }
+
+    /// Computes the totals, digests and lists again from all shards, and describes each difference.
+    pub(super) fn audit_tally(&self) -> Vec<String> {
+        let mut faults = Vec::new();
+        let mut applied = 0;
+        let mut digests: BTreeMap<NodeId, [u64; EXCHANGE_GROUPS]> = BTreeMap::new();
+        for (shard, held) in &self.shards {
+            applied += held.count.applied;
+            for node in held.holders().nodes() {
+                let group = &mut digests.entry(node).or_default()[group_of(*shard)];
+                *group = group.wrapping_add(held.count.digest);
+            }
+            if self.tally.moved.contains(shard) {
+                continue;
+            }
+            if held.count != count(*shard, held, self.rules) {
+                faults.push(format!("the totals of {shard:?} are outdated"));
+            }
+            if held.logs.values().any(|it| it.held() > 0) && !self.tally.held.contains(shard) {
+                faults.push(format!(
+                    "truncation does not know of the entries of {shard:?}"
+                ));
+            }
+        }
+        if applied != self.tally.applied {
+            let total = self.tally.applied;
+            faults.push(format!(
+                "the total of applied entries is {total}, but the shards have {applied}"
+            ));
+        }
+        for (node, peer) in &self.peers {
+            if peer.digests != digests.get(node).copied().unwrap_or_default() {
+                faults.push(format!(
+                    "the digests for node {} are not the sums over the shared shards",
+                    node.0
+                ));
+            }
+        }
+        faults
     }
 
     /// A peer lost its store: how far it holds logs has to be learned anew.

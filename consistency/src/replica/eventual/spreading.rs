@@ -19,9 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::key::{KeyspaceId, NodeId, RegionId, Row, ShardId};
-use crate::limits::{
-    SPREAD_DELAY_MS, SPREAD_QUEUE_MAX, SPREAD_ROWS_AT_ONCE, SPREAD_SCAN_BYTES, SPREAD_SCAN_SHARDS,
-};
+use crate::limits::{SPREAD_DELAY_MS, SPREAD_QUEUE_MAX};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::Record;
@@ -104,7 +102,7 @@ impl Replica {
         self.note_receivers(now);
         let queue = self.eventual.spreading.queue.iter();
         let due = queue.filter(|(_, at)| **at <= now).map(|(row, _)| row);
-        let due: Vec<Row> = due.take(SPREAD_ROWS_AT_ONCE).cloned().collect();
+        let due: Vec<Row> = due.take(self.batches.spread_rows).cloned().collect();
         for row in due {
             self.eventual.spreading.queue.remove(&row);
             if let Err(damage) = self.spread_row(turn, row) {
@@ -219,7 +217,8 @@ impl Replica {
         if scan.is_none() && std::mem::take(&mut spreading.needs_scan) {
             scan = self.next_quota_shard(None).map(|it| (it, Bytes::new()));
         }
-        let (mut room, mut shards) = (SPREAD_SCAN_BYTES, SPREAD_SCAN_SHARDS);
+        let mut room = self.batches.spread_scan_bytes;
+        let mut shards = self.batches.spread_scan_shards;
         while room > 0
             && shards > 0
             && let Some((shard, after)) = scan.take()

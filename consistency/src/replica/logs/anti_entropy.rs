@@ -21,9 +21,7 @@ use bytes::Bytes;
 
 use crate::effect::Note;
 use crate::key::{NodeId, ShardId};
-use crate::limits::{
-    EXCHANGE_GROUPS, EXCHANGE_PREFIXES_MAX, EXCHANGE_SHARDS_MAX, HEARTBEAT_IDLE_MS, PULL_BYTES_MAX,
-};
+use crate::limits::{EXCHANGE_GROUPS, HEARTBEAT_IDLE_MS};
 use crate::message::{Message, Prefix, Run, Statement};
 use crate::mutants::Mutant;
 use crate::port::Damaged;
@@ -79,14 +77,14 @@ impl Replica {
         };
         let behind_last = peer.shared.partition_point(|s| Some(*s) <= peer.shown);
         let (before, behind) = peer.shared.split_at(behind_last);
-        let mut room = EXCHANGE_PREFIXES_MAX;
+        let mut room = self.batches.exchange_prefixes;
         let mut vectors: Vec<(ShardId, Vec<Prefix>)> = behind
             .iter()
             .chain(before)
             .filter(|shard| own[group_of(**shard)] != digests[group_of(**shard)])
             .map(|shard| (*shard, self.prefixes(*shard)))
             .filter(|(_, prefixes)| !prefixes.is_empty())
-            .take(EXCHANGE_SHARDS_MAX)
+            .take(self.batches.exchange_shards)
             .take_while(|(_, prefixes)| {
                 let fits = room > 0;
                 room = room.saturating_sub(prefixes.len());
@@ -226,7 +224,7 @@ impl Replica {
             let held = log.dropped < first && first <= log.applied;
             held.then_some((*origin, first..=log.applied))
         });
-        read_runs(turn, shard, missing)
+        read_runs(turn, shard, missing, self.batches.pull_bytes)
     }
 
     /// Answers a pull with those.
@@ -378,13 +376,13 @@ impl Replica {
     }
 }
 
-/// Reads the stored entries of these logs, about [`PULL_BYTES_MAX`] at most, and whether there is more.
+/// Reads the stored entries of these logs, about `budget` bytes at most, and whether there is more.
 fn read_runs(
     turn: &Turn<'_>,
     shard: ShardId,
     missing: impl Iterator<Item = (Origin, RangeInclusive<Seq>)>,
+    mut budget: usize,
 ) -> Result<(Vec<Run>, bool), Damaged> {
-    let mut budget = PULL_BYTES_MAX;
     let mut runs = Vec::new();
     let mut more = false;
     for (origin, seqs) in missing {

@@ -69,7 +69,8 @@ impl Replica {
                 .collect()
         });
         let far: Vec<Vec<NodeId>> = far.collect();
-        let piece = first_piece(entries.iter().map(|(_, record)| record.clone()));
+        let records = entries.iter().map(|(_, record)| record.clone());
+        let piece = first_piece(records, self.batches.push_bytes);
         let whole = piece.len() == entries.len();
         let mut complete = self.complete_up_to(shard, origin);
         if let Some((last, _)) = entries.get(piece.len() - 1).filter(|_| !whole) {

@@ -15,8 +15,7 @@ use std::time::Duration;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
 use crate::limits::{
-    DELETED_MS, HEARTBEAT_LOGS_MAX, HISTORY_BYTES, LOG_AGE_S, LOG_BYTES, LOGS_LOOKED_AT,
-    PULL_BYTES_MAX,
+    DELETED_MS, HEARTBEAT_LOGS_MAX, HISTORY_BYTES, LOG_AGE_S, LOG_BYTES, PULL_BYTES_MAX,
 };
 use crate::message::Prefix;
 use crate::port::Family;
@@ -98,7 +97,11 @@ impl Replica {
             Some(last) => (Bound::Excluded(last), Bound::Unbounded),
             None => (Bound::Unbounded, Bound::Unbounded),
         };
-        let shards: Vec<ShardId> = self.tally.held_in(behind).take(LOGS_LOOKED_AT).collect();
+        let shards: Vec<ShardId> = self
+            .tally
+            .held_in(behind)
+            .take(self.batches.truncated_shards)
+            .collect();
         self.logs.weight.looked_at = shards.last().copied();
         for shard in shards {
             if self.shards.get(&shard).is_some_and(|it| it.copy.is_some()) {

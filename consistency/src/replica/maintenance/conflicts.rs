@@ -28,8 +28,7 @@ use crate::replica::Replica;
 use crate::replica::maintenance::Maintenance;
 use crate::replica::step::Turn;
 
-/// Conflicts that one step examines for departed keyspaces, and about how many bytes it reads. Both keep the step short.
-const SWEPT_AT_ONCE: u64 = 1024;
+/// Bytes of conflicts that one step checks for departed keyspaces. The limit keeps the step short.
 const SWEPT_BYTES_AT_ONCE: u64 = 1 << 20;
 
 /// What of the conflict log is in memory.
@@ -76,7 +75,8 @@ impl Replica {
     pub(crate) fn shorten_conflict_log(&mut self, turn: &mut Turn<'_>) {
         self.maintenance.conflicts.shorten(turn);
         let departed = self.departed_keyspaces();
-        self.maintenance.conflicts.sweep(turn, departed);
+        let most = self.batches.swept_conflicts as u64;
+        self.maintenance.conflicts.sweep(turn, departed, most);
     }
 
     /// The keyspaces that are not placed in this region, and of which this node holds no shard. A removed node keeps all its records.
@@ -178,8 +178,9 @@ impl ConflictLog {
         }
     }
 
-    /// Drops some conflicts of departed keyspaces. Starts again with the oldest conflict when the set of these keyspaces changes.
-    fn sweep(&mut self, turn: &mut Turn<'_>, departed: BTreeSet<KeyspaceId>) {
+    /// Checks up to `most` conflicts, and drops those of departed keyspaces. Starts again with the oldest conflict when the set of these
+    /// keyspaces changes.
+    fn sweep(&mut self, turn: &mut Turn<'_>, departed: BTreeSet<KeyspaceId>, most: u64) {
         if departed != self.departed {
             (self.departed, self.swept) = (departed, 0);
         }
@@ -188,7 +189,7 @@ impl ConflictLog {
         }
         let (before, mut bytes_read) = (self.extent, 0);
         self.swept = self.swept.max(before.first);
-        let end = before.next.min(self.swept + SWEPT_AT_ONCE);
+        let end = before.next.min(self.swept + most);
         while self.swept < end && bytes_read < SWEPT_BYTES_AT_ONCE {
             if let Some((conflict, bytes)) = read(turn, self.swept) {
                 bytes_read += bytes;
@@ -349,9 +350,11 @@ mod tests {
         let mut turn = Turn::new(at(1000), &EmptyStore);
         meet(&mut conflicts, &mut turn, 1, 10);
         meet(&mut conflicts, &mut turn, 2, 10);
-        conflicts.sweep(&mut turn, [KeyspaceId(1)].into());
+        conflicts.sweep(&mut turn, [KeyspaceId(1)].into(), 2);
         assert_eq!(kept(&turn, 0..2), [0, 1]);
-        conflicts.sweep(&mut turn, [KeyspaceId(0), KeyspaceId(1)].into());
+        conflicts.sweep(&mut turn, [KeyspaceId(0), KeyspaceId(1)].into(), 1);
+        assert_eq!(kept(&turn, 0..2), [1]);
+        conflicts.sweep(&mut turn, [KeyspaceId(0), KeyspaceId(1)].into(), 1);
         assert_eq!((kept(&turn, 0..2), conflicts.extent.bytes), (vec![], 0));
     }
 

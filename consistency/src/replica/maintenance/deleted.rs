@@ -11,10 +11,8 @@ use bytes::Bytes;
 use crate::clock::Hlc;
 use crate::codec::Encode;
 use crate::key::{NodeId, Row, ShardId};
-use crate::limits::{
-    COLLECT_BYTES_SEEN, COLLECT_ROW_BYTES, COLLECT_ROWS_MAX, COLLECT_SHARDS_LOOKED,
-    COLLECT_TRIES_MAX, COLLECT_TURN_MS,
-};
+use crate::limits::{COLLECT_ROW_BYTES, COLLECT_TRIES_MAX, COLLECT_TURN_MS};
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::Record;
 
@@ -80,7 +78,7 @@ impl Replica {
         &mut self,
         turn: &Turn<'_>,
     ) -> Result<Option<DeletedInShard>, Damaged> {
-        let mut room = COLLECT_BYTES_SEEN;
+        let mut room = self.batches.tombstone_search_bytes;
         while room > 0 {
             let seen = self.maintenance.collection.search.seen.take();
             let Some((shard, after)) = seen.or_else(|| self.next_deleted(turn)) else {
@@ -89,6 +87,7 @@ impl Replica {
             let (rows, last) = self.find_in(turn, shard, after.clone(), &mut room)?;
             // Also a shard without rows takes a search of the store, and after a start all that were ever written are due.
             room = room.saturating_sub(COLLECT_ROW_BYTES);
+            let last = last.filter(|_| !self.rules.broken(Mutant::TombstoneSearchEndsAfterBatch));
             self.maintenance.collection.search.seen = last.map(|last| (shard, last));
             if !rows.is_empty() {
                 self.maintenance.collection.search.batch.0 = Some((shard, after));
@@ -101,7 +100,7 @@ impl Replica {
     /// The next shard in which something was deleted long enough ago, if it is this replica's turn to lead there.
     fn next_deleted(&mut self, turn: &Turn<'_>) -> Option<(ShardId, Bytes)> {
         let before = turn.now.oldest_kept(self.retention.deleted);
-        for _ in 0..COLLECT_SHARDS_LOOKED {
+        for _ in 0..self.batches.tombstone_search_shards {
             let behind = self
                 .maintenance
                 .collection
@@ -151,7 +150,7 @@ impl Replica {
                     rows.push((row, record));
                 }
             }
-            rows.len() < COLLECT_ROWS_MAX
+            rows.len() < self.batches.collected_rows
         });
         // Behind a damaged row there may be more of them.
         let first = first.or(looked.is_err().then_some(Hlc::ZERO));

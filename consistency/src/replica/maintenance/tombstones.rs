@@ -37,8 +37,7 @@ use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::layout;
 use crate::limits::{
-    COLLECT_ABSORBED_MAX, COLLECT_AGAIN_MS, COLLECT_LOOK_MS, COLLECT_ROUND_MS, COLLECT_STEP_MS,
-    PULL_BYTES_MAX,
+    COLLECT_AGAIN_MS, COLLECT_LOOK_MS, COLLECT_ROUND_MS, COLLECT_STEP_MS, PULL_BYTES_MAX,
 };
 use crate::message::Message;
 use crate::mutants::Mutant;
@@ -229,7 +228,7 @@ impl Replica {
     /// Some rows were deleted at level eventual, and the strong register does not know it: it has to, before it can be
     /// forgotten.
     fn absorb_deletions(&mut self, turn: &mut Turn<'_>, rows: Vec<Row>) {
-        for row in rows.into_iter().take(COLLECT_ABSORBED_MAX) {
+        for row in rows.into_iter().take(self.batches.absorbed_rows) {
             let retired = |record: Record| record.retired;
             let is_told = self
                 .record(turn, &row)
@@ -289,7 +288,7 @@ impl Replica {
         }
         let done = round.awaited.is_empty();
         let mut room = PULL_BYTES_MAX;
-        for row in behind.into_iter().take(COLLECT_ABSORBED_MAX) {
+        for row in behind.into_iter().take(self.batches.absorbed_rows) {
             self.send_accepted(turn, from, row, &mut room);
         }
         self.propose_again(turn, ahead);

@@ -78,8 +78,7 @@ use crate::configuration::Stage;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
 use crate::limits::{
-    REPLICA_HEARD_MS, REPLICA_SILENT_MS, SEAL_ATTEMPT_MS, SEAL_LOOK_MS, SEAL_SHARDS_MAX,
-    SEAL_TURN_MS,
+    REPLICA_HEARD_MS, REPLICA_SILENT_MS, SEAL_ATTEMPT_MS, SEAL_LOOK_MS, SEAL_TURN_MS,
 };
 use crate::message::{SealStep, Sealing, Tail};
 use crate::mutants::Mutant;
@@ -259,7 +258,7 @@ impl Replica {
             return;
         }
         due.retain(may_begin);
-        due.truncate(SEAL_SHARDS_MAX);
+        due.truncate(self.batches.sealed_shards);
         self.membership.pause_seals(writer, now);
         match is_own || is_gone {
             true if due.is_empty() => {}

@@ -17,10 +17,7 @@ use crate::codec::Encode;
 use crate::effect::Note;
 use crate::key::{Row, ShardId};
 use crate::layout;
-use crate::limits::{
-    DEADLINE_DEFAULT_MS, RECOVERY_AFTER_MS, RECOVERY_ROWS_PER_TICK, RECOVERY_SLOTS_LOOKED,
-    RECOVERY_SLOTS_MS,
-};
+use crate::limits::{DEADLINE_DEFAULT_MS, RECOVERY_AFTER_MS, RECOVERY_SLOTS_MS};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::register::acceptor::Accepted;
@@ -77,7 +74,7 @@ impl Replica {
         let scanned = turn
             .reader
             .scan(Family::Slot, after, None, &mut |key, value| {
-                if looked == RECOVERY_SLOTS_LOOKED {
+                if looked == self.batches.scanned_slots {
                     // The least key behind the last one.
                     last = Some(Bytes::copy_from_slice(key));
                     return ControlFlow::Break(());
@@ -97,11 +94,11 @@ impl Replica {
             (Err(damage), _) => {
                 self.meet_damage(turn, damage);
             }
-            (Ok(()), Some(next)) => {
+            (Ok(()), Some(next)) if !self.rules.broken(Mutant::SlotScanEndsAfterBatch) => {
                 let at = turn.now.monotonic + Duration::from_millis(RECOVERY_SLOTS_MS);
                 self.set_timer(at, Timer::Slots(next));
             }
-            (Ok(()), None) => {}
+            (Ok(()), _) => {}
         }
     }
 
@@ -149,7 +146,7 @@ impl Replica {
             .iter()
             .filter(|(row, (_, since))| now >= *since + patience && may_recover(row.shard()))
             .map(|(row, (ballot, _))| (row.clone(), *ballot))
-            .take(RECOVERY_ROWS_PER_TICK)
+            .take(self.batches.recovered_rows)
             .collect();
         for (row, ballot) in due {
             match self.record(turn, &row) {

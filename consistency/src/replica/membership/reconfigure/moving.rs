@@ -19,7 +19,7 @@ use crate::configuration::{Absences, Configuration, Moves, Placement, Stage};
 use crate::effect::Note;
 use crate::key::{NodeId, RegionId, ShardId};
 use crate::layout;
-use crate::limits::{DELETED_AT_ONCE, MOVE_STEP_MS};
+use crate::limits::MOVE_STEP_MS;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Voters;
@@ -88,6 +88,11 @@ impl MigrationState {
     /// Whether the records of a shard are being deleted.
     pub(crate) fn is_deleting(&self, shard: ShardId) -> bool {
         self.leaving.contains_key(&shard)
+    }
+
+    /// The shards whose records are being deleted.
+    pub(crate) fn deleting(&self) -> impl Iterator<Item = ShardId> + '_ {
+        self.leaving.keys().copied()
     }
 
     /// So many bytes more of a first copy have come.
@@ -470,7 +475,9 @@ impl Replica {
         ] {
             turn.delete(Family::Meta, key(shard));
         }
-        turn.store(Family::Meta, layout::leaving(shard), &1u64);
+        if !self.rules.broken(Mutant::DeletionNotResumed) {
+            turn.store(Family::Meta, layout::leaving(shard), &1u64);
+        }
         self.membership
             .moving
             .leaving
@@ -541,7 +548,7 @@ impl Replica {
     }
 
     fn delete_some(&mut self, turn: &mut Turn<'_>) {
-        let (mut room, mut returns) = (DELETED_AT_ONCE, false);
+        let (mut room, mut returns) = (self.batches.shard_deletion_records, false);
         while room > 0
             && let Some((shard, (family, after))) = self.membership.moving.leaving.pop_first()
         {
@@ -555,8 +562,10 @@ impl Replica {
                 continue;
             };
             let next = match delete_behind(turn, *of, shard, &after, &mut room) {
-                Ok(Some(last)) => (family, last),
-                Ok(None) => (family + 1, Bytes::new()),
+                Ok(Some(last)) if !self.rules.broken(Mutant::DeletionEndsAfterBatch) => {
+                    (family, last)
+                }
+                Ok(_) => (family + 1, Bytes::new()),
                 Err(damage) if !damage.key.is_empty() => {
                     turn.delete(*of, damage.key.clone());
                     (family, damage.key)

@@ -35,7 +35,7 @@ use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::gap::Gap;
 use crate::key::{NodeId, ShardId};
-use crate::limits::{CLOCK_AHEAD_MAX_MS, SLOTS_DROPPED_AT_ONCE};
+use crate::limits::CLOCK_AHEAD_MAX_MS;
 use crate::message::{Need, Page, Prefix, Rejoin};
 use crate::mutants::Mutant;
 use crate::port::Family;
@@ -300,7 +300,7 @@ impl Replica {
         else {
             return None;
         };
-        let mut room = SLOTS_DROPPED_AT_ONCE;
+        let mut room = self.batches.lost_slots;
         while room > 0
             && let Some((shard, after)) = left.pop_first()
         {

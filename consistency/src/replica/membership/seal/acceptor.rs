@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use crate::effect::Note;
 use crate::key::{NodeId, ShardId};
-use crate::limits::PULL_BYTES_MAX;
 use crate::message::{SealStep, Sealing, Tail};
 use crate::replica::Replica;
 use crate::replica::seals::{Seal, SealAttemptId, sealer};
@@ -95,7 +94,7 @@ impl Replica {
         turn: &mut Turn<'_>,
         asked: Vec<(Tail, &Tail)>,
     ) -> Vec<Tail> {
-        let (mut room, mut tails) = (PULL_BYTES_MAX, Vec::new());
+        let (mut room, mut tails) = (self.batches.pull_bytes, Vec::new());
         for (mut tail, theirs) in asked {
             for (origin, end) in tail.ends.iter().copied() {
                 let first = theirs.end(origin).saturating_add(1);

@@ -1,0 +1,87 @@
+//! The limits that divide long work into steps and messages.
+
+use crate::limits;
+
+/// How much work a replica does in one step, or puts into one message.
+///
+/// Nodes use the defaults. Tests use smaller sizes, so that a few rows take the same paths as millions of rows do in production. Every
+/// size must be at least 1. A size in bytes is approximate, and always allows one record.
+///
+/// `Retention` has the sizes of heartbeats, and of pages of rows and votes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct BatchSizes {
+    /// Records of released shards that one step deletes.
+    pub shard_deletion_records: usize,
+    /// Slots that one step drops after a data loss.
+    pub lost_slots: usize,
+    /// Slots that one step checks for unsettled values after a restart.
+    pub scanned_slots: usize,
+    /// Unsettled rows whose recovery one step starts.
+    pub recovered_rows: usize,
+    /// Shards whose logs one step truncates.
+    pub truncated_shards: usize,
+    /// Shards in one reply of anti-entropy.
+    pub exchange_shards: usize,
+    /// Log positions in one reply of anti-entropy.
+    pub exchange_prefixes: usize,
+    /// Bytes of entries in one reply to a pull, or in one message of a seal.
+    pub pull_bytes: usize,
+    /// Bytes of entries in one push.
+    pub push_bytes: usize,
+    /// Shards that one attempt seals.
+    pub sealed_shards: usize,
+    /// Shards whose votes or history a node requests concurrently.
+    pub transferred_shards: usize,
+    /// Rows that a new voter proposes concurrently, because it could not adopt their votes.
+    pub proposed_rows: usize,
+    /// Bytes in one page of the change history that a new replica copies.
+    pub history_bytes: usize,
+    /// Shards that one step considers for tombstone collection.
+    pub tombstone_search_shards: usize,
+    /// Bytes of rows that one step searches for tombstones.
+    pub tombstone_search_bytes: usize,
+    /// Tombstones in one collection.
+    pub collected_rows: usize,
+    /// Deletions that one step of a collection passes to the strong register.
+    pub absorbed_rows: usize,
+    /// Rows that one step of repair reads.
+    pub repair_rows: usize,
+    /// Conflicts that one step checks for keyspaces that have left the region.
+    pub swept_conflicts: usize,
+    /// Quota rows whose shares one step spreads.
+    pub spread_rows: usize,
+    /// Bytes of quota rows that one step scans.
+    pub spread_scan_bytes: usize,
+    /// Shards that one step scans for quota rows.
+    pub spread_scan_shards: usize,
+}
+
+impl Default for BatchSizes {
+    fn default() -> BatchSizes {
+        BatchSizes {
+            shard_deletion_records: limits::DELETED_AT_ONCE,
+            lost_slots: limits::SLOTS_DROPPED_AT_ONCE,
+            scanned_slots: limits::RECOVERY_SLOTS_LOOKED,
+            recovered_rows: limits::RECOVERY_ROWS_PER_TICK,
+            truncated_shards: limits::LOGS_LOOKED_AT,
+            exchange_shards: limits::EXCHANGE_SHARDS_MAX,
+            exchange_prefixes: limits::EXCHANGE_PREFIXES_MAX,
+            pull_bytes: limits::PULL_BYTES_MAX,
+            push_bytes: limits::PUSH_BYTES_MAX,
+            sealed_shards: limits::SEAL_SHARDS_MAX,
+            transferred_shards: limits::TRANSFER_SHARDS_MAX,
+            proposed_rows: limits::TRANSFER_PROPOSED_MAX,
+            history_bytes: limits::TRANSFER_PAGE_BYTES,
+            tombstone_search_shards: limits::COLLECT_SHARDS_LOOKED,
+            tombstone_search_bytes: limits::COLLECT_BYTES_SEEN,
+            collected_rows: limits::COLLECT_ROWS_MAX,
+            absorbed_rows: limits::COLLECT_ABSORBED_MAX,
+            repair_rows: limits::REPAIR_STEP_ROWS,
+            swept_conflicts: limits::CONFLICTS_SWEPT_AT_ONCE,
+            spread_rows: limits::SPREAD_ROWS_AT_ONCE,
+            spread_scan_bytes: limits::SPREAD_SCAN_BYTES,
+            spread_scan_shards: limits::SPREAD_SCAN_SHARDS,
+        }
+    }
+}
