@@ -82,8 +82,8 @@ const COMPAT: &[&str] = &["check", "--workspace", "--test", "release_*", "--lock
 const FMT: &[&str] = &["fmt", "--all", "--", "--check"];
 const DOC: &[&str] = &["doc", "--workspace", "--no-deps", "--locked"];
 
-/// About half of the simulated seeds are bent by a shape, so all shapes are in it.
-const SIM: &[&str] = &["sim", "--seeds", "160"];
+/// With this number of seeds, `sim` adds enough runs to reach every profile at least three times.
+const SIM: &[&str] = &["sim", "--seeds", "120"];
 const MODEL: &[&str] = &["model", "--schedules", "100000"];
 const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
 

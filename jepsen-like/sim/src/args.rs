@@ -12,6 +12,7 @@ use hansa_jepsen_check::workload::{Levels, Workload};
 use crate::commands::matrix::MatrixOptions;
 use crate::commands::planned::PlannedRuns;
 use crate::commands::{self, Seeds};
+use crate::sim::focus::Focus;
 use crate::sim::profile::Shape;
 use crate::sim::scenario::Choice;
 
@@ -27,6 +28,9 @@ pub struct SimArgs {
     /// Use this simulation profile for every run, instead of the profile that each seed selects.
     #[arg(long)]
     shape: Option<Shape>,
+    /// Adapt every run to one kind of behavior. Without --shape, the seeds cycle through suitable profiles.
+    #[arg(long, conflicts_with_all = ["workload", "levels", "nemesis", "plan"])]
+    focus: Option<Focus>,
     /// Add change stream readers that follow every keyspace and switch between nodes.
     #[arg(long)]
     readers: bool,
@@ -59,7 +63,7 @@ impl SimArgs {
         };
         match self.planned.runs(&seeds) {
             Some(runs) => commands::planned::planned(&runs, file),
-            None => commands::sim(&seeds, file),
+            None => commands::sim_focused(&seeds, self.focus, file),
         }
     }
 }

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::iter;
 use std::time::Instant;
 
 use clap::ValueEnum;
@@ -15,9 +14,11 @@ use hansa_consistency::mutants::Rules;
 use hansa_jepsen_check::commands::invocation;
 use hansa_jepsen_check::history::{Level, Status};
 use hansa_jepsen_check::parallel;
+use hansa_jepsen_check::workload::name_of;
 
 use crate::matrix::is_led_to;
 use crate::model::{self, ModelOptions};
+use crate::sim::focus::Focus;
 use crate::sim::profile::Shape;
 use crate::sim::{self, Run};
 
@@ -42,54 +43,127 @@ pub struct Seeds {
     pub mutant: Option<String>,
 }
 
-/// Shapes that are only asked for: one of how many seeds is run once more in each.
-const AGAIN: [(Shape, u64); 11] = [
-    (Shape::Types, 3),
-    (Shape::Configured, 10),
-    (Shape::Homes, 10),
-    (Shape::Moving, 15),
-    (Shape::Sealing, 15),
-    (Shape::Astray, 15),
-    (Shape::ReadOnly, 30),
-    (Shape::Five, 30),
-    (Shape::Old, 30),
-    (Shape::Evicting, 60),
-    (Shape::OldNeighbours, 100),
+/// The runs that `sim` adds when it is given neither a shape nor a focus: a shape, a focus, and the number of seeds per added run.
+const EXTRA_RUNS: &[(Option<Shape>, Option<Focus>, u64)] = &[
+    (Some(Shape::Types), None, 4),
+    (Some(Shape::Configured), None, 12),
+    (Some(Shape::Homes), None, 10),
+    (Some(Shape::Moving), None, 15),
+    (Some(Shape::Sealing), None, 15),
+    (Some(Shape::Astray), None, 15),
+    (None, Some(Focus::Background), 5),
+    (None, Some(Focus::Shards), 10),
 ];
+
+/// Every shape gets at least one run per this number of seeds.
+const EVERY_SHAPE: u64 = 40;
 
 /// One of so many seeds of each shape is run once more with readers of changes.
 const WITH_READERS: u64 = 5;
 
+/// Consecutive seeds that run with the same options.
+#[derive(Clone, Debug)]
+struct Series {
+    seeds: Seeds,
+    focus: Option<Focus>,
+}
+
+impl Series {
+    /// The options that select this series, each after a space.
+    fn options(&self) -> String {
+        let mut options = String::new();
+        if let Some(shape) = &self.seeds.shape {
+            options += &format!(" --shape {}", name_of(shape));
+        }
+        if let Some(focus) = &self.focus {
+            options += &format!(" --focus {}", name_of(focus));
+        }
+        if self.seeds.readers {
+            options += " --readers";
+        }
+        #[cfg(feature = "mutants")]
+        if let Some(mutant) = &self.seeds.mutant {
+            options += &format!(" --mutant {mutant}");
+        }
+        options
+    }
+
+    /// The number of runs that have this shape and no focus.
+    fn runs_of(&self, shape: Shape) -> u64 {
+        let Seeds { first, count, .. } = self.seeds;
+        let seeds = (first..first.saturating_add(count)).filter(|_| self.focus.is_none());
+        let shapes = seeds.map(|seed| self.seeds.shape.or_else(|| Shape::drawn(seed)));
+        shapes.filter(|it| *it == Some(shape)).count() as u64
+    }
+}
+
+/// The requested series, followed by the series that `sim` adds.
+fn all_series(seeds: &Seeds, focus: Option<Focus>) -> Vec<Series> {
+    let series = |shape, focus, count| Series {
+        seeds: Seeds {
+            shape,
+            count,
+            ..seeds.clone()
+        },
+        focus,
+    };
+    let mut all = vec![series(seeds.shape, focus, seeds.count)];
+    if seeds.shape.is_none() && focus.is_none() {
+        for (shape, focus, seeds_per_run) in EXTRA_RUNS {
+            all.push(series(*shape, *focus, seeds.count / seeds_per_run));
+        }
+        for shape in Shape::value_variants() {
+            let runs: u64 = all.iter().map(|it| it.runs_of(*shape)).sum();
+            all.push(series(
+                Some(*shape),
+                None,
+                (seeds.count / EVERY_SHAPE).saturating_sub(runs),
+            ));
+        }
+    }
+    if !seeds.readers {
+        for mut again in all.clone() {
+            again.seeds.readers = true;
+            again.seeds.count /= WITH_READERS;
+            all.push(again);
+        }
+    }
+    all.retain(|it| it.seeds.count > 0);
+    all
+}
+
 /// Runs seeds of the simulator on all cores and reports; `true` when nothing was violated.
 ///
-/// Where no shape is asked for, some of several seeds are run once more in those that no seed stands for.
+/// If no shape is given, some seeds run again with each shape and each focus that the seeds rarely or never select.
 ///
 /// The history written is that of the first run that violated something, else of the last.
 ///
 /// # Errors
 /// When the history cannot be written, or the broken rule asked for does not exist.
 pub fn sim(seeds: &Seeds, history: Option<File>) -> anyhow::Result<bool> {
+    sim_focused(seeds, None, history)
+}
+
+/// Like [`sim()`], with a focus for all runs.
+///
+/// # Errors
+/// Fails if the history cannot be written, or the mutant does not exist.
+pub fn sim_focused(
+    seeds: &Seeds,
+    focus: Option<Focus>,
+    history: Option<File>,
+) -> anyhow::Result<bool> {
     let begun = Instant::now();
     sim::quiet_panics();
     let mut totals = Totals::default();
     let mut kept: Option<Run> = None;
-    let again = AGAIN.iter().filter(|_| seeds.shape.is_none());
-    let again = again.map(|(shape, of)| Seeds {
-        shape: Some(*shape),
-        count: seeds.count / of,
-        ..seeds.clone()
-    });
-    let all: Vec<Seeds> = iter::once(seeds.clone()).chain(again).collect();
-    let with_readers = all.iter().filter(|it| !it.readers).map(|it| Seeds {
-        readers: true,
-        count: it.count / WITH_READERS,
-        ..it.clone()
-    });
-    for seeds in all.iter().cloned().chain(with_readers) {
-        for run in parallel::in_parallel(seeds.first, seeds.count, runner(&seeds)?) {
+    let all = all_series(seeds, focus);
+    for series in &all {
+        let (Seeds { first, count, .. }, series_begun) = (&series.seeds, Instant::now());
+        for run in parallel::in_parallel(*first, *count, runner(series)?) {
             totals.add(&run);
             if !run.violations.is_empty() {
-                print_violations(&run, &seeds);
+                print_violations(&run, series);
             }
             if seeds.count == 1 {
                 println!("seed {} trace {:016x}", run.seed, run.trace);
@@ -97,6 +171,10 @@ pub fn sim(seeds: &Seeds, history: Option<File>) -> anyhow::Result<bool> {
             if kept.as_ref().is_none_or(|kept| kept.violations.is_empty()) {
                 kept = Some(run);
             }
+        }
+        if all.len() > 1 {
+            let seconds = series_begun.elapsed().as_secs_f64();
+            println!("{seconds:>6.1} s  --seeds {count}{}", series.options());
         }
     }
     if let (Some(run), Some(file)) = (kept, history) {
@@ -112,35 +190,35 @@ pub fn sim(seeds: &Seeds, history: Option<File>) -> anyhow::Result<bool> {
 
 /// What runs one seed.
 #[cfg(not(feature = "mutants"))]
-fn runner(seeds: &Seeds) -> anyhow::Result<impl Fn(u64) -> Run + Clone + Send + 'static> {
-    let (shape, readers) = (seeds.shape, seeds.readers);
-    Ok(move |seed| run_whole(seed, shape, readers))
+fn runner(series: &Series) -> anyhow::Result<impl Fn(u64) -> Run + Clone + Send + 'static> {
+    let (shape, focus, readers) = (series.seeds.shape, series.focus, series.seeds.readers);
+    Ok(move |seed| run_whole(seed, shape, focus, readers))
 }
 
 /// What runs one seed.
 #[cfg(feature = "mutants")]
-fn runner(seeds: &Seeds) -> anyhow::Result<impl Fn(u64) -> Run + Clone + Send + 'static> {
-    let (shape, readers) = (seeds.shape, seeds.readers);
-    let candidate = match &seeds.mutant {
-        Some(name) => Some(mutants::named(name)?),
+fn runner(series: &Series) -> anyhow::Result<impl Fn(u64) -> Run + Clone + Send + 'static> {
+    let (shape, focus, readers) = (series.seeds.shape, series.focus, series.seeds.readers);
+    let candidate = match &series.seeds.mutant {
+        Some(name) => Some(mutants::named(name)?.with_focus(focus)),
         None => None,
     };
     Ok(move |seed| match &candidate {
         Some(candidate) => candidate.run(seed, shape),
-        None => run_whole(seed, shape, readers),
+        None => run_whole(seed, shape, focus, readers),
     })
 }
 
 /// One seed with all rules in force.
-fn run_whole(seed: u64, shape: Option<Shape>, readers: bool) -> Run {
-    sim::run_shaped(seed, Rules::default(), shape, |profile| {
+fn run_whole(seed: u64, shape: Option<Shape>, focus: Option<Focus>, readers: bool) -> Run {
+    sim::run_focused(seed, Rules::default(), shape, focus, |profile| {
         if readers {
             profile.add_readers();
         }
     })
 }
 
-fn print_violations(run: &Run, seeds: &Seeds) {
+fn print_violations(run: &Run, series: &Series) {
     println!("seed {}:", run.seed);
     for (property, explanation) in &run.violations {
         println!(
@@ -148,17 +226,12 @@ fn print_violations(run: &Run, seeds: &Seeds) {
             explanation.replace('\n', "\n    ")
         );
     }
-    let mut replay = format!("{} sim --seed {}", invocation(), run.seed);
-    if let Some(value) = seeds.shape.and_then(|shape| shape.to_possible_value()) {
-        replay += &format!(" --shape {}", value.get_name());
-    }
-    if seeds.readers {
-        replay += " --readers";
-    }
-    #[cfg(feature = "mutants")]
-    if let Some(mutant) = &seeds.mutant {
-        replay += &format!(" --mutant {mutant}");
-    }
+    let replay = format!(
+        "{} sim --seed {}{}",
+        invocation(),
+        run.seed,
+        series.options()
+    );
     println!("  replay: {replay} --history history.jsonl");
 }
 
@@ -283,4 +356,43 @@ pub fn model(schedules: u64, seed: u64) -> bool {
     println!("{seals}");
     println!("{:.1} s", begun.elapsed().as_secs_f64());
     report.violations.is_empty() && seals.violation.is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn seeds(count: u64) -> Seeds {
+        Seeds {
+            first: 1,
+            count,
+            shape: None,
+            readers: false,
+            #[cfg(feature = "mutants")]
+            mutant: None,
+        }
+    }
+
+    #[test]
+    fn sim_reaches_every_shape_and_focus_several_times_with_the_seeds_of_ci() {
+        let all = all_series(&seeds(120), None);
+        let without_readers = || all.iter().filter(|it| !it.seeds.readers);
+        for shape in Shape::value_variants() {
+            let runs: u64 = without_readers().map(|it| it.runs_of(*shape)).sum();
+            assert!(runs >= 3, "{shape:?}: {runs}");
+        }
+        for focus in Focus::value_variants() {
+            let focused = without_readers().filter(|it| it.focus == Some(*focus));
+            let runs: u64 = focused.map(|it| it.seeds.count).sum();
+            assert!(runs >= 3, "{focus:?}: {runs}");
+        }
+    }
+
+    #[test]
+    fn sim_adds_no_runs_to_the_replay_of_one_seed() {
+        assert_eq!(all_series(&seeds(1), None).len(), 1);
+        let focused = all_series(&seeds(1), Some(Focus::Shards));
+        let options: Vec<String> = focused.iter().map(Series::options).collect();
+        assert_eq!(options, [" --focus shards"]);
+    }
 }

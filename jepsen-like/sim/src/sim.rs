@@ -2,14 +2,15 @@
 //!
 //! The [`World`] holds the nodes, the clients and a queue of future events. It repeatedly advances time to the next
 //! event and executes it. A *profile* sets the cluster size, the load and the fault rates. It is drawn from the seed,
-//! and a *shape* can steer it toward a rare situation. Faults are either drawn during the run, or follow the plan of a
+//! and a *shape* can steer it toward a rare situation. A *focus* adapts it further, for example to many shards. Faults are either drawn during the run, or follow the plan of a
 //! *scenario*.
 //!
 //! # Phases of a run
 //!
 //! 1. Clients send operations while faults are injected. Protocol invariants are checked throughout.
-//! 2. All faults heal. The replicas must converge within 60 virtual seconds.
-//! 3. The simulator finishes the change stream readers, tests repair, records the final reads and checks liveness.
+//! 2. All faults heal. The replicas must converge within 60 virtual seconds, or five times as long with small batches.
+//! 3. The simulator finishes the change stream readers, tests repair, records the final reads, and checks liveness and
+//!    clean-up.
 //! 4. The history is adjusted for anomalies that the guarantees allow, such as unreplicated writes on a destroyed disk.
 //!    It then goes to the same checkers as a history of real processes.
 //!
@@ -24,7 +25,7 @@
 //! - [`world`]: the event loop.
 //! - [`node`], [`disk`] and [`network`]: a replica and its environment.
 //! - [`client`] and [`several`]: single-key and multi-key client operations.
-//! - [`profile`] and [`scenario`]: the parameters of a run.
+//! - [`profile`], [`focus`], [`sizes`] and [`scenario`]: the parameters of a run.
 //! - [`faults`] and [`random_faults`]: executing faults, and choosing them at random.
 //!
 //! Checks in addition to the history checkers:
@@ -33,6 +34,7 @@
 //! - [`readers`]: the guarantees of change streams.
 //! - [`liveness`]: operations succeed after healing.
 //! - [`repair`]: damaged rows are repaired.
+//! - `sim/stores.rs`: stores match the state in memory, and contain nothing that their nodes should not hold.
 //! - `sim/shares.rs`: quotas are spread evenly among regions.
 //! - `sim/unrecoverable.rs`: unrecoverable shards are reported.
 //! - `sim/mutants.rs`: deliberate bugs that the checks must detect.
@@ -46,6 +48,7 @@
 pub mod client;
 pub mod disk;
 pub mod faults;
+pub mod focus;
 pub mod forgotten;
 pub mod invariants;
 pub mod late_writes;
@@ -62,6 +65,8 @@ pub mod repair;
 pub mod scenario;
 pub mod several;
 mod shares;
+pub mod sizes;
+mod stores;
 mod unrecoverable;
 pub mod world;
 
@@ -75,6 +80,7 @@ use hansa_jepsen_check::checker::{self, Verdict};
 use hansa_jepsen_check::history::History;
 use hansa_jepsen_check::nemesis::{Nemesis, Planned};
 
+use focus::{Focus, Setup};
 use profile::{Profile, Shape};
 use scenario::Scenario;
 use world::World;
@@ -129,9 +135,24 @@ pub fn run_shaped(
     shape: Option<Shape>,
     disk: impl Fn(&mut Profile),
 ) -> Run {
-    let mut profile = Profile::of(seed, shape);
-    disk(&mut profile);
-    guarded(seed, || simulate(seed, profile, rules, &[]))
+    run_focused(seed, rules, shape, None, disk)
+}
+
+/// Like [`run_shaped`], with a focus.
+#[must_use]
+pub fn run_focused(
+    seed: u64,
+    rules: Rules,
+    shape: Option<Shape>,
+    focus: Option<Focus>,
+    adjust: impl Fn(&mut Profile),
+) -> Run {
+    let mut setup = match focus {
+        Some(focus) => focus.setup(seed, shape),
+        None => Setup::from(Profile::of(seed, shape)),
+    };
+    adjust(&mut setup.profile);
+    guarded(seed, || simulate(seed, setup, rules, &[]))
 }
 
 /// Runs a scenario, bent by `disk`.
@@ -140,7 +161,9 @@ pub fn run_scenario(scenario: &Scenario, rules: Rules, disk: impl Fn(&mut Profil
     let mut profile = scenario.profile();
     disk(&mut profile);
     let seed = scenario.seed;
-    guarded(seed, || simulate(seed, profile, rules, &scenario.planned))
+    guarded(seed, || {
+        simulate(seed, profile.into(), rules, &scenario.planned)
+    })
 }
 
 /// A panic in a run is a violation.
@@ -163,9 +186,12 @@ fn guarded(seed: u64, run: impl FnOnce() -> Run) -> Run {
     })
 }
 
-fn simulate(seed: u64, profile: Profile, rules: Rules, planned: &[Planned]) -> Run {
-    let load_us = profile.load_us;
-    let mut world = World::new(seed, profile, rules);
+fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
+    let load_us = setup.profile.load_us;
+    let mut world = World::with_sizes(seed, setup.profile, rules, setup.sizes);
+    if setup.interrupts {
+        world.allow_interruptions(seed);
+    }
     world.follow(planned);
     // With planned faults, the checkers judge availability, and would count a cancelled operation as an outage.
     if planned.is_empty() {
@@ -173,13 +199,19 @@ fn simulate(seed: u64, profile: Profile, rules: Rules, planned: &[Planned]) -> R
     }
     world.run_until(load_us + 4_000_000);
     world.heal();
-    let deadline = world.now_us + CONVERGED_WITHIN_US;
+    let limit_us = setup.sizes.time_limit_us(CONVERGED_WITHIN_US);
+    let deadline = world.now_us + limit_us;
     while world.now_us < deadline {
         world.run_until(world.now_us + 1_000_000);
         if world.converged() {
             break;
         }
     }
+    world.end_interruptions();
+    let unrecovered = match !setup.sizes.is_default() && world.converged() {
+        true => stores::await_recovery(&mut world),
+        false => None,
+    };
     let converged = world.converged();
     let untold = match converged {
         true => world.finish_readers(),
@@ -196,6 +228,11 @@ fn simulate(seed: u64, profile: Profile, rules: Rules, planned: &[Planned]) -> R
         false => Vec::new(),
     };
     finish_history(&mut world, seed);
+    let leftover = match converged {
+        true => stores::await_cleanup(&mut world),
+        false => None,
+    };
+    world.check_stores();
     let mut violations: Vec<(String, String)> = Vec::new();
     let named = |name: &str, text: &String| (name.to_owned(), text.clone());
     violations.extend(world.failures.iter().map(|f| named("opens", f)));
@@ -207,7 +244,10 @@ fn simulate(seed: u64, profile: Profile, rules: Rules, planned: &[Planned]) -> R
             .map(|v| named("invariant", v)),
     );
     if !converged {
-        let mut text = "replicas were not equal a minute after everything had healed".to_owned();
+        let mut text = format!(
+            "replicas were not equal {} s after everything had healed",
+            limit_us / 1_000_000
+        );
         for status in world.statuses() {
             text += &format!("\n{status:?}");
         }
@@ -220,6 +260,14 @@ fn simulate(seed: u64, profile: Profile, rules: Rules, planned: &[Planned]) -> R
     // That checker takes all regions of a history for the voters of every key. Where shards move, Q1 is watched instead.
     let fits = |(name, _): &(String, String)| world.profile.move_us == 0 || name != "receipts";
     violations.extend(judge(&world.history).into_iter().filter(fits));
+    violations.extend(
+        world
+            .store_violation
+            .iter()
+            .map(|(name, text)| named(name, text)),
+    );
+    violations.extend(unrecovered.iter().map(|text| named("recovery", text)));
+    violations.extend(leftover.iter().map(|text| named("cleanup", text)));
     Run {
         seed,
         trace: world.trace(),

@@ -2,8 +2,10 @@
 
 use hansa_consistency::effect::Note;
 use hansa_consistency::rules::Rules;
+use hansa_jepsen::history::Datum;
+use hansa_jepsen::sim::focus::Focus;
 use hansa_jepsen::sim::profile::{Profile, Shape};
-use hansa_jepsen::sim::{run, run_shaped};
+use hansa_jepsen::sim::{run, run_focused, run_shaped};
 
 #[test]
 fn the_same_seed_gives_the_same_trace_and_history() {
@@ -75,6 +77,20 @@ fn evicted_regions_begin_anew() {
             assert!(run.notes.contains_key(&note), "{seed}: {note:?}");
         }
     }
+}
+
+#[test]
+fn sim_crashes_nodes_in_the_middle_of_background_work() {
+    let crashes_during_copy = |seed| {
+        let (shape, focus) = (Some(Shape::Away), Some(Focus::Background));
+        let run = run_focused(seed, Rules::default(), shape, focus, |_| {});
+        assert!(run.violations.is_empty(), "{seed}: {:?}", run.violations);
+        let mut notes = run.history.records.iter().map(|it| &it.value);
+        notes.any(
+            |it| matches!(it, Some(Datum::Text(text)) if text.ends_with("crashes during RowCopy")),
+        )
+    };
+    assert!((1..=20).any(crashes_during_copy));
 }
 
 #[test]

@@ -34,7 +34,7 @@ pub const COUNTERS: KeyspaceId = KeyspaceId(1);
 pub const SETS: KeyspaceId = KeyspaceId(2);
 /// More rows than any partition key of a workload has.
 const PAGE_ROWS: usize = 100;
-/// Shards of each keyspace.
+/// The default number of shards of each keyspace.
 pub const SHARDS: u16 = 4;
 
 /// One logical client.
@@ -56,6 +56,8 @@ pub struct Process {
     first_asked: NodeId,
     /// Whether a new node has since got the number `first_asked`.
     is_first_replaced: bool,
+    /// Shards of each keyspace.
+    shards: u16,
     next_seq: u32,
     session: u64,
 }
@@ -93,9 +95,15 @@ impl Process {
             retry: None,
             first_asked: node,
             is_first_replaced: false,
+            shards: SHARDS,
             next_seq: 0,
             session: 1000 + id,
         }
+    }
+
+    /// The same client for keyspaces with this number of shards.
+    pub(super) fn with_shards(self, shards: u16) -> Process {
+        Process { shards, ..self }
     }
 
     /// A new node has got this number. A retry there goes to another node than its first attempt, so it must be marked as a retry.
@@ -114,9 +122,16 @@ impl Process {
     }
 }
 
-/// The row of a key's name; `None` when a part is out of its bounds.
+/// Like [`row_in`], with [`SHARDS`] shards.
 #[must_use]
+#[deprecated(note = "assumes the default number of shards: use `row_in`")]
 pub fn row(keyspace: KeyspaceId, key: &str, element: Option<&str>) -> Option<Row> {
+    row_in(SHARDS, keyspace, key, element)
+}
+
+/// The row of a key's name in a keyspace with this number of shards; `None` when a part is out of its bounds.
+#[must_use]
+pub fn row_in(shards: u16, keyspace: KeyspaceId, key: &str, element: Option<&str>) -> Option<Row> {
     let (partition, sort) = split_row(key);
     let partition = partition.as_bytes();
     if keyspaces::numbered(keyspace)?.2 == ValueType::Map {
@@ -126,10 +141,10 @@ pub fn row(keyspace: KeyspaceId, key: &str, element: Option<&str>) -> Option<Row
             field_type,
             element: element.unwrap_or_default().to_owned().into(),
         };
-        return Row::new(keyspace, SHARDS, partition, b"", Some(&field.encode())).ok();
+        return Row::new(keyspace, shards, partition, b"", Some(&field.encode())).ok();
     }
     let element = element.map(str::as_bytes);
-    Row::new(keyspace, SHARDS, partition, sort.as_bytes(), element).ok()
+    Row::new(keyspace, shards, partition, sort.as_bytes(), element).ok()
 }
 
 /// The keyspace and bare key of a record's `KEYSPACE/KEY`.
@@ -175,11 +190,16 @@ fn begin(process: &mut Process, intent: &Intent, now_ns: u64) -> Option<(Record,
         Tie::Keeps | Tie::None => Context::new(),
     };
     if matches!(intent.op, Op::BatchGet | Op::Scan) {
-        let several = Several::of(&record, asked(intent.level), context)?;
+        let several = Several::of_in(process.shards, &record, asked(intent.level), context)?;
         return Some((record, Asked::Several(Box::new(several))));
     }
     let request = Request {
-        command: command(intent.op, &intent.key, intent.value.as_ref())?,
+        command: command(
+            process.shards,
+            intent.op,
+            &intent.key,
+            intent.value.as_ref(),
+        )?,
         level: asked(intent.level),
         context,
         request_id,
@@ -193,9 +213,9 @@ fn begin(process: &mut Process, intent: &Intent, now_ns: u64) -> Option<(Record,
 }
 
 /// A recorded operation as the core is asked; `None` when a part is out of its bounds.
-fn command(op: Op, key: &str, value: Option<&Datum>) -> Option<Command> {
+fn command(shards: u16, op: Op, key: &str, value: Option<&Datum>) -> Option<Command> {
     let (keyspace, name) = split_key(key);
-    let row = |element: Option<&str>| row(keyspace, name, element);
+    let row = |element: Option<&str>| row_in(shards, keyspace, name, element);
     Some(match (op, value) {
         (Op::Get | Op::Read | Op::Left | Op::Siblings | Op::Bundle | Op::Estimate, _) => {
             Command::Get(row(None)?)
@@ -238,11 +258,13 @@ fn command(op: Op, key: &str, value: Option<&Datum>) -> Option<Command> {
         (Op::Contains, Some(Datum::Membership(asked))) => Command::Get(row(Some(&asked.element))?),
         (Op::Members, _) => elements(row(None)?)?,
         (Op::Atomic, Some(Datum::Changes(changes))) => {
-            let changes = changes.iter().map(|(row, change)| changed(row, change));
+            let changes = changes
+                .iter()
+                .map(|(row, change)| changed(shards, row, change));
             Command::Atomic(row(None)?, changes.collect::<Option<_>>()?)
         }
         (Op::Page, _) => {
-            let from = sort_prefix(keyspace, SHARDS, name.as_bytes(), b"");
+            let from = sort_prefix(keyspace, shards, name.as_bytes(), b"");
             Command::Scan(Scan {
                 keyspace,
                 to: prefix_end(&from)?,
@@ -255,9 +277,9 @@ fn command(op: Op, key: &str, value: Option<&Datum>) -> Option<Command> {
 }
 
 /// One change of an atomic write.
-fn changed(key: &str, change: &Change) -> Option<Command> {
+fn changed(shards: u16, key: &str, change: &Change) -> Option<Command> {
     let (keyspace, name) = split_key(key);
-    let row = |element| row(keyspace, name, element);
+    let row = |element| row_in(shards, keyspace, name, element);
     Some(match change {
         Change::Put(value) => Command::Put(row(None)?, value.clone().into()),
         Change::Delete => Command::Delete(row(None)?),
@@ -267,17 +289,26 @@ fn changed(key: &str, change: &Change) -> Option<Command> {
     })
 }
 
-/// The rows that a write is about.
-pub(super) fn rows_of(record: &Record) -> Vec<Row> {
-    let Some(key) = record.key.as_deref() else {
-        return Vec::new();
-    };
-    match command(record.op, key, record.value.as_ref()) {
-        Some(Command::Atomic(_, changes)) => {
-            changes.iter().filter_map(Command::row).cloned().collect()
-        }
-        command => command.iter().filter_map(Command::row).cloned().collect(),
+/// Returns a test of whether a recorded write changes a row. The test ignores the row's shard, so it suits any number of shards.
+pub(super) fn is_written_by(record: &Record) -> impl Fn(&Row) -> bool + use<> {
+    let key = record.key.as_deref();
+    let written: Vec<Row> =
+        match key.and_then(|key| command(SHARDS, record.op, key, record.value.as_ref())) {
+            Some(Command::Atomic(_, changes)) => {
+                changes.iter().filter_map(Command::row).cloned().collect()
+            }
+            command => command.iter().filter_map(Command::row).cloned().collect(),
+        };
+    move |row: &Row| {
+        written
+            .iter()
+            .any(|it| without_shard(it) == without_shard(row))
     }
+}
+
+fn without_shard(row: &Row) -> (KeyspaceId, &[u8]) {
+    let shard = row.shard();
+    (shard.keyspace, &row.as_bytes()[shard.prefix().len()..])
 }
 
 fn asked(level: history::Level) -> Level {
@@ -292,7 +323,7 @@ fn asked(level: history::Level) -> Level {
 /// every other one does not say that it is a retry.
 fn retry_of(process: &mut Process, before: &Record, now_ns: u64) -> Option<(Record, Request)> {
     let key = before.key.as_deref()?;
-    let command = command(before.op, key, before.value.as_ref())?;
+    let command = command(process.shards, before.op, key, before.value.as_ref())?;
     let mut numbers = before.request_id.as_deref()?.split('-');
     let mut number = || numbers.next()?.parse::<u64>().ok();
     let request_id = RequestId {
@@ -504,11 +535,18 @@ fn elements(set: Row) -> Option<Command> {
     }))
 }
 
+/// Like [`final_request_in`], with [`SHARDS`] shards.
+#[must_use]
+#[deprecated(note = "assumes the default number of shards: use `final_request_in`")]
+pub fn final_request(key: &str) -> Option<Request> {
+    final_request_in(SHARDS, key)
+}
+
 /// The request that shows a key's final state at one replica.
 #[must_use]
-pub fn final_request(key: &str) -> Option<Request> {
+pub fn final_request_in(shards: u16, key: &str) -> Option<Request> {
     let (keyspace, name) = split_key(key);
-    let row = row(keyspace, name, None)?;
+    let row = row_in(shards, keyspace, name, None)?;
     let command = match holds(key) {
         Some(ValueType::Set) => elements(row)?,
         _ => Command::Get(row),
@@ -516,12 +554,19 @@ pub fn final_request(key: &str) -> Option<Request> {
     Some(plain(command, Level::Eventual))
 }
 
+/// Like [`strong_reads_in`], with [`SHARDS`] shards.
+#[must_use]
+#[deprecated(note = "assumes the default number of shards: use `strong_reads_in`")]
+pub fn strong_reads(key: &str) -> Vec<(Op, Option<Datum>, Request)> {
+    strong_reads_in(SHARDS, key)
+}
+
 /// Reads that together show a key at level strong: as recorded and as asked. A set is asked element by element.
 #[must_use]
-pub fn strong_reads(key: &str) -> Vec<(Op, Option<Datum>, Request)> {
+pub fn strong_reads_in(shards: u16, key: &str) -> Vec<(Op, Option<Datum>, Request)> {
     let (keyspace, name) = split_key(key);
     let get = |element: Option<&str>| {
-        let row = row(keyspace, name, element)?;
+        let row = row_in(shards, keyspace, name, element)?;
         Some(plain(Command::Get(row), Level::Strong))
     };
     let one = |op| get(None).map(|request| (op, None, request));
@@ -545,10 +590,17 @@ pub fn strong_reads(key: &str) -> Vec<(Op, Option<Datum>, Request)> {
     }
 }
 
+/// Like [`request_in`], with [`SHARDS`] shards.
+#[must_use]
+#[deprecated(note = "assumes the default number of shards: use `request_in`")]
+pub fn request(op: Op, key: &str, value: Option<&Datum>) -> Option<Request> {
+    request_in(SHARDS, op, key, value)
+}
+
 /// The request of an operation that belongs to no session, below level strong.
 #[must_use]
-pub fn request(op: Op, key: &str, value: Option<&Datum>) -> Option<Request> {
-    Some(plain(command(op, key, value)?, Level::Eventual))
+pub fn request_in(shards: u16, op: Op, key: &str, value: Option<&Datum>) -> Option<Request> {
+    Some(plain(command(shards, op, key, value)?, Level::Eventual))
 }
 
 /// A request outside every session.

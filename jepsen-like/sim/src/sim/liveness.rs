@@ -43,9 +43,9 @@ pub fn demand(world: &mut World) -> Vec<String> {
             }
         }
         for last in &keys {
-            for (op, value, request) in client::strong_reads(last.key.as_deref().unwrap_or("")) {
+            let key = last.key.as_deref().unwrap_or_default();
+            for (op, value, request) in client::strong_reads_in(world.shards(), key) {
                 process += 1;
-                let key = last.key.as_deref().unwrap_or_default();
                 let now_ns = world.now_us * 1000;
                 let mut record = Record::invoked(process, op, key, Level::Strong, now_ns);
                 record.value = value;
@@ -97,7 +97,7 @@ fn take_what_is_left(world: &mut World, finals: &[Record], mut process: u64) -> 
     let before = world.history.records.len();
     for ((key, left), status) in left.into_iter().zip(statuses.iter().cycle()) {
         let value = Datum::Integer(-left);
-        let Some(request) = client::request(Op::Stock, key, Some(&value)) else {
+        let Some(request) = client::request_in(world.shards(), Op::Stock, key, Some(&value)) else {
             continue;
         };
         process += 1;

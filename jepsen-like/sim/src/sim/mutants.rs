@@ -7,9 +7,10 @@ use hansa_consistency::mutants::{Finder, Mutant, Rules};
 use hansa_jepsen_check::parallel::in_parallel;
 use hansa_jepsen_check::workload::{Mix, Workload};
 
+use super::focus::Focus;
 use super::profile::{Profile, Shape};
 use super::scenario::Scenario;
-use super::{Run, run_scenario, run_shaped};
+use super::{Run, run_focused, run_scenario};
 
 /// A broken rule to look for in simulated runs.
 #[derive(Clone)]
@@ -19,6 +20,7 @@ pub struct Candidate {
     /// The rules without it.
     pub rules: Rules,
     shape: Option<Shape>,
+    focus: Option<Focus>,
     /// What the rule needs beside the shape to matter; nothing of it is broken.
     setting: fn(&mut Profile),
     /// What is broken below the core.
@@ -48,6 +50,7 @@ impl Candidate {
             name: format!("{mutant:?}"),
             rules: Rules::without(mutant),
             shape: shape_for(mutant),
+            focus: focus_for(mutant),
             disk: match mutant {
                 Mutant::VoteBeforeSequence => |profile| profile.sequence_late = true,
                 Mutant::PendingNotOverlaid => |profile| profile.hides_pending = true,
@@ -69,6 +72,7 @@ impl Candidate {
             name: "LyingSync".into(),
             rules: Rules::default(),
             shape: Some(Shape::Crashing),
+            focus: None,
             setting: |_| {},
             disk: |profile| profile.lying_sync = true,
             scenario: None,
@@ -90,6 +94,13 @@ impl Candidate {
         rule.is_some_and(|rule| !rule.found_by().contains(&Finder::Simulator))
     }
 
+    /// The same candidate with another focus, if one is given.
+    #[must_use]
+    pub fn with_focus(self, focus: Option<Focus>) -> Candidate {
+        let focus = focus.or(self.focus);
+        Candidate { focus, ..self }
+    }
+
     /// One run with the rule broken, in the shape in which it matters (or the given one).
     #[must_use]
     pub fn run(&self, seed: u64, shape: Option<Shape>) -> Run {
@@ -108,7 +119,7 @@ impl Candidate {
         if let Some(scenario) = self.scenario.filter(|_| shape.is_none()) {
             return run_scenario(&scenario(seed), rules, disk);
         }
-        run_shaped(seed, rules, shape.or(self.shape), |profile| {
+        run_focused(seed, rules, shape.or(self.shape), self.focus, |profile| {
             setting(profile);
             disk(profile);
         })
@@ -267,6 +278,18 @@ fn leave_outcomes_unknown(profile: &mut Profile) {
 fn retry_elsewhere(profile: &mut Profile) {
     (profile.hop, profile.recipe) = (600, Workload::CounterIds.recipe());
     leave_outcomes_unknown(profile);
+}
+
+/// The focus that a rule needs. It also selects the shapes, unless [`shape_for`] names one.
+fn focus_for(mutant: Mutant) -> Option<Focus> {
+    match mutant {
+        Mutant::DeletionNotResumed
+        | Mutant::DeletionEndsAfterBatch
+        | Mutant::SlotScanEndsAfterBatch
+        | Mutant::TombstoneSearchEndsAfterBatch => Some(Focus::Background),
+        Mutant::GroupOmitsLastShard | Mutant::GroupDigestOfOneShard => Some(Focus::Shards),
+        _ => None,
+    }
 }
 
 /// The shape in which a rule matters; `None` where the drawn shapes will do.

@@ -13,11 +13,12 @@ use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::{NodeId, RegionId, Row};
 use hansa_consistency::layout;
 use hansa_consistency::limits::{CLOCK_RESERVE_MS, CLOCKS_HEARD_MS};
+use hansa_consistency::message::Message;
 use hansa_consistency::mutants::{Mutant, Rules};
 use hansa_consistency::port::{Damaged, Family, Write};
 use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::replica::{
-    Config, Opened, Replica, Retention, Standing, next_start, outliving,
+    BatchSizes, Config, Opened, Replica, Retention, Standing, next_start, outliving,
 };
 use hansa_consistency::topology::Topology;
 use hansa_consistency::value::State;
@@ -66,6 +67,39 @@ pub enum Merging {
     Done,
 }
 
+/// A kind of work that takes many steps. If a step does several kinds, the first kind counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum BackgroundWork {
+    ShardDeletion,
+    LossRecovery,
+    RowCopy,
+    TombstoneCollection,
+    Stage,
+    Seal,
+    History,
+    Transfer,
+}
+
+impl BackgroundWork {
+    /// The work whose progress a write records.
+    fn of_write(write: &Write) -> Option<BackgroundWork> {
+        let kinds = [
+            (layout::LEAVING, BackgroundWork::ShardDeletion),
+            (layout::LOST, BackgroundWork::LossRecovery),
+            (layout::SNAPSHOT, BackgroundWork::RowCopy),
+            (layout::FORGOTTEN, BackgroundWork::TombstoneCollection),
+            (layout::STAGE, BackgroundWork::Stage),
+            (layout::SEALS, BackgroundWork::Seal),
+            (layout::HISTORY, BackgroundWork::History),
+        ];
+        if write.family != Family::Meta || write.value.is_none() {
+            return None;
+        }
+        let kind = kinds.into_iter().find(|it| write.key.starts_with(it.0));
+        kind.map(|it| it.1)
+    }
+}
+
 /// A copy of a node's data directory.
 #[derive(Clone, Debug)]
 struct DiskSnapshot {
@@ -107,6 +141,12 @@ pub struct Node {
     pub lost_data: bool,
     /// What its logs keep.
     pub retention: Retention,
+    /// The batch sizes of its next start.
+    pub(super) batches: BatchSizes,
+    /// The background work of its last step.
+    pub(super) work: Option<BackgroundWork>,
+    /// When its store is checked next, in microseconds of the run.
+    pub(super) check_due_us: u64,
     /// What its disk does.
     pub disk_fault: DiskFault,
     /// Whether its disk failed it: it answers nobody until it is started again.
@@ -165,6 +205,9 @@ impl Node {
             greeted: Hlc::ZERO,
             lost_data: false,
             retention: Retention::default(),
+            batches: BatchSizes::default(),
+            work: None,
+            check_due_us: 0,
             disk_fault: DiskFault::Healthy,
             stranded: false,
             paused: false,
@@ -252,7 +295,8 @@ impl Node {
         }
         let opened = self.opened(lost || self.rebuilt || self.renewed);
         let replica = Replica::open(config, opened, seed, self.now(now_us), &self.disk);
-        let replica = replica.map_err(|error| error.to_string())?;
+        let mut replica = replica.map_err(|error| error.to_string())?;
+        replica.set_batch_sizes(self.batches);
         self.greeted = replica.status(self.now(now_us)).hlc;
         self.replica = Some(replica);
         self.sequence = stored;
@@ -409,6 +453,9 @@ impl Node {
         let Some(replica) = &mut self.replica else {
             return (Vec::new(), None);
         };
+        let is_transfer =
+            matches!(&event, Event::Received(it) if matches!(it.message, Message::Transfer(_)));
+        self.work = is_transfer.then_some(BackgroundWork::Transfer);
         let mut effects = Vec::new();
         self.disk.take_touched_pending();
         replica.step(now, event, &self.disk, &mut effects);
@@ -421,6 +468,8 @@ impl Node {
             match effect {
                 Effect::Persist(writes) => {
                     accepted.extend(writes.iter().filter_map(vote_of));
+                    let recorded = writes.iter().filter_map(BackgroundWork::of_write);
+                    self.work = recorded.min().or(self.work);
                     self.disk.write(&writes);
                     self.logged
                         .extend(writes.into_iter().filter(|it| it.family == Family::Log));

@@ -31,7 +31,7 @@ pub fn demand(world: &mut World, chance: u64) -> Vec<String> {
     };
     let harmed = node.disk.harm_rows(chance);
     world.feed(leader, Event::Repair { mend: true });
-    let deadline = world.now_us + WITHIN_US;
+    let deadline = world.now_us + world.sizes().time_limit_us(WITHIN_US);
     while world.now_us < deadline {
         world.run_until(world.now_us + LOOK_US);
         if world.converged() {
@@ -40,7 +40,7 @@ pub fn demand(world: &mut World, chance: u64) -> Vec<String> {
     }
     let (victim, leader) = (victim.0, leader.0);
     let mut text = format!(
-        "{harmed} rows of node {victim} were lost or damaged, node {leader} compared them, and a minute later replicas differ"
+        "{harmed} rows of node {victim} were lost or damaged, node {leader} compared them, and the replicas still differ"
     );
     for status in world.statuses() {
         text += &format!("\n{status:?}");

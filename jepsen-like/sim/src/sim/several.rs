@@ -27,6 +27,8 @@ const WHOLE_PAGE: usize = 20;
 /// An operation of several requests, under way.
 #[derive(Clone, Debug)]
 pub struct Several {
+    /// Shards of each keyspace.
+    shards: u16,
     level: Level,
     /// What its session had seen when it began.
     context: Context,
@@ -71,19 +73,27 @@ pub enum Step {
 }
 
 impl Several {
+    /// Like [`Several::of_in`], with [`SHARDS`] shards.
+    #[must_use]
+    #[deprecated(note = "assumes the default number of shards: use `of_in`")]
+    pub fn of(record: &Record, level: Level, context: Context) -> Option<Several> {
+        Several::of_in(SHARDS, record, level, context)
+    }
+
     /// The operation, if it is one of several requests; `None` also when a part is out of its bounds.
     #[must_use]
-    pub fn of(record: &Record, level: Level, context: Context) -> Option<Several> {
+    pub fn of_in(shards: u16, record: &Record, level: Level, context: Context) -> Option<Several> {
         let key = record.key.as_deref()?;
         let way = match (record.op, record.rows()) {
             (Op::BatchGet, Some(rows)) => Way::SideBySide {
                 keys: rows.keys().cloned().collect(),
                 asked: BTreeMap::new(),
             },
-            (Op::Scan, _) => Way::Walk(Walk::over(key, context.clone())?),
+            (Op::Scan, _) => Way::Walk(Walk::over(shards, key, context.clone())?),
             _ => return None,
         };
         Some(Several {
+            shards,
             level,
             context,
             way,
@@ -95,13 +105,13 @@ impl Several {
 
     /// What is asked at once. `number` gives the numbers.
     pub fn begin(&mut self, mut number: impl FnMut() -> u64) -> Vec<(u64, Request)> {
-        let (level, context) = (self.level, self.context.clone());
+        let (shards, level, context) = (self.shards, self.level, self.context.clone());
         match &mut self.way {
             Way::SideBySide { keys, asked } => {
                 let all = std::mem::take(keys).into_iter();
                 let requests = all.filter_map(|key| {
                     let (keyspace, name) = split_key(&key);
-                    let command = Command::Get(client::row(keyspace, name, None)?);
+                    let command = Command::Get(client::row_in(shards, keyspace, name, None)?);
                     let number = number();
                     asked.insert(number, key);
                     Some((number, request(command, level, context.clone())))
@@ -126,7 +136,8 @@ impl Several {
             }
             (Answer::Read { etag, .. }, Way::SideBySide { asked, .. }) => {
                 let key = asked.get(&number).map(|key| split_key(key));
-                let row = key.and_then(|(keyspace, name)| client::row(keyspace, name, None));
+                let row = key
+                    .and_then(|(keyspace, name)| client::row_in(self.shards, keyspace, name, None));
                 row.map(|row| (row, etag.clone())).into_iter().collect()
             }
             _ => Vec::new(),
@@ -195,17 +206,17 @@ impl Several {
 
 impl Walk {
     /// Over the rows of one key, or over the whole keyspace where `key` names none.
-    fn over(key: &str, context: Context) -> Option<Walk> {
+    fn over(shards: u16, key: &str, context: Context) -> Option<Walk> {
         let (_, name) = split_key(key);
         let (ranges, page) = match name.contains('/') {
             true => {
                 let (partition, sort) = split_row(name);
-                let from = sort_prefix(REGISTERS, SHARDS, partition.as_bytes(), sort.as_bytes());
+                let from = sort_prefix(REGISTERS, shards, partition.as_bytes(), sort.as_bytes());
                 let to = prefix_end(&from)?;
                 (VecDeque::from([(from, to)]), PAGE)
             }
             false => {
-                let shards = (0..SHARDS).map(|index| {
+                let shards = (0..shards).map(|index| {
                     let keyspace = REGISTERS;
                     let shard = ShardId { keyspace, index };
                     let from = Bytes::copy_from_slice(&shard.prefix());

@@ -16,8 +16,8 @@ use super::client;
 use super::node::Node;
 use super::world::World;
 
-/// Time in which the shares must be spread, in seconds. It allows for a scan and several rounds of transfers.
-const SPREAD_WITHIN_S: u32 = 30;
+/// Time in which the shares must be spread, in microseconds. It allows for a scan and several rounds of transfers.
+const SPREAD_WITHIN_US: u64 = 30_000_000;
 
 /// Waits until the shares of all quotas are spread, and returns the violations. All nodes must be voting.
 pub(super) fn demand(world: &mut World) -> Vec<String> {
@@ -26,10 +26,8 @@ pub(super) fn demand(world: &mut World) -> Vec<String> {
         .filter(|key| holds(key) == Some(ValueType::Quota))
         .collect();
     let mut violations = uneven_quotas(world, &quotas);
-    for _ in 0..SPREAD_WITHIN_S {
-        if violations.is_empty() {
-            break;
-        }
+    let deadline = world.now_us + world.sizes().time_limit_us(SPREAD_WITHIN_US);
+    while !violations.is_empty() && world.now_us < deadline {
         world.run_until(world.now_us + 1_000_000);
         violations = uneven_quotas(world, &quotas);
     }
@@ -39,7 +37,7 @@ pub(super) fn demand(world: &mut World) -> Vec<String> {
 fn uneven_quotas(world: &World, keys: &BTreeSet<String>) -> Vec<String> {
     let uneven = |key: &String| {
         let (keyspace, name) = client::split_key(key);
-        let row = client::row(keyspace, name, None)?;
+        let row = client::row_in(world.shards(), keyspace, name, None)?;
         let mut quotas = world.nodes.values().filter_map(|it| stored(it, &row));
         let excess = quotas.find_map(|quota| excess(world.topology(), &row, &quota))?;
         Some(format!("the shares of {key} are not spread: {excess}"))

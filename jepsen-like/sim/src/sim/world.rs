@@ -4,6 +4,7 @@
 //!
 //! - `answers.rs`: collects the replies to multi-request operations, and checks replies.
 //! - `cancelling.rs`: cancels client operations at random.
+//! - `interruptions.rs`: crashes nodes in the middle of background work.
 //! - `reading.rs`: drives the change stream readers.
 //! - `configure.rs`: sets up the topology and proposes configurations.
 //! - `moves.rs`: changes the topology, which causes rebalancing.
@@ -41,12 +42,15 @@ use super::node::{EPOCH_MS, Node, Said};
 use super::profile::Profile;
 use super::random_faults::{Drawn, FIRST_FAULT_US};
 use super::readers::Readers;
+use super::sizes::Sizes;
+use super::stores;
 
 mod answers;
 mod cancelling;
 mod configure;
 mod end;
 mod evictions;
+mod interruptions;
 mod moves;
 mod reading;
 pub(super) use end::too_many_lost;
@@ -108,6 +112,9 @@ pub const PATIENCE_US: u64 = 3_000_000;
 pub const LINK_BROKEN_US: u64 = 200_000;
 /// How long until a connection that did not come about is tried again, microseconds.
 const LINK_AGAIN_US: u64 = 100_000;
+/// Time between two checks of a node's store, and from its startup to the first check, in microseconds.
+const STORE_CHECK_US: u64 = 1_000_000;
+const FIRST_STORE_CHECK_US: u64 = 300_000;
 /// Number of the process that reads final states.
 const FINAL_PROCESS: u64 = 1_000_000;
 
@@ -122,6 +129,7 @@ pub struct World {
     pub random: Random,
     /// The shape of this run.
     pub profile: Profile,
+    sizes: Sizes,
     /// The nodes, by id.
     pub nodes: BTreeMap<NodeId, Node>,
     /// The network.
@@ -138,6 +146,10 @@ pub struct World {
     pub(super) drawn: Drawn,
     /// Decides which operations are cancelled; `None` if clients cancel nothing.
     cancellations: Option<Random>,
+    /// `None` if nodes do not crash because of their background work.
+    interruptions: Option<interruptions::Interruptions>,
+    /// The first violation that a check of a store has found, with its property.
+    pub(super) store_violation: Option<(&'static str, String)>,
     /// The plan and what came of it.
     pub faults: Faults,
     load_until_us: u64,
@@ -201,8 +213,14 @@ impl World {
     /// A world in which everything is about to start.
     #[must_use]
     pub fn new(seed: u64, profile: Profile, rules: Rules) -> World {
+        World::with_sizes(seed, profile, rules, Sizes::default())
+    }
+
+    /// Like [`World::new`], with another number of shards or other batch sizes.
+    #[must_use]
+    pub fn with_sizes(seed: u64, profile: Profile, rules: Rules, sizes: Sizes) -> World {
         let mut random = Random::new(seed);
-        let topology = Arc::new(configure::topology(&profile));
+        let topology = Arc::new(configure::topology(&profile, sizes.shards));
         let layout = Layout {
             regions: profile.regions.into(),
             nodes_per_region: profile.replicas.into(),
@@ -220,7 +238,7 @@ impl World {
         }
         let ids: Vec<NodeId> = nodes.keys().copied().collect();
         let processes = (0..profile.processes)
-            .map(|id| Process::new(id, ids[id as usize % ids.len()]))
+            .map(|id| Process::new(id, ids[id as usize % ids.len()]).with_shards(sizes.shards))
             .collect();
         let mut world = World {
             now_us: 0,
@@ -240,6 +258,9 @@ impl World {
             next_op: 0,
             drawn: Drawn::new(seed),
             cancellations: None,
+            interruptions: None,
+            store_violation: None,
+            sizes,
             faults: Faults::none(layout),
             load_until_us: profile.load_us,
             profile,
@@ -316,6 +337,7 @@ impl World {
             if let Some(todo) = self.todos.remove(&number) {
                 self.happen(todo);
             }
+            self.interrupt_if_due();
         }
         self.now_us = until_us;
     }
@@ -384,10 +406,18 @@ impl World {
         self.steps += 1;
         let (at_once, said) = node.step(now, event);
         let (life, wake) = (node.life, node.wake_us);
+        let work = node.work;
+        if now >= node.check_due_us && self.store_violation.is_none() {
+            node.check_due_us = now + STORE_CHECK_US;
+            self.store_violation = stores::check_node(node, now);
+        }
         self.forgotten
             .note(now * 1000, std::mem::take(&mut node.forgotten));
         self.late
             .logged(now * 1000, &std::mem::take(&mut node.logged));
+        if let Some(work) = work {
+            self.plan_interruption(id, work);
+        }
         for effect in at_once {
             self.leave(id, effect);
         }
@@ -601,6 +631,8 @@ impl World {
             return;
         };
         node.disk.hides_pending = hides;
+        node.batches = self.sizes.batches;
+        node.check_due_us = now + FIRST_STORE_CHECK_US;
         if let Err(error) = node.start(&topology, rules, now, seed) {
             self.failures
                 .push(format!("node {} does not open: {error}", id.0));
@@ -785,6 +817,18 @@ impl World {
         let open = asks.filter_map(|process| process.open.as_ref());
         open.map(|open| (open.number, open.record.op.is_write()))
             .collect()
+    }
+
+    /// The number of shards and the batch sizes.
+    #[must_use]
+    pub fn sizes(&self) -> &Sizes {
+        &self.sizes
+    }
+
+    /// The number of shards of each keyspace that clients write to.
+    #[must_use]
+    pub fn shards(&self) -> u16 {
+        self.sizes.shards
     }
 
     /// The cluster.

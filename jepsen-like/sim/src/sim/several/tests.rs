@@ -100,12 +100,12 @@ fn reply(answer: Answer, staleness_ms: Option<u64>) -> Result<Reply, Refusal> {
 
 fn walk(key: &str) -> Several {
     let record = Record::invoked(1, Op::Scan, key, Asked::Session, 1);
-    Several::of(&record, Level::Session, Context::new()).unwrap()
+    Several::of_in(SHARDS, &record, Level::Session, Context::new()).unwrap()
 }
 
 fn page(keys: &[&str], next: Option<&'static [u8]>) -> Answer {
     let row = |key: &&str| ScannedRow {
-        row: client::row(REGISTERS, key, None).unwrap(),
+        row: client::row_in(SHARDS, REGISTERS, key, None).unwrap(),
         found: Found::Value(Bytes::from_static(b"v")),
         etag: Bytes::from_static(b"\x01"),
         expires_at: Hlc::ZERO,
@@ -140,7 +140,7 @@ fn one_refusal_refuses_a_batch() {
     let mut record = Record::invoked(1, Op::BatchGet, "registers/", Asked::Session, 1);
     let keys = ["registers/a", "registers/b"].map(|key| (key.to_owned(), Held::default()));
     record.value = Some(Datum::Rows(keys.into()));
-    let mut batch = Several::of(&record, Level::Session, Context::new()).unwrap();
+    let mut batch = Several::of_in(SHARDS, &record, Level::Session, Context::new()).unwrap();
     let mut number = 10;
     let requests = batch.begin(|| {
         number += 1;

@@ -13,7 +13,6 @@ use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 use hansa_jepsen_check::workload::keyspaces;
 
 use super::{Todo, World};
-use crate::sim::client::SHARDS;
 use crate::sim::profile::Profile;
 
 /// For so long a node tries to have a proposal decided.
@@ -23,7 +22,7 @@ pub(super) const PROPOSED_FOR: Duration = Duration::from_secs(3);
 pub(super) const BEGUN_AFTER_US: u64 = 1_000_000;
 
 /// The cluster of a run, with all its keyspaces.
-pub(super) fn topology(profile: &Profile) -> Topology {
+pub(super) fn topology(profile: &Profile, shards: u16) -> Topology {
     let regions: Vec<RegionId> = (0..profile.regions).map(RegionId).collect();
     let nodes = |region: &RegionId| {
         let first = u16::from(region.0) * profile.replicas;
@@ -36,7 +35,7 @@ pub(super) fn topology(profile: &Profile) -> Topology {
         value_type,
         regions: regions.clone(),
         replicas: profile.replicas,
-        shards: SHARDS,
+        shards,
         mixing: Mixing::StrongWins,
         ttl: None,
     };

@@ -8,8 +8,8 @@ use hansa_jepsen_check::history::{self, Datum, Op, Record, Status};
 use hansa_jepsen_check::workload::keyspaces::holds;
 
 use super::{FINAL_PROCESS, World};
-use crate::sim::client;
 use crate::sim::node::Node;
+use crate::sim::{client, stores};
 
 /// Whether a node does not vote again because others lost their data, too.
 pub(in crate::sim) fn too_many_lost(status: &replica::Status) -> bool {
@@ -47,6 +47,14 @@ impl World {
                 let first = digests.next();
                 digests.all(|it| Some(it) == first) && others.iter().all(|it| digest(it) == Ok(0))
             })
+    }
+
+    /// Checks the stores of all running nodes now.
+    pub(in crate::sim) fn check_stores(&mut self) {
+        if self.store_violation.is_none() {
+            let mut nodes = self.nodes.values();
+            self.store_violation = nodes.find_map(|it| stores::check_node(it, self.now_us));
+        }
     }
 
     /// What every node that is up says of itself.
@@ -92,7 +100,7 @@ impl World {
     }
 
     fn ask_final(&mut self, key: &str, id: NodeId) {
-        let Some(request) = client::final_request(key) else {
+        let Some(request) = client::final_request_in(self.shards(), key) else {
             return;
         };
         let region = self.nodes.get(&id).map_or(0, |n| n.region.0);

@@ -1,0 +1,140 @@
+//! Focused runs, which adapt a simulation profile to one kind of behavior that ordinary runs rarely reach.
+//!
+//! A focus is independent of the [`Shape`]. Unless a shape is given, consecutive seeds cycle through the shapes that suit the focus.
+//! A focus makes its choices with its own generator, so it does not change the run of any seed without a focus.
+
+use std::time::Duration;
+
+use clap::ValueEnum;
+use hansa_jepsen_check::random::Random;
+
+use super::profile::{Profile, Shape};
+use super::sizes::Sizes;
+
+/// The behavior that a run concentrates on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[non_exhaustive]
+pub enum Focus {
+    /// Pages and batches are as small as one row, and nodes crash in the middle of rebalancing, clean-up and recovery.
+    Background,
+    /// Clients write to between 17 and 130 shards of each keyspace, and nodes crash in the middle of background work.
+    Shards,
+}
+
+/// Everything that determines a run besides its seed and its rules.
+#[derive(Clone, Debug)]
+pub(super) struct Setup {
+    pub(super) profile: Profile,
+    pub(super) sizes: Sizes,
+    /// Whether nodes crash in the middle of background work.
+    pub(super) interrupts: bool,
+}
+
+impl From<Profile> for Setup {
+    fn from(profile: Profile) -> Setup {
+        Setup {
+            profile,
+            sizes: Sizes::default(),
+            interrupts: false,
+        }
+    }
+}
+
+/// The lengths of these lists are prime, because [`Profile::of`] also makes choices by the remainder of the seed.
+const BACKGROUND_SHAPES: [Shape; 11] = [
+    Shape::Evicting,
+    Shape::Moving,
+    Shape::Away,
+    Shape::Sealing,
+    Shape::Moving,
+    Shape::Forgetting,
+    Shape::Types,
+    Shape::ReadOnly,
+    Shape::Neighbours,
+    Shape::Moving,
+    Shape::TailLosing,
+];
+const SHARDS_SHAPES: [Shape; 11] = [
+    Shape::Pairs,
+    Shape::Crashing,
+    Shape::Moving,
+    Shape::Away,
+    Shape::Neighbours,
+    Shape::TailLosing,
+    Shape::Forgetting,
+    Shape::Sealing,
+    Shape::Forgetful,
+    Shape::Types,
+    Shape::Lossy,
+];
+
+/// The core stores log positions, and sums up digests, in groups of 16 shards. These counts end in a full or a partial group.
+const SHARD_COUNTS: [u16; 5] = [17, 33, 64, 64, 130];
+
+impl Focus {
+    /// Sets up the run of a seed.
+    pub(super) fn setup(self, seed: u64, shape: Option<Shape>) -> Setup {
+        let random = &mut Random::new(seed ^ 0xf0c5);
+        let profile = |shapes: &[Shape]| {
+            let in_turn = shapes[(seed % shapes.len() as u64) as usize];
+            Profile::of(seed, shape.or(Some(in_turn)))
+        };
+        match self {
+            Focus::Background => background(profile(&BACKGROUND_SHAPES), random),
+            Focus::Shards => many_shards(profile(&SHARDS_SHAPES), random),
+        }
+    }
+}
+
+fn background(mut profile: Profile, random: &mut Random) -> Setup {
+    multiply_keys(&mut profile, 3);
+    let retention = &mut profile.retention;
+    retention.lacking = retention.lacking.min(random.between(2, 16));
+    retention.heartbeat_logs = random.between(1, 4) as usize;
+    // With several replicas per region, a new replica reads so many votes that smaller pages would take minutes.
+    let reads_many_votes = profile.move_us > 0 && (profile.replicas > 1 || profile.seals);
+    // An atomic write is shown whole only if its rows fit into a page.
+    if !reads_many_votes && profile.recipe.together == 0 {
+        retention.page_bytes = if random.chance(500) { 1 } else { 200 };
+    }
+    // Some profiles must not lose a disk.
+    if profile.faults.lost_tail + profile.faults.wiped > 0 {
+        profile.faults.wiped += 3;
+    }
+    // Tombstones that were written under a clock far in the future are not collected during the run.
+    if profile.faults.astray == 0 && random.chance(500) {
+        retention.deleted = Duration::from_millis(1);
+        profile.recipe.deletes = profile.recipe.deletes.max(16);
+    }
+    let shards = random.between(1, 4) as u16;
+    Setup {
+        profile,
+        sizes: Sizes::with_small_batches(shards, random),
+        interrupts: true,
+    }
+}
+
+fn many_shards(mut profile: Profile, random: &mut Random) -> Setup {
+    let shards = SHARD_COUNTS[random.below(SHARD_COUNTS.len() as u64) as usize];
+    let sizes = match random.chance(500) {
+        true => Sizes::with_small_batches(shards, random),
+        false => Sizes {
+            shards,
+            ..Sizes::default()
+        },
+    };
+    multiply_keys(&mut profile, random.between(8, 24));
+    profile.think_us = profile.think_us.min(100_000);
+    profile.retention.heartbeat_logs *= sizes.scale();
+    Setup {
+        profile,
+        sizes,
+        interrupts: true,
+    }
+}
+
+/// Spreads the load over more keys. No key gets more operations than before, because the checkers need short histories.
+fn multiply_keys(profile: &mut Profile, factor: u64) {
+    profile.recipe.keys *= factor;
+    profile.recipe.rotate_after *= factor.div_ceil(3);
+}

@@ -1,0 +1,98 @@
+//! The number of shards in a run, and the sizes of the core's steps and messages.
+//!
+//! A simulated shard has a few rows, so with the default sizes all background work on it takes one step. Small sizes make that work
+//! take many steps, as it does in production.
+
+use hansa_consistency::replica::BatchSizes;
+use hansa_jepsen_check::random::Random;
+
+use super::client::SHARDS;
+
+/// Small batches extend the time that the cluster has for background work by this factor.
+const SMALL_BATCH_PATIENCE: u64 = 5;
+
+/// The sizes of one run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Sizes {
+    /// Shards of each keyspace that clients write to.
+    pub shards: u16,
+    /// The batch sizes of all nodes.
+    pub batches: BatchSizes,
+}
+
+impl Default for Sizes {
+    fn default() -> Sizes {
+        Sizes {
+            shards: SHARDS,
+            batches: BatchSizes::default(),
+        }
+    }
+}
+
+impl Sizes {
+    /// Draws each batch size independently. The smallest size is one record or one shard. With more shards than [`SHARDS`], the sizes of
+    /// work that visits every shard grow in proportion, so that the run does not take longer.
+    #[must_use]
+    pub fn with_small_batches(shards: u16, random: &mut Random) -> Sizes {
+        let mut sizes = Sizes {
+            shards,
+            ..Sizes::default()
+        };
+        let (scale, batches) = (sizes.scale(), &mut sizes.batches);
+        let mut draw = |size: &mut usize, choices: [usize; 4], scale: usize| {
+            // One size in five keeps its default.
+            if let Some(choice) = choices.get(random.below(5) as usize) {
+                *size = (choice * scale).min(*size);
+            }
+        };
+        for count in [
+            &mut batches.shard_deletion_records,
+            &mut batches.lost_slots,
+            &mut batches.scanned_slots,
+            &mut batches.recovered_rows,
+            &mut batches.truncated_shards,
+            &mut batches.exchange_shards,
+            &mut batches.exchange_prefixes,
+            &mut batches.sealed_shards,
+            &mut batches.transferred_shards,
+            &mut batches.proposed_rows,
+            &mut batches.tombstone_search_shards,
+            &mut batches.collected_rows,
+            &mut batches.absorbed_rows,
+            &mut batches.repair_rows,
+            &mut batches.swept_conflicts,
+            &mut batches.spread_rows,
+            &mut batches.spread_scan_shards,
+        ] {
+            draw(count, [1, 2, 3, 8], scale);
+        }
+        for bytes in [
+            &mut batches.pull_bytes,
+            &mut batches.push_bytes,
+            &mut batches.history_bytes,
+            &mut batches.tombstone_search_bytes,
+            &mut batches.spread_scan_bytes,
+        ] {
+            draw(bytes, [1, 1, 300, 1000], scale);
+        }
+        sizes
+    }
+
+    /// How many times as many shards the run has as a default run, rounded up.
+    pub(super) fn scale(&self) -> usize {
+        self.shards.div_ceil(SHARDS).into()
+    }
+
+    /// Whether the run has the default number of shards and the default batch sizes.
+    pub(super) fn is_default(&self) -> bool {
+        *self == Sizes::default()
+    }
+
+    /// Extends a time limit for background work if the batches are small.
+    pub(super) fn time_limit_us(&self, default_us: u64) -> u64 {
+        match self.batches == BatchSizes::default() {
+            true => default_us,
+            false => default_us * SMALL_BATCH_PATIENCE,
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Crashes nodes in the middle of background work.
+//!
+//! Random faults rarely hit work that lasts less than a second. This module recognizes such work by the records that a node writes and
+//! the messages that it receives, and crashes the node soon afterwards. Each kind of work has a limited number of crashes, so they can
+//! continue after the other faults have healed, when much of the work takes place.
+
+use std::collections::BTreeMap;
+
+use hansa_consistency::key::NodeId;
+use hansa_jepsen_check::nemesis::{Action, Data};
+use hansa_jepsen_check::random::Random;
+
+use super::{Todo, World};
+use crate::sim::node::BackgroundWork;
+use crate::sim::random_faults::FIRST_FAULT_US;
+
+/// Crashes per kind of work in one run.
+const CRASHES_MAX: u64 = 3;
+/// The shortest and the longest time for which a node stays down, in microseconds.
+const DOWN_US: (u64, u64) = (50_000, 500_000);
+
+/// The state of these crashes.
+#[derive(Debug)]
+pub(super) struct Interruptions {
+    random: Random,
+    crashes: BTreeMap<BackgroundWork, u64>,
+    /// The time of the next crash in microseconds, the node, and the work that it was doing.
+    next: Option<(u64, NodeId, BackgroundWork)>,
+}
+
+/// The chance of a crash after a step of this work, in permille. Frequent work has a low chance, so that its crashes are spread over
+/// the run.
+fn chance(work: BackgroundWork) -> u64 {
+    match work {
+        BackgroundWork::ShardDeletion | BackgroundWork::LossRecovery => 700,
+        BackgroundWork::RowCopy | BackgroundWork::TombstoneCollection | BackgroundWork::Stage => 50,
+        BackgroundWork::Seal | BackgroundWork::History | BackgroundWork::Transfer => 10,
+    }
+}
+
+impl World {
+    /// Enables the crashes.
+    pub(in crate::sim) fn allow_interruptions(&mut self, seed: u64) {
+        self.interruptions = Some(Interruptions {
+            random: Random::new(seed ^ 0x1e77),
+            crashes: BTreeMap::new(),
+            next: None,
+        });
+    }
+
+    /// Disables the crashes, including a crash that is already planned.
+    pub(in crate::sim) fn end_interruptions(&mut self) {
+        self.interruptions = None;
+    }
+
+    /// May plan a crash of a node that has just done a step of this work.
+    pub(super) fn plan_interruption(&mut self, id: NodeId, work: BackgroundWork) {
+        let Some(state) = &mut self.interruptions else {
+            return;
+        };
+        // The deletion of a shard is rare and short, so it replaces any other plan.
+        let is_free = state
+            .next
+            .is_none_or(|(.., planned)| work == BackgroundWork::ShardDeletion && planned != work);
+        let crashes = state.crashes.get(&work).copied().unwrap_or(0);
+        if is_free
+            && crashes < CRASHES_MAX
+            && self.now_us >= FIRST_FAULT_US
+            && state.random.chance(chance(work))
+        {
+            // The shortest delays end before the step is durable, and the longest after many further steps.
+            let within_us = 2000 << state.random.below(11);
+            state.next = Some((self.now_us + state.random.below(within_us), id, work));
+        }
+    }
+
+    /// Executes the planned crash if it is due.
+    pub(super) fn interrupt_if_due(&mut self) {
+        let Some(state) = &mut self.interruptions else {
+            return;
+        };
+        let Some((_, id, work)) = state.next.take_if(|it| it.0 <= self.now_us) else {
+            return;
+        };
+        if self.nodes.get(&id).is_none_or(|it| it.replica.is_none()) {
+            return;
+        }
+        *state.crashes.entry(work).or_default() += 1;
+        let down_us = state.random.between(DOWN_US.0, DOWN_US.1);
+        self.note_drawn(format!("n{} crashes during {work:?}", id.0));
+        let node = id.0.into();
+        self.do_drawn(Action::Kill(node));
+        self.do_drawn(Action::Data(node, Data::DropUnsynced));
+        self.after(down_us, Todo::Drawn(Action::Start(node)));
+    }
+}
