@@ -60,8 +60,10 @@ impl Replica {
         let state = record.as_ref().map(|r| &r.state);
         let moment = self.moment_for(turn, request);
         let answer = answer_at(state, moment)?;
+        let is_removed = |it: &Record| matches!(&it.state, State::Element(it) if !it.is_live());
         let mut seen = record
             .as_ref()
+            .filter(|it| !(self.rules.broken(Mutant::RemovedElementNotInToken) && is_removed(it)))
             .map_or_else(Context::new, |r| self.context_of(r));
         self.pass_on_expiry(&mut seen, state, moment);
         Ok(self.local_reply(turn, request, answer, &seen, row.shard()))
@@ -115,6 +117,7 @@ impl Replica {
         let mut damage = None;
         let skips = self.rules.broken(Mutant::PageSkipsRow);
         let teaches = !self.rules.broken(Mutant::PageNotInToken);
+        let covers_omitted = !self.rules.broken(Mutant::OmittedRowNotInToken);
         let moment = self.moment_for(turn, request);
         let mut visit = |key: &[u8], value: Bytes| {
             // Most of them may be deleted, and whoever else asks waits meanwhile.
@@ -128,7 +131,8 @@ impl Replica {
             bytes += key.len() + value.len();
             match scanned(key, &value, moment) {
                 Ok((row, record)) => {
-                    if teaches {
+                    // The session also observes the deleted rows that the page omits.
+                    if teaches && (row.is_some() || covers_omitted) {
                         seen.join(&record.context());
                     }
                     self.pass_on_expiry(&mut seen, Some(&record.state), moment);
