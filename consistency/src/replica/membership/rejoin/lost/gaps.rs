@@ -7,7 +7,7 @@
 use crate::clock::Hlc;
 use crate::configuration::{Change, Configuration};
 use crate::gap::Gap;
-use crate::key::{NodeId, RegionId};
+use crate::key::{NodeId, RegionId, ShardId};
 use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::shard::Shard;
@@ -28,7 +28,12 @@ impl Replica {
         if votes.gap.is_none() {
             let shards = votes.shards.iter();
             let alone = shards.filter(|(shard, _)| self.shards.get(shard).is_some_and(is_alone));
-            let from = alone.map(|(_, told)| told.closed).min()?;
+            // Shards replicate independently, so the loss begins where the shard that is furthest behind ends.
+            let closed = alone.map(|(_, told)| told.closed);
+            let from = match self.rules.broken(Mutant::GapFromNewestShard) {
+                true => closed.max()?,
+                false => closed.min()?,
+            };
             let to = self.clock.tick(turn.now);
             let is_told = !self.rules.broken(Mutant::LossUntold);
             votes.gap = Some(Gap {
@@ -74,6 +79,14 @@ impl Replica {
     /// Whether a node is a replica of a shard, or a former node.
     pub(crate) fn may_have_written(&self, held: &Shard, node: NodeId) -> bool {
         held.holders().contains(node) || !self.topology.has(node)
+    }
+
+    /// The gaps of the nodes that hold none of these shards now, but may have held them before rebalancing.
+    pub(crate) fn gaps_of_other_nodes(&self, read: &[(ShardId, &Shard)]) -> Vec<(RegionId, Gap)> {
+        let is_other = |node| !read.iter().any(|it| self.may_have_written(it.1, node));
+        let gaps = self.gaps().filter(|(node, _)| is_other(*node));
+        gaps.filter_map(|(node, gap)| Some((self.topology.region_of(node)?, *gap)))
+            .collect()
     }
 
     /// Whether such a node may have lost what it wrote at a moment.
