@@ -9,14 +9,19 @@
 //!
 //! A read is exempt from the session checks only if it may have shown a lost entry: it read the entry's key before the
 //! crash, with a token that covers the entry.
+//!
+//! A loss is excused, but must not be silent. `loss/reports.rs` checks that sessions and change streams are notified.
 
-use std::collections::BTreeMap;
+pub(super) mod reports;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode;
-use hansa_consistency::key::{NodeId, RegionId, Row, ShardId};
+use hansa_consistency::key::{NodeId, RegionId, ShardId};
 use hansa_consistency::layout;
-use hansa_consistency::record::{Entry, RequestId};
+use hansa_consistency::record::{Change, Entry, RequestId};
+use hansa_consistency::replica::Standing;
 use hansa_consistency::session::Context;
 use hansa_consistency::version::{Ballot, Dot};
 use hansa_jepsen_check::history::{DISK_LOST, History, Level, Op, Record, Status};
@@ -34,15 +39,29 @@ struct Lost {
     region: RegionId,
     hlc: Hlc,
     request: Option<RequestId>,
-    rows: Vec<Row>,
+    /// Its eventual and session writes.
+    changes: Vec<Change>,
     /// When it was lost, nanoseconds of the run.
     at_ns: u64,
+    detection: Detection,
+}
+
+/// Whether a node noticed a loss before it voted again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Detection {
+    /// The node has not finished its startup check.
+    Pending,
+    Detected,
+    /// The disk went back to a state that neither the sequence file nor the responding peers could tell from the latest state.
+    Missed,
 }
 
 /// The watcher of losses.
 #[derive(Debug, Default)]
 pub struct Losses {
     lost: Vec<Lost>,
+    /// The nodes with a loss whose detection is pending.
+    starting: BTreeSet<NodeId>,
     /// What the reply to each line of the history said that its session has seen.
     told: BTreeMap<usize, Context>,
 }
@@ -83,9 +102,30 @@ impl Losses {
                 region: node.region,
                 hlc: entry.hlc,
                 request: entry.request,
-                rows: eventual.map(|change| change.row).collect(),
+                changes: eventual.collect(),
                 at_ns,
+                detection: Detection::Pending,
             });
+            self.starting.insert(id);
+        }
+    }
+
+    /// Records the result of a node's first startup check after a loss. Call this after each step of the node.
+    pub(super) fn observe(&mut self, node: &Node, now_us: u64) {
+        let replica = node.replica.as_ref();
+        let Some(replica) = replica.filter(|_| self.starting.contains(&node.id)) else {
+            return;
+        };
+        let detection = match replica.status(node.now(now_us)).standing {
+            Standing::Asking { .. } => return,
+            Standing::Voting => Detection::Missed,
+            Standing::Lost => Detection::Detected,
+        };
+        self.starting.remove(&node.id);
+        for lost in &mut self.lost {
+            if lost.node == node.id && lost.detection == Detection::Pending {
+                lost.detection = detection;
+            }
         }
     }
 
@@ -128,7 +168,7 @@ impl Losses {
                 .iter()
                 .find(|it| it.0 == lost.node && it.1 >= lost.at_ns);
             let back_ns = back.map_or(u64::MAX, |it| it.1);
-            let keys: Vec<String> = lost.rows.iter().filter_map(key_of).collect();
+            let keys: Vec<String> = lost.keys().collect();
             for (line, record) in history.records.iter_mut().enumerate() {
                 if record.level == Some(Level::Strong) || !keys.iter().any(|it| record.tells_of(it))
                 {
@@ -162,18 +202,23 @@ impl Losses {
 }
 
 impl Lost {
+    /// The keys of its rows, as histories name them.
+    fn keys(&self) -> impl Iterator<Item = String> {
+        self.changes.iter().filter_map(|it| key_of(&it.row))
+    }
+
     /// Whether the entry is what made an acknowledged write, given the clock its reply named.
     fn made_by(&self, record: &Record, named: Option<Hlc>) -> bool {
         let requested = self.request.map(client::id_text);
         let same = named == Some(self.hlc)
             || (requested.is_some() && requested.as_ref() == record.request_id.as_ref());
-        let rows = client::rows_of(record);
-        same && rows.iter().any(|row| self.rows.contains(row))
+        let is_written = |it: &Change| client::writes_any(record, std::slice::from_ref(&it.row));
+        same && self.changes.iter().any(is_written)
     }
 
     /// Whether a read may have shown the entry, given the clock that its reply covers.
     fn may_show(&self, record: &Record, covered: Option<Hlc>) -> bool {
-        let same = |row: &Row| key_of(row).is_some_and(|key| record.tells_of(&key));
-        record.invoke_ns <= self.at_ns && covered >= Some(self.hlc) && self.rows.iter().any(same)
+        let same = |key: String| record.tells_of(&key);
+        record.invoke_ns <= self.at_ns && covered >= Some(self.hlc) && self.keys().any(same)
     }
 }
