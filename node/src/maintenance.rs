@@ -6,11 +6,13 @@
 //! Compaction runs while the node is nearly idle, and only if enough data was written since the last run. Its total
 //! cost is therefore a small multiple of the data written. The file `DATA/unmerged` keeps the byte count across
 //! restarts. After a rotation of data keys, compaction runs immediately, regardless of load.
+//!
+//! A large store is compacted in steps. The work pauses when load returns, and continues when the node is idle again.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::mpsc::{self, RecvTimeoutError, TryRecvError};
 use std::time::Instant;
 use std::{io, thread};
 
@@ -18,7 +20,7 @@ use tokio::sync::watch;
 
 use crate::limits::{MAINTAIN_FROM_BYTES, MAINTENANCE_INTERVAL, QUIET_BYTES, ROTATION_LOOKED_AT};
 use crate::store::keyring::Keyring;
-use crate::store::{Stats, Store};
+use crate::store::{Stats, Store, StoreError};
 
 /// The thread that looks after a store. Dropped, it ends as soon as it does not merge.
 pub(crate) struct Maintenance {
@@ -52,11 +54,20 @@ impl Maintenance {
             while pause(&stopped, &*store, keys.as_deref(), &mut chore) {
                 let stats = store.stats();
                 tell_size(stats.disk_bytes);
-                // Merging writes everything once more before it gives anything back.
-                if due.look(stats, store.table_bytes()) && store.room_for(stats.disk_bytes).is_ok()
-                {
-                    due.unmerged = 0;
-                    maintain(&*store);
+                if due.look(stats, store.table_bytes()) {
+                    let mut load = Load::new(stats.written_bytes, Instant::now());
+                    let mut proceed = || {
+                        housekeep(&*store);
+                        chore(&*store);
+                        stopped.try_recv() == Err(TryRecvError::Empty)
+                            && !keys.as_ref().is_some_and(|it| {
+                                it.is_rewrite_due() && has_room_for_copy(&*store).is_ok()
+                            })
+                            && load.is_quiet(store.stats().written_bytes, Instant::now())
+                    };
+                    if reclaim(&*store, &mut proceed) {
+                        due.unmerged = 0;
+                    }
                 }
                 note.write(due.unmerged);
             }
@@ -93,14 +104,12 @@ fn pause(
         if stopped.recv_timeout(time) != Err(RecvTimeoutError::Timeout) {
             return false;
         }
+        housekeep(store);
         chore(store);
         let Some(due) = keys.filter(|it| it.is_rewrite_due()) else {
             continue;
         };
-        match store
-            .room_for(store.stats().disk_bytes)
-            .and_then(|()| due.rewrite(store))
-        {
+        match has_room_for_copy(store).and_then(|()| due.rewrite(store)) {
             Ok(()) => {
                 tracing::info!("rewrote the store's files with the current encryption settings")
             }
@@ -114,14 +123,52 @@ fn pause(
     true
 }
 
-fn maintain(store: &dyn Store) {
+/// Re-encryption writes every table again before it frees any space.
+fn has_room_for_copy(store: &dyn Store) -> Result<(), StoreError> {
+    store.room_for(store.stats().disk_bytes)
+}
+
+fn housekeep(store: &dyn Store) {
+    // This runs every second, and the next write reports a failed disk.
+    if let Err(error) = store.housekeep() {
+        tracing::debug!(%error, "cannot free the store's unused memory and files");
+    }
+}
+
+/// Compacts the store while `proceed` allows it. Returns whether the compaction is no longer due.
+fn reclaim(store: &dyn Store, proceed: &mut dyn FnMut() -> bool) -> bool {
     let (before, began) = (store.stats().disk_bytes, Instant::now());
-    let outcome = store.maintain();
+    let outcome = store.reclaim(proceed);
     let (seconds, after) = (began.elapsed().as_secs_f64(), store.stats().disk_bytes);
     match outcome {
-        Ok(()) => tracing::info!(before, after, seconds, "compacted the store"),
+        Ok(true) => tracing::info!(before, after, seconds, "compacted the store"),
+        Ok(false) | Err(StoreError::Full { .. }) => return false,
         // Nothing is lost by it, and a disk that fails is noticed by the next write.
         Err(error) => tracing::warn!(%error, "cannot compact the store"),
+    }
+    true
+}
+
+/// The writes of the current interval, which decide whether a compaction continues.
+struct Load {
+    written_before: u64,
+    since: Instant,
+}
+
+impl Load {
+    fn new(written_bytes: u64, now: Instant) -> Load {
+        Load {
+            written_before: written_bytes,
+            since: now,
+        }
+    }
+
+    fn is_quiet(&mut self, written_bytes: u64, now: Instant) -> bool {
+        let is_quiet = written_bytes - self.written_before < QUIET_BYTES;
+        if now.duration_since(self.since) >= MAINTENANCE_INTERVAL {
+            *self = Load::new(written_bytes, now);
+        }
+        is_quiet
     }
 }
 
@@ -232,6 +279,18 @@ mod tests {
             assert_eq!(due.look(store.stats(), store.table_bytes()), is_due);
         }
         assert!(due.unmerged < store.stats().disk_bytes / 4);
+    }
+
+    #[test]
+    fn compaction_continues_under_light_load_and_pauses_under_heavy_load() {
+        let began = Instant::now();
+        let mut load = Load::new(0, began);
+        let light = QUIET_BYTES / 2;
+        for interval in 1..=4_u32 {
+            let now = began + interval * MAINTENANCE_INTERVAL;
+            assert!(load.is_quiet(u64::from(interval) * light, now));
+        }
+        assert!(!load.is_quiet(4 * light + QUIET_BYTES, began + 4 * MAINTENANCE_INTERVAL));
     }
 
     #[test]

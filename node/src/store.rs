@@ -198,6 +198,28 @@ pub trait Store: View + 'static {
     /// [`StoreError::Poisoned`] and errors of the engine. No data is lost by a failure.
     fn maintain(&self) -> Result<(), StoreError>;
 
+    /// Returns most of the space of overwritten and deleted values. Unlike [`Store::maintain`], it works in steps whose duration and
+    /// temporary disk space do not grow with the store. It calls `proceed` between steps, and returns `false` as soon as `proceed`
+    /// does. A later call continues the work. Do not call it on the commit thread.
+    ///
+    /// # Errors
+    /// [`StoreError::Full`] if the disk has no room for a step; otherwise as [`Store::maintain`].
+    fn reclaim(&self, proceed: &mut dyn FnMut() -> bool) -> Result<bool, StoreError> {
+        if !proceed() {
+            return Ok(false);
+        }
+        self.maintain().map(|()| true)
+    }
+
+    /// Frees the memory and files that cost almost nothing to free, and updates the reserve of disk space. Call it about once a
+    /// second, and not on the commit thread.
+    ///
+    /// # Errors
+    /// As [`Store::maintain`].
+    fn housekeep(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Removes every value that was deleted or overwritten before the call from the engine's files, including its journal. Takes even
     /// longer than [`Store::maintain`]; do not call it on the commit thread.
     ///
@@ -289,10 +311,11 @@ impl FromStr for Engine {
 /// How to open a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// Read cache, bytes. Write buffers of up to about 40 MiB come on top.
+    /// Memory for the read cache and the write buffers, in bytes. The smallest write buffers, about 40 MiB, come on top.
     pub cache_bytes: u64,
     /// Free disk space below which writes are refused, bytes. Engines need it for their own
-    /// flushes and compaction; most of them do not survive running out of space in the middle of one.
+    /// flushes and compaction; most of them do not survive running out of space in the middle of one. [`Store::housekeep`] raises
+    /// the reserve if the engine's compactions need more.
     pub reserve_bytes: u64,
 }
 

@@ -274,7 +274,7 @@ impl<R: RawStore> Store for Checked<R> {
         let free = directory
             .free_bytes()
             .map_err(StoreError::io("checking free disk space"))?;
-        let needed = self.options.reserve_bytes + bytes;
+        let needed = self.options.reserve_bytes.max(self.raw.compaction_bytes()) + bytes;
         if free < needed {
             return Err(StoreError::Full { free, needed });
         }
@@ -312,6 +312,16 @@ impl<R: RawStore> Store for Checked<R> {
     fn maintain(&self) -> Result<(), StoreError> {
         self.refuse_if_poisoned()?;
         self.raw.maintain()
+    }
+
+    fn reclaim(&self, proceed: &mut dyn FnMut() -> bool) -> Result<bool, StoreError> {
+        self.refuse_if_poisoned()?;
+        self.raw.reclaim(&|bytes| self.room_for(bytes), proceed)
+    }
+
+    fn housekeep(&self) -> Result<(), StoreError> {
+        self.refuse_if_poisoned()?;
+        self.raw.housekeep()
     }
 
     fn erase_deleted(&self) -> Result<(), StoreError> {

@@ -11,7 +11,7 @@
 //! - The engine silently drops a damaged journal tail. The store sequence detects the loss (`store/sequence.rs`).
 //! - The engine does not open a journal whose tail has a gap, and does not always report a failed journal sync. The
 //!   adapter handles both.
-//! - The engine compacts only as a side effect of writes. `maintain` compacts on request.
+//! - The engine compacts only as a side effect of writes. `maintain` and `reclaim` compact on request.
 //!
 //! # Reading order
 //!
@@ -20,40 +20,40 @@
 //! 3. `fjall/manifest.rs`: checking each tree's metadata before the engine opens it.
 //! 4. `fjall/filter.rs`: dropping and re-encrypting records during compaction.
 //! 5. `fjall/erasure.rs`: removing deleted values from all files.
+//! 6. `fjall/tuning.rs`: the sizes of the block cache, the write buffers and the levels.
+//! 7. `fjall/reclaim.rs`: returning disk space in bounded steps.
 
 mod erasure;
 mod filter;
 mod journal;
 mod manifest;
+mod reclaim;
+mod tuning;
 
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fjall::compaction::filter::Factory;
 use fjall::{
-    CompressionType, Database, Keyspace, KeyspaceCreateOptions, PersistMode, Readable, Snapshot,
+    AbstractTree as _, CompressionType, Database, Keyspace, PersistMode, Readable, Snapshot,
 };
 use hansa_consistency::port::{Damaged, Family, Write};
 
 use self::filter::Filter;
 use self::journal::OwnFile;
+use self::tuning::Tuning;
 use super::forgotten::Forgotten;
 use super::keyring::Keyring;
-use super::raw::{RawStore, RawView, Visit, guarded, taken};
+use super::raw::{RawStore, RawView, Room, Visit, guarded, taken};
 use super::{Engine, KEY_BYTES_MAX, Options, StoreError};
 
-/// With one `fjall` can wait for itself when it recovers several full write buffers. The first one compacts nothing: it hands such
-/// work back to the others, again and again while they are busy. So there are two others, of which one as a rule is not.
-const WORKERS: usize = 3;
-
-/// Journal files not yet flushed, bytes: the smallest bound `fjall` takes. Bounds disk use and recovery time.
-const JOURNALS_BYTES_MAX: u64 = 64 << 20;
-
-/// Files kept open.
-const OPEN_FILES_MAX: usize = 256;
+/// The engine's background threads. The first one compacts nothing: it hands such work back to the others, and spins while all of
+/// them are busy. Rows and logs often have long compactions at the same time, so there are enough threads to leave one idle.
+const WORKERS: usize = 5;
 
 /// How long `maintain` waits for a write buffer to be flushed.
 const FLUSH_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -61,17 +61,11 @@ const FLUSH_WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long a store that closes waits for all of them.
 const CLOSE_WAIT_MAX: Duration = Duration::from_secs(3);
 
+/// How long a store that closes then waits until the engine has deleted the flushed journals.
+const JOURNALS_WAIT_MAX: Duration = Duration::from_millis(250);
+
 /// A key that is too long to be in the store. Deleting it writes to the engine without changing any data.
 static NOWHERE: [u8; KEY_BYTES_MAX + 1] = [0xff; KEY_BYTES_MAX + 1];
-
-/// Write buffer of a family, bytes. About twice the sum is in memory while buffers are flushed.
-fn write_buffer_bytes(family: Family) -> u64 {
-    match family {
-        Family::Data | Family::Log => 8 << 20,
-        Family::Slot => 4 << 20,
-        Family::Meta | Family::Ledger => 1 << 20,
-    }
-}
 
 /// An open `fjall` database.
 pub(super) struct FjallStore {
@@ -84,6 +78,11 @@ pub(super) struct FjallStore {
     has_keys: bool,
     /// By family.
     forgotten: [Arc<Forgotten>; Family::ALL.len()],
+    tuning: Tuning,
+    /// The free disk space that the next compactions may need, as of the last housekeeping.
+    compaction_bytes: AtomicU64,
+    /// When the store began to close. The compaction filters share it.
+    closing: Arc<OnceLock<Instant>>,
 }
 
 impl FjallStore {
@@ -114,13 +113,19 @@ impl FjallStore {
                 return Err(StoreError::Broken { engine, what });
             }
             let forgotten: [Arc<Forgotten>; Family::ALL.len()] = Default::default();
-            let db = open_db(path, options, forgotten.clone(), keys.cloned())?;
+            let tuning = Tuning::of(path, options.cache_bytes);
+            retune(path, tuning)?;
+            let closing = Arc::new(OnceLock::new());
+            let db = open_db(
+                path,
+                tuning,
+                forgotten.clone(),
+                keys.cloned(),
+                Arc::clone(&closing),
+            )?;
             let journal = OwnFile::open(path).map_err(StoreError::io("opening the journal"))?;
             let keyspace = |family: Family| {
-                let options = || {
-                    KeyspaceCreateOptions::default().max_memtable_size(write_buffer_bytes(family))
-                };
-                db.keyspace(family.name(), options)
+                db.keyspace(family.name(), || tuning.options(family))
                     .map_err(|error| failure("opening a column family", error))
             };
             let [meta, data, slot, log, conflicts] = Family::ALL;
@@ -137,6 +142,9 @@ impl FjallStore {
                 batches: Mutex::default(),
                 has_keys: keys.is_some(),
                 forgotten,
+                tuning,
+                compaction_bytes: AtomicU64::new(0),
+                closing,
             })
         })
     }
@@ -152,18 +160,20 @@ impl FjallStore {
     /// longer still, and reads the old one again at every start. Where there are data keys a short one, too: it holds records
     /// under those of before a rotation.
     fn empty_journal(&self) -> Result<(), StoreError> {
-        if !self.has_keys
-            && !self
-                .journal
-                .is_long()
-                .map_err(StoreError::io("checking the journal size"))?
-        {
-            return Ok(());
-        }
+        let is_long = self.journal.is_long();
+        let is_long = is_long.map_err(StoreError::io("checking the journal size"))?;
         guarded(Engine::Fjall, || {
+            if !self.has_keys && !is_long && self.db.journal_count() == 1 {
+                return Ok(());
+            }
             let deadline = Instant::now() + CLOSE_WAIT_MAX;
             for keyspace in &self.families {
                 flush(&self.db, keyspace, deadline)?;
+            }
+            // The engine deletes the older journals shortly after the last flush.
+            let deadline = Instant::now() + JOURNALS_WAIT_MAX;
+            while self.db.journal_count() > 1 && Instant::now() < deadline {
+                std::thread::sleep(Duration::from_millis(5));
             }
             // Beside an older one it is needed: that may write a row which only this one deletes.
             if self.db.journal_count() > 1 {
@@ -181,25 +191,46 @@ impl Drop for FjallStore {
         if let Err(error) = self.empty_journal() {
             tracing::warn!(%error, "cannot truncate the journal during shutdown; the next startup replays the whole journal");
         }
+        self.closing.get_or_init(Instant::now);
+    }
+}
+
+/// Gives the options of `tuning` to an existing database.
+fn retune(path: &Path, tuning: Tuning) -> Result<(), StoreError> {
+    match tuning.store_options(path) {
+        Ok(_) => Ok(()),
+        // A node with a full disk must still start. If the catalog is unreadable, opening the database reports that next.
+        Err(fjall::LsmError::Io(error)) => {
+            tracing::warn!(%error, "cannot update the storage engine's options; the write buffers keep their previous sizes \
+                until the next startup");
+            Ok(())
+        }
+        Err(error) => Err(failure("updating the engine's options", error.into())),
     }
 }
 
 fn open_db(
     path: &Path,
-    options: Options,
+    tuning: Tuning,
     forgotten: [Arc<Forgotten>; Family::ALL.len()],
     keys: Option<Arc<Keyring>>,
+    closing: Arc<OnceLock<Instant>>,
 ) -> Result<Database, StoreError> {
     let filters = move |name: &str| -> Option<Arc<dyn Factory>> {
         let family = Family::ALL.into_iter().find(|it| it.name() == name)?;
         let forgotten = Arc::clone(&forgotten[family as usize]);
-        Some(Arc::new(Filter::new(family, forgotten, keys.clone())))
+        Some(Arc::new(Filter::new(
+            family,
+            forgotten,
+            keys.clone(),
+            Arc::clone(&closing),
+        )))
     };
     Database::builder(path)
         .with_compaction_filter_factories(Arc::new(filters))
-        .cache_size(options.cache_bytes)
-        .max_cached_files(Some(OPEN_FILES_MAX))
-        .max_journaling_size(JOURNALS_BYTES_MAX)
+        .cache_size(tuning.block_cache_bytes)
+        .max_cached_files(Some(tuning::open_files()))
+        .max_journaling_size(tuning.journals_bytes())
         // The engine checks a journal by compressing its values again, so another compressor would find it damaged.
         .journal_compression(CompressionType::None)
         .worker_threads(WORKERS)
@@ -297,16 +328,27 @@ impl RawStore for FjallStore {
 
     fn maintain(&self) -> Result<(), StoreError> {
         guarded(Engine::Fjall, || {
-            for keyspace in &self.families {
-                flush(&self.db, keyspace, Instant::now() + FLUSH_WAIT_MAX)?;
-                keyspace
-                    .major_compact()
-                    .map_err(|error| failure("compacting", error))?;
-                // The engine removes the files that this replaced with the next flush of a write buffer that holds something.
-                force_flush(&self.db, keyspace)?;
-            }
-            Ok(())
+            let mut families = self.families.iter();
+            families.try_for_each(|keyspace| self.compact_whole(keyspace))
         })
+    }
+
+    fn reclaim(
+        &self,
+        room: &Room<'_>,
+        proceed: &mut dyn FnMut() -> bool,
+    ) -> Result<bool, StoreError> {
+        guarded(Engine::Fjall, || {
+            self.reclaim_space(reclaim::WHOLE_BYTES_MAX, tuning::TABLE_BYTES, room, proceed)
+        })
+    }
+
+    fn housekeep(&self) -> Result<(), StoreError> {
+        guarded(Engine::Fjall, || self.keep_house())
+    }
+
+    fn compaction_bytes(&self) -> u64 {
+        self.compaction_bytes.load(Ordering::Relaxed)
     }
 
     fn erase_deleted(&self) -> Option<Result<(), StoreError>> {
@@ -318,7 +360,9 @@ impl RawStore for FjallStore {
     }
 
     fn memory_bytes(&self) -> Option<u64> {
-        Some(self.db.cache_size() + self.db.write_buffer_size())
+        let trees = self.families.iter().map(|it| &it.tree);
+        let pinned = trees.map(|it| it.pinned_filter_size() + it.pinned_block_index_size());
+        Some(self.db.cache_size() + self.db.write_buffer_size() + pinned.sum::<usize>() as u64)
     }
 }
 
@@ -403,3 +447,6 @@ impl RawView for FjallView {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -23,6 +23,9 @@ pub(super) fn taken(record: impl AsRef<[u8]> + Send + 'static) -> Bytes {
 /// Takes each pair of a raw scan.
 pub(super) type Visit<'a> = dyn FnMut(&[u8], Bytes) -> ControlFlow<()> + 'a;
 
+/// Checks that the disk has room for this many more bytes.
+pub(super) type Room<'a> = dyn Fn(u64) -> Result<(), StoreError> + 'a;
+
 /// Raw reading. Keys are within bounds; `from` may be empty, `from < to` holds.
 pub(super) trait RawView: Send + Sync {
     /// The bytes under `key`. Kept, they keep nothing else in memory that is much larger.
@@ -55,6 +58,25 @@ pub(super) trait RawStore: RawView + 'static {
 
     /// Compacts.
     fn maintain(&self) -> Result<(), StoreError>;
+
+    /// As [`Store::reclaim`](super::Store::reclaim).
+    fn reclaim(
+        &self,
+        _room: &Room<'_>,
+        _proceed: &mut dyn FnMut() -> bool,
+    ) -> Result<bool, StoreError> {
+        self.maintain().map(|()| true)
+    }
+
+    /// As [`Store::housekeep`](super::Store::housekeep).
+    fn housekeep(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// The free disk space that the engine's own compactions may need, in bytes. Called for every batch.
+    fn compaction_bytes(&self) -> u64 {
+        0
+    }
 
     /// As [`Store::erase_deleted`](super::Store::erase_deleted); `None` if the engine cannot do this.
     fn erase_deleted(&self) -> Option<Result<(), StoreError>> {

@@ -2,8 +2,12 @@
 //!
 //! The engine passes every version of a record to the filter, except deletions. A replaced value keeps its position
 //! among the versions (see `compaction::stream` in `lsm-tree`), so the filter never overwrites a concurrent write.
+//!
+//! The filter also ends a long compaction when the store closes, because the engine would wait for it.
 
-use std::sync::Arc;
+use std::io;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fjall::compaction::filter::{
@@ -15,12 +19,17 @@ use crate::store::forgotten::Forgotten;
 use crate::store::keyring::Keyring;
 use crate::store::record;
 
+/// How long compactions may continue after the store has begun to close.
+pub(super) const CLOSING_GRACE: Duration = Duration::from_secs(2);
+
 /// The filter of one family. Each compaction gets a copy, and goes through keys in their order.
 #[derive(Clone)]
 pub(super) struct Filter {
     family: Family,
     forgotten: Arc<Forgotten>,
     keys: Option<Arc<Keyring>>,
+    /// When the store began to close.
+    closing: Arc<OnceLock<Instant>>,
     /// Where the forgotten range ends in which the last key lay.
     end: Option<Bytes>,
 }
@@ -30,11 +39,13 @@ impl Filter {
         family: Family,
         forgotten: Arc<Forgotten>,
         keys: Option<Arc<Keyring>>,
+        closing: Arc<OnceLock<Instant>>,
     ) -> Filter {
         Filter {
             family,
             forgotten,
             keys,
+            closing,
             end: None,
         }
     }
@@ -52,6 +63,17 @@ impl Factory for Filter {
 
 impl CompactionFilter for Filter {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
+        if self
+            .closing
+            .get()
+            .is_some_and(|it| it.elapsed() >= CLOSING_GRACE)
+        {
+            // The input tables stay in use, and the next startup deletes the unfinished output.
+            tracing::info!(
+                "cancelling a compaction for shutdown; the storage engine logs this as an error, but no data is affected"
+            );
+            return Err(io::Error::other("cancelled for shutdown").into());
+        }
         let key = &item.key()[..];
         if self.end.as_ref().is_none_or(|end| key >= &end[..]) {
             self.end = self.forgotten.end_at(key);

@@ -1,0 +1,206 @@
+//! Returns disk space and memory that the engine would otherwise keep until much later.
+//!
+//! The engine can compact a whole tree, but that needs free space for a second copy and blocks the tree's other compactions,
+//! which eventually stops writes. Only small families are compacted in that way. A large family is *drained*: the engine's
+//! leveled strategy runs with tiny level sizes, so each call merges a few tables into the next level, until the upper
+//! levels are nearly empty. The last level then holds no overwritten or deleted values.
+//!
+//! Draining is not exhaustive. The strategy never picks a table that extends beyond the key range of the next level, and
+//! never rewrites a table that no newer table overlaps. Erasure and key rotation must reach every table, so they use
+//! `maintain`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use fjall::compaction::Leveled;
+use fjall::{AbstractTree as _, AnyTree, Keyspace};
+use hansa_consistency::port::Family;
+
+use super::{FLUSH_WAIT_MAX, FjallStore, failure, flush, force_flush};
+use crate::store::StoreError;
+use crate::store::raw::Room;
+
+/// A family up to this size is compacted as a whole, in bytes. That removes all of its garbage and ends within about a minute.
+pub(super) const WHOLE_BYTES_MAX: u64 = 4 << 30;
+
+/// The most tables that one step merges: 50 of the lower level (`compaction/leveled`), and their share of the upper level.
+const STEP_TABLES_MAX: u64 = 64;
+
+/// Deletions are small, so a table of deletions can cover more of the next level than one step may merge. Steps are this
+/// many times larger if such tables are left.
+const DELETIONS_STEP_FACTOR: u64 = 8;
+
+/// Deletions are worth larger steps if they are more than the family's records divided by this number.
+const DELETIONS_DIVISOR: u64 = 20;
+
+/// The levels between level 0 and the last level.
+const MIDDLE_LEVELS: usize = 5;
+
+/// A ratio of level sizes that no level reaches.
+const UNLIMITED: f32 = 1e9;
+
+/// The pause while the engine's own compaction of a family is running.
+const RECHECK_AFTER: Duration = Duration::from_millis(50);
+
+fn is_compacting(keyspace: &Keyspace) -> bool {
+    matches!(&keyspace.tree, AnyTree::Standard(tree) if tree.is_compacting())
+}
+
+impl FjallStore {
+    /// Compacts each family: as a whole if it has at most `whole_bytes_max`, and otherwise in steps that write tables of
+    /// `table_bytes`. Returns `false` if `proceed` ended the work early.
+    pub(super) fn reclaim_space(
+        &self,
+        whole_bytes_max: u64,
+        table_bytes: u64,
+        room: &Room<'_>,
+        proceed: &mut dyn FnMut() -> bool,
+    ) -> Result<bool, StoreError> {
+        let step_bytes = STEP_TABLES_MAX * table_bytes;
+        let largest = self.families.iter().map(Keyspace::disk_space).max();
+        // Checked first, so that the small families are not compacted again at every attempt.
+        room(largest.unwrap_or(0).min(step_bytes))?;
+        for keyspace in &self.families {
+            if !proceed() {
+                return Ok(false);
+            }
+            let bytes = keyspace.disk_space();
+            if bytes <= whole_bytes_max && room(bytes).is_ok() {
+                self.compact_whole(keyspace)?;
+                continue;
+            }
+            if !self.drain(keyspace, table_bytes, room, proceed)? {
+                return Ok(false);
+            }
+            let records = keyspace.approximate_len() as u64;
+            if keyspace.tree.tombstone_count() > records / DELETIONS_DIVISOR
+                && room(bytes.min(DELETIONS_STEP_FACTOR * step_bytes)).is_ok()
+                && !self.drain(keyspace, DELETIONS_STEP_FACTOR * table_bytes, room, proceed)?
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Rewrites every table of a family.
+    pub(super) fn compact_whole(&self, keyspace: &Keyspace) -> Result<(), StoreError> {
+        flush(&self.db, keyspace, Instant::now() + FLUSH_WAIT_MAX)?;
+        keyspace
+            .major_compact()
+            .map_err(|error| failure("compacting", error))?;
+        // The engine removes the files that this replaced with the next flush of a write buffer that holds something.
+        force_flush(&self.db, keyspace)
+    }
+
+    /// Merges the upper levels of a family into its last level. Returns `false` if `proceed` ended the work early.
+    fn drain(
+        &self,
+        keyspace: &Keyspace,
+        table_bytes: u64,
+        room: &Room<'_>,
+        proceed: &mut dyn FnMut() -> bool,
+    ) -> Result<bool, StoreError> {
+        flush(&self.db, keyspace, Instant::now() + FLUSH_WAIT_MAX)?;
+        let leveled = Leveled::default().with_table_target_size(table_bytes);
+        // From the top down, so that each level is rewritten once: the first `depth` levels may keep one table each.
+        let top_down = (1..=MIDDLE_LEVELS).map(|depth| {
+            let mut ratios = vec![1.0; depth - 1];
+            ratios.push(UNLIMITED);
+            let strategy = leveled.clone().with_l0_threshold(1);
+            strategy.with_level_ratio_policy(ratios)
+        });
+        // With a threshold of zero, no level may keep anything.
+        let rest = leveled.clone().with_l0_threshold(0);
+        for strategy in top_down.chain([rest]) {
+            loop {
+                if !proceed() {
+                    return Ok(false);
+                }
+                room(keyspace.disk_space().min(STEP_TABLES_MAX * table_bytes))?;
+                if !self.step(keyspace, &strategy)? {
+                    break;
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// Runs one compaction that `strategy` picks, and deletes the tables that it replaced. Returns whether more may be left.
+    fn step(&self, keyspace: &Keyspace, strategy: &Leveled) -> Result<bool, StoreError> {
+        let version = || keyspace.tree.current_version().id();
+        let before = version();
+        let unneeded = self.db.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
+        let compacted = keyspace.tree.compact(Arc::new(strategy.clone()), unneeded);
+        compacted.map_err(|error| failure("compacting", error.into()))?;
+        // In this order: a compaction that ends between the two checks has changed the version.
+        let is_busy = is_compacting(keyspace);
+        if version() != before {
+            // A flush of any family deletes the replaced tables of all families. A flush of this family would add work.
+            let [meta, ledger] =
+                [Family::Meta, Family::Ledger].map(|it| &self.families[it as usize]);
+            force_flush(&self.db, if keyspace == meta { ledger } else { meta })?;
+            return Ok(true);
+        }
+        if is_busy {
+            std::thread::sleep(RECHECK_AFTER);
+        }
+        Ok(is_busy)
+    }
+
+    /// The work of [`Store::housekeep`](crate::store::Store::housekeep).
+    pub(super) fn keep_house(&self) -> Result<(), StoreError> {
+        let [data, log] = [Family::Data, Family::Log].map(|it| &self.families[it as usize]);
+        let needed = data
+            .disk_space()
+            .min(self.tuning.compaction_bytes(Family::Data))
+            + log
+                .disk_space()
+                .min(self.tuning.compaction_bytes(Family::Log));
+        self.compaction_bytes.store(needed, Ordering::Relaxed);
+        while self.drop_forgotten_tables(Family::Log)? {}
+        // The engine keeps a flushed buffer in memory until it next rotates the buffer of any family. Without this rotation
+        // of a small buffer, the large buffers would take twice their size.
+        let retains = |keyspace: &Keyspace| keyspace.tree.version_free_list_len() > 0;
+        if self.tuning.has_large_buffers() && (retains(data) || retains(log)) {
+            let rotated = self.families[Family::Meta as usize].rotate_memtable();
+            rotated.map_err(|error| failure("flushing a write buffer", error))?;
+        }
+        Ok(())
+    }
+
+    /// Drops the tables that are completely inside one forgotten range, without reading them. Returns whether it found any.
+    ///
+    /// Logs grow at their ends, so no compaction reaches a table that holds only old entries of one log.
+    fn drop_forgotten_tables(&self, family: Family) -> Result<bool, StoreError> {
+        let keyspace = &self.families[family as usize];
+        let find = || {
+            let version = keyspace.tree.current_version();
+            // The engine deletes a journal only if a table has a later sequence number, so the newest table stays.
+            let newest = version
+                .iter_tables()
+                .max_by_key(|it| it.get_highest_seqno())?;
+            let newest = &newest.metadata.key_range;
+            let mut ranges = version.iter_tables().map(|it| &it.metadata.key_range);
+            ranges.find_map(|keys| {
+                let from = &keys.min()[..];
+                let to = self.forgotten[family as usize].end_at(from)?;
+                let has_newest = from <= &newest.min()[..] && newest.max()[..] < to[..];
+                (keys.max()[..] < to[..] && !has_newest).then(|| (from.to_vec(), to.to_vec()))
+            })
+        };
+        // Dropping waits for running compactions, and flushes would wait with it.
+        if find().is_none() || is_compacting(keyspace) {
+            return Ok(false);
+        }
+        // A forgotten range can shrink. While this lock is held, records that are written after the check reach no table.
+        let _no_flush = keyspace.tree.get_flush_lock();
+        let Some((from, to)) = find() else {
+            return Ok(false);
+        };
+        let dropped = keyspace.tree.drop_range::<Vec<u8>, _>(from..to);
+        dropped.map_err(|error| failure("dropping forgotten tables", error.into()))?;
+        Ok(true)
+    }
+}

@@ -1,0 +1,267 @@
+//! Tests of the engine's sizes and options, and of reclaiming space.
+
+use fjall::KeyspaceCreateOptions;
+
+use super::filter::CLOSING_GRACE;
+use super::*;
+
+const MIB: u64 = 1 << 20;
+
+/// The size of the tables in the tests of draining, which keeps their stores small.
+const SMALL_TABLE_BYTES: u64 = 16 << 10;
+
+/// In those tests, only the rows are larger than this.
+const SMALL_FAMILY_BYTES: u64 = 256 << 10;
+
+const ROWS: u32 = 3000;
+
+fn open(path: &Path, cache_bytes: u64) -> FjallStore {
+    let options = Options {
+        cache_bytes,
+        reserve_bytes: 0,
+    };
+    FjallStore::open(path, options, None).unwrap()
+}
+
+fn key(row: u32) -> Bytes {
+    Bytes::copy_from_slice(&row.to_be_bytes())
+}
+
+/// 400 bytes that do not compress.
+fn value(row: u32, round: u64) -> Bytes {
+    let word = |at: u32| {
+        let place = [row.to_be_bytes(), at.to_be_bytes()].concat();
+        xxhash_rust::xxh3::xxh3_64_with_seed(&place, round).to_le_bytes()
+    };
+    (0..50).flat_map(word).collect()
+}
+
+/// Writes the values of `round` into a table of their own, or deletions if there is no round.
+fn write_table(
+    store: &FjallStore,
+    family: Family,
+    rows: impl Iterator<Item = u32>,
+    round: Option<u64>,
+) {
+    let write = |row| Write {
+        family,
+        key: key(row),
+        value: round.map(|round| value(row, round)),
+    };
+    store.apply(rows.map(write).collect()).unwrap();
+    let keyspace = &store.families[family as usize];
+    flush(&store.db, keyspace, Instant::now() + FLUSH_WAIT_MAX).unwrap();
+}
+
+/// The sizes of the table files of a family, including replaced tables.
+fn table_files(store: &FjallStore, family: Family) -> Vec<u64> {
+    let folder = store.families[family as usize].path().join("tables");
+    let files = std::fs::read_dir(folder).unwrap();
+    let sizes = files.filter_map(|it| Some(it.ok()?.metadata().ok()?.len()));
+    sizes.collect()
+}
+
+/// A store whose rows are in small tables of the last level.
+fn store_of_small_tables(path: &Path, family: Family) -> FjallStore {
+    let store = open(path, 16 * MIB);
+    write_table(&store, family, 0..ROWS, Some(0));
+    let tree = &store.families[family as usize].tree;
+    tree.major_compact(SMALL_TABLE_BYTES, 0).unwrap();
+    force_flush(&store.db, &store.families[Family::Meta as usize]).unwrap();
+    store
+}
+
+#[test]
+fn tuning_charges_large_buffers_to_the_cache() {
+    let sizes = |cache: u64, disk: Option<u64>| {
+        let tuning = Tuning::new(cache * MIB, disk.map(|it| it * MIB));
+        (
+            tuning.block_cache_bytes / MIB,
+            tuning.journals_bytes() / MIB,
+        )
+    };
+    assert_eq!(sizes(4, None), (4, 64));
+    assert_eq!(sizes(16, None), (16, 64));
+    assert_eq!(sizes(128, None), (80, 144));
+    assert_eq!(sizes(256, None), (152, 256));
+    assert_eq!(sizes(8192, None), (8088, 256));
+    assert_eq!(sizes(8192, Some(512)), (8192, 64), "a small disk");
+}
+
+#[test]
+fn tuning_encodes_options_as_the_engine_does() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(open(dir.path(), 256 * MIB));
+    let tuning = Tuning::of(dir.path(), 256 * MIB);
+    assert!(!tuning.store_options(dir.path()).unwrap());
+}
+
+#[test]
+fn tuning_reaches_a_store_of_an_earlier_release() {
+    let dir = tempfile::tempdir().unwrap();
+    {
+        let db = Database::builder(dir.path()).open().unwrap();
+        let data = db.keyspace("data", KeyspaceCreateOptions::default).unwrap();
+        data.insert(&key(0)[..], &value(0, 0)[..]).unwrap();
+        data.rotate_memtable_and_wait().unwrap();
+        // One table of the last level, with a whole filter.
+        let strategy = Arc::new(fjall::compaction::Leveled::default());
+        data.tree.compact(strategy, 0).unwrap();
+    }
+    for cache_bytes in [256 * MIB, 16 * MIB, 128 * MIB] {
+        let store = open(dir.path(), cache_bytes);
+        let data = &store.families[Family::Data as usize];
+        assert_eq!(store.get(Family::Data, &key(0)).unwrap(), Some(value(0, 0)));
+        assert!(data.tree.pinned_filter_size() > 0);
+        let wanted = store.tuning.options(Family::Data);
+        assert_eq!(
+            data.config.compaction_strategy.get_config(),
+            wanted.compaction_strategy.get_config()
+        );
+        assert_eq!(
+            data.config.filter_block_partitioning_policy,
+            wanted.filter_block_partitioning_policy
+        );
+        let tuning = store.tuning;
+        drop(store);
+        assert!(!tuning.store_options(dir.path()).unwrap());
+    }
+}
+
+#[test]
+fn tuning_partitions_the_filters_and_indexes_of_compacted_tables() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path(), 16 * MIB);
+    for round in 0..2 {
+        write_table(&store, Family::Data, 0..100, Some(round));
+    }
+    let tree = &store.families[Family::Data as usize].tree;
+    let strategy = fjall::compaction::Leveled::default().with_l0_threshold(1);
+    tree.compact(Arc::new(strategy), 0).unwrap();
+    let version = tree.current_version();
+    assert_eq!(version.table_count(), 1);
+    for table in version.iter_tables() {
+        assert!(table.regions.filter_tli.is_some() && table.regions.index.is_some());
+    }
+}
+
+#[test]
+fn reclaim_drains_a_large_family_in_small_steps_and_resumes() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = store_of_small_tables(dir.path(), Family::Data);
+    let on_disk = || table_files(&store, Family::Data).iter().sum::<u64>();
+    let live = on_disk();
+    // Two overlapping runs, which the drain merges into small tables. The first and the last row stay as they are.
+    write_table(
+        &store,
+        Family::Data,
+        (1..ROWS - 1).filter(|it| it % 2 == 1),
+        Some(1),
+    );
+    write_table(
+        &store,
+        Family::Data,
+        (1..ROWS - 1).filter(|it| it % 4 == 2),
+        None,
+    );
+    let before = on_disk();
+    let drain = |steps: usize| {
+        let mut left = steps;
+        let mut proceed = || {
+            assert!(on_disk() < before + live / 4, "a step kept too many files");
+            left -= 1;
+            left > 0
+        };
+        let drained = store.reclaim_space(
+            SMALL_FAMILY_BYTES,
+            SMALL_TABLE_BYTES,
+            &|_| Ok(()),
+            &mut proceed,
+        );
+        drained.unwrap()
+    };
+    assert!(!drain(10));
+    assert!(on_disk() > live, "the first call stopped early");
+    assert!(drain(usize::MAX));
+    assert!(on_disk() < live * 9 / 10, "{} of {live} bytes", on_disk());
+    for row in 0..ROWS {
+        let expected = match row % 4 {
+            _ if row == ROWS - 1 => Some(value(row, 0)),
+            0 => Some(value(row, 0)),
+            2 => None,
+            _ => Some(value(row, 1)),
+        };
+        assert_eq!(store.get(Family::Data, &key(row)).unwrap(), expected);
+    }
+}
+
+#[test]
+fn reclaim_takes_larger_steps_for_a_table_of_deletions() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = store_of_small_tables(dir.path(), Family::Data);
+    // One table that covers more than 50 tables of the last level.
+    write_table(&store, Family::Data, 1..ROWS - 1, None);
+    let drained = store.reclaim_space(
+        SMALL_FAMILY_BYTES,
+        SMALL_TABLE_BYTES,
+        &|_| Ok(()),
+        &mut || true,
+    );
+    assert!(drained.unwrap());
+    assert_eq!(store.families[Family::Data as usize].approximate_len(), 2);
+}
+
+#[test]
+fn reclaim_changes_nothing_without_room() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path(), 16 * MIB);
+    let full = |needed| Err(StoreError::Full { free: 0, needed });
+    let outcome = store.reclaim(&full, &mut || panic!("no step may begin"));
+    assert!(matches!(outcome, Err(StoreError::Full { .. })));
+}
+
+#[test]
+fn housekeeping_drops_tables_of_forgotten_log_entries_unread() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = store_of_small_tables(dir.path(), Family::Log);
+    write_table(&store, Family::Log, ROWS..ROWS + 1, Some(0));
+    let log = &store.families[Family::Log as usize];
+    let (before, next_table) = (log.disk_space(), log.tree.next_table_id());
+    store.forget(Family::Log, key(100), key(ROWS - 100));
+    store.housekeep().unwrap();
+    assert!(log.disk_space() < before / 5);
+    assert_eq!(log.tree.next_table_id(), next_table, "no table was written");
+    for row in (0..100).chain(ROWS - 100..=ROWS) {
+        assert_eq!(
+            store.get(Family::Log, &key(row)).unwrap(),
+            Some(value(row, 0))
+        );
+    }
+}
+
+#[test]
+fn housekeeping_reserves_disk_space_for_compactions() {
+    let dir = tempfile::tempdir().unwrap();
+    let raw = open(dir.path(), 16 * MIB);
+    write_table(&raw, Family::Data, 0..ROWS, Some(0));
+    assert_eq!(raw.compaction_bytes(), 0);
+    raw.housekeep().unwrap();
+    assert_eq!(Some(raw.compaction_bytes()), raw.table_bytes());
+}
+
+#[test]
+fn closing_cancels_a_long_compaction_and_loses_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path(), 16 * MIB);
+    write_table(&store, Family::Data, 0..100, Some(0));
+    store.sync().unwrap();
+    store.closing.get_or_init(|| Instant::now() - CLOSING_GRACE);
+    assert!(store.maintain().is_err());
+    drop(store);
+    let store = open(dir.path(), 16 * MIB);
+    assert_eq!(
+        store.get(Family::Data, &key(99)).unwrap(),
+        Some(value(99, 0))
+    );
+    store.maintain().unwrap();
+}
