@@ -22,7 +22,8 @@
 //! 6. `settings/live.rs`: the current topology of a running node.
 //! 7. `settings/units.rs`, `settings/filter.rs`, `settings/history.rs`: sizes and durations, the log filter, and the
 //!    size of the change history.
-//! 8. `settings/example.rs`: example files.
+//! 8. `settings/storage.rs`, `settings/memory.rs`: the size of the cache, and the memory from which its default follows.
+//! 9. `settings/example.rs`: example files.
 
 mod example;
 mod fields;
@@ -30,8 +31,10 @@ mod filter;
 mod history;
 pub(crate) mod lines;
 mod live;
+mod memory;
 mod problem;
 mod source;
+mod storage;
 mod topology;
 mod units;
 
@@ -51,6 +54,7 @@ pub(crate) use self::filter::{FILTER_ADVICE, parse_filter};
 pub(crate) use self::live::{Derived, LiveNames};
 pub use self::problem::{Place, Problem, SettingsError};
 pub use self::source::{Origin, Partial};
+pub use self::storage::StorageSettings;
 pub(crate) use self::topology::address_problem;
 pub use self::topology::apply::ChangeRefused;
 pub use self::topology::change::{Change, Procedure};
@@ -429,6 +433,8 @@ fn build(partial: &Partial, described: Described) -> Result<Settings, SettingsEr
     let address = "use ip:port, for example 127.0.0.1:7101";
     let metrics = partial.text("metrics_listen")?;
     let engine = partial.parse("engine", "use fjall, sled or memory")?;
+    // Only checked here, so that every command that loads settings reports an invalid value.
+    StorageSettings::read(partial)?;
     let given = |name| {
         partial
             .text(name)

@@ -444,6 +444,8 @@ impl Cluster {
             None => Vec::new(),
         };
         environment.extend(self.mutant());
+        // The nodes share one machine. This is a variable, because earlier releases reject the setting in a file.
+        environment.push(("HANSA_CACHE", "16MiB".into()));
         let next = self.nodes[node].next.then(|| (NEXT_VERSION, "1".into()));
         environment.extend(next);
         environment.extend(self.joins.then(|| ("HANSA_JOIN", "true".into())));

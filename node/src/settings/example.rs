@@ -43,6 +43,11 @@ keys = "off"
 # Storage engine: "fjall", "sled" or "memory". With "memory", the node loses its data when it restarts.
 engine = "fjall"
 
+# Memory for the storage engine's cache and write buffers: a size such as "256MiB", or "auto".
+# "auto" is a quarter of the machine's memory, or of the container's memory limit if that is lower.
+# Set a size if several nodes share a machine.
+cache = "auto"
+
 # Maximum total size and age of the replication logs that this node keeps for unreachable nodes.
 # A node that has missed more than the logs hold receives a full copy of the rows.
 log_bytes = "1GiB"

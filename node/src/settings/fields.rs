@@ -14,7 +14,7 @@ pub struct Field {
 }
 
 /// Every setting of a node.
-pub const FIELDS: [Field; 24] = [
+pub const FIELDS: [Field; 25] = [
     Field {
         name: "node",
         environment: "HANSA_NODE",
@@ -86,6 +86,13 @@ pub const FIELDS: [Field; 24] = [
         environment: "HANSA_ENGINE",
         default: Some("fjall"),
         help: "Storage engine: `fjall`, `sled` or `memory`. With `memory`, the node loses its data when it restarts.",
+    },
+    Field {
+        name: "cache",
+        environment: "HANSA_CACHE",
+        default: Some("auto"),
+        help: "Memory for the storage engine's cache and write buffers. Use a whole number with `MiB` or `GiB`, at least \
+               `4MiB`. `auto` is a quarter of the machine's memory, or of the container's memory limit if that is lower.",
     },
     Field {
         name: "log_bytes",

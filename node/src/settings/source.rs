@@ -63,6 +63,7 @@ struct NodeFile {
     plain: Option<String>,
     keys: Option<String>,
     engine: Option<String>,
+    cache: Option<String>,
     log_bytes: Option<String>,
     log_age: Option<String>,
     history: Option<String>,
@@ -161,6 +162,7 @@ impl Partial {
         take("plain", file.plain);
         take("keys", file.keys);
         take("engine", file.engine);
+        take("cache", file.cache);
         take("log_bytes", file.log_bytes);
         take("log_age", file.log_age);
         take("history", file.history);

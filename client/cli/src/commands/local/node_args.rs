@@ -35,6 +35,10 @@ pub(crate) struct NodeArgs {
     /// Storage engine: fjall, sled or memory [env: HANSA_ENGINE] [default: fjall]
     #[arg(long, value_name = "ENGINE")]
     engine: Option<String>,
+    /// Memory for the storage engine's cache and write buffers, such as 256MiB, or auto for a quarter of the available
+    /// memory [env: HANSA_CACHE] [default: auto]
+    #[arg(long, value_name = "SIZE")]
+    cache: Option<String>,
     /// Maximum total size of the replication log kept for unreachable nodes, such as 512MiB [env: HANSA_LOG_BYTES]
     /// [default: 1GiB]
     #[arg(long, value_name = "SIZE")]
@@ -106,6 +110,7 @@ impl NodeArgs {
             ("metrics_listen", &self.metrics_listen),
             ("console", &self.console),
             ("engine", &self.engine),
+            ("cache", &self.cache),
             ("log_bytes", &self.log_bytes),
             ("log_age", &self.log_age),
             ("history", &self.history),

@@ -207,6 +207,9 @@ fn topology(shape: &Shape, ports: Ports, cluster: &str) -> String {
     text
 }
 
+/// The cache of each node. All nodes share one machine, so the default would be too large.
+const CACHE: &str = "16MiB";
+
 /// One node's settings: it dials the nodes of other regions at its own links.
 fn settings(
     shape: &Shape,
@@ -228,7 +231,8 @@ fn settings(
     let mut text = format!(
         "# Written by `hansa demo`.\nnode = \"{name}\"\ntopology = \"topology.toml\"\n\
          data_dir = \"{name}\"\nlisten = \"{client}\"\npeer_listen = \"{peer}\"\n\
-         metrics_listen = \"{metrics}\"\nengine = \"{engine}\"\ncerts = \"{certs}\"\nkeys = \"{keys}\"\n\n[dial]\n"
+         metrics_listen = \"{metrics}\"\nengine = \"{engine}\"\ncache = \"{CACHE}\"\n\
+         certs = \"{certs}\"\nkeys = \"{keys}\"\n\n[dial]\n"
     );
     for link in plan.iter().filter(|link| link.from == node) {
         let _ = writeln!(text, "{} = \"{}\"", shape.node_name(link.to), link.listen);
@@ -238,7 +242,7 @@ fn settings(
 
 #[cfg(test)]
 mod tests {
-    use hansa_node::settings::{Partial, Settings};
+    use hansa_node::settings::{Partial, Settings, StorageSettings};
 
     use super::super::links;
     use super::super::ports::BASE_DEFAULT;
@@ -255,6 +259,9 @@ mod tests {
         for node in 0..shape.nodes() {
             let name = shape.node_name(node);
             let file = Partial::file(&files.settings(&name)).unwrap();
+            let storage =
+                StorageSettings::load(Partial::default(), Partial::default(), file.clone());
+            assert_eq!(storage.unwrap().cache_bytes, 16 << 20);
             let loaded = Settings::load(Partial::default(), Partial::default(), file).unwrap();
             assert_eq!(loaded.settings.listen, ports.client(node));
             assert_eq!(loaded.settings.dial.len(), 4, "the nodes of two regions");
