@@ -39,6 +39,7 @@
 //! | `ends.rs` | Expiry of values that have a time to live |
 //! | `rows.rs` | Streams that start with the existing rows |
 //! | `gather.rs` | Combining the pages of several nodes |
+//! | `tail.rs` | Reading once for all readers at a node |
 
 mod chosen;
 mod cursor;
@@ -47,6 +48,7 @@ mod gather;
 mod logs;
 mod repeats;
 mod rows;
+mod tail;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,6 +71,7 @@ use crate::version::{Ballot, Stamp};
 pub use cursor::{Cursor, CursorError};
 pub use ends::Ends;
 pub use gather::{join, meet};
+pub use tail::{CachedPages, Tail};
 
 /// What a change says of its row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -355,15 +358,23 @@ impl ChangeReader<'_> {
                 None => (told.kind, told.found) = (Kind::Delete, Found::Nothing),
             }
         }
-        // A row that is not there was deleted or has ended, and that is forgotten.
-        told.current = shown.is_some() || (record.is_none() && told.kind != Kind::Put);
+        // A row that is missing was deleted or has expired, and its tombstone was collected.
+        let rules = self.resolved.rules;
+        let is_removal = told.kind != Kind::Put || rules.broken(Mutant::CollectedPutIsCurrent);
+        let is_collected = record.is_none() && !rules.broken(Mutant::CollectedDeleteNotCurrent);
+        told.current = shown.is_some() || (is_collected && is_removal);
         // A row that is still to come will show its value. But none shows that it is gone, and who goes on from a cursor a second
         // time may have been told rows behind its place.
         if !self.has_row(row) && (told.kind == Kind::Put || !told.current) {
             return Ok(());
         }
-        let is_strong =
-            change.chosen > Ballot::ZERO || record.is_none_or(|it| it.chosen > Ballot::ZERO);
+        // Only a strong operation logs a version a second time. The row shows whether it had one, unless the row was collected since
+        // this version, even if it was then written again.
+        let may_be_collected = stamp.is_some_and(|it| it.hlc <= self.resolved.retired)
+            && !rules.broken(Mutant::RewrittenRowRepeats);
+        let is_strong = change.chosen > Ballot::ZERO
+            || may_be_collected
+            || record.is_none_or(|it| it.chosen > Ballot::ZERO);
         if let Some(stamp) = stamp.filter(|it| is_strong && self.may_be_told(it) && !repeats) {
             self.doubtful.push((self.changes.len(), stamp));
         }

@@ -1,23 +1,21 @@
 //! Feeds: shared readers for change streams, so that each log entry is read and decoded once for all waiting calls.
 //!
 //! A keyspace has a feed while calls wait for its changes. The feed reads from one [tip](crate::driver::Tip) to the
-//! next and caches the latest pages, its *tail*. A call whose cursor is at the start of a cached page takes its changes
-//! from the tail, with the same result as if it had read at each tip itself. Any other call reads the store up to the
-//! feed's tip and can use the tail from then on. A slow reader therefore does not delay other readers.
+//! next and caches the latest pages. The core decides what to read and what a call can take from the cache
+//! ([`Tail`]), so the simulator tests that logic. This file adds the tasks, locks and wakeups. A call that cannot use the
+//! cache reads the store itself, so a slow reader does not delay other readers.
 //!
 //! Calls that request expiry events (*ends*) use a separate feed, which tracks the rows that have a time to live.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak};
 use std::time::Instant;
 
-use bytes::Bytes;
-use hansa_consistency::changes::{ChangesError, Cursor, Ends, Filter, Page, RowChange};
-use hansa_consistency::clock::Hlc;
+use hansa_consistency::changes::{CachedPages, ChangesError, Cursor, Ends, Filter, Page, Tail};
 use hansa_consistency::key::{Row, partition_prefix};
+use hansa_consistency::replica::Resolved;
 use hansa_consistency::request::{Reason, Refusal};
-use hansa_consistency::session::Context;
 use tokio::sync::Notify;
 
 use crate::driver::{ChangeSource, DriverHandle, NewestTip, Tip};
@@ -33,7 +31,7 @@ pub(crate) struct Feeds(Arc<Mutex<BTreeMap<FeedKey, Arc<Feed>>>>);
 
 /// The changes of one keyspace at one level.
 pub(crate) struct Feed {
-    tail: Mutex<Tail>,
+    state: Mutex<FeedState>,
     /// At least those of the tail's tip, where they are told.
     ends: Option<RwLock<Ends>>,
     /// Whether a call has come since the last tip.
@@ -44,23 +42,16 @@ pub(crate) struct Feed {
     bells: Vec<Notify>,
 }
 
-#[derive(Default)]
-struct Tail {
-    /// The last tip that pages have reached; some may lie behind it, on the way to the next.
-    tip: NewestTip,
-    /// Each with the times at which it begins: those at which the one before ends.
-    pages: VecDeque<(Context, Arc<Page>)>,
-    bytes: usize,
+struct FeedState {
+    tail: Tail<Tip>,
+    /// The reason why the tail has no tip. `None` before the first tip.
+    refusal: Option<Refusal>,
 }
 
-fn size(page: &Page) -> usize {
-    page.changes.iter().map(RowChange::size).sum()
-}
-
-/// Rises from page to page.
-fn rank(times: &Context) -> u128 {
-    let clocks = times.iter().map(|(_, it)| u128::from(it.0));
-    clocks.sum::<u128>() + u128::from(times.stage())
+impl AsRef<Resolved> for Tip {
+    fn as_ref(&self) -> &Resolved {
+        &self.resolved
+    }
 }
 
 impl Feeds {
@@ -72,7 +63,10 @@ impl Feeds {
     ) -> Arc<Feed> {
         let start = || {
             let feed = Arc::new(Feed {
-                tail: Mutex::default(),
+                state: Mutex::new(FeedState {
+                    tail: Tail::new(FEED_PAGES_MAX, FEED_TAIL_BYTES),
+                    refusal: None,
+                }),
                 ends: ends.then(RwLock::default),
                 was_asked: AtomicBool::new(false),
                 moved: Notify::new(),
@@ -135,11 +129,12 @@ fn refusal(error: &ChangesError) -> Refusal {
 }
 
 impl Feed {
-    /// The newest tip, and the pages from a cursor on, as many as make a reply: none at the tip, `None` where no page begins there.
-    pub(crate) fn look(&self, cursor: Option<&Cursor>) -> (NewestTip, Option<Vec<Arc<Page>>>) {
-        let tail = lock(&self.tail);
-        let times = cursor.filter(|it| it.place.is_none()).map(|it| &it.times);
-        (tail.tip.clone(), times.and_then(|it| tail.pages_from(it)))
+    /// Returns the newest tip, and the cached pages after a cursor if the cursor can use the cache.
+    pub(crate) fn look(&self, cursor: Option<&Cursor>) -> (NewestTip, Option<CachedPages>) {
+        let state = lock(&self.state);
+        let tip = state.tail.tip().cloned().map(Ok);
+        let cached = cursor.and_then(|it| state.tail.cached(it, PAGE_BYTES_MAX / 2));
+        (tip.or_else(|| state.refusal.clone().map(Err)), cached)
     }
 
     /// What is rung when rows of this one's partition key may have changed; without one, any rows.
@@ -151,73 +146,62 @@ impl Feed {
 
     /// One page from the store. May wait for the disk.
     pub(crate) fn read(&self, tip: &Tip, from: (&Cursor, &Filter)) -> Result<Page, ChangesError> {
-        let ends = self
-            .ends
-            .as_ref()
-            .map(|it| it.read().unwrap_or_else(PoisonError::into_inner));
-        tip.read(from, ends.as_deref())
+        tip.read(from, self.ends().as_deref())
     }
 
-    /// The first end behind some times.
-    fn next_end(&self, times: &Context) -> Option<Hlc> {
-        let ends = self
-            .ends
-            .as_ref()?
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
-        ends.next_after(times.newest())
+    fn ends(&self) -> Option<RwLockReadGuard<'_, Ends>> {
+        let ends = self.ends.as_ref()?;
+        Some(ends.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Reads from the last tip to this one. Where that does not go, it begins there, and each call finds out for itself why.
+    fn position(&self, tip: &Tip) -> Option<Cursor> {
+        lock(&self.state).tail.position(&tip.resolved)
+    }
+
+    /// Whether a value has expired by the wall clock, but not yet by the tip's resolved timestamps.
+    fn awaits_expiry(&self, tip: &Tip, wall_ms: u64) -> bool {
+        let ends = self.ends();
+        let next = ends.and_then(|it| it.next_after(tip.resolved.times.newest()));
+        next.is_some_and(|it| it.ms() < wall_ms)
+    }
+
+    /// Reads from the last tip to this one. If that is not possible, the feed restarts at this tip, and calls with older cursors read
+    /// the store themselves.
     async fn go_to(self: &Arc<Feed>, tip: Arc<Tip>, driver: &DriverHandle) -> Result<(), Refusal> {
-        let (last, resolved) = (
-            lock(&self.tail).tip.clone().and_then(Result::ok),
-            &tip.resolved,
-        );
-        let last = last.filter(|it| it.resolved.shards == resolved.shards);
-        let from = last
-            .map(|it| Cursor::now(&it.resolved))
-            .filter(|it| it.is_covered(resolved));
-        let end = from.as_ref().and_then(|it| self.next_end(&it.times));
-        let passes_end = end.is_some_and(|it| it <= resolved.times.newest());
-        if !passes_end && end.is_some_and(|it| it.ms() < driver.now().wall_ms) {
+        if self.awaits_expiry(&tip, driver.now().wall_ms) {
             driver.resolve_now();
         }
-        if let Some(from) = from
-            .as_ref()
-            .filter(|it| !passes_end && !resolved.has_news(&it.times))
-        {
-            self.add(&tip, from.times.clone(), from.without_news(resolved));
+        let from = self.position(&tip);
+        if let Some(page) = from.and_then(|it| it.skip_to(&tip.resolved, self.ends().as_deref())) {
+            self.add(&tip, page);
             return Ok(());
         }
         let (feed, waits) = (Arc::clone(self), Arc::new(()));
         let by = Arc::downgrade(&waits);
-        let read = move || match from.is_some_and(|it| feed.read_from(it, &tip).is_ok()) {
-            true => Ok(()),
-            false => feed.begin_at(tip, by).map_err(|it| refusal(&it)),
+        let read = move || match feed.read_to(&tip) {
+            Ok(true) => Ok(()),
+            Ok(false) | Err(_) => feed.begin_at(tip, by).map_err(|it| refusal(&it)),
         };
         let read = tokio::task::spawn_blocking(read).await;
         read.map_err(|it| Refusal::not_applied(Reason::StoreFailed, it.to_string()))?
     }
 
-    /// Adds all changes from a cursor to a tip.
-    fn read_from(&self, mut from: Cursor, tip: &Arc<Tip>) -> Result<(), ChangesError> {
-        let all = Filter {
-            shards: tip.resolved.shards.clone(),
-            prefix: Bytes::new(),
-        };
-        loop {
+    /// Adds all changes up to a tip. Returns `false` if the cached pages cannot be continued.
+    fn read_to(&self, tip: &Arc<Tip>) -> Result<bool, ChangesError> {
+        let all = Filter::all(&tip.resolved);
+        while let Some(from) = self.position(tip) {
             let page = self.read(tip, (&from, &all))?;
             if let Some(ends) = &self.ends {
                 let mut ends = ends.write().unwrap_or_else(PoisonError::into_inner);
                 ends.follow(&page.changes, &tip.resolved)?;
             }
-            let (before, more) = (std::mem::replace(&mut from, page.cursor.clone()), page.more);
-            self.add(tip, before.times, page);
+            let more = page.more;
+            self.add(tip, page);
             if !more {
-                return Ok(());
+                return Ok(true);
             }
         }
+        Ok(false)
     }
 
     fn begin_at(&self, tip: Arc<Tip>, by: Weak<()>) -> Result<(), ChangesError> {
@@ -229,18 +213,12 @@ impl Feed {
         Ok(())
     }
 
-    /// Adds a page on the way to a tip, and wakes who waits for it.
-    fn add(&self, tip: &Arc<Tip>, from: Context, page: Page) {
+    /// Adds a page on the way to a tip, and wakes the calls that wait for it.
+    fn add(&self, tip: &Arc<Tip>, page: Page) {
         let page = Arc::new(page);
-        let mut tail = lock(&self.tail);
-        let previous = tail.tip.as_ref().and_then(|it| it.as_ref().ok());
-        // Requests that wait on a shard without a quorum must fail now, not at the end of their wait.
-        let quorums_changed = previous
-            .is_some_and(|it| it.resolved.without_quorum() != tip.resolved.without_quorum());
-        tail.add(tip, from, &page);
-        drop(tail);
+        let wakes_all = lock(&self.state).tail.add(tip, &page);
         self.moved.notify_waiters();
-        if quorums_changed || !page.lost.is_empty() {
+        if wakes_all {
             self.bells.iter().for_each(Notify::notify_waiters);
         } else if !page.changes.is_empty() {
             self.bell(None).notify_waiters();
@@ -250,43 +228,11 @@ impl Feed {
     }
 
     fn begin_anew(&self, tip: NewestTip) {
-        *lock(&self.tail) = Tail {
-            tip,
-            ..Tail::default()
-        };
+        let mut state = lock(&self.state);
+        state.refusal = tip.clone().and_then(Result::err);
+        state.tail.restart(tip.and_then(Result::ok));
+        drop(state);
         self.moved.notify_waiters();
         self.bells.iter().for_each(Notify::notify_waiters);
-    }
-}
-
-impl Tail {
-    fn add(&mut self, tip: &Arc<Tip>, from: Context, page: &Arc<Page>) {
-        if !page.more {
-            self.tip = Some(Ok(Arc::clone(tip)));
-        }
-        if from != page.cursor.times {
-            self.bytes += size(page);
-            self.pages.push_back((from, Arc::clone(page)));
-        }
-        while self.bytes > FEED_TAIL_BYTES || self.pages.len() > FEED_PAGES_MAX {
-            self.bytes -= self.pages.pop_front().map_or(0, |it| size(&it.1));
-        }
-    }
-
-    fn pages_from(&self, times: &Context) -> Option<Vec<Arc<Page>>> {
-        let tip = &self.tip.as_ref()?.as_ref().ok()?.resolved.times;
-        if self.pages.back().map_or(tip, |it| &it.1.cursor.times) == times {
-            return Some(Vec::new());
-        }
-        let first = self.pages.partition_point(|it| rank(&it.0) < rank(times));
-        self.pages.get(first).filter(|it| it.0 == *times)?;
-        let mut room = PAGE_BYTES_MAX / 2;
-        let fits = |page: &Arc<Page>| {
-            let fits = room > 0;
-            room = room.saturating_sub(size(page));
-            fits
-        };
-        let pages = self.pages.range(first..).map(|it| Arc::clone(&it.1));
-        Some(pages.take_while(fits).collect())
     }
 }

@@ -62,6 +62,8 @@ pub struct Resolved {
     pub(crate) moment: Hlc,
     /// Rows that ended up to then may be forgotten.
     pub(crate) forgotten: Hlc,
+    /// The tombstones of rows that were deleted up to this time may have been collected.
+    pub(crate) retired: Hlc,
     /// The store began empty and has no history before this time.
     pub(crate) horizon: Hlc,
     pub(crate) topology: Arc<Topology>,
@@ -83,8 +85,12 @@ impl Resolved {
 
     /// Whether an entry may lie between some times and these.
     pub fn has_news(&self, since: &Context) -> bool {
+        let told = |region| match self.rules.broken(Mutant::NewsByNewestRegion) {
+            true => since.newest(),
+            false => since.get(region),
+        };
         let mut times = self.times.iter();
-        times.any(|(region, time)| since.get(region) < time.min(self.applied.get(region)))
+        times.any(|(region, time)| told(region) < time.min(self.applied.get(region)))
     }
 
     /// A clock value made of each resolved time, in the same stage.
@@ -166,6 +172,7 @@ impl Replica {
             forgotten: now
                 .oldest_kept(self.retention.deleted)
                 .min(retired.unwrap_or_default()),
+            retired: retired.unwrap_or_default(),
             horizon: self.history_horizon(keyspace),
             topology: self.topology.clone(),
             rules: self.rules,

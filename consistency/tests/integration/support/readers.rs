@@ -1,18 +1,106 @@
-//! The command `changes` of a script.
+//! The commands of a script about change streams.
+//!
+//! ```text
+//! changes NODE KEYSPACE READER         one read after that reader's cursor; a new reader starts now
+//! changes .. rows                      a new reader starts with the existing rows
+//! changes .. stable, changes .. strong the level, if it is not eventual
+//! changes .. ends                      also reports expirations
+//! changes .. room=BYTES                the size of a page
+//! changes .. feed                      first moves the node's feed to the present, then reads from its cache if possible
+//! damage_entry NODE KEY                the oldest log entry that changed the row fails its checksum
+//! ```
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use hansa_consistency::changes::{self, ChangesError, Cursor, Ends, Filter, RowChange};
-use hansa_consistency::key::NodeId;
-use hansa_consistency::replica::ChangeLevel;
+use hansa_consistency::changes::{self, ChangesError, Cursor, Ends, Filter, RowChange, Tail};
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::key::{KeyspaceId, NodeId};
+use hansa_consistency::port::{Family, Reader};
+use hansa_consistency::record::Entry;
+use hansa_consistency::replica::{ChangeLevel, Resolved};
 use hansa_consistency::request::Found;
 
 use super::cluster::Cluster;
 use super::words::{self, Words};
 
-/// The cursor of each reader, by its name.
-pub(crate) type Readers = BTreeMap<String, Cursor>;
+/// The number of pages that a feed caches.
+const FEED_PAGES: usize = 8;
+
+/// The readers and feeds of a script.
+pub(crate) struct Readers {
+    /// The cursor of each reader, by its name.
+    cursors: BTreeMap<String, Cursor>,
+    /// By node, keyspace, level and whether the feed reports expirations.
+    feeds: BTreeMap<(NodeId, KeyspaceId, ChangeLevel, bool), Feed>,
+}
+
+impl Readers {
+    pub(crate) fn new() -> Readers {
+        Readers {
+            cursors: BTreeMap::new(),
+            feeds: BTreeMap::new(),
+        }
+    }
+}
+
+struct Tip(Resolved);
+
+impl AsRef<Resolved> for Tip {
+    fn as_ref(&self) -> &Resolved {
+        &self.0
+    }
+}
+
+struct Feed {
+    tail: Tail<Tip>,
+    ends: Option<Ends>,
+}
+
+impl Feed {
+    /// Takes the same steps as a node's feed. Returns `None` if the feed must restart.
+    fn go_to(&mut self, store: &dyn Reader, tip: &Arc<Tip>, room: usize) -> Option<()> {
+        let (resolved, all) = (&tip.0, Filter::all(&tip.0));
+        let from = self.tail.position(resolved)?;
+        if let Some(page) = from.skip_to(resolved, self.ends.as_ref()) {
+            self.tail.add(tip, &Arc::new(page));
+            return Some(());
+        }
+        loop {
+            let from = self.tail.position(resolved)?;
+            let page = changes::read(store, resolved, (&from, &all), self.ends.as_ref(), room);
+            let page = Arc::new(page.ok()?);
+            if let Some(ends) = &mut self.ends {
+                ends.follow(&page.changes, resolved).ok()?;
+            }
+            self.tail.add(tip, &page);
+            if !page.more {
+                return Some(());
+            }
+        }
+    }
+}
+
+/// The command `damage_entry`.
+pub(crate) fn damage_entry(cluster: &mut Cluster, node: NodeId, words: &Words<'_>) -> Vec<String> {
+    words.allow(&[]);
+    let row = words::row(words.at(2), None).expect("a key");
+    let disk = &mut cluster.machines.get_mut(&node).expect("a node").disk;
+    let mut entries = Vec::new();
+    let scanned = disk.scan(Family::Log, b"", None, &mut |key, stored| {
+        let entry = Entry::from_record(&stored).expect("an entry");
+        if entry.changes.iter().any(|it| it.row == row) {
+            entries.push((entry.hlc, Bytes::copy_from_slice(key)));
+        }
+        ControlFlow::Continue(())
+    });
+    scanned.expect("logs without damage");
+    let (_, key) = entries.into_iter().min().expect("an entry of the row");
+    disk.damage_entry(key);
+    Vec::new()
+}
 
 /// One read; a line for each change. A reader that is named first begins now, or with the rows.
 pub(crate) fn read(
@@ -26,15 +114,17 @@ pub(crate) fn read(
     let (machine, now) = (&cluster.machines[&node], cluster.now_at(node));
     let replica = machine.replica.as_ref().expect("a node that runs");
     let row = words::row(&format!("{}/any", words.at(2)), None).expect("a keyspace");
-    let level = match has("stable") {
-        true => ChangeLevel::Stable,
-        false => ChangeLevel::Eventual,
+    let level = match (has("stable"), has("strong")) {
+        (true, _) => ChangeLevel::Stable,
+        (_, true) => ChangeLevel::Strong,
+        _ => ChangeLevel::Eventual,
     };
     let resolved = match replica.resolved(now, row.shard().keyspace, level) {
         Ok(resolved) => resolved,
         Err(refusal) => return vec![format!("refused {}", refusal.reason.name())],
     };
     let cursor = readers
+        .cursors
         .entry(words.at(3).to_owned())
         .or_insert_with(|| match has("rows") {
             true => Cursor::rows(&resolved),
@@ -43,21 +133,32 @@ pub(crate) fn read(
     if cursor.predates_store(&resolved).is_some() {
         return vec!["too old".to_owned()];
     }
-    let all = Filter {
-        shards: resolved.shards.clone(),
-        prefix: Bytes::new(),
-    };
-    let ends = has("ends").then(|| Ends::find(&machine.disk, &resolved).expect("rows"));
+    let all = Filter::all(&resolved);
+    let find_ends = || has("ends").then(|| Ends::find(&machine.disk, &resolved).expect("rows"));
     let room = words
         .named("room")
         .map_or(usize::MAX, |it| it.parse().expect("bytes"));
-    let page = match changes::read(
-        &machine.disk,
-        &resolved,
-        (cursor, &all),
-        ends.as_ref(),
-        room,
-    ) {
+    let from = (&*cursor, &all);
+    let read = |ends: Option<&Ends>| changes::read(&machine.disk, &resolved, from, ends, room);
+    let page = if has("feed") {
+        let key = (node, resolved.keyspace, level, has("ends"));
+        let feed = readers.feeds.entry(key).or_insert_with(|| Feed {
+            tail: Tail::new(FEED_PAGES, usize::MAX),
+            ends: None,
+        });
+        let tip = Arc::new(Tip(resolved.clone()));
+        if feed.go_to(&machine.disk, &tip, room).is_none() {
+            feed.ends = find_ends();
+            feed.tail.restart(Some(tip));
+        }
+        match feed.tail.cached(from.0, usize::MAX) {
+            Some(cached) => Ok(cached.page(&all)),
+            None => read(feed.ends.as_ref()),
+        }
+    } else {
+        read(find_ends().as_ref())
+    };
+    let page = match page {
         Ok(page) => page,
         Err(ChangesError::TooOld { .. }) => return vec!["too old".to_owned()],
         Err(other) => return vec![other.to_string()],

@@ -235,7 +235,7 @@ impl Edge {
     }
 
     async fn look(&self, feed: &Arc<Feed>, wanted: &ChangesQuery) -> Result<FeedRead, Failure> {
-        let (newest, tail) = feed.look(wanted.start.cursor());
+        let (newest, cached) = feed.look(wanted.start.cursor());
         let Some(tip) = newest else {
             return Ok(FeedRead::NoTip(Vec::new()));
         };
@@ -268,11 +268,8 @@ impl Edge {
                 None => cursor.clone(),
             },
         };
-        if let Some(pages) = tail {
-            let mut page = Page::empty(cursor);
-            pages.iter().for_each(|it| page.append(it, filter));
-            page.more = page.cursor.times != resolved.times;
-            return Ok(FeedRead::Page(page, tip));
+        if let Some(cached) = cached {
+            return Ok(FeedRead::Page(cached.page(filter), tip));
         }
         if !cursor.is_covered(resolved)
             && (resolved.is_stable || Instant::now() < wanted.covered_by)

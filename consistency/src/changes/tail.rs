@@ -1,0 +1,181 @@
+//! The shared part of a feed, which reads a keyspace's changes once for all readers at a node.
+//!
+//! A *tip* is a set of resolved timestamps, together with a store that holds all writes up to them. A feed reads from one tip to the
+//! next and caches the latest pages in a [`Tail`]. The node and the simulator both run a feed with these steps for each tip:
+//!
+//! 1. Get the cursor from [`Tail::position`]. If there is none, [restart](Tail::restart) at the new tip.
+//! 2. Get a page from [`Cursor::skip_to`], and [add](Tail::add) it.
+//! 3. If there is no such page, [read](super::read) and add pages with [`Filter::all`] up to the tip. If a read fails, restart.
+//!
+//! A reader whose cursor is at the start of a cached page gets its changes from [`Tail::cached`], with the same result as if it had read
+//! at each tip itself. Any other reader reads the store up to the feed's tip, and can use the tail from then on.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{Cursor, Ends, Filter, Page, RowChange};
+use crate::mutants::Mutant;
+use crate::replica::Resolved;
+use crate::session::Context;
+
+/// The latest pages of a feed, without gaps between them. A feed reads a keyspace's changes once for all readers at a node. `T` is the
+/// type of a tip, which contains resolved timestamps.
+#[derive(Debug)]
+pub struct Tail<T> {
+    /// The last tip that the pages have reached. Some pages may be beyond it, on the way to the next tip.
+    tip: Option<Arc<T>>,
+    /// The timestamps at which the next page begins.
+    end: Context,
+    /// Each page with the timestamps at which it begins, oldest first.
+    pages: VecDeque<(Context, Arc<Page>)>,
+    bytes: usize,
+    bytes_max: usize,
+    pages_max: usize,
+}
+
+/// The cached pages after a cursor. Filtering them does not need access to the tail.
+#[derive(Debug)]
+pub struct CachedPages {
+    from: Cursor,
+    pages: Vec<Arc<Page>>,
+    /// The resolved timestamps of the tail's tip.
+    tip: Context,
+}
+
+fn size(page: &Page) -> usize {
+    page.changes.iter().map(RowChange::size).sum()
+}
+
+/// A number that increases from page to page.
+fn rank(times: &Context) -> u128 {
+    let clocks = times.iter().map(|(_, it)| u128::from(it.0));
+    clocks.sum::<u128>() + u128::from(times.stage())
+}
+
+impl Filter {
+    /// Passes the rows of all shards that the node reads.
+    pub fn all(resolved: &Resolved) -> Filter {
+        Filter {
+            shards: resolved.shards.clone(),
+            prefix: Bytes::new(),
+        }
+    }
+}
+
+impl Cursor {
+    /// Returns the page up to the resolved timestamps if it can be built without reading the store, because no entry and no expiry
+    /// lies before them. The cursor must be [covered](Cursor::is_covered) and must not be reading rows.
+    pub fn skip_to(&self, resolved: &Resolved, ends: Option<&Ends>) -> Option<Page> {
+        let next_end = ends.and_then(|it| it.next_after(self.times.newest()));
+        let passes_end = next_end.is_some_and(|it| it <= resolved.times.newest())
+            && !resolved.rules.broken(Mutant::FeedSkipsExpiry);
+        (!passes_end && !resolved.has_news(&self.times)).then(|| self.without_news(resolved))
+    }
+}
+
+impl<T: AsRef<Resolved>> Tail<T> {
+    /// Creates a tail without a tip. It caches at most this many pages, including empty pages, and this many bytes of changes.
+    pub fn new(pages_max: usize, bytes_max: usize) -> Tail<T> {
+        Tail {
+            tip: None,
+            end: Context::new(),
+            pages: VecDeque::new(),
+            bytes: 0,
+            bytes_max,
+            pages_max,
+        }
+    }
+
+    /// The last tip that the pages have reached.
+    pub fn tip(&self) -> Option<&Arc<T>> {
+        self.tip.as_ref()
+    }
+
+    fn resolved(&self) -> Option<&Resolved> {
+        self.tip.as_deref().map(T::as_ref)
+    }
+
+    /// Discards all pages, and continues from this tip.
+    pub fn restart(&mut self, tip: Option<Arc<T>>) {
+        self.tip = tip;
+        let end = self.resolved().map(|it| it.times.clone());
+        self.end = end.unwrap_or_default();
+        self.pages.clear();
+        self.bytes = 0;
+    }
+
+    /// The cursor from which the feed reads toward a new tip. Returns `None` if the cached pages cannot be continued, because the node
+    /// now reads other shards or its resolved timestamps have moved back.
+    pub fn position(&self, next: &Resolved) -> Option<Cursor> {
+        let cursor = Cursor {
+            times: self.end.clone(),
+            place: None,
+        };
+        (self.resolved()?.shards == next.shards && cursor.is_covered(next)).then_some(cursor)
+    }
+
+    /// Adds the page that begins at [`Tail::position`] and leads toward `tip`.
+    ///
+    /// Returns whether all waiting readers must be woken. Otherwise, the page concerns only the readers of its rows.
+    pub fn add(&mut self, tip: &Arc<T>, page: &Arc<Page>) -> bool {
+        let next: &Resolved = T::as_ref(tip);
+        // Requests that wait on a shard without a quorum must fail now, not at the end of their wait.
+        let quorums_changed = self
+            .resolved()
+            .is_some_and(|it| it.without_quorum() != next.without_quorum());
+        if !page.more {
+            self.tip = Some(Arc::clone(tip));
+        }
+        let from = std::mem::replace(&mut self.end, page.cursor.times.clone());
+        let is_dropped = page.more && next.rules.broken(Mutant::FeedDropsPartialPage);
+        if from != self.end && !is_dropped {
+            self.bytes += size(page);
+            self.pages.push_back((from, Arc::clone(page)));
+        }
+        while (self.bytes > self.bytes_max || self.pages.len() > self.pages_max)
+            && let Some((_, oldest)) = self.pages.pop_front()
+        {
+            self.bytes -= size(&oldest);
+        }
+        quorums_changed || !page.lost.is_empty()
+    }
+
+    /// Returns the pages after a cursor, until they exceed `room` bytes. Returns `None` if the reader must read the store, because it
+    /// is reading rows or no page begins at its cursor.
+    pub fn cached(&self, cursor: &Cursor, mut room: usize) -> Option<CachedPages> {
+        let resolved = self.resolved().filter(|_| cursor.place.is_none())?;
+        let mut pages = Vec::new();
+        if cursor.times != self.end {
+            let wanted = rank(&cursor.times);
+            let first = self.pages.partition_point(|it| rank(&it.0) < wanted);
+            let (from, _) = self.pages.get(first)?;
+            if *from != cursor.times && !resolved.rules.broken(Mutant::FeedServesNearestPage) {
+                return None;
+            }
+            for (_, page) in self.pages.range(first..) {
+                pages.push(Arc::clone(page));
+                room = room.saturating_sub(size(page));
+                if room == 0 {
+                    break;
+                }
+            }
+        }
+        Some(CachedPages {
+            from: cursor.clone(),
+            pages,
+            tip: resolved.times.clone(),
+        })
+    }
+}
+
+impl CachedPages {
+    /// Combines the pages into one page with the rows that pass a filter.
+    pub fn page(self, filter: &Filter) -> Page {
+        let mut page = Page::empty(self.from);
+        self.pages.iter().for_each(|it| page.append(it, filter));
+        page.more = page.cursor.times != self.tip;
+        page
+    }
+}
