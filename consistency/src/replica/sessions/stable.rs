@@ -8,12 +8,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::clock::{Hlc, Now};
-use crate::key::NodeId;
+use crate::key::{NodeId, ShardId};
 use crate::limits::STABLE_LATE_MS;
 use crate::mutants::Mutant;
 
 use super::resolved::Resolved;
 use crate::replica::Replica;
+use crate::replica::peer::Peer;
 
 impl Replica {
     /// Up to when this node has applied all that anybody wrote to its shards; `None` where it can not say so.
@@ -32,10 +33,21 @@ impl Replica {
         theirs.chain(own).min()
     }
 
+    /// Whether the stable timestamp waits for a peer. It still waits for an evicted writer: the other replicas may have received
+    /// different parts of that writer's logs, and they agree on their ends only when the writer returns or is removed.
+    fn holds_up_stable(&self, node: NodeId, peer: &Peer) -> bool {
+        let writes = |shard: ShardId| {
+            let held = self.shards.get(&shard);
+            held.is_some_and(|it| it.placement.writers().contains(node))
+        };
+        let is_evicted_writer = self.is_evicted(node) && self.tally.examples().any(writes);
+        !peer.shared.is_empty() && (!self.is_outdated(node) || is_evicted_writer)
+    }
+
     /// How far the peer is behind that has applied least, of those that have said it.
     pub(crate) fn stable_behind(&self) -> Duration {
         let peers = self.peers.iter();
-        let awaited = peers.filter(|(node, it)| !it.shared.is_empty() && !self.is_outdated(**node));
+        let awaited = peers.filter(|(node, it)| self.holds_up_stable(**node, it));
         let least = awaited
             .filter_map(|it| it.1.applied.filter(|it| *it > Hlc::ZERO))
             .min();
@@ -58,7 +70,7 @@ impl Replica {
             // Who is silent holds up all that wait for its writes, too.
             let silent = self.peers.iter().filter(|(node, it)| {
                 let says_nothing = !it.reachable(now.monotonic) || it.applied.is_none();
-                says_nothing && !it.shared.is_empty() && !self.is_outdated(**node)
+                says_nothing && self.holds_up_stable(**node, it)
             });
             resolved.waits_for = silent.map(|it| *it.0).collect();
             if resolved.waits_for.is_empty() {
