@@ -11,16 +11,18 @@ use bytes::Bytes;
 use super::{History, SegmentMark};
 use crate::clock::{Hlc, Now};
 use crate::codec::Encode;
+use crate::effect::Note;
 use crate::key::ShardId;
 use crate::layout;
 use crate::limits::TRANSFER_PAGE_BYTES;
 use crate::message::{HistoryRequest, HistoryRun, Prefix};
-use crate::port::Family;
+use crate::mutants::Mutant;
+use crate::port::{Damaged, Family};
 use crate::record::Entry;
 use crate::version::{Origin, Seq};
 
-use crate::replica::Replica;
 use crate::replica::step::Turn;
+use crate::replica::{Replica, damaged};
 
 /// The minimum size of a page in bytes. A history can be much larger than the shard's rows, so smaller pages would need too many round
 /// trips.
@@ -29,9 +31,12 @@ const PAGE_BYTES_MIN: usize = 4096;
 /// The sender's side.
 impl Replica {
     /// Reads about one page of the requested entries. Returns no runs if this node has none of them.
+    ///
+    /// A missing or damaged entry ends the history that this node can send, and the requester gets the rest from another replica. The
+    /// node reports the damage but keeps its vote. No vote depends on the change history, and the node may be the shard's only replica.
     pub(crate) fn read_history(
-        &self,
-        turn: &Turn<'_>,
+        &mut self,
+        turn: &mut Turn<'_>,
         shard: ShardId,
         request: &HistoryRequest,
     ) -> Vec<HistoryRun> {
@@ -40,23 +45,28 @@ impl Replica {
         };
         let page_bytes = self.retention.page_bytes;
         let mut room = page_bytes.clamp(PAGE_BYTES_MIN, TRANSFER_PAGE_BYTES);
-        let mut runs = Vec::new();
+        let (mut runs, mut damage) = (Vec::new(), None);
         // An entry that is not applied may be void.
         let is_applied = |it: &&Prefix| it.seq <= held.applied(it.origin);
         for mut next in request.logs.iter().filter(is_applied).copied() {
             while room > 0
-                && let Some(run) = self.read_history_run(turn, shard, next, request.since, room)
+                && let Some(run) =
+                    self.read_history_run(turn, shard, next, request.since, room, &mut damage)
             {
                 room = room.saturating_sub(run.bytes());
                 next.seq = run.begin.0;
                 runs.push(run);
             }
         }
+        if damage.is_some() && !self.rules.broken(Mutant::HistoryDamageHidden) {
+            turn.note(Note::DamageMet);
+            self.damage = damage;
+        }
         runs
     }
 
     /// Reads a log backwards from the entry `newest`. Stops at the start of that entry's segment, at the timestamp `since`, or after
-    /// about `room` bytes.
+    /// about `room` bytes. If it stops at a damaged entry, it sets `damage`.
     fn read_history_run(
         &self,
         turn: &Turn<'_>,
@@ -64,6 +74,7 @@ impl Replica {
         newest: Prefix,
         since: Hlc,
         mut room: usize,
+        damage: &mut Option<Damaged>,
     ) -> Option<HistoryRun> {
         let origin = newest.origin;
         let kept = self.logs.history.of(shard, origin);
@@ -72,9 +83,15 @@ impl Replica {
         let (older, newer) = marks.split_at(marks.partition_point(|it| it.end.0 < newest.seq));
         let segment_start = older.last().map_or(begin.0, |it| it.end.0);
         let (mut seq, mut bound, mut entries) = (newest.seq, Hlc::ZERO, Vec::new());
-        while seq > begin.0
-            && let Some((record, hlc)) = read_entry(turn, shard, origin, seq)
-        {
+        while seq > begin.0 {
+            let (record, hlc) = match read_entry(turn, shard, origin, seq) {
+                Ok(Some(entry)) => entry,
+                Ok(None) => break,
+                Err(error) => {
+                    *damage = Some(error);
+                    break;
+                }
+            };
             bound = hlc;
             if seq <= segment_start || hlc <= since || room == 0 {
                 break;
@@ -92,13 +109,22 @@ impl Replica {
     }
 }
 
-/// Returns an entry's record and timestamp. A missing or damaged entry ends the history that this node can send, and the requester
-/// gets the rest from another replica.
-fn read_entry(turn: &Turn<'_>, shard: ShardId, origin: Origin, seq: Seq) -> Option<(Bytes, Hlc)> {
+/// Returns an entry's record and timestamp, or `None` if the entry is not stored.
+fn read_entry(
+    turn: &Turn<'_>,
+    shard: ShardId,
+    origin: Origin,
+    seq: Seq,
+) -> Result<Option<(Bytes, Hlc)>, Damaged> {
     let key = layout::entry(shard, origin, seq);
-    let record = turn.get(Family::Log, &key).ok()??;
-    let hlc = Entry::from_record(&record).ok()?.hlc;
-    Some((record, hlc))
+    let Some(record) = turn.get(Family::Log, &key)? else {
+        return Ok(None);
+    };
+    let entry = Entry::from_record(&record).map_err(|error| Damaged {
+        key,
+        ..damaged(Family::Log, &error)
+    })?;
+    Ok(Some((record, entry.hlc)))
 }
 
 /// The receiver's side.
