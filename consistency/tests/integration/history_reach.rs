@@ -1,7 +1,10 @@
-//! A node's status reports how far back its change history reaches.
+//! How far back a node's change history reaches, and what the node's status reports about it.
+
+use std::ops::ControlFlow;
 
 use hansa_consistency::key::NodeId;
 use hansa_consistency::mutants::Rules;
+use hansa_consistency::port::{Family, Reader as _};
 
 use crate::support::Play;
 
@@ -31,4 +34,51 @@ fn history_reach_covers_only_retained_changes_and_survives_a_restart() {
     }
     let restarted = reach_seconds(&play);
     assert!((trimmed..trimmed + 6).contains(&restarted), "{restarted}");
+}
+
+#[test]
+fn history_reach_follows_the_shard_with_the_shortest_history() {
+    let mut play = Play::new(Rules::default());
+    play.run("cluster history=60m keep=1");
+    play.run("tick 60s");
+    // Node a misses several writes to one keyspace, and copies its rows instead.
+    play.run("isolate a");
+    for _ in 0..3 {
+        play.run("b incr counters/visits 1");
+    }
+    for line in ["tick 4s", "heal", "b put registers/k 1", "tick 10s"] {
+        play.run(line);
+    }
+    let reach = reach_seconds(&play);
+    assert!((9..16).contains(&reach), "{reach}");
+}
+
+#[test]
+fn a_full_history_stays_close_to_its_size_limit_across_logs_and_restarts() {
+    const LIMIT: usize = 40_000;
+    let mut play = Play::new(Rules::default());
+    play.run(&format!("cluster history=60m history_bytes={LIMIT}"));
+    play.run("tick 2s");
+    for number in 0..800 {
+        // The regions write in bursts of different lengths, so the segments differ in their logs.
+        let writer = ["a", "b", "b", "c"][number / 7 % 4];
+        play.run(&format!("{writer} put registers/k {}", "x".repeat(200)));
+        play.run("tick 250ms");
+        if number % 150 == 149 {
+            for line in ["crash a", "start a", "tick 1s"] {
+                play.run(line);
+            }
+        }
+        let (disk, mut bytes) = (&play.cluster.machines[&NodeId(0)].disk, 0);
+        let scanned = disk.scan(Family::Log, b"", None, &mut |_, entry| {
+            bytes += entry.len();
+            ControlFlow::Continue(())
+        });
+        scanned.unwrap();
+        let is_close = (LIMIT * 85 / 100..LIMIT * 115 / 100).contains(&bytes);
+        assert!(
+            number < 200 || is_close,
+            "{bytes} bytes after {number} writes"
+        );
+    }
 }

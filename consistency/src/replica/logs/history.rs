@@ -125,6 +125,7 @@ pub(crate) struct History {
     /// Shards whose history is not stored as it is here.
     unstored: BTreeSet<ShardId>,
     horizons: horizon::Horizons,
+    beginnings: reach::Beginnings,
     /// The time after which the history was complete when the maintenance timer last ran.
     complete_since: Option<Hlc>,
 }
@@ -145,6 +146,7 @@ impl History {
         for shard in std::mem::take(&mut self.unstored) {
             if let Some(logs) = self.shards.get(&shard) {
                 turn.store(Family::Meta, layout::history(shard), logs);
+                self.beginnings.update(shard, logs);
             }
         }
     }
@@ -189,6 +191,9 @@ impl Replica {
                     segments.add((*shard, *origin), open * HISTORY_ENTRY_BYTES);
                 }
             }
+        }
+        for (shard, logs) in &history.shards {
+            history.beginnings.update(*shard, logs);
         }
         for ((keyspace, at), bytes) in closed {
             let segments = history.keyspaces.entry(keyspace).or_default();
@@ -276,6 +281,7 @@ impl Replica {
     pub(crate) fn forget_history(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let history = &mut self.logs.history;
         history.horizons.forget(shard);
+        history.beginnings.remove(shard);
         let Some(logs) = history.shards.remove(&shard) else {
             return;
         };
@@ -316,16 +322,19 @@ impl Replica {
             }
             while self.drop_segment(turn, keyspace, old) {}
         }
-        // Who follows closely must not lose its place to a burst.
-        let recent = Hlc::from_ms(turn.now.wall_ms.saturating_sub(HISTORY_LEAST_MS));
+        // A burst of writes must not invalidate the cursor of a reader that follows closely.
+        let recent = match self.rules.broken(Mutant::SizeLimitDropsRecentHistory) {
+            true => Hlc::from_ms(turn.now.wall_ms),
+            false => Hlc::from_ms(turn.now.wall_ms.saturating_sub(HISTORY_LEAST_MS)),
+        };
         while let Some(keyspace) = self.logs.history.largest_above(most) {
             if !self.drop_segment(turn, keyspace, recent) {
                 self.close_segment(turn, keyspace);
                 break;
             }
         }
-        self.logs.history.complete_since = Some(self.history_complete_since());
         self.logs.history.store(turn);
+        self.logs.history.complete_since = Some(self.history_complete_since());
     }
 
     fn close_segment(&mut self, turn: &Turn<'_>, keyspace: KeyspaceId) {
@@ -363,10 +372,16 @@ impl Replica {
         };
         let segments = history.keyspaces.entry(keyspace).or_default();
         segments.cut = segments.cut.max(closed);
+        let drops_any = self.rules.broken(Mutant::SegmentDropsLaterMarks);
         let mut shortened = Vec::new();
         for (shard, logs) in history.shards.range_mut(ShardId::all_of(keyspace)) {
             for (origin, kept) in &mut logs.0 {
-                if kept.marks.first().is_some_and(|it| it.closed <= closed) {
+                // A log without entries in this segment has no mark for it.
+                if kept
+                    .marks
+                    .first()
+                    .is_some_and(|it| it.closed <= closed || drops_any)
+                {
                     shortened.push((*shard, *origin, kept.begin.0));
                     debug_assert!(
                         kept.begin.0 <= kept.marks[0].end.0 || self.rules.has_mutant(),

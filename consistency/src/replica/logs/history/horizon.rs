@@ -82,6 +82,13 @@ impl Replica {
         horizons.fold(self.cluster_horizon(), Ord::max)
     }
 
+    /// The time before which this store has no history of at least one of the selected shards.
+    pub(super) fn latest_horizon(&self, is_selected: impl Fn(ShardId) -> bool) -> Hlc {
+        let shards = self.logs.history.horizons.current.shards.iter();
+        let horizons = shards.filter(|it| is_selected(*it.0)).map(|it| *it.1);
+        horizons.fold(self.cluster_horizon(), Ord::max)
+    }
+
     /// The cluster horizon and the shard horizon, for a new replica of the shard.
     pub(crate) fn horizons_of(&self, shard: ShardId) -> (Hlc, Hlc) {
         let own = self.logs.history.horizons.current.shards.get(&shard);
