@@ -1,28 +1,43 @@
 //! Simulated change stream readers, which switch between nodes and resume from their cursors.
 //!
+//! Half of the readers are slow: they pause for seconds, during which history expires and tombstones are collected. The
+//! simulator also saves copies of readers at random times, and resumes them at the end of the run.
+//!
 //! A page flagged `again` may repeat changes. A violation names one of these properties:
 //!
 //! - R1: a copy that is maintained from the current changes ends up equal to the database.
 //! - R2: every acknowledged eventual or session write to a register is delivered, unless the stream reports lost writes
-//!   or an insufficient change history.
-//! - R3: no version is delivered twice, unless `again` is set or the change history is too short to know.
+//!   or an insufficient change history, or the writer was evicted.
+//! - R3: no version is delivered twice, unless `again` is set, a region was evicted, or the change history is too short
+//!   to know.
 //! - R4: the entries of a page are in timestamp order.
 //! - R5: the current versions of a row only increase, unless `again` is set or a deletion lies between them.
-//! - R6: the change history is too short only if the run intends that, or if a node received rows instead of log
-//!   entries outside of rebalancing.
+//! - R6: a node accepts every cursor within the configured history, unless the node received rows instead of log
+//!   entries outside of rebalancing. This is checked even if no reader is that far behind.
 //! - R7: at level `stable`, every replica has a version by the time it is delivered.
-//! - R11: rebalancing does not shorten the change history. A new replica accepts the oldest cursor, even if no reader
-//!   is that far behind.
+//! - R11: rebalancing does not shorten the change history.
+//! - R12: a change is marked current exactly if it describes the row at the time of the read. This includes rows whose
+//!   tombstones were collected.
+//! - R13: a feed returns the same changes as reads of the store at each of its tips.
 //!
-//! `readers/strong.rs` has the strong readers and R8 to R10. `readers/shares.rs` builds a page from several nodes.
+//! | File | Contents |
+//! | --- | --- |
+//! | `store.rs` | Reading a page from a disk, and R12 |
+//! | `feeds.rs` | Reading through a node's feed, and R13 |
+//! | `shares.rs` | Building a page from several nodes |
+//! | `history.rs` | R6 and R11 |
+//! | `strong.rs` | The strong readers, and R8 to R10 |
 
+mod feeds;
+mod history;
 mod shares;
+mod store;
 mod strong;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use hansa_consistency::changes::{self, ChangesError, Cursor, Filter, Kind, Page, RowChange};
+use hansa_consistency::changes::{ChangesError, Cursor, Kind, Page, RowChange};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
@@ -32,6 +47,8 @@ use hansa_consistency::replica::{ChangeLevel, Resolved};
 use hansa_consistency::version::STAMP_BYTES;
 use hansa_jepsen_check::random::Random;
 
+use self::feeds::{FeedKey, Feeds};
+use self::history::HistoryBound;
 use self::shares::Shares;
 use self::strong::StrongReader;
 use super::node::Node;
@@ -42,15 +59,33 @@ pub const READ_EVERY_US: u64 = 150_000;
 /// So many reads go by at a node that lacks what a cursor names, before the cursor goes back.
 const PATIENCE: u32 = 12;
 
+/// The number of nodes that reject a cursor as too old before its reader starts again with the rows.
+const REJECTIONS_MAX: u32 = 3;
+
+/// The longest pause of a slow reader, in microseconds.
+const PAUSE_US_MAX: u64 = 6_000_000;
+
+/// At the end of a run, a reader needs only a few reads of unlimited size. This bound stops a stream that does not advance.
+const FINAL_READS_MAX: usize = 16;
+
+/// The number of saved readers for each keyspace.
+const SAVED_PER_KEYSPACE: usize = 2;
+
 /// A version of a register: its row and its stamp.
 type Version = (Row, Bytes);
 
 /// One reader of one keyspace.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Reader {
     keyspace: KeyspaceId,
     at: NodeId,
+    /// Whether its pages come from several nodes, even if one node has all shards. Otherwise it uses the node's feed.
+    gathers: bool,
+    is_slow: bool,
+    paused_until_us: u64,
     waited: u32,
+    /// How often its cursor was too old since it last received a page.
+    rejections: u32,
     /// `None` before it begins, or begins anew.
     cursor: Option<Cursor>,
     begins_with_rows: bool,
@@ -70,13 +105,15 @@ pub struct Readers {
     random: Random,
     all: Vec<Reader>,
     strong: Vec<StrongReader>,
+    /// Copies of readers, by keyspace and slot, that resume at the end of the run.
+    saved: BTreeMap<(KeyspaceId, usize), Reader>,
+    feeds: Feeds,
     acknowledged: BTreeSet<Version>,
-    /// Up to when some node's history may lack entries.
-    history_begin: Hlc,
-    /// The time of the newest copy of rows that a new replica has received.
-    moved_at: Hlc,
-    /// Whether an old replica may have been unable to pass on its history.
-    may_lack_source: bool,
+    pub(super) history: HistoryBound,
+    /// The nodes that were ever evicted. Their late writes may get other versions.
+    pub(super) evicted: BTreeSet<NodeId>,
+    /// Whether any node has lost data.
+    has_lost_data: bool,
     /// The number of rounds of reads so far.
     rounds: usize,
     violations: Vec<String>,
@@ -91,14 +128,29 @@ fn clock_of(stamp: &Bytes) -> Hlc {
     Hlc(stamp[4..12].iter().fold(0, |n, it| n << 8 | u64::from(*it)))
 }
 
+/// The node that made an eventual or session write.
+fn writer_of(stamp: &Bytes) -> NodeId {
+    NodeId(u16::from_be_bytes([stamp[13], stamp[14]]))
+}
+
+/// Draws the size of a page. One third of the pages are as small as possible.
+fn page_bytes(random: &mut Random) -> usize {
+    random.below(1500).saturating_sub(500) as usize
+}
+
 impl Readers {
     /// Four for each of these keyspaces: one replays all, one begins with the rows at some time, one is at level stable, one at strong.
     #[must_use]
     pub fn new(seed: u64, keyspaces: u16) -> Readers {
+        let mut random = Random::new(!seed);
         let reader = |number: u16| Reader {
             keyspace: KeyspaceId(number / 3),
             at: NodeId(0),
+            gathers: random.chance(400),
+            is_slow: random.chance(500),
+            paused_until_us: 0,
             waited: 0,
+            rejections: 0,
             cursor: None,
             begins_with_rows: number % 3 == 1,
             level: match number % 3 {
@@ -111,65 +163,34 @@ impl Readers {
             current: BTreeMap::new(),
             pages: Vec::new(),
         };
+        let all = (0..3 * keyspaces).map(reader).collect();
         Readers {
-            random: Random::new(!seed),
-            all: (0..3 * keyspaces).map(reader).collect(),
+            random,
+            all,
             strong: (0..keyspaces)
                 .map(|it| StrongReader::new(seed, KeyspaceId(it)))
                 .collect(),
+            saved: BTreeMap::new(),
+            feeds: Feeds::new(seed),
             acknowledged: BTreeSet::new(),
-            history_begin: Hlc::ZERO,
-            moved_at: Hlc::ZERO,
-            may_lack_source: false,
+            history: HistoryBound::default(),
+            evicted: BTreeSet::new(),
+            has_lost_data: false,
             rounds: 0,
             violations: Vec::new(),
         }
     }
 
-    /// A node's history may lack entries up to a clock value.
+    /// Allows every node's history to lack the entries up to a clock value.
     pub fn history_begins(&mut self, hlc: Hlc) {
-        self.history_begin = self.history_begin.max(hlc);
+        self.history.allow_everywhere(hlc);
     }
 
-    /// A new replica has copied rows. It must also copy the history up to this time.
-    pub(super) fn shard_moved(&mut self, hlc: Hlc) {
-        self.moved_at = self.moved_at.max(hlc);
-    }
-
-    /// A node has lost data or was left out of rebalancing, so it may have been unable to pass on its history.
-    pub(super) fn source_failed(&mut self) {
-        self.may_lack_source = true;
-    }
-
-    /// The time up to which a node's history may lack entries without a violation.
-    fn allowed_history_begin(&self) -> Hlc {
-        match self.may_lack_source {
-            true => self.history_begin.max(self.moved_at),
-            false => self.history_begin,
-        }
-    }
-
-    /// Checks R11 at one node.
-    fn check_moved_history(&mut self, world: &Surroundings<'_>, id: NodeId) {
-        let allowed = self.allowed_history_begin();
-        if self.moved_at <= allowed {
-            return;
-        }
-        for keyspace in self.strong.iter().map(|it| it.keyspace) {
-            let Some((node, resolved)) = world.some_shards(id, keyspace, ChangeLevel::Eventual)
-            else {
-                continue;
-            };
-            let first = Cursor::at(&resolved, Hlc::ZERO);
-            let page = changes::read(&node.disk, &resolved, (&first, &all(&resolved)), None, 0);
-            if let Err(ChangesError::TooOld { oldest }) = page
-                && oldest > allowed
-            {
-                self.violations.push(format!(
-                    "R11: after rebalancing, the history of keyspace {} at node {} begins at {oldest:?}",
-                    keyspace.0, id.0
-                ));
-            }
+    /// Checks R6 and R11 for one keyspace at one node.
+    fn probe_history(&mut self, world: &Surroundings<'_>, id: NodeId, keyspace: KeyspaceId) {
+        if let Some((node, resolved)) = world.some_shards(id, keyspace, ChangeLevel::Eventual) {
+            let wrong = self.history.probe(node, &resolved, world.now_us);
+            self.violations.extend(wrong);
         }
     }
 
@@ -185,49 +206,96 @@ impl Readers {
         }
     }
 
-    /// Whether a version may be told twice.
-    fn is_inexact(&self, world: &Surroundings<'_>) -> bool {
-        world.renames || self.history_begin.max(self.moved_at) > Hlc::ZERO
+    /// Versions up to this clock value may be delivered twice. [`Hlc::ZERO`] if no version may.
+    fn repeats_until(&self, world: &Surroundings<'_>) -> Hlc {
+        let begin = self.history.latest(world.nodes, world.now_us);
+        match !self.evicted.is_empty() || (self.has_lost_data && begin > Hlc::ZERO) {
+            true => Hlc(u64::MAX),
+            false => begin,
+        }
     }
 
-    /// Each reader reads once; how long it is until the next time, microseconds.
+    /// The keyspaces that exist and have readers.
+    fn keyspaces(&self, world: &Surroundings<'_>) -> Vec<KeyspaceId> {
+        let all = self.strong.iter().map(|it| it.keyspace);
+        all.filter(|it| (world.shards)(*it) > 0).collect()
+    }
+
+    /// Each reader that is not paused reads once. Returns the time until the next round, in microseconds.
     pub fn read(&mut self, world: &Surroundings<'_>) -> u64 {
         let ids: Vec<NodeId> = world.nodes.keys().copied().collect();
+        let keyspaces = self.keyspaces(world);
         self.rounds += 1;
-        if let Some(id) = ids.get(self.rounds % ids.len().max(1)) {
-            self.check_moved_history(world, *id);
+        self.has_lost_data |= world.nodes.values().any(|it| it.lost_data);
+        if let Some(id) = self.random.pick(&ids)
+            && let Some(keyspace) = self.random.pick(&keyspaces)
+        {
+            self.probe_history(world, *id, *keyspace);
         }
         for index in 0..self.all.len() {
-            let reader = &mut self.all[index];
-            let is_late = reader.cursor.is_none() && reader.begins_with_rows;
-            if is_late && self.random.chance(970) {
-                continue;
-            }
-            let room = self.random.below(1500).saturating_sub(500) as usize;
-            let is_served = self.read_once(index, world, room).is_some();
-            if self.random.chance(if is_served { 50 } else { 100 }) {
-                let reader = &mut self.all[index];
-                reader.at = self.random.pick(&ids).copied().unwrap_or(reader.at);
+            if keyspaces.contains(&self.all[index].keyspace) {
+                self.act(index, world, &ids);
             }
         }
-        let is_inexact = self.is_inexact(world);
-        self.strong
-            .iter_mut()
-            .for_each(|it| it.read(world, is_inexact));
+        let is_inexact = world.renames || self.repeats_until(world) > Hlc::ZERO;
+        let strong = self.strong.iter_mut();
+        for reader in strong.filter(|it| keyspaces.contains(&it.keyspace)) {
+            reader.read(world, &mut self.feeds, is_inexact);
+        }
+        let used = self.all.iter().map(Reader::feed);
+        let used: BTreeSet<FeedKey> = used
+            .chain(self.strong.iter().map(StrongReader::feed))
+            .collect();
+        self.feeds.retain(|it| used.contains(it));
+        self.violations.append(&mut self.feeds.violations);
         self.random.between(1_000, READ_EVERY_US)
+    }
+
+    /// One reader's turn in a round.
+    fn act(&mut self, index: usize, world: &Surroundings<'_>, ids: &[NodeId]) {
+        let reader = &self.all[index];
+        if world.now_us < reader.paused_until_us {
+            // The feed continues, so the reader later finds several pages in the cache, or has fallen out of the cache.
+            if !reader.gathers && self.random.chance(300) {
+                self.feeds.follow(world, reader.feed());
+            }
+            return;
+        }
+        let is_late = reader.cursor.is_none() && reader.begins_with_rows;
+        if is_late && self.random.chance(970) {
+            return;
+        }
+        let room = page_bytes(&mut self.random);
+        let is_served = self.read_once(index, world, room).is_some();
+        let (reader, random) = (&mut self.all[index], &mut self.random);
+        if reader.rejections > 0 || random.chance(if is_served { 50 } else { 100 }) {
+            reader.at = random.pick(ids).copied().unwrap_or(reader.at);
+            reader.gathers = random.chance(400);
+        }
+        if reader.is_slow && random.chance(100) {
+            let longest = match random.chance(200) {
+                true => PAUSE_US_MAX,
+                false => PAUSE_US_MAX / 10,
+            };
+            reader.paused_until_us = world.now_us + random.below(longest);
+        }
+        // As in reservoir sampling, each round is about equally likely to be the last one that fills a slot.
+        if reader.cursor.is_some() && random.below(self.rounds as u64) == 0 {
+            let slot = random.below(SAVED_PER_KEYSPACE as u64) as usize;
+            self.saved.insert((reader.keyspace, slot), reader.clone());
+        }
     }
 
     /// One read; whether there is more, or `None` where nothing was told.
     fn read_once(&mut self, index: usize, world: &Surroundings<'_>, room: usize) -> Option<bool> {
-        let (is_inexact, allowed) = (self.is_inexact(world), self.allowed_history_begin());
+        let repeats_until = self.repeats_until(world);
         let reader = &mut self.all[index];
-        // Nodes gather where they lack shards; here they also do where they need not, so that it happens often.
         let shares = Shares::of(
             world,
             reader.at,
             reader.keyspace,
             reader.level,
-            room.is_multiple_of(2),
+            reader.gathers,
         )?;
         let cursor = reader
             .cursor
@@ -235,6 +303,15 @@ impl Readers {
                 true => shares.now().with_rows(),
                 false => shares.now().before(Hlc::ZERO),
             });
+        if let Some((node, horizon)) = shares.horizon_after(cursor) {
+            if horizon > self.history.allowed_horizon(node) {
+                self.violations.push(format!(
+                    "R6: node {} claims that its store began at {horizon:?}",
+                    node.id.0
+                ));
+            }
+            return reader.rejected();
+        }
         reader.waited += 1;
         if !shares.cover(cursor)
             && (reader.waited < PATIENCE || reader.level == ChangeLevel::Stable)
@@ -242,23 +319,27 @@ impl Readers {
             return None;
         }
         reader.waited = 0;
-        let page = match shares.read(cursor, room)? {
+        let page = match shares.read(&mut self.feeds, reader.level, cursor, room)? {
             Ok(page) if page.lost.is_empty() => page,
-            Err(ChangesError::TooOld { oldest }) if oldest > allowed => {
-                self.violations.push(format!(
-                    "R6: the history of node {} or a neighbour begins at {oldest:?}",
-                    reader.at.0
-                ));
-                return None;
-            }
-            Ok(_) | Err(ChangesError::TooOld { .. }) => {
+            Ok(_) => {
                 reader.begin_anew();
                 return Some(true);
             }
+            Err(ChangesError::TooOld { oldest }) => {
+                let allowed = |it| self.history.allowed(it, reader.keyspace, world.now_us);
+                if shares.nodes().all(|it| oldest > allowed(it)) {
+                    self.violations.push(format!(
+                        "R6: the history of node {} or a neighbour begins at {oldest:?}",
+                        reader.at.0
+                    ));
+                }
+                return reader.rejected();
+            }
             Err(ChangesError::Damaged(_) | ChangesError::TooManyEnds) => return None,
         };
+        reader.rejections = 0;
         let (more, at_ms) = (page.more, world.now_us / 1000);
-        let wrong = reader.take(page, world, is_inexact);
+        let wrong = reader.take(page, world, repeats_until);
         let at = reader.at.0;
         let placed = |it| format!("{it}, to reader {index} by node {at} at {at_ms} ms");
         self.violations.extend(wrong.into_iter().map(placed));
@@ -267,19 +348,34 @@ impl Readers {
 
     /// All is quiet: each reader reads to the end, and is held against the database. Returns all that was violated.
     pub fn finish(mut self, world: &Surroundings<'_>) -> Vec<String> {
+        let mut sound = BTreeMap::new();
+        for keyspace in self.keyspaces(world) {
+            let ids = || world.nodes.keys().copied();
+            ids().for_each(|id| self.probe_history(world, id, keyspace));
+            let tips = ids().filter_map(|it| world.tip(it, keyspace, ChangeLevel::Eventual));
+            let tips: Vec<_> = tips.filter(|it| world.is_sound(it)).collect();
+            sound.insert(keyspace, tips);
+        }
+        self.all
+            .extend(std::mem::take(&mut self.saved).into_values());
         for index in 0..self.all.len() {
             let keyspace = self.all[index].keyspace;
-            let mut tips = world
-                .nodes
-                .keys()
-                .filter_map(|it| world.tip(*it, keyspace, ChangeLevel::Eventual));
-            let Some((node, resolved)) = tips.find(|it| world.is_sound(it)) else {
+            // The longest history is the most likely to accept an old cursor.
+            let tips = sound.get(&keyspace).into_iter().flatten();
+            let longest = tips.min_by_key(|it| self.history.allowed(it.0, keyspace, world.now_us));
+            let Some((node, resolved)) = longest else {
                 continue;
             };
             let reader = &mut self.all[index];
             // A node that lost its vote for good holds up the stable time.
             (reader.at, reader.waited, reader.level) = (node.id, PATIENCE, ChangeLevel::Eventual);
-            while self.read_once(index, world, usize::MAX) == Some(true) {}
+            reader.gathers = false;
+            for _ in 0..FINAL_READS_MAX {
+                self.all[index].rejections = REJECTIONS_MAX;
+                if self.read_once(index, world, usize::MAX) != Some(true) {
+                    break;
+                }
+            }
             let reader = &self.all[index];
             let rows = node.disk.records().into_iter();
             let rows = rows.filter_map(|(key, it)| Some((Row::from_bytes(key)?, it.state)));
@@ -304,16 +400,18 @@ impl Readers {
                 .acknowledged
                 .iter()
                 .filter(due)
-                .filter(|_| !world.renames);
+                .filter(|it| !self.evicted.contains(&writer_of(&it.1)));
             if let Some(missing) = due.find(|it| !reader.told.contains(*it)) {
                 let text = format!("R2: reader {index} was never told {missing:?}");
                 self.violations.push(text);
             }
         }
-        let is_inexact = self.is_inexact(world);
-        let strong = self.strong.into_iter();
-        self.violations
-            .extend(strong.flat_map(|it| it.finish(world, is_inexact)));
+        let is_inexact = world.renames || self.repeats_until(world) > Hlc::ZERO;
+        for reader in self.strong {
+            let wrong = reader.finish(world, &mut self.feeds, is_inexact);
+            self.violations.extend(wrong);
+        }
+        self.violations.append(&mut self.feeds.violations);
         self.violations
     }
 }
@@ -329,7 +427,22 @@ impl Reader {
         page.map_or(Hlc::ZERO, |it| it.1)
     }
 
+    fn feed(&self) -> FeedKey {
+        (self.at, self.keyspace, self.level)
+    }
+
+    /// Handles a cursor that is too old. Like the SDK, the reader tries other nodes before it starts again with the rows.
+    fn rejected(&mut self) -> Option<bool> {
+        self.rejections += 1;
+        if self.rejections < REJECTIONS_MAX {
+            return None;
+        }
+        self.begin_anew();
+        Some(true)
+    }
+
     fn begin_anew(&mut self) {
+        self.rejections = 0;
         (self.cursor, self.begins_with_rows) = (None, true);
         self.copy.clear();
         self.pages.clear();
@@ -338,7 +451,7 @@ impl Reader {
     }
 
     /// Goes by a page; what is wrong with it.
-    fn take(&mut self, page: Page, world: &Surroundings<'_>, is_inexact: bool) -> Vec<String> {
+    fn take(&mut self, page: Page, world: &Surroundings<'_>, repeats_until: Hlc) -> Vec<String> {
         if page.again {
             self.current.clear();
             self.told_lately.clear();
@@ -350,7 +463,7 @@ impl Reader {
                 Some(stamp) if !is_row => {
                     let version = (row.clone(), stamp.clone());
                     self.told.insert(version.clone());
-                    if !self.told_lately.insert(version) && !is_inexact {
+                    if !self.told_lately.insert(version) && clock_of(&stamp) > repeats_until {
                         wrong.push(format!("R3: {change:?} was told twice"));
                     }
                     if let Some(node) = world
@@ -385,13 +498,6 @@ impl Reader {
         }
         self.cursor = Some(page.cursor);
         wrong
-    }
-}
-
-fn all(resolved: &Resolved) -> Filter {
-    Filter {
-        shards: resolved.shards.clone(),
-        prefix: Bytes::new(),
     }
 }
 

@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use hansa_consistency::changes::{self, ChangesError, Cursor, Filter, Page};
+use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::replica::{ChangeLevel, Resolved};
 use hansa_consistency::session::Context;
 
-use super::{Node, Surroundings, all};
+use super::feeds::Feeds;
+use super::{Surroundings, store};
+use crate::sim::node::Node;
 
 /// Reads after which the nodes have to end at the same times: a node that serves clients gives up then.
 const ROUNDS: usize = 6;
@@ -24,8 +27,8 @@ impl<'a> Shares<'a> {
         level: ChangeLevel,
         gathers: bool,
     ) -> Option<Shares<'a>> {
-        if let Some((node, resolved)) = world.tip(at, keyspace, level).filter(|_| !gathers) {
-            let filter = all(&resolved);
+        if !gathers && let Some((node, resolved)) = world.tip(at, keyspace, level) {
+            let filter = Filter::all(&resolved);
             return Some(Shares(vec![(node, resolved, filter)]));
         }
         let region = world.nodes.get(&at)?.region;
@@ -58,20 +61,30 @@ impl<'a> Shares<'a> {
         Cursor { times, place: None }
     }
 
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &'a Node> {
+        self.0.iter().map(|it| it.0)
+    }
+
+    /// A node whose store began empty after the cursor was issued, and the time at which it began.
+    pub(super) fn horizon_after(&self, cursor: &Cursor) -> Option<(&'a Node, Hlc)> {
+        let mut shares = self.0.iter();
+        shares.find_map(|it| Some((it.0, cursor.predates_store(&it.1)?)))
+    }
+
     pub(super) fn cover(&self, cursor: &Cursor) -> bool {
         self.0.iter().all(|it| cursor.is_covered(&it.1))
     }
 
     /// `None` where they come to no common times.
-    pub(super) fn read(&self, cursor: &Cursor, room: usize) -> Option<Result<Page, ChangesError>> {
-        if let [(node, resolved, filter)] = &self.0[..] {
-            return Some(changes::read(
-                &node.disk,
-                resolved,
-                (cursor, filter),
-                None,
-                room,
-            ));
+    pub(super) fn read(
+        &self,
+        feeds: &mut Feeds,
+        level: ChangeLevel,
+        cursor: &Cursor,
+        room: usize,
+    ) -> Option<Result<Page, ChangesError>> {
+        if let [(node, resolved, _)] = &self.0[..] {
+            return Some(feeds.read(node, resolved, level, cursor, room));
         }
         let mut until = cursor.times.clone();
         match self.cover(cursor) {
@@ -81,7 +94,7 @@ impl<'a> Shares<'a> {
         for _ in 0..ROUNDS {
             let read = |(node, resolved, filter): &(&Node, Resolved, Filter)| {
                 let resolved = resolved.between(&cursor.times, &until);
-                changes::read(&node.disk, &resolved, (cursor, filter), None, room)
+                store::read(node, &resolved, cursor, filter, room, &mut feeds.violations)
             };
             let pages = match self.0.iter().map(read).collect() {
                 Ok(pages) => pages,

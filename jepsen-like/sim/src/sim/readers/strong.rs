@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use hansa_consistency::changes::{self, ChangesError, Cursor};
+use hansa_consistency::changes::{ChangesError, Cursor};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
@@ -18,7 +18,8 @@ use hansa_consistency::replica::ChangeLevel;
 use hansa_consistency::version::Ballot;
 use hansa_jepsen_check::random::Random;
 
-use super::{PATIENCE, Surroundings, all, stamp};
+use super::feeds::{FeedKey, Feeds};
+use super::{FINAL_READS_MAX, PATIENCE, Surroundings, page_bytes, stamp};
 
 /// One reader of one keyspace, from its first change on.
 #[derive(Debug)]
@@ -63,10 +64,17 @@ impl StrongReader {
         raise(&mut self.acknowledged, row, version);
     }
 
-    /// Reads once, and wanders on at times.
-    pub(super) fn read(&mut self, world: &Surroundings<'_>, is_inexact: bool) {
-        let room = self.random.below(1500).saturating_sub(500) as usize;
-        self.read_once(world, room, is_inexact);
+    pub(super) fn feed(&self) -> FeedKey {
+        (self.at, self.keyspace, ChangeLevel::Strong)
+    }
+
+    /// Reads once, and sometimes switches to another node.
+    pub(super) fn read(&mut self, world: &Surroundings<'_>, feeds: &mut Feeds, is_inexact: bool) {
+        if self.has_gap {
+            return;
+        }
+        let room = page_bytes(&mut self.random);
+        self.read_once(world, feeds, room, is_inexact);
         if self.random.chance(50) {
             let ids: Vec<NodeId> = world.nodes.keys().copied().collect();
             self.at = self.random.pick(&ids).copied().unwrap_or(self.at);
@@ -77,6 +85,7 @@ impl StrongReader {
     fn read_once(
         &mut self,
         world: &Surroundings<'_>,
+        feeds: &mut Feeds,
         room: usize,
         is_inexact: bool,
     ) -> Option<bool> {
@@ -88,7 +97,7 @@ impl StrongReader {
             return None;
         }
         self.waited = 0;
-        let page = changes::read(&node.disk, &resolved, (cursor, &all(&resolved)), None, room);
+        let page = feeds.read(node, &resolved, ChangeLevel::Strong, cursor, room);
         self.has_gap = match &page {
             Ok(page) => !page.lost.is_empty(),
             Err(error) => matches!(error, ChangesError::TooOld { .. }),
@@ -118,14 +127,23 @@ impl StrongReader {
     }
 
     /// All is quiet: it reads to the end. Returns all that was violated.
-    pub(super) fn finish(mut self, world: &Surroundings<'_>, is_inexact: bool) -> Vec<String> {
+    pub(super) fn finish(
+        mut self,
+        world: &Surroundings<'_>,
+        feeds: &mut Feeds,
+        is_inexact: bool,
+    ) -> Vec<String> {
         let ids = world.nodes.keys();
         let mut tips = ids.filter_map(|it| world.tip(*it, self.keyspace, ChangeLevel::Strong));
         let Some((node, _)) = tips.find(|it| world.is_sound(it)) else {
             return self.violations;
         };
         (self.at, self.waited) = (node.id, PATIENCE);
-        while self.read_once(world, usize::MAX, is_inexact) == Some(true) {}
+        for _ in 0..FINAL_READS_MAX {
+            if self.read_once(world, feeds, usize::MAX, is_inexact) != Some(true) {
+                break;
+            }
+        }
         let is_missing = |it: &(&Row, &Bytes)| self.newest.get(it.0) < Some(it.1);
         let missing = self.acknowledged.iter().find(is_missing);
         if let Some(missing) = missing.filter(|_| !self.has_gap && !world.renames) {

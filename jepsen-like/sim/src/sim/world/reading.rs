@@ -1,6 +1,5 @@
 //! Connects the [change stream readers](crate::sim::readers) to the event loop.
 
-use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::{FORMAT_3, Placement, Stage};
 use hansa_consistency::event::Event;
@@ -16,7 +15,6 @@ use hansa_jepsen_check::workload::keyspaces;
 use super::{Todo, World};
 use crate::sim::client::{Asked, Open};
 use crate::sim::node::Node;
-use crate::sim::profile::WHOLE_HISTORY;
 use crate::sim::readers::{Readers, Surroundings};
 
 /// How long it takes until heartbeats have resolved the last write everywhere, microseconds.
@@ -26,9 +24,7 @@ impl World {
     pub(super) fn begin_reading(&mut self, seed: u64) {
         if self.profile.readers {
             let mut readers = Readers::new(seed, keyspaces::ALL.len() as u16);
-            if self.profile.retention.history < WHOLE_HISTORY {
-                readers.history_begins(Hlc(u64::MAX));
-            }
+            readers.history.has_new_nodes = self.profile.move_us > 0;
             self.readers = Some(readers);
             self.after(0, Todo::Read);
         }
@@ -40,7 +36,12 @@ impl World {
         };
         let mut nodes = self.nodes.values();
         if self.profile.move_us > 0 && nodes.any(|it| self.may_have_failed_as_source(it)) {
-            readers.source_failed();
+            readers.history.source_failed();
+        }
+        for status in self.statuses() {
+            readers.history.note_clock(status.hlc, self.now_us);
+            let evicted = status.peers.iter().filter(|it| it.evicted);
+            readers.evicted.extend(evicted.map(|it| it.node));
         }
         let pause = self.surround(|world| readers.read(world));
         self.readers = Some(readers);
@@ -65,12 +66,19 @@ impl World {
             || replica.status(node.now(self.now_us)).standing == Standing::Lost
     }
 
-    /// Notes if an event brings a node the last page of a copy of rows, which replaces log entries.
+    /// Notes the node's clocks at an event, and whether the event brings the last page of a copy of rows, which replaces log entries.
     pub(super) fn note_copy(&mut self, id: NodeId, event: &Event) {
-        let (Event::Received(envelope), Some(readers)) = (event, &mut self.readers) else {
+        let (Some(node), Some(readers)) = (self.nodes.get(&id), &mut self.readers) else {
             return;
         };
-        let (Message::Snapshot(page), Some(node)) = (&envelope.message, self.nodes.get(&id)) else {
+        let history = &mut readers.history;
+        history.note_wall_clock(node.now(self.now_us).wall_ms, self.now_us);
+        history.note_clock(node.greeted, self.now_us);
+        let Event::Received(envelope) = event else {
+            return;
+        };
+        history.note_clock(envelope.hlc, self.now_us);
+        let Message::Snapshot(page) = &envelope.message else {
             return;
         };
         let Some(replica) = node.replica.as_ref().filter(|_| !page.more) else {
@@ -88,8 +96,8 @@ impl World {
         let format = node.disk.get(Family::Meta, layout::FORMAT).ok().flatten();
         let format = format.and_then(|it| u64::from_record(&it).ok());
         match is_first_copy && format >= Some(u64::from(FORMAT_3)) {
-            true => readers.shard_moved(newest),
-            false => readers.history_begins(newest),
+            true => history.shard_moved(newest),
+            false => history.rows_copied(id, page.shard.keyspace, newest),
         }
     }
 

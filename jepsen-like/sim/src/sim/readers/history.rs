@@ -1,0 +1,150 @@
+//! The lower bound of the change history (R6 and R11).
+//!
+//! The bound is computed from the node's settings and from events that the simulator observes. It does not use the core's segments.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use hansa_consistency::changes::{self, ChangesError, Cursor, Filter};
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::key::{KeyspaceId, NodeId};
+use hansa_consistency::limits::{HISTORY_BYTES, HISTORY_LEAST_MS};
+use hansa_consistency::replica::Resolved;
+
+use crate::sim::node::{EPOCH_MS, Node};
+use crate::sim::profile::WHOLE_HISTORY;
+
+/// Allows for rounding, and for the random part of a start number, in milliseconds.
+const MARGIN_MS: u64 = 50;
+
+/// The reasons for which a node's history may lack entries.
+#[derive(Debug, Default)]
+pub(in crate::sim) struct HistoryBound {
+    /// Every node's history may lack the entries up to this time.
+    everywhere: Hlc,
+    /// The time of the newest copy of rows that replaced log entries, by receiver and keyspace.
+    copied: BTreeMap<(NodeId, KeyspaceId), Hlc>,
+    /// The newest of those times.
+    copied_anywhere: Hlc,
+    /// The time of the newest copy of rows that a new replica has received.
+    moved_at: Hlc,
+    /// Whether an old replica may have been unable to pass on its history.
+    may_lack_source: bool,
+    /// Whether nodes join the cluster during the run.
+    pub(in crate::sim) has_new_nodes: bool,
+    /// How far any wall clock or hybrid clock has been ahead of the true time, in milliseconds.
+    ahead_ms: u64,
+    /// How far any wall clock has been behind the true time, in milliseconds.
+    behind_ms: u64,
+}
+
+fn true_ms(now_us: u64) -> u64 {
+    EPOCH_MS + now_us / 1000
+}
+
+/// For how long a node must keep its history. A run never reaches the default size limit.
+fn guaranteed(node: &Node) -> Duration {
+    let age = node.retention.history;
+    match node.retention.history_bytes < HISTORY_BYTES {
+        true => age.min(Duration::from_millis(HISTORY_LEAST_MS)),
+        false => age,
+    }
+}
+
+impl HistoryBound {
+    pub(super) fn allow_everywhere(&mut self, hlc: Hlc) {
+        self.everywhere = self.everywhere.max(hlc);
+    }
+
+    /// A node has copied rows instead of the log entries up to this time.
+    pub(in crate::sim) fn rows_copied(&mut self, node: NodeId, keyspace: KeyspaceId, hlc: Hlc) {
+        let known = self.copied.entry((node, keyspace)).or_default();
+        *known = hlc.max(*known);
+        self.copied_anywhere = self.copied_anywhere.max(hlc);
+    }
+
+    /// A new replica has copied rows. It must also copy the history up to this time.
+    pub(in crate::sim) fn shard_moved(&mut self, hlc: Hlc) {
+        self.moved_at = self.moved_at.max(hlc);
+    }
+
+    /// A node has lost data or was left out of rebalancing, so it may have been unable to pass on its history.
+    pub(in crate::sim) fn source_failed(&mut self) {
+        self.may_lack_source = true;
+    }
+
+    /// Notes a reading of a wall clock.
+    pub(in crate::sim) fn note_wall_clock(&mut self, wall_ms: u64, now_us: u64) {
+        self.note_clock(Hlc::from_ms(wall_ms), now_us);
+        self.behind_ms = self.behind_ms.max(true_ms(now_us).saturating_sub(wall_ms));
+    }
+
+    /// Notes a reading of a hybrid clock.
+    pub(in crate::sim) fn note_clock(&mut self, hlc: Hlc, now_us: u64) {
+        self.ahead_ms = self.ahead_ms.max(hlc.ms().saturating_sub(true_ms(now_us)));
+    }
+
+    /// The time up to which a node's limits allow it to discard entries.
+    ///
+    /// In the worst case, an entry gets its timestamp from the fastest clock, its segment is closed by the slowest clock, and the
+    /// segment's age is then measured with the fastest clock.
+    fn expired(&self, node: &Node, now_us: u64) -> Hlc {
+        let kept = guaranteed(node);
+        if kept >= WHOLE_HISTORY {
+            return Hlc::ZERO;
+        }
+        // A store that has lost its tail may have forgotten that it discarded entries.
+        if node.lost_data {
+            return Hlc(u64::MAX);
+        }
+        let latest_ms = true_ms(now_us) + 2 * self.ahead_ms + self.behind_ms + MARGIN_MS;
+        Hlc::from_ms(latest_ms.saturating_sub(kept.as_millis() as u64))
+    }
+
+    /// The time up to which a node's history of a keyspace may lack entries.
+    pub(super) fn allowed(&self, node: &Node, keyspace: KeyspaceId, now_us: u64) -> Hlc {
+        let own = self.copied.get(&(node.id, keyspace)).copied();
+        let mut begin = own.unwrap_or_default().max(self.everywhere);
+        // A new replica gets only the history that the old replicas have.
+        if self.moved_at > Hlc::ZERO {
+            begin = begin.max(self.copied_anywhere);
+        }
+        if self.may_lack_source {
+            begin = begin.max(self.moved_at);
+        }
+        begin.max(self.expired(node, now_us))
+    }
+
+    /// The time up to which any node's history may lack entries, even if only while a shard is being moved.
+    pub(super) fn latest(&self, nodes: &BTreeMap<NodeId, Node>, now_us: u64) -> Hlc {
+        let copies = self.copied_anywhere.max(self.moved_at);
+        let expired = nodes.values().map(|it| self.expired(it, now_us));
+        expired.fold(self.everywhere.max(copies), Ord::max)
+    }
+
+    /// The latest time at which a node may claim that its store began empty.
+    pub(super) fn allowed_horizon(&self, node: &Node) -> Hlc {
+        match node.lost_data || node.renewed || self.has_new_nodes {
+            true => Hlc(u64::MAX),
+            false => Hlc::from_ms(EPOCH_MS + self.ahead_ms + MARGIN_MS),
+        }
+    }
+
+    /// Reads from the oldest cursor that a node must accept. Returns the violation, if any.
+    pub(super) fn probe(&self, node: &Node, resolved: &Resolved, now_us: u64) -> Option<String> {
+        let allowed = self.allowed(node, resolved.keyspace, now_us);
+        let cursor = Cursor::at(resolved, Hlc(allowed.0.checked_add(1)?));
+        let all = Filter::all(resolved);
+        let page = changes::read(&node.disk, resolved, (&cursor, &all), None, 0);
+        let Err(ChangesError::TooOld { oldest }) = page else {
+            return None;
+        };
+        let property = if self.moved_at > allowed { "R11" } else { "R6" };
+        Some(format!(
+            "{property}: at {} ms, the history of keyspace {} at node {} begins at {oldest:?}, but must reach back to {allowed:?}",
+            now_us / 1000,
+            resolved.keyspace.0,
+            node.id.0
+        ))
+    }
+}
