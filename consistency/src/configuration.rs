@@ -44,7 +44,7 @@ use crate::gap::Gap;
 use crate::key::{ClusterId, KeyspaceId, NodeId, RegionId};
 use crate::limits::DECIDERS_PER_REGION;
 use crate::quorum::Voters;
-use crate::topology::{Keyspace, Mixing, Topology, ValueType};
+use crate::topology::{Keyspace, Mixing, Topology, ValueType, spread};
 use crate::version::Ballot;
 
 mod absence;
@@ -207,11 +207,10 @@ impl Chain {
     }
 }
 
-/// Who decides the version after one with this topology: the first nodes of each region.
+/// The nodes that decide the version after one with this topology: the lowest numbers of each region, spread over its zones.
 pub fn deciders(topology: &Topology) -> Voters {
     let first = |(region, nodes): (&RegionId, &Vec<NodeId>)| {
-        let nodes = nodes.iter().copied().take(DECIDERS_PER_REGION);
-        (*region, nodes.collect())
+        (*region, spread(nodes, DECIDERS_PER_REGION, |node| node))
     };
     Voters::new(topology.regions.iter().map(first).collect())
 }

@@ -2,14 +2,20 @@
 //!
 //! All nodes have the same topology. It identifies everything by number, and the caller keeps the human-readable names.
 //! Within a region, rendezvous hashing (Thaler and Ravishankar, 1998) assigns shards to nodes, so every node computes
-//! the same replicas without communication. During rebalancing, [`Placement`](crate::configuration::Placement) combines
-//! the old and the new topology.
+//! the same replicas without communication. The replicas of a shard go to different zones of the region
+//! (`topology/zones.rs`). During rebalancing, [`Placement`](crate::configuration::Placement) combines the old and the
+//! new topology.
 
+mod zones;
+
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::key::{ClusterId, FieldType, KeyspaceId, NodeId, RegionId, Row, ShardId};
 use crate::quorum::Voters;
+
+pub(crate) use zones::spread;
 
 /// What the rows of a keyspace are. Declared once, so that no two regions can create one key with two types.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -96,7 +102,7 @@ impl Keyspace {
 pub struct Topology {
     /// Which cluster this is.
     pub cluster: ClusterId,
-    /// The nodes of each region, in order.
+    /// The nodes of each region, in ascending order unless the region has [zones](Topology::set_zones).
     pub regions: BTreeMap<RegionId, Vec<NodeId>>,
     /// The keyspaces; a keyspace's id is its position.
     pub keyspaces: Vec<Keyspace>,
@@ -193,19 +199,15 @@ impl Topology {
     }
 }
 
-/// The `count` nodes with the highest weight for a shard, in order of node ids.
+/// The `count` nodes with the highest weight for a shard, spread over the zones, in order of node ids.
 fn rendezvous(shard: ShardId, nodes: &[NodeId], count: usize) -> Vec<NodeId> {
-    let weight = |node: &NodeId| {
+    let weight = |node: NodeId| {
         let mut name = [0; 6];
         name[..4].copy_from_slice(&shard.prefix());
         name[4..].copy_from_slice(&node.0.to_be_bytes());
         xxhash_rust::xxh3::xxh3_64(&name)
     };
-    let mut ranked: Vec<(u64, NodeId)> = nodes.iter().map(|n| (weight(n), *n)).collect();
-    ranked.sort_unstable_by(|a, b| b.cmp(a));
-    let mut chosen: Vec<NodeId> = ranked.into_iter().take(count).map(|e| e.1).collect();
-    chosen.sort_unstable();
-    chosen
+    spread(nodes, count, |node| Reverse((weight(node), node)))
 }
 
 #[cfg(test)]

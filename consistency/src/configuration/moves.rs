@@ -125,7 +125,7 @@ pub enum MoveRefused {
     MinorityLeft,
 }
 
-/// Whether both have the same nodes, and the keyspaces that both have lie on the same in the same roles, but for those that the other
+/// Whether both have the same nodes in the same zones, and the keyspaces that both have lie on the same in the same roles, but for those that the other
 /// has purged.
 pub fn same_places(one: &Topology, other: &Topology) -> bool {
     let same = |(id, (a, b)): (KeyspaceId, (&Keyspace, &Keyspace))| {

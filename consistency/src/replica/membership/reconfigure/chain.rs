@@ -187,6 +187,14 @@ impl Replica {
                 given_up,
                 max_rate,
             } => {
+                // An older version would ignore the zones, and compute other replicas.
+                if topology.has_zones()
+                    && !self.topology.has_zones()
+                    && !self.writes_format_3()
+                    && !self.rules.broken(Mutant::ZonesBeforeFormat3)
+                {
+                    return None;
+                }
                 let (both, version) = ((&*self.topology, &**topology), self.version() + 1);
                 if let Some(it) = &mut next.moves.under_way
                     && self.rules.broken(Mutant::GivenUpTakenBack)
