@@ -16,6 +16,7 @@
 //! | File | Contents |
 //! | --- | --- |
 //! | `pass.rs` | The incremental scan of the rows |
+//! | `pace.rs` | The pause between two steps of a scan |
 //! | `damaged.rs` | Rebuilding rows whose records cannot be read |
 //! | `progress.rs` | Progress reports for operators |
 
@@ -30,8 +31,8 @@ use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::limits::{
     REPAIR_AGAIN_MS, REPAIR_ENTRIES_TOGETHER, REPAIR_LAG_MAX, REPAIR_PAUSE_MS, REPAIR_SILENT_MS,
-    REPAIR_STEP_MS, REPAIR_STEP_URGENT_MS, REPAIR_SYMBOLS_FIRST, REPAIR_SYMBOLS_MAX,
-    REPAIR_TRIES_MAX, REPAIRS_ANSWERED_MAX, REPAIRS_AT_ONCE,
+    REPAIR_SYMBOLS_FIRST, REPAIR_SYMBOLS_MAX, REPAIR_TRIES_MAX, REPAIRS_ANSWERED_MAX,
+    REPAIRS_AT_ONCE,
 };
 use crate::message::{Message, Repair, secret};
 use crate::mutants::Mutant;
@@ -43,10 +44,12 @@ use crate::sketch::{Difference, Differing, Item, Symbols, Undecodable, guess};
 use crate::version::Seq;
 
 mod damaged;
+mod pace;
 mod pass;
 mod progress;
 
 use damaged::DamagedRows;
+use pace::Pace;
 use pass::{ComparisonId, Pass, PassTask, SentRow, hash_of};
 pub use progress::{PairProgress, RepairProgress};
 
@@ -69,6 +72,7 @@ pub(crate) struct Repairs {
     passes: VecDeque<Pass>,
     /// Whether the timer for the next step is set.
     stepping: bool,
+    pace: Pace,
     pairs: BTreeMap<NodeId, PairProgress>,
     damaged: DamagedRows,
 }
@@ -109,6 +113,8 @@ struct ComparisonTimeout {
     begun: Duration,
     /// Not while rows are read here.
     until: Option<Duration>,
+    /// The part of the wait that is for the peer to read its rows.
+    reading: Duration,
 }
 
 impl ComparisonTimeout {
@@ -116,17 +122,21 @@ impl ComparisonTimeout {
         ComparisonTimeout {
             begun: now,
             until: None,
+            reading: Duration::ZERO,
         }
     }
 
     /// The other one has the word. It may read slower.
     fn wait(&mut self, now: Duration) {
         let silent = Duration::from_millis(REPAIR_SILENT_MS);
-        self.until = Some(now + silent + 4 * (now - self.begun));
+        self.reading = 4 * (now - self.begun);
+        self.until = Some(now + silent);
     }
 
-    fn is_over(self, now: Duration) -> bool {
-        self.until.is_some_and(|until| until <= now)
+    /// Whether the wait is over, if the peer's pauses may be `slower` times as long as the local pauses.
+    fn is_over(self, now: Duration, slower: u32) -> bool {
+        self.until
+            .is_some_and(|until| until + self.reading * slower <= now)
     }
 }
 
@@ -251,8 +261,25 @@ impl Replica {
     /// Once in a while: begins what is due, and gives up who is silent.
     pub(crate) fn look_after_repairs(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        let silent =
-            |(number, led): (&u64, &LeaderComparison)| led.patience.is_over(now).then_some(*number);
+        let repairs = &mut self.maintenance.repairs;
+        if !repairs.passes.is_empty() {
+            repairs
+                .pace
+                .adapt(self.peers.values().map(|peer| &peer.shared[..]));
+        }
+        let (peers, speedup) = (&self.peers, repairs.pace.speedup());
+        let slower = |node: NodeId| match peers.get(&node).is_some_and(|it| it.reachable(now)) {
+            true => speedup,
+            false => 1,
+        };
+        repairs
+            .answered
+            .retain(|_, it| !it.patience.is_over(now, slower(it.name.with)));
+        let silent = |(number, led): (&u64, &LeaderComparison)| {
+            led.patience
+                .is_over(now, slower(led.name.with))
+                .then_some(*number)
+        };
         let silent: Vec<u64> = self
             .maintenance
             .repairs
@@ -263,10 +290,6 @@ impl Replica {
         for number in silent {
             self.give_up(now, number);
         }
-        self.maintenance
-            .repairs
-            .answered
-            .retain(|_, answer| !answer.patience.is_over(now));
         let pause = Duration::from_millis(REPAIR_PAUSE_MS);
         let due = *self.maintenance.repairs.next_at.get_or_insert(now + pause);
         if due <= now && self.maintenance.repairs.sweep.is_none() {
@@ -406,24 +429,17 @@ impl Replica {
         if self.maintenance.repairs.passes.is_empty() || self.maintenance.repairs.stepping {
             return;
         }
-        let pause = match self
-            .maintenance
-            .repairs
-            .passes
-            .iter()
-            .any(|pass| pass.urgent)
-        {
-            true => REPAIR_STEP_URGENT_MS,
-            false => REPAIR_STEP_MS,
-        };
-        self.maintenance.repairs.stepping = true;
-        let at = turn.now.monotonic + Duration::from_millis(pause);
+        let repairs = &mut self.maintenance.repairs;
+        let urgent = repairs.passes.iter().any(|pass| pass.urgent);
+        repairs.stepping = true;
+        let at = repairs.pace.schedule(turn.now.monotonic, urgent);
         self.set_timer(at, Timer::Repair);
     }
 
     /// Time to read some more rows.
     pub(crate) fn on_repair_timer(&mut self, turn: &mut Turn<'_>) {
         self.maintenance.repairs.stepping = false;
+        self.maintenance.repairs.pace.begin_step(turn.now.monotonic);
         if let Some(mut pass) = self.maintenance.repairs.passes.pop_front() {
             match pass.step(turn, &|shard| self.retired_in(shard)) {
                 Ok(done) => self.after_step(turn, pass, done),
@@ -447,6 +463,9 @@ impl Replica {
 
     fn after_step(&mut self, turn: &mut Turn<'_>, mut pass: Pass, done: bool) {
         let ComparisonId { with, number, .. } = pass.name;
+        if let Some((shard, steps)) = pass.count_step() {
+            self.maintenance.repairs.pace.measure(shard, steps);
+        }
         if let Some(rows) = pass.take_found(done) {
             let led = self
                 .maintenance

@@ -45,6 +45,11 @@ impl DamagedRows {
 }
 
 impl Replica {
+    /// Reports that the caller found the record of a row damaged, outside of a step. The replica fetches the row from a peer.
+    pub fn report_damaged_row(&mut self, row: Row) {
+        self.maintenance.repairs.damaged.insert(row);
+    }
+
     /// Asks for damaged rows, another peer each time.
     pub(super) fn fetch_damaged(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;

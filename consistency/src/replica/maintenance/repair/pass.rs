@@ -87,6 +87,8 @@ pub(super) struct Pass {
     shards: VecDeque<ShardId>,
     /// The key of the last row that was read of the first one.
     after: Bytes,
+    /// The shard in which the last step ended, and how many steps have ended in that shard.
+    counted: Option<(ShardId, u64)>,
 }
 
 impl Pass {
@@ -112,7 +114,16 @@ impl Pass {
             job,
             shards: shards.iter().copied().collect(),
             after: Bytes::new(),
+            counted: None,
         }
+    }
+
+    /// Counts a step. Returns the shard in which the step ended, and how many steps have ended in that shard.
+    pub(super) fn count_step(&mut self) -> Option<(ShardId, u64)> {
+        let shard = *self.shards.front()?;
+        let earlier = self.counted.filter(|it| it.0 == shard).map_or(0, |it| it.1);
+        self.counted = Some((shard, earlier + 1));
+        self.counted
     }
 
     /// Reads some more rows; `true` when there are no others.
