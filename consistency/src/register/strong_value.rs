@@ -9,7 +9,9 @@
 //! * The recent batches of each proposer, so that a batch that is proposed again under a new ballot takes effect once.
 //!
 //! The last two lists are bounded. A request that may have been evicted gets [`Outcome::Unknown`], as does a write in a
-//! batch that is older than its proposer's recorded batches. The value remembers the 64 proposers that wrote last.
+//! batch that is older than its proposer's recorded batches. The value remembers the 64 proposers that wrote last. If a
+//! batch is older than the last write of all 64, its record may have been evicted, so its writes without a request ID
+//! get [`Outcome::Unknown`] too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +31,7 @@ use crate::topology::ValueType;
 use crate::value::{Actor, Counter, Distinct, Element, Seen, Siblings, State};
 use crate::version::{Ballot, Origin, Stamp, Tag};
 
-/// Proposers whose groups are remembered; the longest silent one is forgotten first.
+/// The number of proposers whose batches a value records. The proposer with the oldest last write is evicted first.
 const PROPOSERS_MAX: usize = 64;
 
 /// The value chosen under some ballot.
@@ -51,7 +53,7 @@ pub struct StrongValue {
 struct Groups {
     /// Groups of lower numbers were given up.
     watermark: u64,
-    /// When the last one took effect.
+    /// When the last group took effect. It is never below the number of an applied group, and never decreases.
     hlc: Hlc,
     groups: Vec<Group>,
 }
@@ -250,14 +252,31 @@ impl StrongValue {
                 return operations.iter().map(outcome).collect();
             }
         }
+        let may_be_repeated = self.may_have_evicted(batch);
         let outcomes: Vec<Outcome> = (first..)
             .zip(operations)
-            .map(|(index, operation)| self.apply(operation, index, place))
+            .map(|(index, operation)| {
+                // Only the record of its batch protects a write that has no request ID.
+                let is_unprotected =
+                    operation.request.is_none() && operation.action != Action::Read;
+                match may_be_repeated && is_unprotected {
+                    true => Outcome::Unknown,
+                    false => self.apply(operation, index, place),
+                }
+            })
             .collect();
         if outcomes.iter().any(|o| *o != Outcome::Read) {
             self.remember_group(batch, outcomes.clone(), place);
         }
         outcomes
+    }
+
+    /// Whether the batch may have taken effect and then been evicted with its proposer.
+    ///
+    /// A batch's number is a value of its proposer's clock. Eviction removes the proposer with the oldest `Groups::hlc`, and the
+    /// list stays full afterwards. The oldest remaining `Groups::hlc` is therefore a watermark for all evicted batches.
+    fn may_have_evicted(&self, batch: &Batch) -> bool {
+        self.groups.len() >= PROPOSERS_MAX && self.groups.values().all(|it| batch.group <= it.hlc.0)
     }
 
     fn apply(&mut self, operation: &Operation, index: u16, place: Place) -> Outcome {
@@ -521,7 +540,7 @@ impl StrongValue {
             batch.group >= known.watermark || place.rules.has_mutant(),
             "a batch that its proposer has abandoned is not applied"
         );
-        known.hlc = place.hlc;
+        known.hlc = known.hlc.max(place.hlc).max(Hlc(batch.group));
         known.groups.push(Group {
             number: batch.group,
             outcomes,

@@ -196,6 +196,80 @@ fn groups_under_way_together_take_effect_once_in_any_order() {
     assert_eq!(recalled, value);
 }
 
+/// Applies batch `number` of a node, at the clock value `at`.
+fn apply_from(
+    value: &mut StrongValue,
+    node: u16,
+    number: u64,
+    at: u64,
+    operations: &[Operation],
+) -> Vec<Outcome> {
+    let batch = Batch {
+        proposer: origin(node),
+        group: number,
+        oldest: 0,
+        operations: operations.to_vec(),
+        eventual: None,
+    };
+    value.apply_group(&batch, 0, place(at, ValueType::Counter))
+}
+
+/// Lets `count` other proposers add 1 each, at the clock values 100 and above.
+fn write_from_other_proposers(value: &mut StrongValue, count: usize) {
+    let one = [operation(Action::Increment(1), None)];
+    for node in 1..=count as u16 {
+        let at = 99 + u64::from(node);
+        let outcomes = apply_from(value, node, at, at, &one);
+        assert!(matches!(outcomes[..], [Outcome::Done { .. }]), "{node}");
+    }
+}
+
+#[test]
+fn a_batch_of_an_evicted_proposer_is_not_applied_again() {
+    let operations = [
+        operation(Action::Increment(1000), None),
+        operation(Action::Increment(10_000), id(7, 1, 1)),
+        operation(Action::Read, None),
+    ];
+    // In the second case, the node that applies the batch has an earlier clock than the batch's proposer.
+    for (number, at) in [(10, 11), (100, 11)] {
+        let mut value = StrongValue::default();
+        let first = apply_from(&mut value, 0, number, at, &operations);
+        write_from_other_proposers(&mut value, PROPOSERS_MAX);
+        assert!(!value.groups.contains_key(&origin(0)));
+        let before = total(&value);
+
+        let expected = [Outcome::Unknown, first[1].clone(), Outcome::Read];
+        for at in [500, 501] {
+            assert_eq!(apply_from(&mut value, 0, number, at, &operations), expected);
+        }
+        assert_eq!(total(&value), before);
+    }
+}
+
+#[test]
+fn a_later_batch_of_an_evicted_proposer_does_not_make_an_earlier_batch_new() {
+    let mut value = StrongValue::default();
+    let one = [operation(Action::Increment(1), None)];
+    apply_from(&mut value, 0, 10, 11, &one);
+    write_from_other_proposers(&mut value, PROPOSERS_MAX);
+    apply_from(&mut value, 0, 500, 501, &one);
+    assert_eq!(apply_from(&mut value, 0, 10, 502, &one), [Outcome::Unknown]);
+    assert_eq!(total(&value), PROPOSERS_MAX as i64 + 2);
+}
+
+#[test]
+fn an_old_batch_is_applied_if_it_cannot_have_been_evicted() {
+    let one = [operation(Action::Increment(1), None)];
+    // Either the list of proposers is not full, or the batch is newer than the oldest write in the list.
+    for (others, number) in [(PROPOSERS_MAX - 1, 10), (PROPOSERS_MAX, 101)] {
+        let mut value = StrongValue::default();
+        write_from_other_proposers(&mut value, others);
+        apply_from(&mut value, 0, number, 500, &one);
+        assert_eq!(total(&value), others as i64 + 1);
+    }
+}
+
 #[test]
 fn groups_under_one_ballot_have_their_own_tie_breakers() {
     let mut value = StrongValue::default();

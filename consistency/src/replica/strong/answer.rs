@@ -177,7 +177,7 @@ fn answer(
         Outcome::ConditionFailed { etag } => Err(condition_failed(etag.clone(), context.clone())),
         Outcome::Unknown => Err(Refusal::maybe_applied(
             Reason::UnknownOutcome,
-            "the request id is older than the key's deduplication history, so the write may already have been applied; \
+            "the request is older than the key's deduplication history, so the write may already have been applied; \
              read the key to check",
         )),
         Outcome::Overflow => Err(overflow(crate::value::Overflow)),
