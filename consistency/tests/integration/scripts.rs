@@ -1,13 +1,18 @@
 //! Scenario scripts: `scripts/SUBSYSTEM/*.txt`, one claim per file, the file's name is the claim.
 //! A script is identified by its name alone, so the name must be unique across all folders.
 //!
-//! A comment (`# ...`) tells the story, a command stands behind `> `, and what it shows
-//! stands below it. `HANSA_REWRITE=1 cargo test -p hansa-consistency --test integration scripts`
-//! writes down what the commands show now: review the difference before you keep it.
-//! The commands stand in `support/play.rs`.
+//! A comment (`# ...`) explains the scenario, a command follows `> `, and its expected output is on the next lines.
+//! `support/play.rs` lists the commands. These environment variables affect `every_script_shows_what_it_claims`:
+//!
+//! | Variable | Effect |
+//! | --- | --- |
+//! | `HANSA_SCRIPT=TEXT` | Runs only the scripts whose path below `scripts/` contains the text. |
+//! | `HANSA_REWRITE=1` | Replaces the expected output with the actual output. Review the difference before you keep it. |
+//! | `HANSA_MUTANT=NAME` | Enables a mutant, so that the test fails with the scripts that detect it. Needs the `mutants` feature. |
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
 use hansa_consistency::rules::Rules;
@@ -15,7 +20,27 @@ use hansa_consistency::rules::Rules;
 use crate::support::Play;
 
 fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts")
+    // The value at run time takes precedence, so that a test program can run on another copy of the scripts.
+    let package = std::env::var_os("CARGO_MANIFEST_DIR");
+    let package = package.unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
+    Path::new(&package).join("tests/scripts")
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var_os(name).map(|it| it.to_string_lossy().into_owned())
+}
+
+/// The rules with the mutant of this name enabled.
+#[cfg(feature = "mutants")]
+fn rules_without(name: &str) -> Rules {
+    let mut mutants = hansa_consistency::rules::Mutant::ALL.into_iter();
+    let mutant = mutants.find(|it| format!("{it:?}") == name);
+    Rules::without(mutant.unwrap_or_else(|| panic!("HANSA_MUTANT={name} is not a mutant")))
+}
+
+#[cfg(not(feature = "mutants"))]
+fn rules_without(name: &str) -> Rules {
+    panic!("HANSA_MUTANT={name} needs `--features mutants`")
 }
 
 /// Finds the scripts in `root` and all folders below it. Panics if two scripts have the same name.
@@ -95,14 +120,31 @@ fn the_stories_of_the_documentation_are_true() {
 #[test]
 fn every_script_shows_what_it_claims() {
     let rewrite = std::env::var_os("HANSA_REWRITE").is_some();
+    let mutant = variable("HANSA_MUTANT");
+    assert!(
+        !(rewrite && mutant.is_some()),
+        "HANSA_REWRITE would store the output of a mutant: unset it or HANSA_MUTANT"
+    );
+    let rules = mutant.as_deref().map_or_else(Rules::default, rules_without);
+    let filter = variable("HANSA_SCRIPT").unwrap_or_default();
+    let root = folder();
+    let name_of = |file: &Path| file.strip_prefix(&root).unwrap().display().to_string();
+    let mut files = files();
+    files.retain(|file| name_of(file).contains(&filter));
+    assert!(!files.is_empty(), "HANSA_SCRIPT={filter} matches no script");
+
     let mut wrong = String::new();
-    for file in files() {
+    for file in files {
+        let name = name_of(&file);
         let written = std::fs::read_to_string(&file).unwrap();
-        let now = played(&written);
+        // A panic does not name its script, and must not hide the results of the other scripts.
+        let Ok(now) = catch_unwind(AssertUnwindSafe(|| played_under(rules, &written))) else {
+            writeln!(wrong, "{name} panicked").unwrap();
+            continue;
+        };
         if now == written {
             continue;
         }
-        let name = file.strip_prefix(folder()).unwrap().display();
         if rewrite {
             std::fs::write(&file, &now).unwrap();
             println!("rewritten: {name}");
@@ -112,7 +154,7 @@ fn every_script_shows_what_it_claims() {
     }
     assert!(
         wrong.is_empty(),
-        "{wrong}\nHANSA_REWRITE=1 writes down what is shown now"
+        "{wrong}\nHANSA_REWRITE=1 replaces the expected output with the actual output"
     );
 }
 
