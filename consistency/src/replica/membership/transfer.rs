@@ -351,7 +351,7 @@ impl Replica {
     fn on_last_page(&mut self, turn: &mut Turn<'_>, from: NodeId, page: Page) {
         let shard = page.shard;
         let are_votes = match self.is_lost() {
-            true => page.remains.is_some(),
+            true => page.remains.is_some() && !self.rules.broken(Mutant::WatermarkNotRecovered),
             false => self.stage() == Some(Stage::Joint),
         };
         if are_votes && let Some(mut watermarks) = self.shards.get(&shard).map(|it| it.watermarks) {

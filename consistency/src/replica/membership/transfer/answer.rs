@@ -77,7 +77,7 @@ impl Replica {
                 page.votes.push(vote);
             }
         }
-        if more {
+        if more && !self.rules.broken(Mutant::OnlyFirstVotePageSent) {
             page.next = slots.last().map(|(key, _)| key.clone());
             return Ok(());
         }
