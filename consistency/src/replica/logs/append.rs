@@ -234,7 +234,10 @@ impl Replica {
         self.commit(turn, shard, origin, entries, records);
     }
 
-    /// The next own entries count from now on: they are applied, shipped and answered.
+    /// Applies and ships this node's next committed entries, and replies to their clients.
+    ///
+    /// The entries come from memory, so a damaged log record cannot affect them. A damaged row is skipped and rebuilt later. The
+    /// entries are shipped in any case, because a majority of the region has stored them.
     fn commit(
         &mut self,
         turn: &mut Turn<'_>,
