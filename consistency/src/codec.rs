@@ -14,6 +14,8 @@
 #[cfg(test)]
 pub(crate) mod round_trip;
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use crate::clock::Hlc;
@@ -282,13 +284,25 @@ impl Decoder {
     /// # Errors
     /// Malformed when it is longer than the input.
     pub fn bytes(&mut self, what: &'static str) -> Decoded<Bytes> {
+        let range = self.skip_bytes(what)?;
+        Ok(self.input.slice(range))
+    }
+
+    /// Reads a byte string into its own allocation, which does not keep the input alive.
+    fn copied_bytes(&mut self, what: &'static str) -> Decoded<Bytes> {
+        let range = self.skip_bytes(what)?;
+        Ok(Bytes::copy_from_slice(&self.input[range]))
+    }
+
+    /// Moves past a byte string, and returns its position in the input.
+    fn skip_bytes(&mut self, what: &'static str) -> Decoded<Range<usize>> {
         let length: usize = self.small(what)?;
         if length > self.left() {
             return Err(DecodeError::Malformed { what });
         }
         let from = self.at;
         self.at += length;
-        Ok(self.input.slice(from..self.at))
+        Ok(from..self.at)
     }
 
     /// A thing.
@@ -477,8 +491,9 @@ impl Encode for Row {
         out.bytes(self.as_bytes());
     }
     fn decode(input: &mut Decoder) -> Decoded<Row> {
-        // Copied, because a row's name often outlives the message or record that it came in.
-        let name = Bytes::copy_from_slice(&input.bytes("row")?);
+        // Row names stay in tables that are limited by their number of entries. A shared name would keep its whole input alive,
+        // and even a short input can be a slice of a large receive buffer or storage block.
+        let name = input.copied_bytes("row")?;
         Row::from_bytes(name).ok_or(DecodeError::Malformed { what: "row" })
     }
 }
@@ -523,6 +538,15 @@ mod tests {
                 prop_assert_eq!(&out.finish()[..], &bytes[..bytes.len() - input.rest().len()]);
             }
         }
+    }
+
+    #[test]
+    fn a_decoded_row_does_not_keep_its_input_alive() {
+        let row = Row::new(KeyspaceId(0), 1, b"key", b"", None).unwrap();
+        let record = row.to_record();
+        let decoded = Row::from_record(&record).unwrap();
+        assert_eq!(decoded, row);
+        assert!(!record.as_ptr_range().contains(&decoded.as_bytes().as_ptr()));
     }
 
     #[test]
