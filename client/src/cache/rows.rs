@@ -206,10 +206,14 @@ impl CachedRows {
     }
 
     /// Absent rows can be read again, so they never make a cache fail.
-    fn enforce_limit(&mut self) -> Result<(), Error> {
+    fn forget_absent_if_full(&mut self) {
         if self.bytes > CACHE_BYTES_MAX {
             self.forget_absent();
         }
+    }
+
+    fn enforce_limit(&mut self) -> Result<(), Error> {
+        self.forget_absent_if_full();
         match self.bytes <= CACHE_BYTES_MAX {
             true => Ok(()),
             false => Err(Error::invalid(format!(
@@ -236,9 +240,7 @@ impl CachedRows {
         let is_recent = self.removals_since.is_some_and(|since| since <= as_of);
         if is_recent && !self.present.contains_key(key) && !self.absent.contains_key(key) {
             self.insert_absent(key, found.value.clone(), &found.etag, now);
-            if self.bytes > CACHE_BYTES_MAX {
-                self.forget_absent();
-            }
+            self.forget_absent_if_full();
         }
     }
 
