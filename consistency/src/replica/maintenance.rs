@@ -36,11 +36,11 @@ use crate::port::Reader;
 use super::step::Turn;
 use super::{Replica, Standing, Timer};
 
-/// How far housekeeping has come.
+/// The state of background maintenance.
 #[derive(Debug)]
 pub(super) struct Maintenance {
     repairs: repair::Repairs,
-    /// Deleted rows that are being forgotten.
+    /// The state of tombstone collection.
     collection: tombstones::Collection,
     conflicts: conflicts::ConflictLog,
 }
@@ -54,19 +54,19 @@ impl Maintenance {
         }
     }
 
-    /// The replicas that a collection under way has asked are not those that count any more.
+    /// Abandons the tombstone collection in progress, because the replicas that it queried have changed.
     pub(super) fn abandon_collection(&mut self) {
         self.collection.abandon();
     }
 
-    /// How many conflicts were found in each keyspace since the start.
+    /// The number of conflicts found in each keyspace since startup.
     pub(super) fn conflicts_found(&self) -> BTreeMap<KeyspaceId, u64> {
         self.conflicts.found.clone()
     }
 }
 
 impl Replica {
-    /// Sets the timer for the next time.
+    /// Sets the timer for the next round of maintenance.
     pub(crate) fn schedule_maintenance(&mut self, turn: &Turn<'_>) {
         let pause = match self.membership.standing() {
             Standing::Lost => UPKEEP_LOST_MS,

@@ -4,10 +4,10 @@
 //!
 //! # The configuration chain
 //!
-//! The versions of the configuration form a *chain*. The *deciders* (configuration voters) of version n are the first
-//! three nodes of each region. They choose version n + 1 with one instance of Paxos. A quorum is a majority of the
-//! regions, with a majority of the deciders in each. There is no leader and no log: each version contains the whole
-//! configuration, so a node that is behind needs only the newest one.
+//! The versions of the configuration form a *chain*. The *configuration voters* of version n (`deciders` in the code)
+//! are the first three nodes of each region. They choose version n + 1 with one instance of Paxos. A quorum is a
+//! majority of the regions, with a majority of the configuration voters in each. There is no leader and no log: each
+//! version contains the whole configuration, so a node that is behind needs only the newest one.
 //!
 //! Every message carries its sender's version. A node that learns a version sends it to its peers before anything that
 //! depends on it, and a receiver defers messages from a version that it does not know.
@@ -17,7 +17,8 @@
 //! A quorum of a shard's old replicas need not overlap a quorum of its new replicas, so a direct switch could lose a
 //! chosen value. A *move* (rebalancing) therefore has three *stages*: `learning`, `joint` and `moved`. A new version
 //! starts each stage, and its number (`Moves::since`) identifies the stage. Each node does the stage's work, records
-//! that durably, and reports it in heartbeats. A decider that has this report from all nodes proposes the next stage.
+//! that durably, and reports it in heartbeats. A configuration voter that has this report from all nodes proposes the
+//! next stage.
 //!
 //! # Example: replacing a node
 //!
@@ -43,23 +44,23 @@
 //!    they could later form a quorum that does not know the value.
 //! 4. In `moved`, A2 serves clients. A1 finishes its writes in progress, and only then tells the other holders where
 //!    its logs end. They copy the entries up to there.
-//! 5. Version 11 ends the move, and A2 replaces A1 as a decider for version 12. A1 has left the cluster, so it keeps
-//!    its records for the operator. A node that stays in the cluster deletes the shards that it no longer holds.
+//! 5. Version 11 ends the move, and A2 replaces A1 as a configuration voter for version 12. A1 has left the cluster, so
+//!    it keeps its records for the operator. A node that stays in the cluster deletes the shards that it no longer holds.
 //!
-//! Before `moved`, applying the old topology rolls the move back, unless a node was *given up* (force-removed). If C1
+//! Before `moved`, applying the old topology rolls the move back, unless a node was force-removed (`given_up`). If C1
 //! stops responding, the move can declare it *absent* and continue, because the change does not affect region C.
 //!
 //! # Invariants
 //!
-//! - A decider votes only on the version that directly follows the newest version that it knows.
+//! - A configuration voter votes only on the version that directly follows the newest version that it knows.
 //! - A store's version only increases. Its completed stage also only increases, until a data loss resets it to 0.
-//! - At most one move is in progress. Its deciders are those of the old topology.
+//! - At most one move is in progress. Its configuration voters are those of the old topology.
 //! - A stage ends only when every node has completed it, except for absent and force-removed nodes.
 //! - A node does not hold a shard while it is deleting that shard's earlier records.
 //!
 //! # Reading order
 //!
-//! 1. `reconfigure/chain.rs`: Paxos for the next version, including deciders that lost their votes.
+//! 1. `reconfigure/chain.rs`: Paxos for the next version, including configuration voters that lost their votes.
 //! 2. `reconfigure/configured.rs`: applying and distributing a chosen version.
 //! 3. `reconfigure/moving.rs`: a node's roles in a move, completing a stage, and deleting released shards.
 //! 4. `reconfigure/absence.rs`: continuing a move without unresponsive nodes, and their catch-up.
