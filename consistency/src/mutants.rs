@@ -627,6 +627,18 @@ rules! {
     MoveDropsReplies: Script("a_move_waits_for_writes_forwarded_to_a_leaving_node");
     /// After a rollback, nodes ignore the writes that a joining node has forwarded, and the joining node ignores the replies.
     RollbackDropsReplies: Script("a_rollback_answers_the_writes_that_a_joining_node_has_forwarded");
+    /// A node does not record that it is deleting a released shard, so a restart leaves the remaining records on its disk.
+    DeletionNotResumed: Simulator, Stories("many_shards");
+    /// The deletion of a released shard continues with the next column family after one batch.
+    DeletionEndsAfterBatch: Simulator, Stories("many_shards");
+    /// After a restart, a node searches only the first batch of its slots for unsettled values.
+    SlotScanEndsAfterBatch: Simulator;
+    /// The search for tombstones leaves a shard after one batch of rows.
+    TombstoneSearchEndsAfterBatch: Simulator;
+    /// The record of the log positions of 16 shards omits the last of those shards.
+    GroupOmitsLastShard: Simulator, Script("log_positions_of_every_shard_survive_a_restart");
+    /// The digest of a group of shards is the digest of the shard that changed last, instead of the sum.
+    GroupDigestOfOneShard: Simulator, Script("idle_nodes_agree_on_the_digests_of_many_shards");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -24,6 +24,7 @@ mod history_reach;
 mod internal_rows;
 mod laws;
 mod long_cut;
+mod many_shards;
 mod matrix;
 mod repaired;
 mod scripts;

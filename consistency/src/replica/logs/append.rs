@@ -16,7 +16,7 @@ use crate::codec::Encode;
 use crate::effect::Note;
 use crate::key::{NodeId, RegionId, ShardId};
 use crate::layout;
-use crate::limits::{PUSH_AGAIN_MS, PUSH_BYTES_MAX};
+use crate::limits::PUSH_AGAIN_MS;
 use crate::message::{Append, Message, Run};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
@@ -147,7 +147,8 @@ impl Replica {
         }
         let first = upto + 1;
         let range = held.uncommitted.range((origin, first)..=(origin, logged));
-        let entries = first_piece(range.map(|(_, entry)| entry.to_record()));
+        let records = range.map(|(_, entry)| entry.to_record());
+        let entries = first_piece(records, self.batches.push_bytes);
         if entries.is_empty() {
             return;
         }
@@ -563,8 +564,7 @@ pub(super) fn last_of(run: &Run) -> Seq {
 }
 
 /// As many of the entries as one push holds.
-pub(crate) fn first_piece(entries: impl Iterator<Item = Bytes>) -> Vec<Bytes> {
-    let mut room = PUSH_BYTES_MAX;
+pub(crate) fn first_piece(entries: impl Iterator<Item = Bytes>, mut room: usize) -> Vec<Bytes> {
     let fits = |entry: &Bytes| {
         let fits = room > 0;
         room = room.saturating_sub(entry.len());

@@ -172,7 +172,9 @@ impl Replica {
         for (shards, origin) in places {
             let key = layout::log_states(&shards, origin);
             let mut states = Vec::with_capacity(layout::LOGS_TOGETHER.into());
-            for (shard, held) in self.shards.range(shards) {
+            let omitted = self.rules.broken(Mutant::GroupOmitsLastShard);
+            let omitted = omitted.then_some(*shards.end());
+            for (shard, held) in self.shards.range(shards).filter(|it| Some(*it.0) != omitted) {
                 states.extend(held.logs.get(&origin).map(|log| (shard.index, *log)));
             }
             turn.store(Family::Meta, key, &LogStates(states));

@@ -441,7 +441,8 @@ impl Replica {
         self.maintenance.repairs.stepping = false;
         self.maintenance.repairs.pace.begin_step(turn.now.monotonic);
         if let Some(mut pass) = self.maintenance.repairs.passes.pop_front() {
-            match pass.step(turn, &|shard| self.retired_in(shard)) {
+            let rows = self.batches.repair_rows;
+            match pass.step(turn, rows, &|shard| self.retired_in(shard)) {
                 Ok(done) => self.after_step(turn, pass, done),
                 Err(damage) => {
                     match damage.key.is_empty() {

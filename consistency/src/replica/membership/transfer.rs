@@ -38,9 +38,7 @@ use bytes::Bytes;
 use crate::clock::Hlc;
 use crate::configuration::Stage;
 use crate::key::{NodeId, ShardId};
-use crate::limits::{
-    LOST_VOTES_AGAIN_MS, OWN_LOGS_AGAIN_MS, TRANSFER_AGAIN_MS, TRANSFER_SHARDS_MAX,
-};
+use crate::limits::{LOST_VOTES_AGAIN_MS, OWN_LOGS_AGAIN_MS, TRANSFER_AGAIN_MS};
 use crate::message::{Fetch, HISTORY_ROUND, Message, Need, Page, Statement, Transfer, Votes};
 use crate::mutants::Mutant;
 use crate::replica::Replica;
@@ -191,7 +189,8 @@ impl Replica {
 
     fn begin_transfers(&mut self, turn: &mut Turn<'_>) {
         let fetches = self.membership.fetches();
-        let room = TRANSFER_SHARDS_MAX.saturating_sub(fetches.asking.len());
+        let most = self.batches.transferred_shards;
+        let room = most.saturating_sub(fetches.asking.len());
         let answers = |(shard, left): &(&ShardId, &RemainingSources)| {
             self.next_holder(turn.now.monotonic, **shard, left)
                 .is_some()

@@ -13,6 +13,7 @@
 //! NODE get|delete KEY                  a request; also: put KEY VALUE, cas KEY EXPECT VALUE (`-` deletes),
 //!                                      incr KEY N, add|remove|contains KEY ELEMENT, members KEY
 //!                                      KEY is KEYSPACE/PARTITION or KEYSPACE/PARTITION@SORT
+//!                                      KEYSPACE.SHARD puts the row into that shard, after `found .. shards=N`
 //! NODE rows KEY                        all rows of a partition key
 //! NODE atomic KEY : put KEY VALUE : ...  several changes at once, the partition key first
 //! NODE alter KEY : if SORT VALUE : put SORT VALUE : ...  registers of a bundle; also: absent SORT, delete SORT, version NAME

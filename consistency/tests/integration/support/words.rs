@@ -148,14 +148,20 @@ pub(crate) fn level(word: &str) -> Level {
         .unwrap_or_else(|| panic!("no level: {word}"))
 }
 
-/// `KEYSPACE/PARTITION` or `KEYSPACE/PARTITION@SORT` as a row.
+/// `KEYSPACE/PARTITION` or `KEYSPACE/PARTITION@SORT` as a row. The row is in shard 0, unless `KEYSPACE.SHARD` names another shard.
 pub(crate) fn row(word: &str, element: Option<&[u8]>) -> Result<Row, KeyError> {
     let (keyspace, key) = word.split_once('/').expect("KEYSPACE/KEY");
+    let (keyspace, shard) = keyspace.split_once('.').unwrap_or((keyspace, "0"));
     let id = KEYSPACES.iter().position(|name| *name == keyspace);
     assert!(id.is_some() || keyspace == "nowhere", "no keyspace: {word}");
     let id = KeyspaceId(id.unwrap_or(KEYSPACES.len()) as u16);
     let (partition, sort) = key.split_once('@').unwrap_or((key, ""));
-    Row::new(id, 1, &bytes(partition), &bytes(sort), element)
+    let row = Row::new(id, 1, &bytes(partition), &bytes(sort), element)?;
+    let mut in_shard = row.shard();
+    in_shard.index = shard.parse().expect("a shard number");
+    let prefix = in_shard.prefix();
+    let key = [&prefix[..], &row.as_bytes()[prefix.len()..]].concat();
+    Ok(Row::from_bytes(key.into()).expect("a row"))
 }
 
 /// `TYPE:NAME` as a field of a map, with the element that is asked for in a set.

@@ -15,7 +15,7 @@ use hansa_consistency::record::Record as Stored;
 use hansa_consistency::value::State;
 use hansa_jepsen_check::history::{History, Record, Status};
 
-use super::client::rows_of;
+use super::client::is_written_by;
 
 /// The hexadecimal digits with which a register's version begins: its strong version.
 const STRONG_DIGITS: usize = 8;
@@ -113,11 +113,9 @@ impl Forgotten {
 
     /// The version of such a write, and the one that it is given.
     fn renumbered(&self, (write, etag): (&Record, &String)) -> Option<(String, String)> {
-        let rows = rows_of(write);
-        let version = rows
-            .iter()
-            .map(|it| self.version(it, write.invoke_ns))
-            .max()?;
+        let is_written = is_written_by(write);
+        let rows = self.0.keys().filter(|it| is_written(it));
+        let version = rows.map(|it| self.version(it, write.invoke_ns)).max()?;
         let (own, rest) = etag.split_at_checked(STRONG_DIGITS)?;
         // Behind the clock value stands 1 for a write below level strong.
         let is_eventual = rest.get(16..18) == Some("01");

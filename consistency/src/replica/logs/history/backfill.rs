@@ -14,7 +14,6 @@ use crate::codec::Encode;
 use crate::effect::Note;
 use crate::key::ShardId;
 use crate::layout;
-use crate::limits::TRANSFER_PAGE_BYTES;
 use crate::message::{HistoryRequest, HistoryRun, Prefix};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
@@ -44,7 +43,8 @@ impl Replica {
             return Vec::new();
         };
         let page_bytes = self.retention.page_bytes;
-        let mut room = page_bytes.clamp(PAGE_BYTES_MIN, TRANSFER_PAGE_BYTES);
+        let most = self.batches.history_bytes;
+        let mut room = page_bytes.max(PAGE_BYTES_MIN).min(most);
         let (mut runs, mut damage) = (Vec::new(), None);
         // An entry that is not applied may be void.
         let is_applied = |it: &&Prefix| it.seq <= held.applied(it.origin);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::clock::Hlc;
 use crate::codec::Encode;
 use crate::key::{NodeId, Row, ShardId};
-use crate::limits::{REPAIR_STEP_BYTES, REPAIR_STEP_ROWS, REPAIR_STEP_SHARDS, REPAIR_SYMBOLS_MAX};
+use crate::limits::{REPAIR_STEP_BYTES, REPAIR_STEP_SHARDS, REPAIR_SYMBOLS_MAX};
 use crate::port::{Damaged, Family};
 use crate::record::Record;
 use crate::replica::step::Turn;
@@ -133,9 +133,10 @@ impl Pass {
     pub(super) fn step(
         &mut self,
         turn: &Turn<'_>,
+        mut rows: usize,
         retired_in: &dyn Fn(ShardId) -> Hlc,
     ) -> Result<bool, Damaged> {
-        let (mut rows, mut room) = (REPAIR_STEP_ROWS, REPAIR_STEP_BYTES);
+        let mut room = REPAIR_STEP_BYTES;
         for _ in 0..REPAIR_STEP_SHARDS {
             let Some(shard) = self.shards.front().copied() else {
                 return Ok(true);

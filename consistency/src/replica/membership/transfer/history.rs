@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::configuration::{Placement, Stage};
 use crate::key::{NodeId, ShardId};
-use crate::limits::{TRANSFER_AGAIN_MS, TRANSFER_SHARDS_MAX};
+use crate::limits::TRANSFER_AGAIN_MS;
 use crate::message::{Fetch, HistoryPage, HistoryRequest, HistoryRun, Page};
 use crate::mutants::Mutant;
 use crate::replica::Replica;
@@ -88,10 +88,11 @@ impl Replica {
     pub(crate) fn copy_some_history(&mut self, turn: &mut Turn<'_>) {
         let (now, requests) = (turn.now.monotonic, &self.membership.moving.history.requests);
         let overdue = requests.iter().filter(|it| now >= it.1.retry_at);
+        let most = self.batches.transferred_shards;
         let waiting = self
             .shards_awaiting_history()
             .filter(|it| !requests.contains_key(it))
-            .take(TRANSFER_SHARDS_MAX.saturating_sub(requests.len()));
+            .take(most.saturating_sub(requests.len()));
         let due: Vec<ShardId> = overdue.map(|it| *it.0).chain(waiting).collect();
         for shard in due {
             self.request_history(turn, shard);

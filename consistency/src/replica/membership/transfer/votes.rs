@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use crate::codec::Encode;
 use crate::key::{Row, ShardId};
-use crate::limits::{TRANSFER_PROPOSE_AFTER_MS, TRANSFER_PROPOSED_MAX};
+use crate::limits::TRANSFER_PROPOSE_AFTER_MS;
 use crate::message::{Voted, Votes};
 use crate::mutants::Mutant;
 use crate::port::Damaged;
@@ -110,7 +110,7 @@ impl Replica {
             .transfers
             .proposed
             .iter()
-            .take(TRANSFER_PROPOSED_MAX);
+            .take(self.batches.proposed_rows);
         let rows: Vec<_> = rows.map(|(row, it)| (row.clone(), *it)).collect();
         for (row, (ballot, due)) in rows {
             let is_enough = |accepted| {
