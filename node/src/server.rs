@@ -62,9 +62,9 @@ use crate::open::{self, Node, OpenError, Plan};
 use crate::peers::{Outboxes, Peers};
 use crate::service::security::Safeguards;
 use crate::service::{self, Edge};
-use crate::settings::{Join, LiveNames, Names, Settings, SettingsError};
+use crate::settings::{Join, LiveNames, Names, Settings, SettingsError, StorageSettings};
+use crate::store::Store;
 use crate::store::keyring::Keyring;
-use crate::store::{Options, Store};
 use crate::traces::Traces;
 
 /// How long the driver may take to make everything acknowledged durable.
@@ -228,6 +228,19 @@ pub async fn serve_on(
     listeners: Listeners,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
+    serve_with(settings, StorageSettings::default(), listeners, shutdown).await
+}
+
+/// As [`serve_on`], with these settings for the store instead of [`StorageSettings::default`].
+///
+/// # Errors
+/// As [`serve`].
+pub async fn serve_with(
+    settings: Settings,
+    storage: StorageSettings,
+    listeners: Listeners,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), ServeError> {
     settings.check()?;
     if let (None, Some(listen)) = (&settings.certs, settings.exposed()) {
         tracing::warn!(%listen, "TLS is off, so anyone who can reach this port can read and write all data; see `hansa \
@@ -248,6 +261,7 @@ pub async fn serve_on(
             None => Certs::of(&settings, &names)?,
         };
         next = serve_store(
+            &storage,
             &settings,
             certs.as_ref(),
             &names,
@@ -289,6 +303,7 @@ impl StopReason {
 
 /// Serves from the store in the data directory. When that is outdated, the sockets come back, for the next one.
 async fn serve_store(
+    storage: &StorageSettings,
     settings: &Settings,
     certs: Option<&Arc<Certs>>,
     names: &LiveNames,
@@ -296,7 +311,7 @@ async fn serve_store(
     listeners: Listeners,
     mut shutdown: impl Future<Output = ()> + Unpin,
 ) -> Result<Option<Listeners>, ServeError> {
-    let Some(node) = look_at_disk(settings, names.get(), me, &mut shutdown).await? else {
+    let Some(node) = look_at_disk(storage, settings, names.get(), me, &mut shutdown).await? else {
         supervisor_hears(NotifyState::Stopping);
         tracing::info!(
             node = settings.node,
@@ -592,6 +607,7 @@ async fn take_offered(
 
 /// Opens the data directory on a thread that may block: all data is read. `None` when the shutdown came first.
 async fn look_at_disk(
+    storage: &StorageSettings,
     settings: &Settings,
     names: Arc<Names>,
     me: NodeId,
@@ -605,6 +621,8 @@ async fn look_at_disk(
         history_bytes: settings.history_bytes,
         ..Retention::default()
     };
+    let options = storage.options();
+    tracing::info!(cache_bytes = options.cache_bytes, "opening the store");
     let provider = settings.keys.clone();
     let stop = Arc::new(AtomicBool::new(false));
     let told = Arc::clone(&stop);
@@ -612,7 +630,7 @@ async fn look_at_disk(
         let plan = Plan {
             dir: &dir,
             engine,
-            options: Options::default(),
+            options,
             names: &names,
             node: me,
             rebuild,

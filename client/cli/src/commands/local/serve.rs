@@ -3,7 +3,8 @@
 use clap::Args;
 use hansa_node::configuration::fetched_file;
 use hansa_node::format::NEXT_VERSION;
-use hansa_node::settings::{Join, Partial, Settings};
+use hansa_node::server::{Listeners, serve_with};
+use hansa_node::settings::{Join, Partial, Settings, StorageSettings};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::config::{check_certs, load, sources, wrong};
@@ -50,6 +51,8 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
     // Read once: the file may be a pipe.
     let sources = sources(&args.node)?;
     let mut settings = load(sources.clone())?.settings;
+    let [flags, environment, file] = sources.clone();
+    let storage = StorageSettings::load(flags, environment, file).map_err(wrong)?;
     hansa_node::telemetry::init(settings.log_format, &settings.log_level)
         .map_err(|error| Failure::local(error.to_string()))?;
     #[cfg(feature = "mutants")]
@@ -79,7 +82,8 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
         }
     }
     settings.rebuild = args.rebuild;
-    match hansa_node::server::serve(settings, shutdown).await {
+    let listeners = Listeners::bind(&settings).map_err(|error| Failure::Node(error.to_string()))?;
+    match serve_with(settings, storage, listeners, shutdown).await {
         Ok(()) => Ok(Code::Ok),
         Err(error) => Err(Failure::Node(error.to_string())),
     }
