@@ -272,7 +272,7 @@ rules! {
     /// A node that lost its votes resumes voting in the same shard epoch.
     ReadmittedInOldEpoch: Model;
     /// Sessions are not notified that writes they saw may have been lost with a disk.
-    LossUntold: Script("a_session_is_told_once_of_what_its_region_lost");
+    LossUntold: Simulator, Script("a_session_is_told_once_of_what_its_region_lost");
     /// Strong operations from another cluster's backup are merged as if this cluster had executed them.
     ForeignChainMerged: Script("a_backup_of_another_cluster_adds_up_with_strong_operations");
     /// A strong read checks expiry against the time of the request instead of the time that its quorum reports.
@@ -627,6 +627,14 @@ rules! {
     MoveDropsReplies: Script("a_move_waits_for_writes_forwarded_to_a_leaving_node");
     /// After a rollback, nodes ignore the writes that a joining node has forwarded, and the joining node ignores the replies.
     RollbackDropsReplies: Script("a_rollback_answers_the_writes_that_a_joining_node_has_forwarded");
+    /// The session token does not cover the deleted rows that a scan or a listing omitted.
+    OmittedRowNotInToken: Simulator, Script("a_row_that_a_page_omitted_stays_deleted"), Script("an_omitted_row_brings_the_past_of_its_delete_along");
+    /// The session token does not cover the removal of a set element that a read did not find.
+    RemovedElementNotInToken: Simulator, Script("a_row_that_a_get_did_not_find_stays_deleted");
+    /// The reported range of lost writes begins where the most advanced shard ends, so it omits the losses of other shards.
+    GapFromNewestShard: Simulator, Script("a_loss_in_one_shard_is_reported_though_another_shard_is_ahead");
+    /// A change stream does not report the lost writes of a node that no longer holds the keyspace.
+    FormerWriterLossNotStreamed: Script("a_loss_is_streamed_after_its_region_has_left_the_keyspace");
     /// A node does not record that it is deleting a released shard, so a restart leaves the remaining records on its disk.
     DeletionNotResumed: Simulator, Stories("many_shards");
     /// The deletion of a released shard continues with the next column family after one batch.

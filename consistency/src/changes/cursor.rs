@@ -143,6 +143,12 @@ impl Cursor {
             to,
         };
         let gaps = resolved.gaps.iter().copied().filter(is_passed);
+        // A cursor from an earlier stage may have passed lost writes of a node that has given up these shards since.
+        let has_moved = self.times.stage() < next.times.stage()
+            && !resolved.rules.broken(Mutant::FormerWriterLossNotStreamed);
+        let is_inside = |(region, gap): &(RegionId, Gap)| gap.holds(self.times.get(*region));
+        let former = resolved.former_gaps.iter().copied();
+        let gaps = gaps.chain(former.filter(|it| has_moved && is_inside(it)));
         gaps.chain(given_up.map(|(region, told)| (region, until(told))))
             .collect()
     }

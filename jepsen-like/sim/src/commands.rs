@@ -51,6 +51,8 @@ const EXTRA_RUNS: &[(Option<Shape>, Option<Focus>, u64)] = &[
     (Some(Shape::Moving), None, 15),
     (Some(Shape::Sealing), None, 15),
     (Some(Shape::Astray), None, 15),
+    (None, Some(Focus::Absence), 30),
+    (None, Some(Focus::Losses), 25),
     (None, Some(Focus::Background), 5),
     (None, Some(Focus::Shards), 10),
 ];

@@ -34,6 +34,7 @@
 //! - [`readers`]: the guarantees of change streams.
 //! - [`liveness`]: operations succeed after healing.
 //! - [`repair`]: damaged rows are repaired.
+//! - `sim/loss/reports.rs`: lost writes are reported to sessions and change streams.
 //! - `sim/stores.rs`: stores match the state in memory, and contain nothing that their nodes should not hold.
 //! - `sim/shares.rs`: quotas are spread evenly among regions.
 //! - `sim/unrecoverable.rs`: unrecoverable shards are reported.
@@ -63,6 +64,7 @@ pub mod random_faults;
 pub mod readers;
 pub mod repair;
 pub mod scenario;
+mod session_shapes;
 pub mod several;
 mod shares;
 pub mod sizes;
@@ -227,6 +229,10 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
         true => liveness::demand(&mut world),
         false => Vec::new(),
     };
+    let unreported = match converged {
+        true => loss::reports::check(&mut world),
+        false => Vec::new(),
+    };
     finish_history(&mut world, seed);
     let leftover = match converged {
         true => stores::await_cleanup(&mut world),
@@ -260,6 +266,7 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
     // That checker takes all regions of a history for the voters of every key. Where shards move, Q1 is watched instead.
     let fits = |(name, _): &(String, String)| world.profile.move_us == 0 || name != "receipts";
     violations.extend(judge(&world.history).into_iter().filter(fits));
+    violations.extend(unreported.iter().take(3).map(|u| named("losses", u)));
     violations.extend(
         world
             .store_violation

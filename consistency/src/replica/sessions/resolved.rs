@@ -56,6 +56,8 @@ pub struct Resolved {
     pub(crate) writers: BTreeSet<RegionId>,
     /// The times in which regions lost writes with a disk.
     pub(crate) gaps: Vec<(RegionId, Gap)>,
+    /// The gaps of the other nodes. Such a node may have written to these shards before rebalancing.
+    pub(crate) former_gaps: Vec<(RegionId, Gap)>,
     /// The stage in which a node of each region was given up last.
     pub(crate) given_up: BTreeMap<RegionId, u64>,
     /// What ends by itself is compared with this.
@@ -167,6 +169,7 @@ impl Replica {
             applied: Context::new(),
             writers: times.keys().copied().collect(),
             gaps: gaps.collect(),
+            former_gaps: self.gaps_of_other_nodes(&read),
             given_up: self.moves().losses.clone(),
             moment: self.clock.within_reserve(),
             forgotten: now

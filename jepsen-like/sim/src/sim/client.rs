@@ -386,8 +386,7 @@ pub fn complete(process: &mut Process, open: &mut Open, result: &Result<Reply, R
                 Reason::ConditionFailed => CONDITION_FAILED.to_owned(),
                 reason => reason.name().to_owned(),
             });
-            let goes_on = refusal.reason == Reason::SessionLost && refusal.context.stage() > 0;
-            if goes_on && record.session.is_some() {
+            if refusal.reason == Reason::SessionLost && record.session.is_some() {
                 process.context.join(&refusal.context);
             }
             if refusal.reason == Reason::ConditionFailed {

@@ -9,12 +9,17 @@ use clap::ValueEnum;
 use hansa_jepsen_check::random::Random;
 
 use super::profile::{Profile, Shape};
+use super::session_shapes;
 use super::sizes::Sizes;
 
 /// The behavior that a run concentrates on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 #[non_exhaustive]
 pub enum Focus {
+    /// Sessions list rows that other clients delete, and then read those rows in another region.
+    Absence,
+    /// The only replica of a region loses its disk while its shards have replicated unevenly.
+    Losses,
     /// Pages and batches are as small as one row, and nodes crash in the middle of rebalancing, clean-up and recovery.
     Background,
     /// Clients write to between 17 and 130 shards of each keyspace, and nodes crash in the middle of background work.
@@ -80,6 +85,8 @@ impl Focus {
             Profile::of(seed, shape.or(Some(in_turn)))
         };
         match self {
+            Focus::Absence => session_shapes::absence(profile(&[Shape::Busy])).into(),
+            Focus::Losses => session_shapes::losses(profile(&[Shape::Busy])).into(),
             Focus::Background => background(profile(&BACKGROUND_SHAPES), random),
             Focus::Shards => many_shards(profile(&SHARDS_SHAPES), random),
         }

@@ -406,6 +406,7 @@ impl World {
         self.steps += 1;
         let (at_once, said) = node.step(now, event);
         let (life, wake) = (node.life, node.wake_us);
+        self.losses.observe(node, now);
         let work = node.work;
         if now >= node.check_due_us && self.store_violation.is_none() {
             node.check_due_us = now + STORE_CHECK_US;
