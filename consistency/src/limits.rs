@@ -497,10 +497,10 @@ pub const REPAIR_STEP_SHARDS: usize = 16;
 /// Bytes of such rows, about at most (the row that crosses the bound is still in it).
 pub const REPAIR_STEP_BYTES: usize = 64 << 10;
 
-/// Pause between two such steps, milliseconds: 2 560 rows a second, a hundredth of the driver's time.
+/// The longest pause between two such steps, in milliseconds: 2,560 rows a second. Large data shortens the pause.
 pub const REPAIR_STEP_MS: u64 = 100;
 
-/// The same while somebody waits for the outcome: a tenth of the driver's time.
+/// The shortest such pause, which also applies while an operator waits for the outcome: a tenth of the driver's time.
 pub const REPAIR_STEP_URGENT_MS: u64 = 10;
 
 /// How long after a start, and after all rows were compared, they are compared again, milliseconds.

@@ -35,3 +35,4 @@ mod sketch;
 mod story;
 mod support;
 mod unread;
+mod zones;

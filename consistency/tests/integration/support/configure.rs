@@ -14,6 +14,7 @@
 //! found .. homes=N, move .. homes=N   only the first regions hold `registers`
 //! found .. read_only=REGION,.., move ..        these regions are read-only for all keyspaces
 //! move .. rate=N                       each node copies so many bytes a second
+//! move .. zones=NODE+NODE,NODE..       the nodes of one region are in these zones
 //! join NODE                            a new node starts with the newest configuration that anybody knows
 //! join NODE incarnation=N              ... under this incarnation, as a node does that reuses the number of a removed node
 //! until NODE STAGE                     time passes until the node knows this stage, `none` at the end; for 30 s at most
@@ -50,6 +51,7 @@ pub(crate) fn run(cluster: &mut Cluster, size: ClusterSize, words: &Words<'_>) -
         "incarnation",
         "replicas",
         "shards",
+        "zones",
     ]);
     let node = || words::node(words.at(1), size.per_region);
     match words.at(0) {
@@ -182,6 +184,12 @@ fn placed(before: &Topology, size: ClusterSize, nodes: &str, words: &Words<'_>) 
     next.read_only = read_only
         .flat_map(|region| keyspaces.clone().map(move |id| (id, region)))
         .collect();
+    if let Some(zones) = words.named("zones") {
+        let node = |word: &str| words::node(word, size.per_region);
+        let zone = |nodes: &str| nodes.split('+').map(node).collect::<Vec<_>>();
+        let zones: Vec<Vec<NodeId>> = zones.split(',').map(zone).collect();
+        next.set_zones(RegionId((zones[0][0].0 / size.per_region) as u8), zones);
+    }
     let known = before.nodes().chain(before.former.keys().copied());
     let former = known.filter(|it| !next.has(*it));
     next.former = former

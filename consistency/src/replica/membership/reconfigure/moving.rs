@@ -392,7 +392,10 @@ impl Replica {
 
     /// Holds the shards that the configuration says, in the roles that it says.
     pub(crate) fn place_shards(&mut self, turn: &mut Turn<'_>) {
-        let placed = placed_at(self.me.node, &self.topology, self.moves());
+        let placed = match self.rules.broken(Mutant::ZonesIgnored) {
+            true => placed_at(self.me.node, &self.topology.without_zones(), self.moves()),
+            false => placed_at(self.me.node, &self.topology, self.moves()),
+        };
         let left = self
             .shards
             .keys()

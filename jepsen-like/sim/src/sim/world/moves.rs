@@ -3,8 +3,10 @@
 //!
 //! A *move* is the rebalancing that follows a change; see `docs/internals/membership.md`. `moves/numbers.rs` reuses the
 //! numbers of removed nodes.
+//! `moves/zones.rs` changes the zones of nodes.
 
 mod numbers;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -162,6 +164,7 @@ impl World {
             true => with_other_sets(before, &mut self.random),
             false => changed(before, self.profile.replicas, &mut self.random),
         };
+        next = self.with_other_zones(next);
         if self.profile.read_only {
             next = with_other_roles(next, &mut self.random);
         }
