@@ -627,6 +627,26 @@ rules! {
     MoveDropsReplies: Script("a_move_waits_for_writes_forwarded_to_a_leaving_node");
     /// After a rollback, nodes ignore the writes that a joining node has forwarded, and the joining node ignores the replies.
     RollbackDropsReplies: Script("a_rollback_answers_the_writes_that_a_joining_node_has_forwarded");
+    /// A feed skips the entries of a region that are older than another region's position in its cursor.
+    NewsByNewestRegion: Simulator, Script("a_feed_delivers_late_entries_of_a_lagging_region");
+    /// A feed moves past the expiry of a value without reporting it, if no log entry has arrived.
+    FeedSkipsExpiry: Script("a_feed_reports_an_expiry_without_a_log_entry");
+    /// A feed caches only the last of the pages that lead to a tip.
+    FeedDropsPartialPage: Simulator, Script("a_feed_serves_only_cursors_at_the_start_of_a_cached_page");
+    /// A feed serves a cursor from the next cached page, although that page does not begin at the cursor.
+    FeedServesNearestPage: Simulator, Script("a_feed_serves_only_cursors_at_the_start_of_a_cached_page");
+    /// When a history segment expires, a log without entries in that segment loses its entries of a later segment.
+    SegmentDropsLaterMarks: Simulator, Script("history_lasts_its_time_in_every_log_and_segment");
+    /// The size limit of the change history also discards the last five seconds.
+    SizeLimitDropsRecentHistory: Simulator, Script("the_size_limit_keeps_the_last_five_seconds");
+    /// A node does not report a damaged entry that it finds while it sends its change history to a new replica.
+    HistoryDamageHidden: Script("a_new_replica_copies_history_past_a_damaged_entry");
+    /// A change stream does not mark a delete as current after the row's tombstone was collected.
+    CollectedDeleteNotCurrent: Simulator, Script("a_slow_reader_gets_the_deletes_of_collected_rows");
+    /// A change stream marks a write as current after the row was deleted and its tombstone was collected.
+    CollectedPutIsCurrent: Simulator, Script("a_slow_reader_gets_the_deletes_of_collected_rows");
+    /// A change stream repeats a version after the row was collected and written again.
+    RewrittenRowRepeats: Script("a_version_is_not_repeated_after_its_row_is_collected_and_rewritten");
     /// The session token does not cover the deleted rows that a scan or a listing omitted.
     OmittedRowNotInToken: Simulator, Script("a_row_that_a_page_omitted_stays_deleted"), Script("an_omitted_row_brings_the_past_of_its_delete_along");
     /// The session token does not cover the removal of a set element that a read did not find.

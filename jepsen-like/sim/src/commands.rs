@@ -54,6 +54,7 @@ const EXTRA_RUNS: &[(Option<Shape>, Option<Focus>, u64)] = &[
     (None, Some(Focus::Absence), 30),
     (None, Some(Focus::Losses), 25),
     (None, Some(Focus::Background), 5),
+    (None, Some(Focus::Streams), 15),
     (None, Some(Focus::Shards), 10),
 ];
 
@@ -61,7 +62,7 @@ const EXTRA_RUNS: &[(Option<Shape>, Option<Focus>, u64)] = &[
 const EVERY_SHAPE: u64 = 40;
 
 /// One of so many seeds of each shape is run once more with readers of changes.
-const WITH_READERS: u64 = 5;
+const WITH_READERS: u64 = 6;
 
 /// Consecutive seeds that run with the same options.
 #[derive(Clone, Debug)]

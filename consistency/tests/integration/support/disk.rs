@@ -55,6 +55,11 @@ impl Disk {
         self.damaged.insert((Family::Data, row.as_bytes().clone()));
     }
 
+    /// Makes the checksum of a log entry fail.
+    pub(crate) fn damage_entry(&mut self, key: Bytes) {
+        self.damaged.insert((Family::Log, key));
+    }
+
     fn look(&self, key: &Key) -> Result<(), Damaged> {
         match self.damaged.contains(key) {
             true => Err(Damaged {

@@ -50,7 +50,7 @@
 //! repair NODE, compare NODE            all rows are compared with every peer's and mended; compared alone
 //! repairs NODE                         what came of it, by peer
 //! show NODE KEY                        the row of the eventual view as stored; sets: KEY ELEMENT
-//! changes NODE KEYSPACE READER         one read behind that reader's cursor; also: rows, ends, stable, room=BYTES
+//! changes, damage_entry                see `readers.rs`
 //! conflicts NODE                       what lost to writes that had not seen it, as kept there
 //! logs NODE KEYSPACE                    for each node, how many logs of its own the asked one knows
 //! stored NODE                          the bytes of its entries, and of all else
@@ -165,6 +165,10 @@ impl Play {
             "changes" => {
                 let node = self.node(words.at(1));
                 readers::read(&self.cluster, &mut self.readers, node, &words)
+            }
+            "damage_entry" => {
+                let node = self.node(words.at(1));
+                readers::damage_entry(&mut self.cluster, node, &words)
             }
             "save" => self.save(&words),
             _ => self.request(&words),

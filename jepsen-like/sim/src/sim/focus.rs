@@ -16,6 +16,8 @@ use super::sizes::Sizes;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 #[non_exhaustive]
 pub enum Focus {
+    /// Slow change stream readers meet tombstone collection, evictions and the limits of the change history.
+    Streams,
     /// Sessions list rows that other clients delete, and then read those rows in another region.
     Absence,
     /// The only replica of a region loses its disk while its shards have replicated unevenly.
@@ -59,6 +61,13 @@ const BACKGROUND_SHAPES: [Shape; 11] = [
     Shape::Moving,
     Shape::TailLosing,
 ];
+const STREAMS_SHAPES: [Shape; 5] = [
+    Shape::Forgetting,
+    Shape::Evicting,
+    Shape::Forgetting,
+    Shape::Forgetting,
+    Shape::Wandering,
+];
 const SHARDS_SHAPES: [Shape; 11] = [
     Shape::Pairs,
     Shape::Crashing,
@@ -87,10 +96,21 @@ impl Focus {
         match self {
             Focus::Absence => session_shapes::absence(profile(&[Shape::Busy])).into(),
             Focus::Losses => session_shapes::losses(profile(&[Shape::Busy])).into(),
+            Focus::Streams => streams(profile(&STREAMS_SHAPES), seed).into(),
             Focus::Background => background(profile(&BACKGROUND_SHAPES), random),
             Focus::Shards => many_shards(profile(&SHARDS_SHAPES), random),
         }
     }
+}
+
+fn streams(mut profile: Profile, seed: u64) -> Profile {
+    profile.add_readers_with_history(seed);
+    // A collection needs every replica, so partitions must leave time for it.
+    profile.fault_every_us = profile.fault_every_us.max(1_500_000);
+    profile.faults.heal *= 4;
+    profile.load_us = profile.load_us.max(14_000_000);
+    profile.think_us = profile.think_us.max(80_000);
+    profile
 }
 
 fn background(mut profile: Profile, random: &mut Random) -> Setup {

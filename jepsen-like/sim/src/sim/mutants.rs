@@ -283,6 +283,13 @@ fn retry_elsewhere(profile: &mut Profile) {
 /// The focus that a rule needs. It also selects the shapes, unless [`shape_for`] names one.
 fn focus_for(mutant: Mutant) -> Option<Focus> {
     match mutant {
+        Mutant::NewsByNewestRegion
+        | Mutant::FeedDropsPartialPage
+        | Mutant::FeedServesNearestPage
+        | Mutant::SegmentDropsLaterMarks
+        | Mutant::SizeLimitDropsRecentHistory
+        | Mutant::CollectedDeleteNotCurrent
+        | Mutant::CollectedPutIsCurrent => Some(Focus::Streams),
         Mutant::OmittedRowNotInToken | Mutant::RemovedElementNotInToken => Some(Focus::Absence),
         Mutant::GapFromNewestShard | Mutant::LossUntold => Some(Focus::Losses),
         Mutant::DeletionNotResumed

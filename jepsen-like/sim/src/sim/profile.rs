@@ -257,15 +257,24 @@ impl Profile {
         profile
     }
 
-    /// Lets readers follow changes. In one of three runs history is so short that they lose their places.
+    /// Adds change stream readers. In half of the runs, the history is so short that slow readers lose their positions.
     pub fn add_readers(&mut self) {
+        if !self.readers {
+            let choice = Random::new(self.load_us ^ self.think_us).below(u64::MAX);
+            self.add_readers_with_history(choice);
+        }
+    }
+
+    /// Adds change stream readers. Consecutive values of `choice` select no limit for the history, an age limit, no limit again, and a
+    /// size limit.
+    pub(super) fn add_readers_with_history(&mut self, choice: u64) {
         self.readers = true;
-        let is_short = Random::new(self.load_us ^ self.think_us).chance(333);
-        self.retention.history = if is_short {
-            Duration::from_secs(1)
-        } else {
-            WHOLE_HISTORY
-        };
+        self.retention.history = WHOLE_HISTORY;
+        match choice % 4 {
+            1 => self.retention.history = Duration::from_secs(3 + choice / 4 % 4),
+            3 => self.retention.history_bytes = 2_000,
+            _ => {}
+        }
     }
 }
 
