@@ -627,6 +627,24 @@ rules! {
     MoveDropsReplies: Script("a_move_waits_for_writes_forwarded_to_a_leaving_node");
     /// After a rollback, nodes ignore the writes that a joining node has forwarded, and the joining node ignores the replies.
     RollbackDropsReplies: Script("a_rollback_answers_the_writes_that_a_joining_node_has_forwarded");
+    /// A node that lost its disk does not recover a vote whose value is already in its row.
+    LoggedVoteNotRecovered: Script("recovered_votes_answer_retries_without_the_other_voter"), Script("a_recovered_vote_counts_in_a_region_of_several_nodes");
+    /// A replica that has a vote for a row ignores a newer vote in a shard transfer.
+    FirstCopiedVoteKept: Script("recovered_votes_answer_retries_without_the_other_voter"), Script("replicas_that_stay_copy_the_votes_of_those_that_leave");
+    /// A shard transfer omits votes that contain request IDs but no state.
+    StatelessVoteNotCopied: Script("recovered_votes_survive_the_loss_of_a_second_disk"), Script("moved_votes_answer_retries_without_the_other_voter");
+    /// A shard transfer ends after the first page of votes.
+    OnlyFirstVotePageSent: Script("recovered_votes_answer_retries_without_the_other_voter"), Script("moved_votes_answer_retries_without_the_other_voter");
+    /// A node that lost its disk does not recover the watermark of garbage-collected rows.
+    WatermarkNotRecovered: Script("a_recovered_watermark_rejects_requests_of_collected_rows");
+    /// An increment builds on the totals in the last uncommitted entry instead of the highest totals.
+    LastUncommittedTotalsUsed: Script("an_uncommitted_strong_entry_hides_no_increment");
+    /// A counter update ignores the node's own uncommitted decrements.
+    UncommittedDecrementsIgnored: Script("overlapping_counter_updates_all_count");
+    /// A write builds only on the first change of each uncommitted atomic write.
+    OnlyFirstUncommittedChangeSeen: Script("overlapping_atomic_writes_build_on_every_change");
+    /// A restore treats a lost write as deleted if the node that lost it no longer holds the shard.
+    FormerWriterLossNotRestored: Script("a_backup_restores_a_lost_write_after_its_shard_has_moved");
     /// A feed skips the entries of a region that are older than another region's position in its cursor.
     NewsByNewestRegion: Simulator, Script("a_feed_delivers_late_entries_of_a_lagging_region");
     /// A feed moves past the expiry of a value without reporting it, if no log entry has arrived.

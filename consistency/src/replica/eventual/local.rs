@@ -420,7 +420,15 @@ impl Replica {
                 State::Counter(counter) => Some(counter.totals(actor)),
                 _ => None,
             })
-            .fold(applied, |(up, down), (p, n)| (up.max(p), down.max(n)))
+            .fold(applied, |(up, down), (p, n)| {
+                if self.rules.broken(Mutant::LastUncommittedTotalsUsed) {
+                    (p, n)
+                } else if self.rules.broken(Mutant::UncommittedDecrementsIgnored) {
+                    (up.max(p), down)
+                } else {
+                    (up.max(p), down.max(n))
+                }
+            })
     }
 
     /// What own entries change in a row that are not committed in the region yet.
@@ -431,7 +439,9 @@ impl Replica {
         let uncommitted = self.shards.get(&row.shard()).map(|held| &held.uncommitted);
         let uncommitted = uncommitted.filter(|_| !self.rules.broken(Mutant::UncommittedNotCounted));
         let entries = uncommitted.into_iter().flat_map(|entries| entries.values());
-        let changes = entries.flat_map(|entry| &entry.changes);
+        let only_first = self.rules.broken(Mutant::OnlyFirstUncommittedChangeSeen);
+        let per_entry = if only_first { 1 } else { usize::MAX };
+        let changes = entries.flat_map(move |entry| entry.changes.iter().take(per_entry));
         changes.filter(move |change| change.row == *row)
     }
 

@@ -89,10 +89,13 @@ impl Replica {
             .collect()
     }
 
-    /// Whether such a node may have lost what it wrote at a moment.
+    /// Whether a write to a shard at this time may be lost. Any node may have held the shard before rebalancing.
     pub(crate) fn may_be_lost(&self, held: &Shard, hlc: Hlc) -> bool {
         let mut gaps = self.gaps();
-        gaps.any(|(node, gap)| gap.holds(hlc) && self.may_have_written(held, node))
+        let only_holders = self.rules.broken(Mutant::FormerWriterLossNotRestored);
+        gaps.any(|(node, gap)| {
+            gap.holds(hlc) && (!only_holders || self.may_have_written(held, node))
+        })
     }
 
     /// A context behind the times in which regions lost writes; `None` where none of it lies within one.
