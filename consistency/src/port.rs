@@ -94,3 +94,62 @@ pub trait Reader {
         visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
     ) -> Result<(), Damaged>;
 }
+
+/// The first records of a key range, which a step is about to scan.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct ScanRange {
+    /// The family that holds the records.
+    pub family: Family,
+    /// The first key.
+    pub from: Bytes,
+    /// The first key after the range, or `None` for the end of the family.
+    pub to: Option<Bytes>,
+    /// The scan takes at most this many records. It may read one more, to learn whether the range continues.
+    pub records: usize,
+    /// The scan also ends when the values that it has taken have this many bytes.
+    pub bytes: usize,
+}
+
+impl ScanRange {
+    /// A scan from `from` up to `to` that ends after `records` records or `bytes` bytes of values.
+    pub fn new(
+        family: Family,
+        from: Bytes,
+        to: Option<Bytes>,
+        records: usize,
+        bytes: usize,
+    ) -> ScanRange {
+        ScanRange {
+            family,
+            from,
+            to,
+            records,
+            bytes,
+        }
+    }
+}
+
+/// The result of [`Prefetcher::scan`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Prefetched {
+    /// The records are not in memory yet. None was visited.
+    Missing,
+    /// The records were visited, and there is nothing more to load.
+    Complete,
+    /// The records were visited up to a limit of the scan. The range continues at this key.
+    Until(Bytes),
+}
+
+/// Collects the reads that a step will make, so that the caller can load them before it takes the step.
+///
+/// The methods never wait for the disk. They return the records that are already in memory, because those can name further
+/// records, as a log entry names its rows. The results only guide prefetching, and do not have to be current.
+pub trait Prefetcher {
+    /// Requests one record. Returns its value if the record exists and is in memory.
+    fn get(&mut self, family: Family, key: &Bytes) -> Option<Bytes>;
+
+    /// Requests the records of a scan. Visits them in order if they are in memory.
+    fn scan(&mut self, range: ScanRange, visit: &mut dyn FnMut(&Bytes, &Bytes)) -> Prefetched;
+}

@@ -19,8 +19,10 @@
 //! | --- | --- |
 //! | `requests.rs` | Admission and routing of client requests |
 //! | `links.rs` | Sender checks, heartbeats, and peers that connect or disconnect |
+//! | `prefetch.rs` | Predictions of the records that a step reads |
 
 mod links;
+pub(super) mod prefetch;
 mod requests;
 
 use crate::clock::{Hlc, Now};
@@ -36,6 +38,7 @@ use super::internal_events::InternalEvent;
 use super::sessions::time::HeartbeatTime;
 use super::step::Turn;
 use super::{Replica, Timer};
+use prefetch::BackgroundTask;
 
 impl Replica {
     /// Takes up what an earlier start left, each on top of the one before.
@@ -56,9 +59,49 @@ impl Replica {
 
     /// Feeds one event. Effects are appended in the order in which they must be carried out.
     pub fn step(&mut self, now: Now, event: Event, reader: &dyn Reader, effects: &mut Vec<Effect>) {
+        self.take_step(now, None, event, reader, effects, None);
+    }
+
+    /// Like [`Replica::step`], but does not run the timers that scan the store. It appends those that are due to `tasks`, and the
+    /// caller must pass each of them to [`Replica::run_task`] soon. The result is the same as that of a late timer.
+    pub fn step_foreground(
+        &mut self,
+        now: Now,
+        event: Event,
+        reader: &dyn Reader,
+        effects: &mut Vec<Effect>,
+        tasks: &mut Vec<BackgroundTask>,
+    ) {
+        self.take_step(now, None, event, reader, effects, Some(tasks));
+    }
+
+    /// Takes a step that runs a task of this replica. Like [`Replica::step_foreground`], it may produce further tasks.
+    pub fn run_task(
+        &mut self,
+        now: Now,
+        task: BackgroundTask,
+        reader: &dyn Reader,
+        effects: &mut Vec<Effect>,
+        tasks: &mut Vec<BackgroundTask>,
+    ) {
+        self.take_step(now, Some(task), Event::Tick, reader, effects, Some(tasks));
+    }
+
+    fn take_step(
+        &mut self,
+        now: Now,
+        task: Option<BackgroundTask>,
+        event: Event,
+        reader: &dyn Reader,
+        effects: &mut Vec<Effect>,
+        tasks: Option<&mut Vec<BackgroundTask>>,
+    ) {
         let now = self.time_of(now, &event);
         let mut turn = Turn::new(now, reader);
-        self.run_timers(&mut turn);
+        if let Some(BackgroundTask(timer)) = task {
+            self.on_timer(&mut turn, timer);
+        }
+        self.run_timers(&mut turn, tasks);
         match event {
             Event::Started => self.on_started(&mut turn),
             Event::Request { id, request } => self.on_request(&mut turn, id, request),
@@ -235,34 +278,42 @@ impl Replica {
         }
     }
 
-    fn run_timers(&mut self, turn: &mut Turn<'_>) {
+    /// Runs the timers that are due. If there is a list of `tasks`, it takes the timers that scan the store.
+    fn run_timers(&mut self, turn: &mut Turn<'_>, mut tasks: Option<&mut Vec<BackgroundTask>>) {
         while let Some((at, _)) = self.timers.first()
             && *at <= turn.now.monotonic
         {
             let Some((_, timer)) = self.timers.pop_first() else {
                 return;
             };
-            match timer {
-                Timer::Heartbeat => self.on_heartbeat_timer(turn),
-                Timer::Answered => {
-                    self.vote_if_vouched_for(turn);
-                    self.serve_held_back(turn);
-                }
-                Timer::Maintenance => self.on_maintenance_timer(turn),
-                Timer::Collect => self.on_collect_timer(turn),
-                Timer::Deadline(id) => self.on_deadline(turn, id),
-                Timer::Forward(id) => self.on_forward_timer(turn, id),
-                Timer::Attempt(row, round) => self.on_attempt_timer(turn, &row, round),
-                Timer::Retry(row) => self.on_retry_timer(turn, &row),
-                Timer::Read(round) => self.on_read_timer(turn, round),
-                Timer::Seals => self.look_after_seals(turn),
-                Timer::Chain => self.look_after_chain(turn),
-                Timer::Move => self.on_move_timer(turn),
-                Timer::Repair => self.on_repair_timer(turn),
-                Timer::Slots(from) => self.look_at_slots(turn, &from),
+            match &mut tasks {
+                Some(tasks) if BackgroundTask::is_for(&timer) => tasks.push(BackgroundTask(timer)),
+                _ => self.on_timer(turn, timer),
             }
-            self.process_internal_events(turn);
         }
+    }
+
+    fn on_timer(&mut self, turn: &mut Turn<'_>, timer: Timer) {
+        match timer {
+            Timer::Heartbeat => self.on_heartbeat_timer(turn),
+            Timer::Answered => {
+                self.vote_if_vouched_for(turn);
+                self.serve_held_back(turn);
+            }
+            Timer::Maintenance => self.on_maintenance_timer(turn),
+            Timer::Collect => self.on_collect_timer(turn),
+            Timer::Deadline(id) => self.on_deadline(turn, id),
+            Timer::Forward(id) => self.on_forward_timer(turn, id),
+            Timer::Attempt(row, round) => self.on_attempt_timer(turn, &row, round),
+            Timer::Retry(row) => self.on_retry_timer(turn, &row),
+            Timer::Read(round) => self.on_read_timer(turn, round),
+            Timer::Seals => self.look_after_seals(turn),
+            Timer::Chain => self.look_after_chain(turn),
+            Timer::Move => self.on_move_timer(turn),
+            Timer::Repair => self.on_repair_timer(turn),
+            Timer::Slots(from) => self.look_at_slots(turn, &from),
+        }
+        self.process_internal_events(turn);
     }
 
     fn on_maintenance_timer(&mut self, turn: &mut Turn<'_>) {

@@ -1,0 +1,466 @@
+//! Predicts the reads of a step, so that the caller can load the records before it takes the step.
+//!
+//! A prediction changes nothing, and a step never depends on it. If a prediction omits a record, the step waits for the
+//! disk. If it names too many records, the caller reads them in vain.
+//!
+//! Some reads depend on others. For example, a log entry names the rows that applying it reads. The caller therefore
+//! repeats a prediction after each load, until no record is missing.
+//!
+//! The timers that scan the store would otherwise run in the step of an unrelated event. [`Replica::step_foreground`]
+//! returns them as [`BackgroundTask`]s, which the caller prefetches and runs separately.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use crate::clock::Now;
+use crate::codec::Encode;
+use crate::key::{Row, ShardId, partition_prefix, prefix_end};
+use crate::layout;
+use crate::limits::{
+    COLLECT_ROW_BYTES, REPAIR_STEP_BYTES, SCAN_BYTES_MAX, SCAN_VISITED_MAX, TRANSFER_PAGE_BYTES,
+    TRANSFER_ROW_BYTES,
+};
+use crate::message::{
+    Fetch, HISTORY_ROUND, HistoryRequest, Message, Prefix, Repair, Run, Snapshot, Transfer, Votes,
+};
+use crate::port::{Damaged, Family, Prefetched, Prefetcher, Reader, ScanRange};
+use crate::record::{Entry, Record};
+use crate::request::{Command, Level, Request, Scan};
+use crate::version::{Origin, Seq};
+
+use crate::replica::step::Turn;
+use crate::replica::stored::range_behind;
+use crate::replica::{Replica, Timer};
+
+/// Ranges that are predicted for one step of a background task. Each range costs a round of loading, and a step passes many ranges
+/// only if they are nearly empty.
+const TASK_RANGES_MAX: usize = 16;
+
+/// Log entries that are requested at once where the step reads them one by one.
+const ENTRIES_AT_ONCE: usize = 64;
+
+/// Bytes of one range whose scan has no limit of its own in bytes. The limit bounds the caller's memory.
+const RANGE_BYTES_MAX: usize = 4 << 20;
+
+/// A timer that is due and that scans the store. [`Replica::run_task`] runs it.
+///
+/// Two equal tasks do the same work, so it is enough to run one of them.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[non_exhaustive]
+pub struct BackgroundTask(pub(super) Timer);
+
+impl BackgroundTask {
+    /// Whether a timer scans the store.
+    pub(super) fn is_for(timer: &Timer) -> bool {
+        matches!(
+            timer,
+            Timer::Collect | Timer::Move | Timer::Repair | Timer::Slots(_)
+        )
+    }
+}
+
+impl Replica {
+    /// Requests the records that this node reads to serve a request.
+    pub fn prefetch_request(&self, now: Now, request: &Request, reads: &mut dyn Prefetcher) {
+        if !self.shards.contains_key(&request.command.shard()) {
+            return;
+        }
+        match &request.command {
+            Command::Scan(scan) => self.prefetch_scan(now, scan, reads),
+            command => {
+                let parts = match command {
+                    Command::Atomic(_, parts) => parts.as_slice(),
+                    single => std::slice::from_ref(single),
+                };
+                for row in parts.iter().filter_map(Command::row) {
+                    match request.level {
+                        Level::Strong => prefetch_register(row, reads),
+                        Level::Eventual | Level::Session => prefetch_row(row, reads),
+                    }
+                }
+            }
+        }
+    }
+
+    /// Requests the records that this node reads to handle a message.
+    pub fn prefetch_message(&self, now: Now, message: &Message, reads: &mut dyn Prefetcher) {
+        match message {
+            Message::Relayed(envelope) => self.prefetch_message(now, &envelope.message, reads),
+            Message::Forward { request, .. } => self.prefetch_request(now, request, reads),
+            Message::Append(append) => {
+                self.prefetch_logged(append.shard, append.run.origin, append.committed, reads);
+                self.prefetch_run(append.shard, &append.run, reads);
+            }
+            Message::Entries { shard, runs, .. } => {
+                for run in runs {
+                    self.prefetch_run(*shard, run, reads);
+                }
+            }
+            Message::Committed {
+                shard, origin, seq, ..
+            } => self.prefetch_logged(*shard, *origin, *seq, reads),
+            Message::Acknowledge {
+                shard, origin, seq, ..
+            } => {
+                let held = self.shards.get(shard).into_iter();
+                let seqs = (*origin, 0)..=(*origin, *seq);
+                for (_, entry) in held.flat_map(|it| it.uncommitted.range(seqs.clone())) {
+                    prefetch_changes(entry, reads);
+                }
+            }
+            Message::Pull {
+                shard,
+                have,
+                after,
+                retired,
+            } => {
+                let Some(held) = self.shards.get(shard) else {
+                    return;
+                };
+                let mut logs = held.logs.iter();
+                let needs_rows = logs.any(|(origin, log)| position(have, *origin) < log.dropped)
+                    || retired.is_some_and(|it| it < held.watermarks.retired);
+                match after {
+                    Some(after) if needs_rows => self.prefetch_sent_rows(*shard, after, reads),
+                    _ => self.prefetch_sent_entries(*shard, have, reads),
+                }
+            }
+            Message::Snapshot(page) => self.prefetch_received_rows(page, reads),
+            Message::Transfer(Transfer::Fetch(fetch)) => self.prefetch_fetch(fetch, reads),
+            Message::Transfer(Transfer::Page(page)) => {
+                for vote in &page.votes {
+                    prefetch_register(&vote.row, reads);
+                }
+            }
+            Message::Collect(collect) => {
+                for tombstone in &collect.rows {
+                    prefetch_register(&tombstone.row, reads);
+                }
+            }
+            Message::Repair(Repair::Rows { rows, .. }) => {
+                for (row, _) in rows {
+                    prefetch_row(row, reads);
+                }
+            }
+            Message::Repair(Repair::Fetch { rows }) => {
+                for row in rows {
+                    prefetch_row(row, reads);
+                }
+            }
+            Message::AskShare { row, .. } => prefetch_row(row, reads),
+            other => {
+                let row = other.register_row();
+                if let Some(row) = row.filter(|it| self.shards.contains_key(&it.shard())) {
+                    prefetch_register(row, reads);
+                }
+            }
+        }
+    }
+
+    /// Requests the records that a background task reads.
+    pub fn prefetch_task(&self, now: Now, task: &BackgroundTask, reads: &mut dyn Prefetcher) {
+        match &task.0 {
+            Timer::Collect => self.prefetch_tombstone_search(now, reads),
+            Timer::Move => {
+                let ranges = self.next_deletions().take(TASK_RANGES_MAX);
+                let records = self.batches.shard_deletion_records;
+                prefetch_ranges(ranges, records, RANGE_BYTES_MAX, reads, |_, _| {});
+            }
+            Timer::Repair => {
+                let (records, bytes) = (self.batches.repair_rows, REPAIR_STEP_BYTES);
+                let ranges = self.next_repaired_shards().take(TASK_RANGES_MAX);
+                let ranges = ranges.map(|(shard, after)| (Family::Data, shard, after));
+                prefetch_ranges(ranges, records, bytes, reads, |_, _| {});
+            }
+            Timer::Slots(from) => {
+                let (records, bytes) = (self.batches.scanned_slots, RANGE_BYTES_MAX);
+                let range = ScanRange::new(Family::Slot, from.clone(), None, records, bytes);
+                for row in accepted_rows(range, reads) {
+                    prefetch_row(&row, reads);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// A page of a client's scan. Rows that are not shown do not count against its limit, so it may need several ranges.
+    fn prefetch_scan(&self, now: Now, scan: &Scan, reads: &mut dyn Prefetcher) {
+        let moment = self.clock.moment(now);
+        let (mut shown, mut visited, mut bytes) = (0, 0, 0);
+        let (mut from, mut records) = (scan.from.clone(), scan.limit.clamp(1, SCAN_VISITED_MAX));
+        while from < scan.to {
+            let to = Some(scan.to.clone());
+            let range = ScanRange::new(Family::Data, from, to, records, SCAN_BYTES_MAX);
+            let mut is_full = false;
+            let prefetched = reads.scan(range, &mut |key, value| {
+                is_full =
+                    shown >= scan.limit || bytes >= SCAN_BYTES_MAX || visited >= SCAN_VISITED_MAX;
+                if is_full {
+                    return;
+                }
+                visited += 1;
+                bytes += key.len() + value.len();
+                let is_public = Row::from_bytes(key.clone()).is_some_and(|it| !it.is_internal());
+                let is_found = Record::from_record(value).is_ok_and(|it| it.state.is_found(moment));
+                shown += usize::from(is_public && is_found);
+            });
+            match prefetched {
+                Prefetched::Until(next) if !is_full => from = next,
+                _ => return,
+            }
+            records = (records * 4).min(SCAN_VISITED_MAX);
+        }
+    }
+
+    /// The rows of the received entries that are not applied yet.
+    fn prefetch_run(&self, shard: ShardId, run: &Run, reads: &mut dyn Prefetcher) {
+        let Some(held) = self.shards.get(&shard) else {
+            return;
+        };
+        let next = held.applied(run.origin).saturating_add(1);
+        let known = usize::try_from(next.saturating_sub(run.first)).unwrap_or(usize::MAX);
+        for record in run.entries.iter().skip(known) {
+            if let Ok(entry) = Entry::from_record(record) {
+                prefetch_changes(&entry, reads);
+            }
+        }
+    }
+
+    /// The logged entries up to `committed` that are not applied yet, and their rows.
+    fn prefetch_logged(
+        &self,
+        shard: ShardId,
+        origin: Origin,
+        committed: Seq,
+        reads: &mut dyn Prefetcher,
+    ) {
+        let Some(log) = self.shards.get(&shard).and_then(|it| it.logs.get(&origin)) else {
+            return;
+        };
+        for seq in log.applied + 1..=committed.min(log.logged) {
+            let record = reads.get(Family::Log, &layout::entry(shard, origin, seq));
+            if let Some(entry) = record.and_then(|it| Entry::from_record(&it).ok()) {
+                prefetch_changes(&entry, reads);
+            }
+        }
+    }
+
+    /// The entries that answer a pull.
+    fn prefetch_sent_entries(&self, shard: ShardId, have: &[Prefix], reads: &mut dyn Prefetcher) {
+        let (bytes, mut estimate) = (self.batches.pull_bytes, 0);
+        for (origin, log) in self.shards.get(&shard).into_iter().flat_map(|it| &it.logs) {
+            let has = position(have, *origin);
+            if has < log.dropped || has >= log.applied || estimate >= bytes as u64 {
+                continue;
+            }
+            estimate += log.bytes_of(log.applied - has);
+            // The range has no end within the log, because the log may grow before the step.
+            let from = layout::entry(shard, *origin, has + 1);
+            let to = Some(layout::entry(shard, *origin, Seq::MAX));
+            let range = ScanRange::new(Family::Log, from, to, usize::MAX, bytes);
+            reads.scan(range, &mut |_, _| {});
+        }
+    }
+
+    /// The page of rows that answers a pull. Such a page may grow to twice its size to keep the rows of one partition key together.
+    fn prefetch_sent_rows(&self, shard: ShardId, after: &Bytes, reads: &mut dyn Prefetcher) {
+        let bytes = self.retention.page_bytes;
+        let Some(range) = shard_range(Family::Data, shard, after, usize::MAX, bytes) else {
+            return;
+        };
+        let (mut last, mut is_split) = (Bytes::new(), false);
+        let prefetched = reads.scan(range, &mut |key, _| {
+            is_split = partition_prefix(&last) == partition_prefix(key);
+            last = key.clone();
+        });
+        if let Prefetched::Until(next) = prefetched
+            && is_split
+            && let Some(end) = partition_prefix(&last).and_then(prefix_end)
+        {
+            let rest = ScanRange::new(Family::Data, next, Some(end), usize::MAX, bytes);
+            reads.scan(rest, &mut |_, _| {});
+        }
+    }
+
+    /// The local rows that a received page is merged with, or that it shows to be deleted.
+    fn prefetch_received_rows(&self, page: &Snapshot, reads: &mut dyn Prefetcher) {
+        let records = page.rows.len() + self.retention.page_bytes.div_ceil(TRANSFER_ROW_BYTES);
+        let range = shard_range(
+            Family::Data,
+            page.shard,
+            &page.after,
+            records,
+            RANGE_BYTES_MAX,
+        );
+        let Some(mut range) = range.filter(|_| self.shards.contains_key(&page.shard)) else {
+            return;
+        };
+        if let Some((last, _)) = page.rows.last().filter(|_| page.more) {
+            range.to = range_behind(page.shard, last.as_bytes()).map(|(behind, _)| behind);
+        }
+        if let Prefetched::Until(next) = reads.scan(range, &mut |_, _| {}) {
+            for (row, _) in page.rows.iter().filter(|(row, _)| *row.as_bytes() >= next) {
+                prefetch_row(row, reads);
+            }
+        }
+    }
+
+    /// A page of votes or of the change history, for a peer that takes over a shard.
+    fn prefetch_fetch(&self, fetch: &Fetch, reads: &mut dyn Prefetcher) {
+        if !self.shards.contains_key(&fetch.shard) {
+            return;
+        }
+        if fetch.round == HISTORY_ROUND {
+            if let Some(request) = HistoryRequest::from_fetch(fetch) {
+                prefetch_history(fetch.shard, &request, self.batches.history_bytes, reads);
+            }
+            return;
+        }
+        let bytes = self.retention.page_bytes.min(TRANSFER_PAGE_BYTES);
+        let range = shard_range(Family::Slot, fetch.shard, &fetch.after, usize::MAX, bytes);
+        if let Some(range) = range.filter(|_| fetch.votes != Votes::None) {
+            let rows = accepted_rows(range, reads);
+            if fetch.votes == Votes::BareValues {
+                for row in rows {
+                    prefetch_row(&row, reads);
+                }
+            }
+        }
+    }
+
+    /// The next rows that the search for tombstones passes, and the slots of the tombstones among them.
+    fn prefetch_tombstone_search(&self, now: Now, reads: &mut dyn Prefetcher) {
+        let shards = self.next_tombstone_search(&Turn::new(now, &NoRecords));
+        let ranges = shards.into_iter().take(TASK_RANGES_MAX);
+        let ranges = ranges.map(|(shard, after)| (Family::Data, shard, after));
+        let before = now.oldest_kept(self.retention.deleted);
+        let mut tombstones = Vec::new();
+        let bytes = self.batches.tombstone_search_bytes;
+        let records = bytes.div_ceil(COLLECT_ROW_BYTES);
+        prefetch_ranges(ranges, records, bytes, reads, |key, value| {
+            let ends = Record::from_record(value).ok().and_then(|it| it.ends());
+            if ends.is_some_and(|since| since < before) {
+                tombstones.extend(Row::from_bytes(key.clone()));
+            }
+        });
+        for row in tombstones {
+            prefetch_register(&row, reads);
+        }
+    }
+}
+
+/// The store of a [`Turn`] that only provides the time.
+struct NoRecords;
+
+impl Reader for NoRecords {
+    fn get(&self, _: Family, _: &[u8]) -> Result<Option<Bytes>, Damaged> {
+        Ok(None)
+    }
+
+    fn scan(
+        &self,
+        _: Family,
+        _: &[u8],
+        _: Option<&[u8]>,
+        _: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
+    ) -> Result<(), Damaged> {
+        Ok(())
+    }
+}
+
+fn prefetch_row(row: &Row, reads: &mut dyn Prefetcher) {
+    reads.get(Family::Data, row.as_bytes());
+}
+
+/// A row and its acceptor state.
+fn prefetch_register(row: &Row, reads: &mut dyn Prefetcher) {
+    prefetch_row(row, reads);
+    for part in [layout::PROMISED, layout::ACCEPTED] {
+        reads.get(Family::Slot, &layout::slot(row, part));
+    }
+}
+
+fn prefetch_changes(entry: &Entry, reads: &mut dyn Prefetcher) {
+    for change in &entry.changes {
+        prefetch_row(&change.row, reads);
+    }
+}
+
+/// A page of the change history, which is read backwards from the newest requested entry of each log.
+fn prefetch_history(
+    shard: ShardId,
+    request: &HistoryRequest,
+    mut room: usize,
+    reads: &mut dyn Prefetcher,
+) {
+    for newest in &request.logs {
+        let mut missing = 0;
+        for seq in (1..=newest.seq).rev() {
+            if room == 0 || missing == ENTRIES_AT_ONCE {
+                break;
+            }
+            let Some(record) = reads.get(Family::Log, &layout::entry(shard, newest.origin, seq))
+            else {
+                missing += 1;
+                continue;
+            };
+            if !Entry::from_record(&record).is_ok_and(|it| it.hlc > request.since) {
+                break;
+            }
+            room = room.saturating_sub(record.len());
+        }
+    }
+}
+
+/// Requests consecutive ranges of shards that share one limit. Each range starts after the given key.
+fn prefetch_ranges(
+    ranges: impl Iterator<Item = (Family, ShardId, Bytes)>,
+    mut records: usize,
+    mut bytes: usize,
+    reads: &mut dyn Prefetcher,
+    mut visit: impl FnMut(&Bytes, &Bytes),
+) {
+    for (family, shard, after) in ranges {
+        let Some(range) = shard_range(family, shard, &after, records, bytes) else {
+            continue;
+        };
+        let prefetched = reads.scan(range, &mut |key, value| {
+            records = records.saturating_sub(1);
+            bytes = bytes.saturating_sub(value.len());
+            visit(key, value);
+        });
+        if prefetched != Prefetched::Complete {
+            return;
+        }
+    }
+}
+
+/// Requests a range of slots, and returns the rows that have an accepted value in it.
+fn accepted_rows(range: ScanRange, reads: &mut dyn Prefetcher) -> Vec<Row> {
+    let mut rows = Vec::new();
+    reads.scan(range, &mut |key, _| {
+        if let Some((row, layout::ACCEPTED)) = layout::slot_row(key) {
+            rows.push(row);
+        }
+    });
+    rows
+}
+
+/// The records of a shard that follow the key `after`, or all of its records if `after` is empty.
+fn shard_range(
+    family: Family,
+    shard: ShardId,
+    after: &Bytes,
+    records: usize,
+    bytes: usize,
+) -> Option<ScanRange> {
+    let (from, to) = range_behind(shard, after)?;
+    Some(ScanRange::new(family, from, Some(to), records, bytes))
+}
+
+/// The position up to which a peer has a log.
+fn position(have: &[Prefix], origin: Origin) -> Seq {
+    let prefix = have.iter().find(|it| it.origin == origin);
+    prefix.map_or(0, |it| it.seq)
+}
