@@ -41,6 +41,22 @@
 //!
 //! When group 7 is durable, the commit thread syncs group 8, and the release thread then sends the first two replies.
 //!
+//! # Prefetching
+//!
+//! A step reads the store synchronously, so a read from the disk would delay every request, vote and heartbeat. The driver
+//! therefore asks the core which records an event will read. If some are not in memory, the event waits outside the core
+//! while a pool of threads loads them, and the driver handles other events.
+//!
+//! - An event whose records are cached is stepped immediately, unless an earlier event for the same key is waiting. A
+//!   peer's log entries and heartbeats also keep their order.
+//! - A waiting request counts against the limits of its caller. It can be cancelled, and it fails with `applied NO` at
+//!   its deadline, at shutdown and after a disk failure.
+//! - Scans, pulls, shard transfers, repair and the search for tombstones load one page at a time in the same way. Change
+//!   streams, backups and digests read snapshots on other threads.
+//! - While reads take less time than a handoff to the pool, the driver reads for requests and votes itself.
+//! - A step also reads any record that was not predicted or that the pool failed to read. Predictions therefore affect
+//!   only latency, and all read errors take the same path. [`ReadStats`] counts the reads on the driver thread.
+//!
 //! # Disk failures
 //!
 //! - A batch that is rejected for lack of space, or any failed sync, ends the replica's *life*. The replica in memory
@@ -69,6 +85,7 @@
 //! 9. `driver/tips.rs`: durable positions for change streams.
 //! 10. `driver/wanted.rs`: cancellation of long scans.
 //! 11. `driver/clock.rs`: the time that the core sees.
+//! 12. `driver/prefetch.rs`: events that wait for their records.
 
 mod caller;
 mod claim;
@@ -77,6 +94,7 @@ mod failure;
 mod group;
 mod mailbox;
 mod pipeline;
+mod prefetch;
 mod tips;
 mod turns;
 mod wanted;
@@ -105,6 +123,7 @@ use tokio::sync::{oneshot, watch};
 use self::caller::Shares;
 use self::mailbox::{Mail, Mailbox, MailboxError};
 use self::pipeline::{GroupProgress, Pipeline, PipelineShared};
+use self::prefetch::{Meter, Prefetch};
 use self::turns::Turns;
 use crate::limits::{DISK_SILENT_MAX, MAILBOX_PEER_BYTES_MAX, MAILBOX_REQUEST_BYTES_MAX};
 use crate::mutant::DiskRules;
@@ -135,6 +154,20 @@ pub trait Observer: Send + Sync + 'static {
     fn sequence_synced(&self, took: Duration);
     /// The node's condition changed.
     fn condition(&self, condition: &Condition);
+    /// Reports the reads of the store since the last call.
+    fn reads(&self, _reads: &ReadStats) {}
+}
+
+/// Counts of the reads that the driver's cache could not serve. A scan counts as one read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct ReadStats {
+    /// Reads on the prefetch pool.
+    pub prefetched: u64,
+    /// Reads on the driver thread.
+    pub direct: u64,
+    /// Reads on the driver thread that took so long that they probably waited for the disk.
+    pub blocking: u64,
 }
 
 /// What one group was.
@@ -205,10 +238,11 @@ pub struct Stuck;
 /// # Errors
 /// The system refused a thread.
 pub fn start(parts: Parts) -> io::Result<Driver> {
-    start_with(parts, DiskRules::of_process())
+    let meter = Meter::new(parts.replica.store_sequence() > 0);
+    start_with(parts, DiskRules::of_process(), meter)
 }
 
-fn start_with(parts: Parts, rules: DiskRules) -> io::Result<Driver> {
+fn start_with(parts: Parts, rules: DiskRules, meter: Meter) -> io::Result<Driver> {
     let mailbox = Mailbox::new(MAILBOX_REQUEST_BYTES_MAX, MAILBOX_PEER_BYTES_MAX);
     let mailbox = Arc::new(mailbox);
     let progress = Arc::<GroupProgress>::default();
@@ -232,6 +266,7 @@ fn start_with(parts: Parts, rules: DiskRules) -> io::Result<Driver> {
         status: status_seen,
         condition: condition_seen,
     };
+    let prefetch = Prefetch::start(Arc::clone(&parts.store), Arc::clone(&mailbox), meter)?;
     let pipeline = Pipeline::start(&around, parts.sequence, parts.replica.store_sequence())?;
     let turns = Turns::new(
         turns::ReplicaOrigin {
@@ -242,6 +277,7 @@ fn start_with(parts: Parts, rules: DiskRules) -> io::Result<Driver> {
         },
         around,
         pipeline,
+        prefetch,
         status,
         condition,
     );

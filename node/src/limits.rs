@@ -197,6 +197,23 @@ pub const GROUP_BYTES_MAX: usize = 16 << 20;
 /// loads write again and again.
 pub const WARM_ROWS_BYTES_MAX: usize = 8 << 20;
 
+/// Concurrent reads for the driver, each on a thread of its own. At 2 ms per read, they reach 32,000 reads a second.
+pub(crate) const PREFETCH_THREADS_MAX: usize = 64;
+
+/// Scans, pulls and transfers whose pages are prefetched at the same time. A page has about 1 MiB at most, and the other threads
+/// stay free for single records.
+pub(crate) const PREFETCH_SCANS_MAX: usize = 32;
+
+/// Bytes that are prefetched for one event. Its step reads any further records itself.
+pub(crate) const PREFETCH_EVENT_BYTES_MAX: usize = 16 << 20;
+
+/// Prefetched bytes of all waiting events above which an event starts to load only when no earlier event is in its way.
+pub(crate) const PREFETCH_AHEAD_BYTES_MAX: usize = 16 << 20;
+
+/// Forwarded requests that may be served before an earlier one that waits for the disk. The core remembers the numbers of the last
+/// 4096 requests of each peer, and drops an older request as a duplicate.
+pub(crate) const FORWARDS_OVERTAKING_MAX: u64 = 2048;
+
 /// How often a full disk is tried again.
 pub const DISK_FULL_RETRY: Duration = Duration::from_secs(1);
 

@@ -40,7 +40,8 @@ impl Caller {
 #[derive(Debug)]
 pub(super) struct Shares {
     all: usize,
-    free: usize,
+    /// May exceed `all` after [`Shares::charge`].
+    used: usize,
     held: BTreeMap<Caller, usize>,
 }
 
@@ -48,7 +49,7 @@ impl Shares {
     pub(super) fn of(all: usize) -> Shares {
         Shares {
             all,
-            free: all,
+            used: 0,
             held: BTreeMap::new(),
         }
     }
@@ -56,17 +57,22 @@ impl Shares {
     /// Grants so much, or nothing.
     pub(super) fn take(&mut self, caller: Caller, amount: usize) -> bool {
         let held = self.held.get(&caller).copied().unwrap_or_default();
-        if held.saturating_add(amount) > self.free {
+        if held.saturating_add(amount) > self.all.saturating_sub(self.used) {
             return false;
         }
-        self.free -= amount;
-        self.held.insert(caller, held + amount);
+        self.charge(caller, amount);
         true
+    }
+
+    /// Counts an amount for a caller, even if that exceeds the caller's share.
+    pub(super) fn charge(&mut self, caller: Caller, amount: usize) {
+        self.used += amount;
+        *self.held.entry(caller).or_default() += amount;
     }
 
     /// Takes back what was granted.
     pub(super) fn give_back(&mut self, caller: Caller, amount: usize) {
-        self.free = (self.free + amount).min(self.all);
+        self.used = self.used.saturating_sub(amount);
         if let Some(held) = self.held.get_mut(&caller) {
             *held = held.saturating_sub(amount);
             if *held == 0 {
@@ -95,6 +101,6 @@ mod tests {
         for (caller, held) in callers.into_iter().zip(held) {
             shares.give_back(caller, held);
         }
-        assert_eq!((shares.free, shares.held.len()), (1 << 14, 0));
+        assert_eq!((shares.used, shares.held.len()), (0, 0));
     }
 }

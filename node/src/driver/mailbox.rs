@@ -6,6 +6,8 @@
 //!
 //! Peer messages have a separate queue with its own byte limit. When it is full, the link waits, which slows the sender
 //! down. All other events are bounded by their causes: one cancellation per request, and one report per group.
+//!
+//! Requests and messages that wait for a prefetch count against the same limits.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -32,6 +34,7 @@ pub(super) type ReplySender = oneshot::Sender<Result<Reply, Refusal>>;
 pub(super) enum Mail {
     /// A client asks.
     Request {
+        caller: Caller,
         id: OpId,
         request: Box<Request>,
         answerer: ReplySender,
@@ -39,7 +42,7 @@ pub(super) enum Mail {
     /// A peer says something.
     Received {
         envelope: Envelope,
-        /// How much of the room it takes.
+        /// The capacity that it takes until the driver calls [`Mailbox::free_room`].
         room: u32,
     },
     /// Anything else the core is told as it is.
@@ -141,6 +144,7 @@ impl Inner {
         }
         self.shares.give_back(caller, weight(&request));
         Some(Mail::Request {
+            caller,
             id,
             request,
             answerer,
@@ -226,6 +230,21 @@ impl Mailbox {
         Ok(())
     }
 
+    /// Counts a request that the driver has taken, but cannot step yet, against its caller's share.
+    pub(super) fn charge(&self, caller: Caller, request: &Request) {
+        self.lock().shares.charge(caller, weight(request));
+    }
+
+    /// Reverses [`Mailbox::charge`].
+    pub(super) fn refund(&self, caller: Caller, request: &Request) {
+        self.lock().shares.give_back(caller, weight(request));
+    }
+
+    /// Returns the capacity of peer messages that the driver has handled.
+    pub(super) fn free_room(&self, room: usize) {
+        self.room.add_permits(room);
+    }
+
     /// Nobody waits for a request any more.
     pub(super) fn cancel(&self, caller: Caller, id: OpId) {
         if !self.lock().withdraw(caller, id) {
@@ -260,7 +279,7 @@ impl Mailbox {
         self.wake(inner);
     }
 
-    /// Makes the driver look up: a group has made progress.
+    /// Makes the driver look up: a group has made progress, or a prefetch has ended.
     pub(super) fn poke(&self) {
         let mut inner = self.lock();
         inner.poked = true;
@@ -286,8 +305,7 @@ impl Mailbox {
             }
         };
         (inner.poked, inner.is_asleep) = (false, false);
-        let begin = into.len();
-        let end = begin.saturating_add(max);
+        let end = into.len().saturating_add(max);
         let first = inner.mail.len().min(max.div_ceil(2));
         into.extend(inner.mail.drain(..first));
         while into.len() < end
@@ -301,12 +319,6 @@ impl Mailbox {
             inner.stopping = false;
             into.push_back(Mail::Stop);
         }
-        drop(inner);
-        let received = into.iter().skip(begin).map(|mail| match mail {
-            Mail::Received { room, .. } => *room as usize,
-            _ => 0,
-        });
-        self.room.add_permits(received.sum());
     }
 
     /// Takes nothing any more, and gives back who waits for an answer.
@@ -472,8 +484,19 @@ mod tests {
         ask(&mailbox, Caller::NODE, 3, half).unwrap();
     }
 
+    #[test]
+    fn a_request_that_waits_for_a_prefetch_keeps_its_share() {
+        let mailbox = Mailbox::new(ROOM, ROOM);
+        let half = ROOM / 2 - MAILBOX_EVENT_BYTES - 64;
+        mailbox.charge(Caller::NODE, &put(half));
+        let refused = ask(&mailbox, Caller::NODE, 1, half);
+        assert_eq!(refused, Err(MailboxError::Full));
+        mailbox.refund(Caller::NODE, &put(half));
+        ask(&mailbox, Caller::NODE, 2, half).unwrap();
+    }
+
     #[tokio::test]
-    async fn a_peer_waits_by_its_bytes_until_some_are_taken() {
+    async fn a_peer_waits_by_its_bytes_until_some_are_handled() {
         let mailbox = Mailbox::new(ROOM, ROOM);
         let envelope = Envelope {
             cluster: ClusterId(1),
@@ -486,7 +509,14 @@ mod tests {
             also: Vec::new(),
             message: Message::StartAsk,
         };
-        let mut taken = VecDeque::new();
+        let handle_one = || {
+            let mut taken = VecDeque::new();
+            mailbox.take(&mut taken, 1, None);
+            match taken.pop_front() {
+                Some(Mail::Received { room, .. }) => mailbox.free_room(room as usize),
+                other => panic!("{other:?}"),
+            }
+        };
         // Also one that is longer than all the room gets in, alone.
         for (bytes, must_wait) in [(ROOM / 2, false), (ROOM * 2, true), (ROOM / 2, true)] {
             let next = mailbox.received(envelope.clone(), bytes);
@@ -495,12 +525,11 @@ mod tests {
             let waits = tokio::time::timeout(patience, next.as_mut()).await.is_err();
             assert_eq!(waits, must_wait);
             if waits {
-                mailbox.take(&mut taken, 1, None);
+                handle_one();
                 next.await;
             }
         }
-        mailbox.take(&mut taken, 1, None);
-        assert_eq!(taken.len(), 3);
+        handle_one();
         assert_eq!(mailbox.room.available_permits(), ROOM);
     }
 }

@@ -1,5 +1,5 @@
 //! Tests of the driver on a single-node cluster, with a store whose disk the test controls. The submodules cover
-//! messages to peers, tips for change streams, and disk mutants.
+//! messages to peers, prefetching, tips for change streams, and disk mutants.
 
 use std::future::Future;
 use std::ops::ControlFlow;
@@ -11,12 +11,13 @@ use std::sync::atomic::AtomicUsize;
 use bytes::Bytes;
 use hansa_consistency::key::{ClusterId, KeyspaceId, RegionId, Row};
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::port::{Family, Write};
+use hansa_consistency::port::{Damaged, Family, Write};
 use hansa_consistency::replica::Retention;
 use hansa_consistency::request::{Answer, Command, Found, Level};
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 use tempfile::TempDir;
 
+use self::prefetch::{Access, Gate};
 use super::*;
 use crate::limits::{DISK_FULL_RETRY, GROUP_BYTES_MAX, STATUS_INTERVAL};
 use crate::store::{self, Engine, Options, Stats, StoreError, View, VisitEach};
@@ -31,6 +32,8 @@ enum Disk {
     FailsToSync,
     /// Reads fail with this error number.
     FailsToRead(i32),
+    /// Every row that is read by its key fails its checksum.
+    DamagesRows,
 }
 
 /// A store on a disk that does what it is told.
@@ -41,6 +44,7 @@ struct TestStore {
     disk: Mutex<Disk>,
     changed: Condvar,
     syncs: AtomicUsize,
+    gate: Gate,
 }
 
 impl TestStore {
@@ -52,6 +56,7 @@ impl TestStore {
             disk: Mutex::new(Disk::Works),
             changed: Condvar::new(),
             syncs: AtomicUsize::new(0),
+            gate: Gate::default(),
         })
     }
 
@@ -98,7 +103,13 @@ impl TestStore {
 impl View for TestStore {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.read()?;
-        self.inner.get(family, key)
+        if family == Family::Data && *self.disk.lock().unwrap() == Disk::DamagesRows {
+            let (key, what) = (Bytes::new(), "told to be damaged".to_owned());
+            return Err(StoreError::Damaged(Damaged { family, key, what }));
+        }
+        let value = self.inner.get(family, key);
+        self.gate.pass(Access::Get, family, key);
+        value
     }
 
     fn scan_each(
@@ -109,7 +120,9 @@ impl View for TestStore {
         visit: &mut VisitEach<'_>,
     ) -> Result<(), StoreError> {
         self.read()?;
-        self.inner.scan_each(family, from, to, visit)
+        let scanned = self.inner.scan_each(family, from, to, visit);
+        self.gate.pass(Access::Scan, family, from);
+        scanned
     }
 }
 
@@ -188,6 +201,7 @@ impl Outbound for Said {
 struct RecordingObserver {
     groups: AtomicUsize,
     sequence_syncs: AtomicUsize,
+    direct_reads: AtomicU64,
 }
 
 impl Observer for RecordingObserver {
@@ -203,6 +217,10 @@ impl Observer for RecordingObserver {
     }
 
     fn condition(&self, _condition: &Condition) {}
+
+    fn reads(&self, reads: &ReadStats) {
+        self.direct_reads.fetch_add(reads.direct, Ordering::SeqCst);
+    }
 }
 
 const SHARDS: u16 = 4;
@@ -252,6 +270,8 @@ struct Fixture {
     config: Config,
     said: Arc<Said>,
     rules: DiskRules,
+    /// Whether the driver treats the store as slow, regardless of how long reads take.
+    is_slow: bool,
 }
 
 impl Fixture {
@@ -270,6 +290,7 @@ impl Fixture {
             config,
             said: Arc::default(),
             rules: DiskRules::default(),
+            is_slow: false,
         }
     }
 
@@ -299,7 +320,7 @@ impl Fixture {
             outbound: self.said.clone(),
             observer: self.seen.clone(),
         };
-        start_with(parts, self.rules).unwrap()
+        start_with(parts, self.rules, Meter::fixed(self.is_slow)).unwrap()
     }
 }
 
@@ -348,6 +369,7 @@ const LEVELS: [Level; 3] = [Level::Eventual, Level::Session, Level::Strong];
 #[cfg(feature = "mutants")]
 mod mutants;
 mod peers;
+mod prefetch;
 mod tips;
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! The loop of the driver thread. Each *turn* takes events from the mailbox, steps the core, and either executes each
-//! effect immediately or adds it to the open group.
+//! effect immediately or adds it to the open group. An event whose records are not in memory is stepped in a later turn
+//! (`prefetch.rs`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -14,17 +15,18 @@ use hansa_consistency::key::{NodeId, OpId};
 use hansa_consistency::layout;
 use hansa_consistency::message::{Envelope, Message};
 use hansa_consistency::port::{Family, Write};
-use hansa_consistency::replica::{Config, Opened, Replica, Status};
-use hansa_consistency::request::{Applied, Level, Refusal, Reply, Request};
-use tokio::sync::watch;
+use hansa_consistency::replica::{BackgroundTask, Config, Opened, Replica, Status};
+use hansa_consistency::request::{Applied, Level, Reason, Refusal, Reply, Request};
+use tokio::sync::{oneshot, watch};
 
 use super::claim::{Claim, claim};
 use super::failure::{DiskTrouble, Failure, OpenRequest};
 use super::group::{Group, Output, carries_writes};
 use super::mailbox::{Mail, ReplySender};
 use super::pipeline::{Pipeline, PipelineShared};
+use super::prefetch::{Prefetch, Ticket, Work};
 use super::tips::Listeners;
-use super::{Condition, NextStart, now, stopping};
+use super::{Condition, NextStart, ReadStats, now, stopping};
 use crate::limits::{
     DISK_FULL_RETRY, EVENTS_PER_TURN, GROUP_BYTES_MAX, GROUPS_IN_FLIGHT_MAX, READS_DEFERRED_MAX,
     STATUS_INTERVAL,
@@ -32,7 +34,6 @@ use crate::limits::{
 use crate::mutant::DiskMutant;
 use crate::store::StoreError;
 use crate::store::overlay::{Overlay, Pending};
-use crate::store::warm::Warm;
 
 /// A tick comes at least this often, whatever the core asked for.
 const TICK_AT_LEAST: Duration = Duration::from_secs(1);
@@ -51,6 +52,16 @@ pub(super) struct ReplicaOrigin {
     pub(super) next_start: NextStart,
 }
 
+/// The input of one step.
+#[allow(
+    clippy::large_enum_variant,
+    reason = "an input is consumed immediately"
+)]
+enum Input {
+    Event(Event),
+    Task(BackgroundTask),
+}
+
 /// What the driver's thread owns.
 pub(super) struct Turns {
     /// `None` only while it can not be opened after a failure.
@@ -64,8 +75,14 @@ pub(super) struct Turns {
     condition: watch::Sender<Condition>,
     /// Writes that are not yet durable.
     pending: Pending,
-    /// Rows as the store holds them.
-    warm: Warm,
+    /// The cache of records, and the events that wait for records.
+    prefetch: Prefetch,
+    /// The replica's background tasks that have become due in this turn.
+    tasks: Vec<BackgroundTask>,
+    /// Flushes that wait for the events before their barrier.
+    flushes: VecDeque<(Ticket, oneshot::Sender<()>)>,
+    /// The mailbox capacity of the peer messages that were handled in this turn.
+    freed_room: usize,
     /// The group that grows.
     open: Group,
     /// Requests somebody waits for and that have no outcome yet.
@@ -99,6 +116,7 @@ impl Turns {
         origin: ReplicaOrigin,
         around: PipelineShared,
         pipeline: Pipeline,
+        prefetch: Prefetch,
         status: watch::Sender<Arc<Status>>,
         condition: watch::Sender<Condition>,
     ) -> Turns {
@@ -112,7 +130,10 @@ impl Turns {
             status,
             condition,
             pending: Pending::default(),
-            warm: Warm::default(),
+            prefetch,
+            tasks: Vec::new(),
+            flushes: VecDeque::new(),
+            freed_room: 0,
             open: Group::new(1, 0),
             waiting: BTreeMap::new(),
             listeners: Listeners::default(),
@@ -151,45 +172,63 @@ impl Turns {
             let durable = progress.durable.load(Ordering::Acquire);
             // A vote counts when the small file knows of it, too: what rests on it is not shown before.
             let released = progress.released.load(Ordering::Acquire);
-            let warm = &self.warm;
-            let stored = |family, key: &[u8], value| warm.put(family, key, value);
+            let prefetch = &mut self.prefetch;
+            let stored = |family, key: &[u8], value| prefetch.written(family, key, value);
             self.pending.retire(durable.min(released), stored);
+            self.resume_waiting();
             for mail in mail.drain(..) {
                 self.handle(mail);
             }
             for _ in 0..self.to_self.len() {
                 if let Some(envelope) = self.to_self.pop_front() {
-                    self.step(Event::Received(envelope));
+                    self.admit(Work::Message { envelope, room: 0 });
                 }
             }
             self.tick();
+            for task in std::mem::take(&mut self.tasks) {
+                self.admit(Work::Task(task));
+            }
+            self.prefetch.dispatch();
+            self.finish_flushes();
             self.recover();
             self.serve_deferred();
             self.publish();
+            self.report();
         }
         self.finish();
     }
 
     /// How long nothing has to happen if nobody says anything.
     fn patience(&self) -> Duration {
-        if !self.to_self.is_empty() {
+        let can_resume = self.prefetch.may_be_ready() && !self.open.is_full();
+        if can_resume || !self.to_self.is_empty() || !self.tasks.is_empty() {
             return Duration::ZERO;
         }
         if !self.deferred.is_empty() {
             return DEFERRED_PATIENCE;
         }
         let next = self.wake.unwrap_or(self.publish_at).min(self.publish_at);
+        let next = self.prefetch.next_deadline().unwrap_or(next).min(next);
         next.saturating_sub(now().monotonic)
     }
 
     fn handle(&mut self, mail: Mail) {
         match mail {
             Mail::Request {
+                caller,
                 id,
                 request,
                 answerer,
-            } => self.on_request(id, *request, answerer),
-            Mail::Received { envelope, .. } => self.step_unless_failed(Event::Received(envelope)),
+            } => self.admit(Work::Request {
+                caller,
+                id,
+                request,
+                answerer,
+            }),
+            Mail::Received { envelope, room } => self.admit(Work::Message { envelope, room }),
+            Mail::Event(Event::Received(envelope)) => {
+                self.admit(Work::Message { envelope, room: 0 })
+            }
             Mail::Event(event) => self.on_event(event),
             Mail::Listen(source, to) => self.listeners.add(source, to),
             Mail::Failed(failure) => self.on_failed(failure),
@@ -198,12 +237,81 @@ impl Turns {
                     replica.begin_shutdown();
                 }
             }
-            Mail::Flush(done) => {
-                // The status is published at the end of this turn, before the group is handed over.
-                self.publish_at = Duration::ZERO;
-                self.open.says.push(Output::Flushed(done));
-            }
+            Mail::Flush(done) => self.flushes.push_back((self.prefetch.barrier(), done)),
             Mail::Stop => self.stopping = true,
+        }
+    }
+
+    /// Handles a new event now, unless it must wait for records or for an earlier event.
+    fn admit(&mut self, work: Work) {
+        let ready = match &self.replica {
+            Some(replica) if self.failure.is_none() => {
+                self.prefetch.admit(work, replica, &self.pending)
+            }
+            _ => Some(work),
+        };
+        if let Some(work) = ready {
+            self.execute(work);
+        }
+    }
+
+    fn execute(&mut self, work: Work) {
+        match work {
+            Work::Request {
+                id,
+                request,
+                answerer,
+                ..
+            } => self.on_request(id, *request, answerer),
+            Work::Message { envelope, room } => {
+                self.freed_room += room as usize;
+                self.step_unless_failed(Event::Received(envelope));
+            }
+            Work::Task(task) if self.failure.is_none() => self.step_with(Input::Task(task)),
+            Work::Task(_) => {}
+        }
+    }
+
+    /// Steps the waiting events whose records have arrived, and rejects the waiting requests whose deadline has passed.
+    fn resume_waiting(&mut self) {
+        self.prefetch.collect();
+        for _ in 0..EVENTS_PER_TURN {
+            let replica = self.replica.as_ref().filter(|_| !self.open.is_full());
+            let Some(work) = replica.and_then(|it| self.prefetch.next_ready(it, &self.pending))
+            else {
+                break;
+            };
+            self.execute(work);
+            self.prefetch.stepped();
+        }
+        while let Some(Work::Request { answerer, .. }) = self.prefetch.next_expired() {
+            let _ = answerer.send(Err(Refusal::not_applied(
+                Reason::DeadlineExceeded,
+                "the deadline passed while this node was reading from its disk, before anything was written; it is safe \
+                 to retry",
+            )));
+        }
+    }
+
+    /// Adds the flushes whose earlier events have been stepped to the open group.
+    fn finish_flushes(&mut self) {
+        while let Some((barrier, _)) = self.flushes.front()
+            && self.prefetch.has_passed(*barrier)
+            && let Some((_, done)) = self.flushes.pop_front()
+        {
+            // The status is published at the end of this turn, before the group is handed over.
+            self.publish_at = Duration::ZERO;
+            self.open.says.push(Output::Flushed(done));
+        }
+    }
+
+    /// Returns this turn's capacity to the mailbox, and reports its reads.
+    fn report(&mut self) {
+        let room = std::mem::take(&mut self.freed_room);
+        self.around.mailbox.free_room(room);
+        let reads = self.prefetch.take_stats();
+        if reads != ReadStats::default() {
+            self.around.observer.reads(&reads);
         }
     }
 
@@ -237,6 +345,8 @@ impl Turns {
             }
             Event::Configuration(chosen) => self.configuration = Some(Arc::clone(chosen)),
             Event::Listening(listens) => self.is_listening = *listens,
+            // The core has not seen the request.
+            Event::Cancelled { id } if self.prefetch.cancel(*id).is_some() => return,
             // Answered already.
             Event::Cancelled { id } if self.waiting.remove(id).is_none() => return,
             _ => {}
@@ -250,17 +360,27 @@ impl Turns {
         }
     }
 
-    /// One step, and its effects.
     fn step(&mut self, event: Event) {
+        self.listeners.may_have_moved |= matches!(event, Event::Received(_));
+        self.step_with(Input::Event(event));
+    }
+
+    /// One step, and its effects.
+    fn step_with(&mut self, input: Input) {
         let Some(replica) = &mut self.replica else {
             return;
         };
         let at = now();
-        self.listeners.may_have_moved |= matches!(event, Event::Received(_));
-        let overlay = Overlay::new(&*self.around.store, &self.pending).with(&self.warm);
-        replica.step(at, event, &overlay, &mut self.effects);
-        let touched = overlay.touched_pending().is_some();
-        let unread = overlay.take_failure();
+        let (touched, unread) = {
+            let view = self.prefetch.view(&*self.around.store);
+            let overlay = Overlay::new(&view, &self.pending);
+            let (effects, tasks) = (&mut self.effects, &mut self.tasks);
+            match input {
+                Input::Event(event) => replica.step_foreground(at, event, &overlay, effects, tasks),
+                Input::Task(task) => replica.run_task(at, task, &overlay, effects, tasks),
+            }
+            (overlay.touched_pending().is_some(), overlay.take_failure())
+        };
         self.stepped_at = at.monotonic;
         if let Some(error) = unread {
             // The core took it for damage: nothing of what it decided on that is carried out.
@@ -434,7 +554,9 @@ impl Turns {
         if let Some(replica) = &self.replica {
             let unrecoverable = replica.unrecoverable_shards();
             *crate::lock::lock(&self.around.progress.unrecoverable) = unrecoverable;
-            self.status.send_replace(Arc::new(replica.status(at)));
+            let mut status = replica.status(at);
+            status.open_requests += self.prefetch.waiting_requests();
+            self.status.send_replace(Arc::new(status));
         }
     }
 
@@ -445,6 +567,11 @@ impl Turns {
         }
         for (.., open) in std::mem::take(&mut self.deferred) {
             open.answer(Err(stopping(Applied::No)));
+        }
+        for work in self.prefetch.clear() {
+            if let Work::Request { answerer, .. } = work {
+                let _ = answerer.send(Err(stopping(Applied::No)));
+            }
         }
         if self.around.progress.abandoned.load(Ordering::Acquire) {
             drop(self.open);
@@ -463,6 +590,8 @@ impl Turns {
             }
         }
         self.pipeline.finish();
+        // The driver counts as ended when its status channels close. The pool must have released the store by then.
+        drop(self.prefetch);
     }
 }
 
@@ -480,7 +609,8 @@ impl Turns {
             open.fail(&failure, leaked);
         }
         self.pending = Pending::default();
-        self.warm = Warm::default();
+        self.tasks.clear();
+        self.flushes.clear();
         self.to_self.clear();
         self.is_listening = false;
         self.replica = None;
@@ -494,6 +624,10 @@ impl Turns {
             }
         });
         self.failure = Some(failure);
+        // The core has not seen the waiting events, so they are handled like events that arrive after the failure.
+        for work in self.prefetch.clear() {
+            self.execute(work);
+        }
     }
 
     /// What it means that a step could not read. Nothing of the group that grows was handed on, so nothing of

@@ -13,7 +13,6 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 use hansa_consistency::port::{Damaged, Family, Reader, Write};
 
-use super::warm::Warm;
 use super::{StoreError, View};
 
 /// The newest pending write to a key, and its group. Older ones count no more: none is read before this is durable.
@@ -70,6 +69,12 @@ impl Pending {
     pub fn holds(&self, family: Family, key: &[u8]) -> bool {
         self.rows[family as usize].contains_key(key)
     }
+
+    /// The newest pending write to a key, if there is one. `Some(None)` is a delete.
+    pub(crate) fn value(&self, family: Family, key: &[u8]) -> Option<Option<Bytes>> {
+        let newest = self.rows[family as usize].get(key);
+        newest.map(|(_, value)| value.clone())
+    }
 }
 
 /// A [`Reader`] of one step: `store` under `pending`.
@@ -80,7 +85,6 @@ impl Pending {
 pub struct Overlay<'a> {
     store: &'a dyn View,
     pending: &'a Pending,
-    warm: Option<&'a Warm>,
     touched: Cell<Option<u64>>,
     failure: RefCell<Option<StoreError>>,
 }
@@ -91,16 +95,9 @@ impl<'a> Overlay<'a> {
         Overlay {
             store,
             pending,
-            warm: None,
             touched: Cell::new(None),
             failure: RefCell::new(None),
         }
-    }
-
-    /// Looks into `warm` before the store, and leaves there what it read.
-    pub(crate) fn with(mut self, warm: &'a Warm) -> Overlay<'a> {
-        self.warm = Some(warm);
-        self
     }
 
     /// The newest group of which a read met a write (a delete is one too, and so is a write that a scan passed). A reply that rests on these reads waits for that group's sync.
@@ -159,16 +156,8 @@ impl Reader for Overlay<'_> {
         if let Some(newest) = self.pending.rows[family as usize].get(key) {
             return Ok(self.newest(newest).cloned());
         }
-        let known = self.warm.and_then(|warm| warm.get(family, key));
-        if known.is_some() {
-            return Ok(known);
-        }
         let value = self.store.get(family, key);
-        let value = value.map_err(|error| self.damaged(family, key, error))?;
-        if let (Some(warm), Some(value)) = (self.warm, &value) {
-            warm.put(family, key, Some(value.clone()));
-        }
-        Ok(value)
+        value.map_err(|error| self.damaged(family, key, error))
     }
 
     fn scan(

@@ -1,12 +1,13 @@
-//! A cache of the recently read or written rows of the eventual view, in their stored form.
+//! A cache of the recently read or written rows and acceptor records, in their stored form. It also remembers that a
+//! record is absent.
 //!
-//! Every write first reads its row, on every node. In the engine's tables, that read follows about twenty pointers,
-//! most of which miss the CPU cache. Without this cache, it takes a seventh of the time of a durable write.
+//! The driver can use these records without asking the engine, so a request for them never waits for the disk. The
+//! cache also saves CPU time. Every write first reads its row, on every node. In the engine's tables, that read follows
+//! about twenty pointers, most of which miss the CPU cache.
 //!
-//! The cache has two generations. A row that is used goes into the young generation. When the young generation is full,
-//! it replaces the old generation, which evicts the rows that were not used since the previous replacement.
+//! The cache has two generations. A record that is used goes into the young generation. When the young generation is
+//! full, it replaces the old generation, which evicts the records that were not used since the previous replacement.
 
-use std::cell::RefCell;
 use std::collections::HashMap;
 
 use bytes::Bytes;
@@ -14,65 +15,71 @@ use hansa_consistency::port::Family;
 
 use crate::limits::WARM_ROWS_BYTES_MAX;
 
-/// What a row takes beside its key and value, bytes, about.
-const ROW_BYTES: usize = 160;
+/// The approximate size of a cached record without its key and value, in bytes.
+const RECORD_BYTES: usize = 160;
 
-/// Keys are copies: the ones that come in may be parts of whole network buffers.
-type Rows = HashMap<Box<[u8]>, Bytes>;
+/// The records of each cached family. The keys are copies, because a caller's key may be part of a large network buffer.
+type Generation = [HashMap<Box<[u8]>, Option<Bytes>>; 2];
 
-/// The rows. Belongs to whoever alone writes the store, and is thrown away when it is not sure what the store holds.
+/// The cache. Its owner must report every write to the store, and must discard the cache when a write's outcome is unknown.
 #[derive(Debug, Default)]
-pub(crate) struct Warm(RefCell<Generations>);
-
-#[derive(Debug, Default)]
-struct Generations {
-    young: Rows,
-    old: Rows,
-    /// Of the young ones.
+pub(crate) struct Warm {
+    young: Generation,
+    old: Generation,
+    /// The size of the young generation.
     bytes: usize,
 }
 
-impl Warm {
-    /// The row, if it is known.
-    pub(crate) fn get(&self, family: Family, key: &[u8]) -> Option<Bytes> {
-        if family != Family::Data {
-            return None;
-        }
-        let mut rows = self.0.borrow_mut();
-        if let Some(value) = rows.young.get(key) {
-            return Some(value.clone());
-        }
-        let (key, value) = rows.old.remove_entry(key)?;
-        rows.insert(key, value.clone());
-        Some(value)
-    }
-
-    /// The store holds this under the key from now on.
-    pub(crate) fn put(&self, family: Family, key: &[u8], value: Option<Bytes>) {
-        if family != Family::Data {
-            return;
-        }
-        let mut rows = self.0.borrow_mut();
-        rows.old.remove(key);
-        match (rows.young.get_mut(key), value) {
-            (Some(known), Some(value)) => {
-                let before = std::mem::replace(known, value.clone());
-                rows.bytes = rows.bytes + value.len() - before.len();
-            }
-            (None, Some(value)) => rows.insert(key.into(), value),
-            (Some(_), None) => {
-                let before = rows.young.remove(key).map_or(0, |value| value.len());
-                rows.bytes -= before + key.len() + ROW_BYTES;
-            }
-            (None, None) => {}
-        }
+/// The position of a cached family in a generation. The log is not cached, because the store drops its entries without a write.
+fn position(family: Family) -> Option<usize> {
+    match family {
+        Family::Data => Some(0),
+        Family::Slot => Some(1),
+        Family::Meta | Family::Log | Family::Ledger => None,
     }
 }
 
-impl Generations {
-    fn insert(&mut self, key: Box<[u8]>, value: Bytes) {
-        self.bytes += key.len() + value.len() + ROW_BYTES;
-        self.young.insert(key, value);
+fn length(value: Option<&Bytes>) -> usize {
+    value.map_or(0, Bytes::len)
+}
+
+impl Warm {
+    /// Returns `None` if the record is not cached, and `Some(None)` if it is known to be absent.
+    pub(crate) fn get(&mut self, family: Family, key: &[u8]) -> Option<Option<Bytes>> {
+        let family = position(family)?;
+        if let Some(value) = self.young[family].get(key) {
+            return Some(value.clone());
+        }
+        let (key, value) = self.old[family].remove_entry(key)?;
+        self.insert(family, key, value.clone());
+        Some(value)
+    }
+
+    /// Records the value that the store now holds under a key.
+    pub(crate) fn put(&mut self, family: Family, key: &[u8], value: Option<Bytes>) {
+        let Some(family) = position(family) else {
+            return;
+        };
+        match self.young[family].get_mut(key) {
+            Some(cached) => {
+                self.bytes = self.bytes + length(value.as_ref()) - length(cached.as_ref());
+                *cached = value;
+                self.rotate_if_full();
+            }
+            None => {
+                self.old[family].remove(key);
+                self.insert(family, key.into(), value);
+            }
+        }
+    }
+
+    fn insert(&mut self, family: usize, key: Box<[u8]>, value: Option<Bytes>) {
+        self.bytes += key.len() + length(value.as_ref()) + RECORD_BYTES;
+        self.young[family].insert(key, value);
+        self.rotate_if_full();
+    }
+
+    fn rotate_if_full(&mut self) {
         if self.bytes > WARM_ROWS_BYTES_MAX / 2 {
             self.old = std::mem::take(&mut self.young);
             self.bytes = 0;
@@ -89,41 +96,41 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_value_is_known_and_a_deleted_one_is_not() {
-        let warm = Warm::default();
-        for bytes in [3, 9, 1] {
-            warm.put(Family::Data, b"a", value(bytes));
-            assert_eq!(warm.get(Family::Data, b"a"), value(bytes));
+    fn the_cache_returns_the_newest_value_or_the_absence_of_a_record() {
+        let mut warm = Warm::default();
+        for written in [value(3), value(9), None, value(1)] {
+            warm.put(Family::Data, b"a", written.clone());
+            assert_eq!(warm.get(Family::Data, b"a"), Some(written));
         }
         assert_eq!(warm.get(Family::Slot, b"a"), None);
-        warm.put(Family::Data, b"a", None);
-        assert_eq!(warm.get(Family::Data, b"a"), None);
-        assert_eq!(warm.0.borrow().bytes, 0);
+        warm.put(Family::Log, b"a", value(1));
+        assert_eq!(warm.get(Family::Log, b"a"), None);
+        assert_eq!(warm.bytes, 2 + RECORD_BYTES);
     }
 
     #[test]
-    fn what_is_used_stays_and_the_rest_is_forgotten_within_the_bound() {
-        let warm = Warm::default();
+    fn the_cache_keeps_used_records_and_stays_within_its_limit() {
+        let mut warm = Warm::default();
         let rows = 3 * WARM_ROWS_BYTES_MAX / 1000;
         for number in 0..rows {
             warm.put(Family::Data, &number.to_be_bytes(), value(1000));
-            assert_eq!(warm.get(Family::Data, &0_usize.to_be_bytes()), value(1000));
-            let rows = warm.0.borrow();
-            assert!((rows.young.len() + rows.old.len()) * 1000 <= WARM_ROWS_BYTES_MAX);
+            let first = warm.get(Family::Data, &0_usize.to_be_bytes());
+            assert_eq!(first, Some(value(1000)));
+            assert!((warm.young[0].len() + warm.old[0].len()) * 1000 <= WARM_ROWS_BYTES_MAX);
         }
         assert_eq!(warm.get(Family::Data, &1_usize.to_be_bytes()), None);
     }
 
-    /// A row of the old generation that is written anew must not come back from there.
     #[test]
-    fn an_old_value_never_comes_back() {
-        let warm = Warm::default();
+    fn an_overwritten_value_does_not_return_from_the_old_generation() {
+        let mut warm = Warm::default();
         warm.put(Family::Data, b"a", value(1));
         warm.put(Family::Data, b"b", value(WARM_ROWS_BYTES_MAX));
-        assert_eq!(warm.0.borrow().old.len(), 2);
+        assert_eq!(warm.old[0].len(), 2);
         warm.put(Family::Data, b"a", value(2));
-        assert_eq!(warm.get(Family::Data, b"a"), value(2));
+        assert_eq!(warm.get(Family::Data, b"a"), Some(value(2)));
         warm.put(Family::Data, b"b", None);
-        assert_eq!(warm.get(Family::Data, b"b"), None);
+        assert_eq!(warm.get(Family::Data, b"b"), Some(None));
+        assert!(warm.old[0].is_empty());
     }
 }

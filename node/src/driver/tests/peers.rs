@@ -11,7 +11,7 @@ use hansa_consistency::version::{Ballot, Dot, Origin, Stamp, Tag};
 
 use super::*;
 
-const PEER: NodeId = NodeId(1);
+pub(super) const PEER: NodeId = NodeId(1);
 
 /// Two nodes: one region with both, or a region each.
 pub(super) fn pair(near: bool) -> Config {
@@ -36,7 +36,7 @@ pub(super) fn pair(near: bool) -> Config {
     }
 }
 
-fn from_peer(message: Message) -> Envelope {
+pub(super) fn from_peer(message: Message) -> Envelope {
     Envelope {
         cluster: ClusterId(1),
         from: PEER,
@@ -51,7 +51,7 @@ fn from_peer(message: Message) -> Envelope {
 }
 
 /// A push of one entry of the peer's own log.
-fn pushed(seq: u64) -> Envelope {
+pub(super) fn pushed(seq: u64) -> Envelope {
     let row = row("pushed");
     let origin = Origin {
         node: PEER,
@@ -92,12 +92,12 @@ fn pushed(seq: u64) -> Envelope {
 
 impl Said {
     /// How often each kind of message left.
-    fn count(&self, kind: &str) -> usize {
+    pub(super) fn count(&self, kind: &str) -> usize {
         count(&self.0.borrow(), kind)
     }
 
     /// Waits until a message of a kind has left.
-    async fn wait_for(&self, kind: &str) {
+    pub(super) async fn wait_for(&self, kind: &str) {
         let mut said = self.0.subscribe();
         let left = said.wait_for(|said| count(said, kind) > 0);
         // Generous: what counts is that it comes. Bounded, so that a test that fails ends.

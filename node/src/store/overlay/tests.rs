@@ -131,7 +131,7 @@ fn a_scan_ends_where_the_visitor_breaks() {
 fn the_overlay_reads_as_if_everything_were_stored() {
     let mut rng = StdRng::seed_from_u64(7);
     for _ in 0..60 {
-        let (store, mut pending, warm) = (memory(), Pending::default(), Warm::default());
+        let (store, mut pending) = (memory(), Pending::default());
         let mut model = BTreeMap::new();
         let mut waiting = VecDeque::new();
         for group in 0..12 {
@@ -157,10 +157,10 @@ fn the_overlay_reads_as_if_everything_were_stored() {
                 let (group, batch) = waiting.pop_front().unwrap();
                 store.apply(&batch).unwrap();
                 if rng.random_bool(0.8) {
-                    pending.retire(group, |family, key, value| warm.put(family, key, value));
+                    pending.retire(group, |_, _, _| {});
                 }
             }
-            let overlay = Overlay::new(&*store, &pending).with(&warm);
+            let overlay = Overlay::new(&*store, &pending);
             let (from, to) = (key(&mut rng), key(&mut rng));
             let expected: Vec<(String, String)> = model
                 .iter()

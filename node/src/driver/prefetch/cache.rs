@@ -1,0 +1,483 @@
+//! The records that the driver can read without the store: recently used records, and those loaded for waiting events.
+//!
+//! A *pin* keeps one record in memory for the events that wait for it. A *page* does the same for a key range, and
+//! belongs to one event.
+//!
+//! # Why a prefetched value is never stale
+//!
+//! A step reads the pending writes first, then this cache, and then the store. A write leaves the pending writes only
+//! after the store has applied it, and [`Cache::written`] sees it at that moment.
+//!
+//! A pin or page exists before its read starts. Each write that the read may miss is therefore either still pending, and
+//! hides the result, or has been passed to [`Cache::written`], which gives it priority over the result. Deleting a shard
+//! or a keyspace consists of such writes. Only log entries disappear without a write
+//! ([`Store::forget`](crate::store::Store::forget)), and the store too may return those for any length of time.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Bound;
+use std::sync::Mutex;
+use std::time::Instant;
+
+use bytes::Bytes;
+use hansa_consistency::port::{Family, Prefetched, Prefetcher, ScanRange};
+
+use super::Ticket;
+use super::meter::Meter;
+use super::pool::{LoadId, Outcome, RangeEnd, Read};
+use crate::lock::lock;
+use crate::store::overlay::Pending;
+use crate::store::warm::Warm;
+use crate::store::{StoreError, View, VisitEach};
+
+/// Pages of one event. The limit ends a prediction whose ranges keep changing.
+const EVENT_PAGES_MAX: usize = 32;
+
+struct Pin {
+    holders: usize,
+    state: PinState,
+}
+
+enum PinState {
+    Loading(LoadId),
+    Loaded(Option<Bytes>),
+    /// The read failed. The step repeats it.
+    Failed,
+}
+
+type Pins = [HashMap<Bytes, Pin>; Family::ALL.len()];
+
+struct Page {
+    family: Family,
+    from: Bytes,
+    /// The first key that the page does not cover, or `None` for the end of the family.
+    end: Option<Bytes>,
+    /// Set until the read has ended. Until then, `records` holds only writes.
+    load: Option<LoadId>,
+    /// Whether the read stopped at a limit, so that a further page can continue it.
+    has_more: bool,
+    /// `None` is a deleted record.
+    records: BTreeMap<Bytes, Option<Bytes>>,
+}
+
+impl Page {
+    fn spans(&self, family: Family, key: &[u8]) -> bool {
+        self.family == family
+            && self.from[..] <= *key
+            && self.end.as_deref().is_none_or(|end| key < end)
+    }
+
+    /// Adds the result of the read, except for the records that were written in the meantime.
+    fn fill(&mut self, loaded: Vec<(Bytes, Bytes)>, end: RangeEnd) {
+        if end != RangeEnd::Complete {
+            let after_last = loaded.last().map(|(key, _)| [&key[..], &[0]].concat());
+            let covered = after_last.map_or_else(|| self.from.clone(), Bytes::from);
+            self.records.retain(|key, _| *key < covered);
+            self.end = Some(covered);
+        }
+        let loaded = loaded.into_iter().map(|(key, value)| (key, Some(value)));
+        let written = std::mem::replace(&mut self.records, loaded.collect());
+        self.records.extend(written);
+        (self.load, self.has_more) = (None, end == RangeEnd::Limit);
+    }
+}
+
+/// The loaded page that covers a key.
+fn covering<'a>(pages: &'a [Page], family: Family, key: &[u8]) -> Option<&'a Page> {
+    let mut pages = pages.iter();
+    pages.find(|page| page.load.is_none() && page.spans(family, key))
+}
+
+/// Looks a record up in the pins and in the pages of one event.
+fn find(pins: &Pins, pages: &[Page], family: Family, key: &[u8]) -> Option<Option<Bytes>> {
+    if let Some(PinState::Loaded(value)) = pins[family as usize].get(key).map(|pin| &pin.state) {
+        return Some(value.clone());
+    }
+    covering(pages, family, key).map(|page| page.records.get(key).cloned().flatten())
+}
+
+#[derive(Default)]
+pub(super) struct Cache {
+    warm: Warm,
+    pins: Pins,
+    /// The keys that each event has pinned.
+    pinned: BTreeMap<Ticket, Vec<(Family, Bytes)>>,
+    pages: BTreeMap<Ticket, Vec<Page>>,
+}
+
+impl Cache {
+    /// Records a write that the store has applied and that is no longer pending.
+    pub(super) fn written(&mut self, family: Family, key: &[u8], value: Option<Bytes>) {
+        if let Some(pin) = self.pins[family as usize].get_mut(key) {
+            pin.state = PinState::Loaded(value.clone());
+        }
+        for page in self.pages.values_mut().flatten() {
+            if page.spans(family, key) {
+                let key = Bytes::copy_from_slice(key);
+                page.records.insert(key, value.clone());
+            }
+        }
+        self.warm.put(family, key, value);
+    }
+
+    /// Keeps the result of `read` in memory for an event. Returns the load that the event must wait for, if any. If that is
+    /// `fresh`, the caller must start the load.
+    pub(super) fn hold(&mut self, ticket: Ticket, read: &Read, fresh: LoadId) -> Option<LoadId> {
+        match read {
+            Read::Record(family, key) => {
+                let pinned = self.pinned.entry(ticket).or_default();
+                pinned.push((*family, key.clone()));
+                let warm = &mut self.warm;
+                let pin = self.pins[*family as usize].entry(key.clone());
+                let pin = pin.or_insert_with(|| Pin {
+                    holders: 0,
+                    state: warm
+                        .get(*family, key)
+                        .map_or(PinState::Loading(fresh), PinState::Loaded),
+                });
+                pin.holders += 1;
+                match pin.state {
+                    PinState::Loading(id) => Some(id),
+                    PinState::Loaded(_) | PinState::Failed => None,
+                }
+            }
+            Read::Range(range) => {
+                self.pages.entry(ticket).or_default().push(Page {
+                    family: range.family,
+                    from: range.from.clone(),
+                    end: range.to.clone(),
+                    load: Some(fresh),
+                    has_more: false,
+                    records: BTreeMap::new(),
+                });
+                Some(fresh)
+            }
+        }
+    }
+
+    /// Takes the result of a load. Discards it if a write has overtaken it, or if its pin or page was released: the cache has then
+    /// not tracked the writes since the load began.
+    pub(super) fn loaded(&mut self, id: LoadId, read: &Read, outcome: Outcome) {
+        match read {
+            Read::Record(family, key) => {
+                let pin = self.pins[*family as usize].get_mut(key);
+                let awaits =
+                    |pin: &&mut Pin| matches!(pin.state, PinState::Loading(it) if it == id);
+                let Some(pin) = pin.filter(awaits) else {
+                    return;
+                };
+                pin.state = match outcome {
+                    Outcome::Record(value) => {
+                        self.warm.put(*family, key, value.clone());
+                        PinState::Loaded(value)
+                    }
+                    Outcome::Range(..) | Outcome::Failed => PinState::Failed,
+                };
+            }
+            Read::Range(_) => {
+                let mut pages = self.pages.values_mut().flatten();
+                match (pages.find(|page| page.load == Some(id)), outcome) {
+                    (Some(page), Outcome::Range(records, end)) => page.fill(records, end),
+                    (Some(page), _) => page.fill(Vec::new(), RangeEnd::Failed),
+                    (None, _) => {}
+                }
+            }
+        }
+    }
+
+    /// Releases the pins and pages of an event.
+    pub(super) fn release(&mut self, ticket: Ticket) {
+        self.pages.remove(&ticket);
+        for (family, key) in self.pinned.remove(&ticket).into_iter().flatten() {
+            let pins = &mut self.pins[family as usize];
+            if let Some(pin) = pins.get_mut(&key) {
+                pin.holders -= 1;
+                if pin.holders == 0 {
+                    pins.remove(&key);
+                }
+            }
+        }
+    }
+
+    pub(super) fn has_pages(&self, ticket: Ticket) -> bool {
+        self.pages.contains_key(&ticket)
+    }
+
+    /// The number of events that have pages.
+    pub(super) fn page_holders(&self) -> usize {
+        self.pages.len()
+    }
+
+    /// Prepares a prediction for an event. It reports missing records if `records` is set, and missing ranges if `ranges` is set.
+    pub(super) fn plan<'a>(
+        &'a mut self,
+        pending: &'a Pending,
+        ticket: Option<Ticket>,
+        records: bool,
+        ranges: bool,
+    ) -> Plan<'a> {
+        Plan {
+            pending,
+            warm: &mut self.warm,
+            pins: &self.pins,
+            pages: pages_of(&self.pages, ticket),
+            records,
+            ranges,
+            missing: Vec::new(),
+        }
+    }
+
+    /// The store as the step of an event reads it.
+    pub(super) fn view<'a>(
+        &'a mut self,
+        store: &'a dyn View,
+        meter: &'a mut Meter,
+        ticket: Option<Ticket>,
+    ) -> CachedView<'a> {
+        CachedView {
+            store,
+            pins: &self.pins,
+            pages: pages_of(&self.pages, ticket),
+            state: Mutex::new(ViewState {
+                warm: &mut self.warm,
+                meter,
+            }),
+        }
+    }
+}
+
+fn pages_of(pages: &BTreeMap<Ticket, Vec<Page>>, ticket: Option<Ticket>) -> &[Page] {
+    let pages = ticket.and_then(|ticket| pages.get(&ticket));
+    pages.map(Vec::as_slice).unwrap_or_default()
+}
+
+/// Collects the predicted reads of one step that the cache cannot serve.
+pub(super) struct Plan<'a> {
+    pending: &'a Pending,
+    warm: &'a mut Warm,
+    pins: &'a Pins,
+    pages: &'a [Page],
+    records: bool,
+    ranges: bool,
+    pub(super) missing: Vec<Read>,
+}
+
+impl Prefetcher for Plan<'_> {
+    fn get(&mut self, family: Family, key: &Bytes) -> Option<Bytes> {
+        let known = self.pending.value(family, key);
+        let known = known.or_else(|| self.warm.get(family, key));
+        if let Some(value) = known.or_else(|| find(self.pins, self.pages, family, key)) {
+            return value;
+        }
+        let pin = self.pins[family as usize].get(key);
+        if self.records && !pin.is_some_and(|pin| matches!(pin.state, PinState::Failed)) {
+            self.missing.push(Read::Record(family, key.clone()));
+        }
+        None
+    }
+
+    fn scan(&mut self, range: ScanRange, visit: &mut dyn FnMut(&Bytes, &Bytes)) -> Prefetched {
+        if range.to.as_ref().is_some_and(|to| *to <= range.from) {
+            return Prefetched::Complete;
+        }
+        let mut pages = self.pages.iter();
+        let page = pages.find(|page| page.family == range.family && page.from == range.from);
+        let Some(page) = page.filter(|page| page.load.is_none()) else {
+            if self.ranges && self.pages.len() + self.missing.len() < EVENT_PAGES_MAX {
+                self.missing.push(Read::Range(range));
+            }
+            return Prefetched::Missing;
+        };
+        for (key, value) in &page.records {
+            if let Some(value) = value {
+                visit(key, value);
+            }
+        }
+        match &page.end {
+            Some(end) if page.has_more => Prefetched::Until(end.clone()),
+            _ => Prefetched::Complete,
+        }
+    }
+}
+
+/// The store behind the cache. It measures the reads that reach the store.
+pub(in crate::driver) struct CachedView<'a> {
+    store: &'a dyn View,
+    pins: &'a Pins,
+    pages: &'a [Page],
+    /// Only the driver thread takes this lock, which exists because a [`View`] must be `Sync`.
+    state: Mutex<ViewState<'a>>,
+}
+
+struct ViewState<'a> {
+    warm: &'a mut Warm,
+    meter: &'a mut Meter,
+}
+
+impl View for CachedView<'_> {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        let mut state = lock(&self.state);
+        let known = state.warm.get(family, key);
+        if let Some(value) = known.or_else(|| find(self.pins, self.pages, family, key)) {
+            return Ok(value);
+        }
+        let begun = Instant::now();
+        let value = self.store.get(family, key)?;
+        state.meter.on_driver_read(begun.elapsed(), 1);
+        state.warm.put(family, key, value.clone());
+        Ok(value)
+    }
+
+    fn scan_each(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut VisitEach<'_>,
+    ) -> Result<(), StoreError> {
+        let is_past = |key: &[u8]| to.is_some_and(|to| to <= key);
+        let mut next = from;
+        while let Some(page) = covering(self.pages, family, next) {
+            let rest = (Bound::Included(next), Bound::Unbounded);
+            for (key, value) in page.records.range::<[u8], _>(rest) {
+                if is_past(key) {
+                    return Ok(());
+                }
+                if let Some(value) = value
+                    && visit(key, Ok(value.clone())).is_break()
+                {
+                    return Ok(());
+                }
+            }
+            match page.end.as_deref() {
+                Some(end) if !is_past(end) => next = end,
+                _ => return Ok(()),
+            }
+        }
+        let (begun, mut records) = (Instant::now(), 0);
+        self.store.scan_each(family, next, to, &mut |key, value| {
+            records += 1;
+            visit(key, value)
+        })?;
+        let took = begun.elapsed();
+        lock(&self.state).meter.on_driver_read(took, records);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+    use std::ops::ControlFlow;
+
+    use hansa_consistency::port::{Reader, Write};
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+    use crate::store::overlay::Overlay;
+    use crate::store::{Engine, Options, open};
+
+    fn key(rng: &mut StdRng) -> Bytes {
+        vec![rng.random_range(1..12_u8)].into()
+    }
+
+    /// Reads like the pool. A range may end early, as after a limit or an error.
+    fn execute(store: &dyn View, read: &Read, rng: &mut StdRng) -> Outcome {
+        let range = match read {
+            Read::Record(family, key) => return Outcome::Record(store.get(*family, key).unwrap()),
+            Read::Range(range) => range,
+        };
+        let mut records = Vec::new();
+        let mut visit = |key: &[u8], value: Bytes| {
+            records.push((Bytes::copy_from_slice(key), value));
+            ControlFlow::Continue(())
+        };
+        let to = range.to.as_deref();
+        store
+            .scan(range.family, &range.from, to, &mut visit)
+            .unwrap();
+        let end = [RangeEnd::Complete, RangeEnd::Limit, RangeEnd::Failed];
+        let end = end[rng.random_range(0..end.len())];
+        if end != RangeEnd::Complete {
+            records.truncate(rng.random_range(0..4));
+        }
+        Outcome::Range(records, end)
+    }
+
+    /// Interleaves writes, commits, loads and releases at random, and compares every read with a model.
+    #[test]
+    fn a_step_reads_the_newest_values_in_every_order_of_loads_and_writes() {
+        for seed in 0..60 {
+            let rng = &mut StdRng::seed_from_u64(seed);
+            let family = [Family::Data, Family::Log][seed as usize % 2];
+            let store = open(Engine::Memory, "".as_ref(), Options::default()).unwrap();
+            let (mut cache, mut pending) = (Cache::default(), Pending::default());
+            let mut model = BTreeMap::new();
+            let (mut unapplied, mut applied) = (VecDeque::new(), 0);
+            let (mut started, mut executed) = (VecDeque::new(), VecDeque::new());
+            for round in 1..200_u64 {
+                let ticket = Ticket(rng.random_range(0..3));
+                match rng.random_range(0..9) {
+                    0 | 1 => {
+                        let value = rng.random_bool(0.7).then(|| round.to_string().into());
+                        let key = key(rng);
+                        let write = Write { family, key, value };
+                        model.insert(write.key.clone(), write.value.clone());
+                        pending.push(round, std::slice::from_ref(&write));
+                        unapplied.push_back((round, write));
+                    }
+                    2 => {
+                        for (group, write) in unapplied.drain(..) {
+                            store.apply(&[write]).unwrap();
+                            applied = group;
+                        }
+                    }
+                    3 => pending.retire(applied, |family, key, value| {
+                        cache.written(family, key, value);
+                    }),
+                    4 => {
+                        let read = match rng.random_bool(0.5) {
+                            true => Read::Record(family, key(rng)),
+                            false => {
+                                let to = rng.random_bool(0.5).then(|| vec![9_u8].into());
+                                let from = vec![rng.random_range(0..9_u8)].into();
+                                Read::Range(ScanRange::new(family, from, to, 9, 999))
+                            }
+                        };
+                        if cache.hold(ticket, &read, LoadId(round)) == Some(LoadId(round)) {
+                            started.push_back((LoadId(round), read));
+                        }
+                    }
+                    5 => {
+                        if let Some((id, read)) = started.pop_front() {
+                            let outcome = execute(&*store, &read, rng);
+                            executed.push_back((id, read, outcome));
+                        }
+                    }
+                    6 => {
+                        if let Some((id, read, outcome)) = executed.pop_front() {
+                            cache.loaded(id, &read, outcome);
+                        }
+                    }
+                    7 => cache.warm = Warm::default(),
+                    _ => cache.release(ticket),
+                }
+                let mut meter = Meter::default();
+                let view = cache.view(&*store, &mut meter, Some(ticket));
+                let overlay = Overlay::new(&view, &pending);
+                let from = key(rng);
+                let value = overlay.get(family, &from).unwrap();
+                assert_eq!(value, model.get(&from).cloned().flatten(), "seed {seed}");
+                let mut scanned = Vec::new();
+                let mut visit = |key: &[u8], value: Bytes| {
+                    scanned.push((Bytes::copy_from_slice(key), value));
+                    ControlFlow::Continue(())
+                };
+                overlay.scan(family, &from, None, &mut visit).unwrap();
+                let expected = model.range(from..);
+                let expected = expected.filter_map(|(key, it)| Some((key.clone(), it.clone()?)));
+                assert_eq!(scanned, expected.collect::<Vec<_>>(), "seed {seed}");
+            }
+        }
+    }
+}

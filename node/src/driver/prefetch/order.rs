@@ -1,0 +1,135 @@
+//! The order in which waiting events are stepped, and the queues that share the pool.
+//!
+//! The events of one *lane* are stepped in the order of their arrival. Events in different lanes may overtake each
+//! other. The protocol tolerates any order of messages, so the lanes only keep the orders that callers expect or that
+//! save work:
+//!
+//! | Event | Lane |
+//! | --- | --- |
+//! | A request for a key, also a forwarded one | The partition key |
+//! | A message of the strong register | The partition key |
+//! | A scan, or the reply to a forwarded request | None |
+//! | A pull, or a message that copies or repairs a shard | The sender and the shard |
+//! | Any other message | The sender |
+//!
+//! A heartbeat therefore waits for the sender's earlier log entries. It describes those entries, so the node would
+//! otherwise pull them again. It does not wait for votes, requests, pulls or transfers.
+
+use bytes::Bytes;
+use hansa_consistency::key::{NodeId, Row, ShardId, partition_prefix};
+use hansa_consistency::message::{Envelope, Message};
+use hansa_consistency::replica::BackgroundTask;
+use hansa_consistency::request::{Command, Level, Request};
+
+use super::Work;
+use crate::driver::Caller;
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Lane {
+    Key(Bytes),
+    Peer(NodeId),
+    /// An event enters this lane through the sender's lane. It waits for the earlier events of that lane, but does not delay the
+    /// later ones.
+    Bulk(NodeId, Option<ShardId>),
+    Task(BackgroundTask),
+}
+
+/// A queue of reads. The pool serves all queues in turn, so the backlog of one queue does not delay the others.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Source {
+    Client(Caller, ReadKind),
+    Peer(NodeId, ReadKind),
+    /// Background tasks, and events that already have pages. These do not wait for the limit on pages.
+    Node,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum ReadKind {
+    Strong,
+    Rows,
+    Ranges,
+}
+
+impl Work {
+    pub(super) fn lane(&self) -> Option<Lane> {
+        match self {
+            Work::Request { request, .. } => request.command.row().map(key_lane),
+            Work::Task(task) => Some(Lane::Task(task.clone())),
+            Work::Message { envelope, .. } => {
+                let Envelope { from, message, .. } = original(envelope);
+                match message {
+                    Message::Forward { request, .. } => request.command.row().map(key_lane),
+                    Message::Forwarded { .. } => None,
+                    Message::AskShare { row, .. } => Some(key_lane(row)),
+                    Message::Pull { shard, .. } => Some(Lane::Bulk(*from, Some(*shard))),
+                    Message::Snapshot(page) => Some(Lane::Bulk(*from, Some(page.shard))),
+                    Message::Transfer(it) => Some(Lane::Bulk(*from, Some(it.shard()))),
+                    Message::Collect(it) => Some(Lane::Bulk(*from, Some(it.shard))),
+                    Message::Repair(_) => Some(Lane::Bulk(*from, None)),
+                    other => Some(other.register_row().map_or(Lane::Peer(*from), key_lane)),
+                }
+            }
+        }
+    }
+
+    pub(super) fn source(&self) -> Source {
+        match self {
+            Work::Request {
+                caller, request, ..
+            } => Source::Client(*caller, kind_of(request)),
+            Work::Task(_) => Source::Node,
+            Work::Message { envelope, .. } => {
+                let Envelope { from, message, .. } = original(envelope);
+                let kind = match message {
+                    Message::Forward { request, .. } => kind_of(request),
+                    _ if self.is_background() => ReadKind::Ranges,
+                    _ if message.register_row().is_some() => ReadKind::Strong,
+                    _ => ReadKind::Rows,
+                };
+                Source::Peer(*from, kind)
+            }
+        }
+    }
+
+    /// Whether the event scans data that may be cold even while the store is fast. The pool always reads those ranges.
+    pub(super) fn is_background(&self) -> bool {
+        match self {
+            Work::Request { .. } => false,
+            Work::Task(_) => true,
+            Work::Message { envelope, .. } => matches!(
+                envelope.message,
+                Message::Pull { .. }
+                    | Message::Snapshot(_)
+                    | Message::Transfer(_)
+                    | Message::Collect(_)
+                    | Message::Repair(_)
+            ),
+        }
+    }
+
+    pub(super) fn is_forward(&self) -> bool {
+        matches!(self, Work::Message { envelope, .. } if matches!(envelope.message, Message::Forward { .. }))
+    }
+}
+
+/// The envelope of the node that wrote a message, which another node may have relayed.
+fn original(envelope: &Envelope) -> &Envelope {
+    match &envelope.message {
+        Message::Relayed(inner) => inner,
+        _ => envelope,
+    }
+}
+
+fn key_lane(row: &Row) -> Lane {
+    let key = row.as_bytes();
+    let length = partition_prefix(key).map_or(key.len(), <[u8]>::len);
+    Lane::Key(key.slice(..length))
+}
+
+fn kind_of(request: &Request) -> ReadKind {
+    match (&request.command, request.level) {
+        (Command::Scan(_), _) => ReadKind::Ranges,
+        (_, Level::Strong) => ReadKind::Strong,
+        _ => ReadKind::Rows,
+    }
+}
