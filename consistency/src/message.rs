@@ -573,6 +573,25 @@ impl Message {
         )
     }
 
+    /// The row of a message of the strong register, or `None` for any other message.
+    pub fn register_row(&self) -> Option<&Row> {
+        match self {
+            Message::Prepare { vote, .. }
+            | Message::Promised { vote, .. }
+            | Message::Accept { vote, .. }
+            | Message::Accepted { vote, .. }
+            | Message::Combine { vote, .. }
+            | Message::Combined { vote, .. }
+            | Message::Nack { vote, .. }
+            | Message::Read { vote, .. }
+            | Message::ReadAnswer { vote, .. }
+            | Message::StaleEpoch { vote, .. } => Some(&vote.row),
+            Message::Delegate(group) => Some(&group.vote.row),
+            Message::Delegated(group) => Some(&group.vote.row),
+            _ => None,
+        }
+    }
+
     /// The word used in metrics and logs.
     pub fn name(&self) -> &'static str {
         match self {

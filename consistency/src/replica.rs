@@ -104,6 +104,7 @@ use crate::topology::Topology;
 use crate::version::{Ballot, Origin};
 
 pub use batches::BatchSizes;
+pub use dispatch::prefetch::BackgroundTask;
 pub(crate) use logs::history::{LogPosition, history_begin, log_ends};
 pub use logs::truncation::Retention;
 pub use maintenance::repair::{PairProgress, RepairProgress};

@@ -34,7 +34,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Metric, Registry, Unit};
 
-use crate::driver::{Condition, GroupStats, Observer};
+use crate::driver::{Condition, GroupStats, Observer, ReadStats};
 use crate::limits::KEYSPACES_MAX;
 use crate::limits::RENEW_BEFORE;
 use crate::settings::{LiveNames, Names};
@@ -104,6 +104,9 @@ pub const METRICS: &[Described] = &[
     row("hansa_group_writes_total", "counter", "writes", "", "Store writes (puts and deletes) included in group commits"),
     row("hansa_group_written_bytes_total", "counter", "bytes", "", "Bytes of keys and values written by group commits"),
     row("hansa_group_seconds", "histogram", "seconds", "", "Time to write and sync one group commit"),
+    row("hansa_driver_reads_total", "counter", "reads", "", "Store reads on the driver thread. The driver reads the store itself while reads are fast, and when a prefetch did not cover a record"),
+    row("hansa_driver_blocking_reads_total", "counter", "reads", "", "Store reads on the driver thread that took so long that they probably waited for the disk. Each one delays all requests, votes and heartbeats"),
+    row("hansa_prefetch_reads_total", "counter", "reads", "", "Store reads that the prefetch pool made for the driver. A page of a scan counts as one read"),
     row("hansa_syncs_total", "counter", "syncs", "file", "Disk syncs. The file label is store or sequence"),
     row("hansa_sequence_sync_seconds", "histogram", "seconds", "", "Time to sync the store sequence file, which a node does before it sends a vote"),
     row("hansa_notes_total", "counter", "events", "note", "Internal replication and consensus events, such as rejected ballots or repaired rows. The note label names the event"),
@@ -319,6 +322,9 @@ pub struct Metrics {
     group_writes: Counter,
     group_bytes: Counter,
     group_seconds: Histogram,
+    driver_reads: Counter,
+    driver_blocking_reads: Counter,
+    prefetch_reads: Counter,
     syncs: Family<Labels<1>, Counter>,
     sequence_seconds: Histogram,
     notes: Family<Labels<1>, Counter>,
@@ -399,6 +405,9 @@ impl Metrics {
             group_writes: Counter::default(),
             group_bytes: Counter::default(),
             group_seconds: latency(),
+            driver_reads: Counter::default(),
+            driver_blocking_reads: Counter::default(),
+            prefetch_reads: Counter::default(),
             syncs: Family::default(),
             sequence_seconds: latency(),
             notes: Family::default(),
@@ -464,6 +473,13 @@ impl Metrics {
             &self.group_bytes,
         );
         put(registry, "hansa_group_seconds", &self.group_seconds);
+        put(registry, "hansa_driver_reads_total", &self.driver_reads);
+        put(
+            registry,
+            "hansa_driver_blocking_reads_total",
+            &self.driver_blocking_reads,
+        );
+        put(registry, "hansa_prefetch_reads_total", &self.prefetch_reads);
         put(registry, "hansa_syncs_total", &self.syncs);
         put(
             registry,
@@ -753,6 +769,12 @@ impl Observer for Metrics {
         self.group_bytes.inc_by(group.bytes as u64);
         self.group_seconds.observe(group.took.as_secs_f64());
         self.syncs.get_or_create(&[("file", "store")]).inc();
+    }
+
+    fn reads(&self, reads: &ReadStats) {
+        self.driver_reads.inc_by(reads.direct);
+        self.driver_blocking_reads.inc_by(reads.blocking);
+        self.prefetch_reads.inc_by(reads.prefetched);
     }
 
     fn sequence_synced(&self, took: Duration) {

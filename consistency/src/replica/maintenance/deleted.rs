@@ -97,6 +97,20 @@ impl Replica {
         Ok(None)
     }
 
+    /// The shards that the next search passes, each with the key after which the search starts.
+    pub(crate) fn next_tombstone_search(&self, turn: &Turn<'_>) -> Vec<(ShardId, Bytes)> {
+        let search = &self.maintenance.collection.search;
+        let before = turn.now.oldest_kept(self.retention.deleted);
+        let behind = search.passed.map_or(Bound::Unbounded, Bound::Excluded);
+        let next = search.deleted.range((behind, Bound::Unbounded));
+        let next = next
+            .take(self.batches.tombstone_search_shards)
+            .take_while(|(since, _)| *since < before)
+            .filter(|(_, shard)| self.may_collect(turn, *shard) && self.leads(turn, *shard))
+            .map(|(_, shard)| (*shard, Bytes::new()));
+        search.seen.clone().into_iter().chain(next).collect()
+    }
+
     /// The next shard in which something was deleted long enough ago, if it is this replica's turn to lead there.
     fn next_deleted(&mut self, turn: &Turn<'_>) -> Option<(ShardId, Bytes)> {
         let before = turn.now.oldest_kept(self.retention.deleted);

@@ -436,6 +436,12 @@ impl Replica {
         self.set_timer(at, Timer::Repair);
     }
 
+    /// The shards that the next step reads, each with the key after which the step starts.
+    pub(crate) fn next_repaired_shards(&self) -> impl Iterator<Item = (ShardId, Bytes)> {
+        let next = self.maintenance.repairs.passes.front();
+        next.into_iter().flat_map(Pass::remaining)
+    }
+
     /// Time to read some more rows.
     pub(crate) fn on_repair_timer(&mut self, turn: &mut Turn<'_>) {
         self.maintenance.repairs.stepping = false;

@@ -126,6 +126,12 @@ impl Pass {
         self.counted
     }
 
+    /// The shards that remain to be read, each with the key after which the pass starts.
+    pub(super) fn remaining(&self) -> impl Iterator<Item = (ShardId, Bytes)> {
+        let starts = std::iter::once(self.after.clone()).chain(std::iter::repeat(Bytes::new()));
+        self.shards.iter().copied().zip(starts)
+    }
+
     /// Reads some more rows; `true` when there are no others.
     ///
     /// # Errors

@@ -550,6 +550,16 @@ impl Replica {
         leaving.any(|shard| self.placement_of(*shard).holders().contains(self.me.node))
     }
 
+    /// The records that are deleted next: each family of each shard, with the key after which the deletion starts.
+    pub(crate) fn next_deletions(&self) -> impl Iterator<Item = (Family, ShardId, Bytes)> {
+        let leaving = self.membership.moving.leaving.iter();
+        leaving.flat_map(|(shard, (first, after))| {
+            let starts = std::iter::once(after.clone()).chain(std::iter::repeat(Bytes::new()));
+            let families = FAMILIES.into_iter().skip(*first).zip(starts);
+            families.map(move |(family, after)| (family, *shard, after))
+        })
+    }
+
     fn delete_some(&mut self, turn: &mut Turn<'_>) {
         let (mut room, mut returns) = (self.batches.shard_deletion_records, false);
         while room > 0
