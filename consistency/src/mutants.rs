@@ -599,6 +599,10 @@ rules! {
     JoinedUnequal: Simulator;
 
     @test_builds_only
+    /// Rebalancing ignores zones, so several replicas of a shard can share a zone.
+    ZonesIgnored: Script("every_shard_survives_the_failure_of_a_zone");
+    /// A cluster accepts zones before all nodes can read stored format 3.
+    ZonesBeforeFormat3: Script("zones_wait_for_format_3");
     /// A node that lost the only voting replica of a keyspace never votes again in any keyspace.
     LostKeyspaceBlocksNode: Simulator, Script("a_lost_keyspace_keeps_no_node_from_voting");
     /// A node that lost the only voting replica of a keyspace serves the keyspace as if it were complete.

@@ -455,6 +455,11 @@ impl DriverHandle {
         self.mailbox.put(Mail::Event(Event::Repair { mend }));
     }
 
+    /// Makes the replica fetch a row from a peer, because its stored record is damaged.
+    pub(crate) fn report_damaged_row(&self, row: hansa_consistency::key::Row) {
+        self.mailbox.put(Mail::DamagedRow(row));
+    }
+
     /// A region will not be back soon. Nothing happens if the core does not agree.
     pub fn evict(&self, region: RegionId) {
         self.mailbox.put(Mail::Event(Event::Evict(region)));

@@ -36,7 +36,7 @@
 //!
 //! - Only the driver thread steps the core.
 //! - A reply or message that depends on a write leaves the node only after that write is durable ([`driver`]).
-//! - A node serves nothing until it has checked its data directory for damage and lost data ([`open`]).
+//! - A node serves nothing until it has checked its data directory for damaged metadata and lost data ([`open`]).
 //! - Every client request for data passes through `Edge::serve`, whatever its transport.
 //! - Dependencies run one way: `server`, then `grpc`, `http` and `peers`, then `service`, `wire`, `driver` and `store`.
 //!   `cargo xtask tidy` enforces the layers.
@@ -59,6 +59,7 @@
 //! - `open.rs`: the directory's layout, and the checks at startup.
 //! - `identity.rs`: the file that ties the directory to one node.
 //! - `maintenance.rs`: background compaction.
+//! - `scrub.rs`: background verification of all records.
 //! - `late.rs`: merging the writes of an evicted region back into the cluster.
 //!
 //! Settings and cluster metadata:
@@ -109,6 +110,7 @@ pub mod open;
 pub mod peers;
 pub mod provider;
 pub mod residency;
+mod scrub;
 pub mod server;
 mod service;
 pub mod settings;

@@ -11,11 +11,13 @@
 //! 3. `metrics/streams.rs`: change streams and consumers.
 //! 4. `metrics/security.rs`: access rules, residency, data keys and the audit log.
 //! 5. `metrics/http.rs`: the `/metrics` and `/healthz` endpoints.
+//! 6. `metrics/verification.rs`: the progress of the scrub and of repair.
 
 mod http;
 mod peers;
 mod security;
 mod streams;
+mod verification;
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
@@ -44,6 +46,7 @@ pub use self::http::{Health, serve};
 pub(crate) use self::security::{Crossing, SecurityMetrics};
 use self::streams::StreamMetrics;
 pub(crate) use self::streams::WAITS;
+use self::verification::VerificationMetrics;
 
 /// One metric of the catalogue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -141,6 +144,12 @@ pub const METRICS: &[Described] = &[
     row("hansa_changes_stalled_total", "counter", "requests", "keyspace, level", "Change stream requests that did not advance a cursor older than 60 seconds, or that made a watch restart as soon as it had started"),
     row("hansa_consumer_position_lag_seconds", "gauge", "seconds", "consumer", "How much change history the consumer needs: its lag without the parked changes. Every node reports the same value"),
     row("hansa_lost_keyspaces", "gauge", "keyspaces", "", "Keyspaces that this node could not recover after a data loss, because it was their only voting replica"),
+    row("hansa_scrub_bytes_total", "counter", "bytes", "", "Bytes of keys and values that the background scrub has verified"),
+    row("hansa_scrub_progress", "gauge", "0 to 1", "", "Estimated part of the current scrub pass that is done. 1 between passes"),
+    row("hansa_scrub_completed_seconds", "gauge", "unix time", "", "End of the last complete verification of the store, as a Unix timestamp, or 0 if none is known"),
+    row("hansa_store_damaged", "gauge", "0 or 1", "", "1 if the scrub has found damage that repair cannot fix, so that the store needs a rebuild, otherwise 0"),
+    row("hansa_repair_progress", "gauge", "0 to 1", "", "Part of the shards that the current repair has compared with peers. 1 between repairs"),
+    row("hansa_repair_age_seconds", "gauge", "seconds", "", "Time since the last repair of all rows ended, or -1 if none has ended since startup"),
 ];
 
 /// The metrics of version 0.1.0. The length is part of this constant's type, so new metrics are appended to [`METRICS`] only.
@@ -349,6 +358,7 @@ pub struct Metrics {
     behind: Family<PeerLabels, Gauge>,
     message_kinds: peers::Kinds,
     damaged_rows: Gauge,
+    pub(crate) verification: VerificationMetrics,
     repair_rows: Family<PeerLabels, Counter>,
     repair_bytes: Family<PeerLabels, Counter>,
 }
@@ -432,6 +442,7 @@ impl Metrics {
             bytes: Family::default(),
             behind: Family::default(),
             damaged_rows: Gauge::default(),
+            verification: VerificationMetrics::default(),
             repair_rows: Family::default(),
             repair_bytes: Family::default(),
         };
@@ -450,6 +461,7 @@ impl Metrics {
         put(registry, "hansa_operations_total", &self.operations);
         put(registry, "hansa_operation_seconds", &self.operation_seconds);
         self.streams.register(registry);
+        self.verification.register(registry);
         put(registry, "hansa_pipes", &self.pipes);
         put(registry, "hansa_connections", &self.connections);
         put(
@@ -732,6 +744,7 @@ impl Metrics {
                 .set(peer.shards_behind as i64);
         }
         self.damaged_rows.set(status.repair.damaged as i64);
+        self.verification.repair(&status.repair);
         let (names, pairs) = (self.names.get(), status.repair.pairs.iter());
         for (peer, pair) in pairs.filter(|(peer, _)| names.takes_part(**peer)) {
             let labels = peer_labels(&self.names.get(), *peer);

@@ -16,7 +16,7 @@
 //!
 //! 1. `settings/fields.rs`: the table of node settings.
 //! 2. `settings/source.rs`: reading and merging the sources.
-//! 3. This file: the resulting settings.
+//! 3. This file, `settings/server.rs`: the resulting settings.
 //! 4. `settings/problem.rs`, `settings/lines.rs`: errors and their line numbers.
 //! 5. `settings/topology.rs`: the topology and changes to it.
 //! 6. `settings/live.rs`: the current topology of a running node.
@@ -33,6 +33,7 @@ pub(crate) mod lines;
 mod live;
 mod memory;
 mod problem;
+mod server;
 mod source;
 mod storage;
 mod topology;
@@ -53,16 +54,19 @@ pub use self::fields::{FIELDS, Field};
 pub(crate) use self::filter::{FILTER_ADVICE, parse_filter};
 pub(crate) use self::live::{Derived, LiveNames};
 pub use self::problem::{Place, Problem, SettingsError};
+pub use self::server::ServerSettings;
 pub use self::source::{Origin, Partial};
 pub use self::storage::StorageSettings;
 pub(crate) use self::topology::address_problem;
 pub use self::topology::apply::ChangeRefused;
 pub use self::topology::change::{Change, Procedure};
-pub use self::topology::file::Described;
-pub use self::topology::fleet::Fleet;
+pub use self::topology::described::Described;
+pub use self::topology::file::TopologySpec;
+pub use self::topology::fleet::{Fleet, NodePool};
 pub use self::topology::names::{KeyspaceNames, Names, NodeNames};
 pub(crate) use self::topology::numbers::Reuse;
 pub use self::topology::protection::{KEYS_TYPE, Protection, Protections};
+pub use self::topology::zones::Zones;
 pub use self::topology::{
     KeyspaceSettings, NodeSettings, RegionSettings, TopologySettings, is_name, level_from,
     level_name, mixing_name, ttl_from, value_type_name,
@@ -230,7 +234,8 @@ impl Settings {
         Ok(settings)
     }
 
-    /// Merges what the sources say, reads the topology file they name, and checks everything.
+    /// Merges the sources, reads the topology file that they name, and checks everything. A topology with zones needs
+    /// [`ServerSettings::load`].
     ///
     /// # Errors
     /// [`SettingsError`] with everything that is wrong with the topology, or else the first value that can not be
@@ -241,17 +246,10 @@ impl Settings {
         file: Partial,
     ) -> Result<Loaded, SettingsError> {
         let partial = flags.over(environment).over(file).over(Partial::defaults());
-        let path = partial.path("topology")?;
-        let named = match partial.place("topology") {
-            // As a rule the default's file is missing because nobody named another.
-            Place::Unknown => partial.place_in_file("topology"),
-            given => given,
-        };
-        let topology = Described::read_own(&path, named)?;
-        let settings = build(&partial, topology)?;
-        SettingsError::none_of(settings.problems(|field| partial.place(field)))?;
+        let complete = ServerSettings::read(&partial)?;
+        complete.topology().without_zones()?;
         Ok(Loaded {
-            settings,
+            settings: complete.node,
             origins: partial.origins(),
         })
     }

@@ -45,6 +45,8 @@ pub(super) enum Mail {
         /// The capacity that it takes until the driver calls [`Mailbox::free_room`].
         room: u32,
     },
+    /// The scrub has found the record of this row damaged.
+    DamagedRow(hansa_consistency::key::Row),
     /// Anything else the core is told as it is.
     Event(Event),
     /// Somebody wants the tips of a keyspace.

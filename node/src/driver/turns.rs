@@ -232,6 +232,11 @@ impl Turns {
             Mail::Event(event) => self.on_event(event),
             Mail::Listen(source, to) => self.listeners.add(source, to),
             Mail::Failed(failure) => self.on_failed(failure),
+            Mail::DamagedRow(row) => {
+                if let Some(replica) = &mut self.replica {
+                    replica.report_damaged_row(row);
+                }
+            }
             Mail::BeginShutdown => {
                 if let Some(replica) = &mut self.replica {
                     replica.begin_shutdown();

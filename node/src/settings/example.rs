@@ -48,6 +48,13 @@ engine = "fjall"
 # Set a size if several nodes share a machine.
 cache = "auto"
 
+# How much data to verify before serving: "auto" verifies the metadata, and all records only if the store is small or may
+# be damaged. "full" always verifies all records.
+verify = "auto"
+
+# Time in which the background scrub aims to verify every record once.
+scrub_period = "24h"
+
 # Maximum total size and age of the replication logs that this node keeps for unreachable nodes.
 # A node that has missed more than the logs hold receives a full copy of the rows.
 log_bytes = "1GiB"
@@ -80,6 +87,7 @@ reflection = true
 # region to join. If this node listens on 0.0.0.0, also set the host name at which others can reach it.
 # join = "http://us-east-1:7101"
 # region = "us-east"
+# zone = "us-east-b"
 # advertise = "us-east-2"
 
 # Addresses to use for specific peers instead of their peer_address in the topology, for example to use a proxy.
@@ -93,6 +101,7 @@ cluster_id = "example"
 epoch = 1
 
 # Each region lists its nodes, with the addresses at which other nodes and clients reach them.
+# Give each node of a region a zone, such as zone = "us-east-a", to keep the replicas of a shard in different zones.
 # Add serves = false to make a region a witness, which stores data and votes but does not serve clients.
 [[regions]]
 name = "us-east"

@@ -14,7 +14,7 @@ pub struct Field {
 }
 
 /// Every setting of a node.
-pub const FIELDS: [Field; 25] = [
+pub const FIELDS: [Field; 28] = [
     Field {
         name: "node",
         environment: "HANSA_NODE",
@@ -93,6 +93,20 @@ pub const FIELDS: [Field; 25] = [
         default: Some("auto"),
         help: "Memory for the storage engine's cache and write buffers. Use a whole number with `MiB` or `GiB`, at least \
                `4MiB`. `auto` is a quarter of the machine's memory, or of the container's memory limit if that is lower.",
+    },
+    Field {
+        name: "verify",
+        environment: "HANSA_VERIFY",
+        default: Some("auto"),
+        help: "How much data the node verifies before it serves. `auto` verifies the metadata, and all records only if the \
+               store is small or may be damaged. `full` always verifies all records.",
+    },
+    Field {
+        name: "scrub_period",
+        environment: "HANSA_SCRUB_PERIOD",
+        default: Some("24h"),
+        help: "Time in which the background scrub aims to verify every record once. Use a whole number with `s`, `m`, `h` \
+               or `d`.",
     },
     Field {
         name: "log_bytes",
@@ -176,6 +190,12 @@ pub const FIELDS: [Field; 25] = [
         environment: "HANSA_REGION",
         default: Some(""),
         help: "Region to join. Required if `join` is a URL.",
+    },
+    Field {
+        name: "zone",
+        environment: "HANSA_ZONE",
+        default: Some(""),
+        help: "Zone of a node that joins by URL. Required if the other nodes of the region have zones.",
     },
     Field {
         name: "advertise",

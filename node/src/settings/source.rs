@@ -64,6 +64,8 @@ struct NodeFile {
     keys: Option<String>,
     engine: Option<String>,
     cache: Option<String>,
+    verify: Option<String>,
+    scrub_period: Option<String>,
     log_bytes: Option<String>,
     log_age: Option<String>,
     history: Option<String>,
@@ -76,6 +78,7 @@ struct NodeFile {
     dial: Option<BTreeMap<String, String>>,
     join: Option<toml::Value>,
     region: Option<String>,
+    zone: Option<String>,
     advertise: Option<String>,
 }
 
@@ -163,6 +166,8 @@ impl Partial {
         take("keys", file.keys);
         take("engine", file.engine);
         take("cache", file.cache);
+        take("verify", file.verify);
+        take("scrub_period", file.scrub_period);
         take("log_bytes", file.log_bytes);
         take("log_age", file.log_age);
         take("history", file.history);
@@ -177,6 +182,7 @@ impl Partial {
         take("dial", dial);
         take("join", file.join.map(plain));
         take("region", file.region);
+        take("zone", file.zone);
         take("advertise", file.advertise);
         partial.lines = Some(lines);
         Ok(partial)

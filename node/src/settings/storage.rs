@@ -1,10 +1,13 @@
 //! The settings of the local store.
 
+use std::time::Duration;
+
 use super::memory;
 use super::problem::{Problem, SettingsError};
 use super::source::Partial;
-use super::units::Size;
+use super::units::{Size, Span};
 use crate::store::Options;
+use crate::store::verify::Verification;
 
 /// With `auto`, the cache takes the available memory divided by this number. The rest is left to requests and to the
 /// operating system's cache of the store's files.
@@ -19,6 +22,10 @@ const CACHE_BYTES_MIN: u64 = 4 << 20;
 pub struct StorageSettings {
     /// Memory for the storage engine's cache and write buffers, in bytes.
     pub cache_bytes: u64,
+    /// How much of the store the node verifies at startup.
+    pub verification: Verification,
+    /// The time in which the background scrub aims to read the whole store.
+    pub scrub_period: Duration,
 }
 
 /// A small cache, which suits a program that embeds nodes. [`StorageSettings::load`] sizes the cache for the machine instead.
@@ -26,6 +33,8 @@ impl Default for StorageSettings {
     fn default() -> StorageSettings {
         StorageSettings {
             cache_bytes: Options::default().cache_bytes,
+            verification: Verification::default(),
+            scrub_period: Duration::from_secs(24 * 60 * 60),
         }
     }
 }
@@ -46,6 +55,10 @@ impl StorageSettings {
     pub(super) fn read(partial: &Partial) -> Result<StorageSettings, SettingsError> {
         Ok(StorageSettings {
             cache_bytes: cache_bytes(partial, memory::available_bytes)?,
+            verification: partial.parse("verify", "use auto or full")?,
+            scrub_period: partial
+                .parse::<Span>("scrub_period", "use a duration such as 24h or 7d")?
+                .0,
         })
     }
 

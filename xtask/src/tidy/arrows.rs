@@ -191,7 +191,7 @@ pub(crate) const LAYERS: &[Layers] = &[
             ],
             &["failure"],
             &["wire"],
-            &["late", "service"],
+            &["late", "scrub", "service"],
             &["http", "peers"],
             // Above `peers`, because it routes the peer port and re-exports the handshake.
             &["grpc"],

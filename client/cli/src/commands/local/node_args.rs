@@ -39,6 +39,13 @@ pub(crate) struct NodeArgs {
     /// memory [env: HANSA_CACHE] [default: auto]
     #[arg(long, value_name = "SIZE")]
     cache: Option<String>,
+    /// Data to verify before serving: auto for the metadata, or full for all records [env: HANSA_VERIFY] [default: auto]
+    #[arg(long, value_name = "auto|full")]
+    verify: Option<String>,
+    /// Time in which the background scrub aims to verify every record, such as 12h or 7d [env: HANSA_SCRUB_PERIOD]
+    /// [default: 24h]
+    #[arg(long, value_name = "TIME")]
+    scrub_period: Option<String>,
     /// Maximum total size of the replication log kept for unreachable nodes, such as 512MiB [env: HANSA_LOG_BYTES]
     /// [default: 1GiB]
     #[arg(long, value_name = "SIZE")]
@@ -92,6 +99,9 @@ pub(crate) struct NodeArgs {
     /// Region to join; used with --join URL [env: HANSA_REGION]
     #[arg(long, value_name = "NAME")]
     region: Option<String>,
+    /// Zone of this node within its region; used with --join URL [env: HANSA_ZONE]
+    #[arg(long, value_name = "NAME")]
+    zone: Option<String>,
     /// Host at which other nodes and clients reach this node; used with --join URL [env: HANSA_ADVERTISE] [default: the
     /// listen addresses]
     #[arg(long, value_name = "HOST")]
@@ -111,6 +121,8 @@ impl NodeArgs {
             ("console", &self.console),
             ("engine", &self.engine),
             ("cache", &self.cache),
+            ("verify", &self.verify),
+            ("scrub_period", &self.scrub_period),
             ("log_bytes", &self.log_bytes),
             ("log_age", &self.log_age),
             ("history", &self.history),
@@ -126,6 +138,7 @@ impl NodeArgs {
             ("dial", &self.dial),
             ("join", &self.join),
             ("region", &self.region),
+            ("zone", &self.zone),
             ("advertise", &self.advertise),
         ];
         let given = |(name, value): (&'static str, &Option<String>)| Some((name, value.clone()?));

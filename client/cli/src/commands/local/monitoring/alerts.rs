@@ -28,7 +28,7 @@ struct Alert {
 }
 
 #[rustfmt::skip]
-const ALERTS: [Alert; 26] = [
+const ALERTS: [Alert; 27] = [
     Alert {
         name: "HansaNodeDown",
         expression: r#"up{job="hansa"} == 0"#,
@@ -133,6 +133,13 @@ const ALERTS: [Alert; 26] = [
         minutes: 10,
         severity: Severity::Warning,
         summary: "{{ $labels.node }} has {{ $value }} corrupted rows that it cannot fetch from any peer",
+    },
+    Alert {
+        name: "HansaStoreDamaged",
+        expression: "hansa_store_damaged > 0",
+        minutes: 1,
+        severity: Severity::Warning,
+        summary: "The store of {{ $labels.node }} is damaged and needs a rebuild",
     },
     Alert {
         name: "HansaMoveWaits",
