@@ -14,6 +14,8 @@
 //! DATA/store/                 the store (store.rs)
 //! DATA/quarantine-START/      a damaged or truncated store, set aside by the startup with number START
 //! DATA/unmerged               the bytes written since the last full compaction (maintenance.rs)
+//! DATA/scrub                  the progress of the background verification (scrub.rs)
+//! DATA/suspect                makes the next startup verify every record (open/check.rs)
 //! DATA/fetched-topology.toml  the first topology of a node that joined by URL (configuration.rs)
 //! DATA/default-levels         the default consistency levels that operators chose (defaults.rs)
 //! DATA/configuration          a copy of the cluster's configuration (configuration.rs)
@@ -31,7 +33,7 @@
 //! | Empty | A first startup. The peers report whether the node has run before. |
 //! | A `renewal` file | The region was evicted. The node starts as after a loss, but keeps the state in that file. No data was lost. |
 //! | An identity without a store | Data was lost. The node takes a new incarnation and refills an empty store from its peers. It does not vote meanwhile. |
-//! | A damaged record, a store that does not open, or a store behind its sequence file | An error that names the fix. With `rebuild`, the store is quarantined and the node starts as after a loss. |
+//! | A damaged record among those that startup verifies, a store that does not open, or a store behind its sequence file | An error that names the fix. With `rebuild`, the store is quarantined and the node starts as after a loss. |
 //! | A store without an identity | An error. With `rebuild`, the node starts as after a loss. |
 //! | Another node's directory, another engine or a newer format | Always an error |
 //! | Encrypted records without their key | Always an error |
@@ -41,9 +43,10 @@
 //! `new_store` creates every new store, and a store that replaces another always has a new incarnation. The identity
 //! file records a data loss until the node is readmitted, so a restart does not hide the loss.
 //!
-//! Read this file first, then `open/renewal.rs` for the restart after an eviction, and `open/key_provider.rs` for the
-//! wait for the key provider.
+//! Read this file first, then `open/check.rs` for the records that startup verifies, `open/renewal.rs` for the restart
+//! after an eviction, and `open/key_provider.rs` for the wait for the key provider.
 
+pub(crate) mod check;
 mod key_provider;
 pub(crate) mod renewal;
 
@@ -53,23 +56,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::Bytes;
-use hansa_consistency::codec::{DecodeError, Decoder, FORMAT};
 use hansa_consistency::key::NodeId;
-use hansa_consistency::port::Family;
 use hansa_consistency::replica::{self, Config, Opened, Replica, Retention};
 
+use self::check::{Check, clear_suspect, try_mark_suspect};
 use self::key_provider::retry_during_outage;
 use self::renewal::{Renewal, old_stores};
 use crate::identity::{Identity, IdentityError};
 use crate::mutant::{DiskMutant, DiskRules, core_rules};
 use crate::provider::Provider;
 use crate::settings::{Names, Protections};
-use crate::store::directory::{make_durable, sync_names};
+use crate::store::directory::{has_failed, make_durable, sync_names};
 use crate::store::keyring::{self, Keyring, Rotation};
 use crate::store::overlay::{Overlay, Pending};
 use crate::store::sequence::{SequenceError, SequenceFile};
-use crate::store::verify::{Unverified, verify};
+use crate::store::verify::{Unverified, Verification};
 use crate::store::{self, Engine, Options, Store, StoreError};
 
 /// What is to be opened.
@@ -111,6 +112,8 @@ pub struct Node {
     pub lock: File,
     /// Where the store is encrypted.
     pub(crate) keys: Option<Arc<Keyring>>,
+    /// Whether startup has verified every record, or has created the store.
+    pub(crate) is_verified: bool,
 }
 
 /// Why a node is not opened.
@@ -203,13 +206,15 @@ fn exists(path: &Path) -> Result<bool, OpenError> {
 /// # Errors
 /// See [`OpenError`]. But for the start number and what the engine's own recovery does, nothing was changed.
 pub fn open(plan: Plan<'_>, stop: &AtomicBool) -> Result<Node, OpenError> {
-    open_with(plan, None, stop)
+    open_with(plan, None, Verification::Full, stop)
 }
 
-/// As [`open`], for a node whose store is encrypted where it has a provider. Waits while the provider is unavailable.
+/// Like [`open`], but verifies only as much as `verification` requires, and encrypts the store if there is a provider. Waits while
+/// the provider is unavailable.
 pub(crate) fn open_with(
     plan: Plan<'_>,
     provider: Option<&Provider>,
+    verification: Verification,
     stop: &AtomicBool,
 ) -> Result<Node, OpenError> {
     make_durable(plan.dir).map_err(io_error("creating the data directory", plan.dir))?;
@@ -228,7 +233,12 @@ pub(crate) fn open_with(
     }
     let path = plan.identity_path();
     identity.begin_start(&path)?;
-    let (store, sequence, replica) = as_found(plan, keys.as_ref(), &mut identity, stop)?;
+    let OpenedStore {
+        store,
+        sequence,
+        replica,
+        is_verified,
+    } = as_found(plan, keys.as_ref(), verification, &mut identity, stop)?;
     take_keyspaces(plan, &replica, &mut identity)?;
     Ok(Node {
         replica,
@@ -240,6 +250,7 @@ pub(crate) fn open_with(
         identity_path: path,
         lock,
         keys,
+        is_verified,
     })
 }
 
@@ -273,16 +284,17 @@ fn take_keyspaces(
 fn as_found(
     plan: Plan<'_>,
     keys: Keys<'_>,
+    verification: Verification,
     identity: &mut Identity,
     stop: &AtomicBool,
 ) -> Result<OpenedStore, OpenError> {
-    let found = look(plan, keys, identity, stop);
+    let found = look(plan, keys, verification, identity, stop);
     // Also when there is nothing to look at: what would follow changes things.
     if stop.load(Ordering::Relaxed) {
         return Err(OpenError::Stopped);
     }
     let renewal = match found {
-        Ok(found) => return tend_keys(plan, keys).map(|()| found),
+        Ok(found) => return tend_keys(plan, keys, found.is_verified).map(|()| found),
         Err(StoreProblem::Refused(error)) => return Err(error),
         Err(StoreProblem::Damaged(what)) if !plan.rebuild => {
             let dir = plan.dir.to_owned();
@@ -317,12 +329,13 @@ fn as_found(
     new_store(plan, keys, identity, renewal.as_ref())
 }
 
-/// After every record of a store was read: drops the data keys that nothing needs, and makes those that are missing.
-fn tend_keys(plan: Plan<'_>, keys: Keys<'_>) -> Result<(), OpenError> {
+/// Creates the missing data keys. If every record was read, also discards the keys that no record uses.
+fn tend_keys(plan: Plan<'_>, keys: Keys<'_>, is_verified: bool) -> Result<(), OpenError> {
     // The records of an outdated store were not read, and have yet to be.
-    let is_all = old_stores(plan.dir)
-        .map_err(io_error("listing the directory", plan.dir))?
-        .is_empty();
+    let is_all = is_verified
+        && old_stores(plan.dir)
+            .map_err(io_error("listing the directory", plan.dir))?
+            .is_empty();
     let Some(keys) = keys else {
         // Left by the way back to no encryption. With it a provider that is named later would encrypt nothing.
         let left = plan.dir.join(keyring::FILE);
@@ -441,12 +454,19 @@ impl<E: Into<OpenError>> From<E> for StoreProblem {
 
 type Keys<'a> = Option<&'a Arc<Keyring>>;
 
-type OpenedStore = (Arc<dyn Store>, SequenceFile, Replica);
+struct OpenedStore {
+    store: Arc<dyn Store>,
+    sequence: SequenceFile,
+    replica: Replica,
+    /// Whether every record was read.
+    is_verified: bool,
+}
 
-/// Opens the store of an earlier start and checks everything in it.
+/// Opens and checks an existing store.
 fn look(
     plan: Plan<'_>,
     keys: Keys<'_>,
+    verification: Verification,
     identity: &Identity,
     stop: &AtomicBool,
 ) -> Result<OpenedStore, StoreProblem> {
@@ -468,6 +488,10 @@ fn look(
     if !exists {
         return Err(StoreProblem::Missing);
     }
+    // Opening the store clears its own record of the failure.
+    if has_failed(&plan.store_path()) {
+        try_mark_suspect(plan.dir);
+    }
     let store = open_store(plan, keys).map_err(|error| match error.condemns() {
         true => StoreProblem::Damaged(error.to_string()),
         false => refused(plan, error).into(),
@@ -479,13 +503,22 @@ fn look(
         error => error.into(),
     })?;
     let rules = DiskRules::of_process();
-    if !rules.broken(DiskMutant::VerifySkipped) {
-        verify(&*store, stop, &known_format).map_err(|unverified| match unverified {
+    let check = Check {
+        dir: plan.dir,
+        store: &*store,
+        keys: keys.map(|it| &**it),
+        keyspaces: plan.names.keyspaces().len(),
+        verification: match plan.rebuild {
+            true => Verification::Full,
+            false => verification,
+        },
+    };
+    let is_verified = !rules.broken(DiskMutant::VerifySkipped)
+        && check.run(stop).map_err(|unverified| match unverified {
             Unverified::Failed(failed) => StoreProblem::Damaged(failed.to_string()),
             Unverified::Refused(error) => refused(plan, error).into(),
             Unverified::Stopped => OpenError::Stopped.into(),
         })?;
-    }
     let replica = open_replica(plan, identity, &*store)?;
     let short = replica.store_sequence() < sequence.current();
     if short && !rules.broken(DiskMutant::ShortStoreAccepted) {
@@ -495,20 +528,12 @@ fn look(
             sequence.current()
         )));
     }
-    Ok((store, sequence, replica))
-}
-
-/// Refuses a record of a later version of the core by name: the core itself could only call it damaged.
-fn known_format(family: Family, value: &Bytes) -> Result<(), StoreError> {
-    match Decoder::record(value) {
-        Err(DecodeError::NewerFormat { found }) => Err(StoreError::NewerFormat {
-            what: format!("the content of a record in column family {}", family.name()),
-            found: found.into(),
-            known: FORMAT.into(),
-        }),
-        // What is malformed is met where it is decoded.
-        _ => Ok(()),
-    }
+    Ok(OpenedStore {
+        store,
+        sequence,
+        replica,
+        is_verified,
+    })
 }
 
 /// Why a store that is not damaged is not served.
@@ -583,7 +608,13 @@ fn new_store(
     identity.prepared = true;
     identity.write(&path)?;
     renewal.map_or(Ok(()), |it| it.finish(plan))?;
-    Ok((store, sequence, replica))
+    clear_suspect(plan.dir);
+    Ok(OpenedStore {
+        store,
+        sequence,
+        replica,
+        is_verified: true,
+    })
 }
 
 /// Where the present store goes. When an outdated one lies at its place already, the present one is half of a new one, or a copy that was

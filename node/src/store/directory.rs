@@ -102,6 +102,11 @@ impl Directory {
     }
 }
 
+/// Whether a write or sync of the store in `dir` has failed since the store was last opened.
+pub(crate) fn has_failed(dir: &Path) -> bool {
+    dir.join(FAILED).exists()
+}
+
 /// Writes over a file what it holds, and syncs it.
 fn rewrite(path: &Path) -> io::Result<()> {
     let file = File::options().read(true).write(true).open(path)?;

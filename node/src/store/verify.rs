@@ -1,20 +1,45 @@
-//! Reads every record of every family and verifies its checksum.
+//! Reads records and verifies their checksums before the node serves requests.
 //!
-//! The node runs this pass after it opens the store and before it serves requests. The pass takes as long as reading
-//! all data. It finds damaged records but not missing records, such as a truncated journal tail. The store sequence
+//! `open/check.rs` decides which records are read at startup, and `scrub.rs` reads all records in the background.
+//! Verification finds damaged records but not missing records, such as a truncated journal tail. The store sequence
 //! detects those losses.
 
 use std::fmt;
 use std::ops::ControlFlow;
+use std::str::FromStr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use hansa_consistency::key::prefix_end;
 use hansa_consistency::port::{Damaged, Family};
 
 use super::{StoreError, View};
 
 /// Damaged records named, at most.
 const NAMED_MAX: usize = 16;
+
+/// How much of its store a node verifies at startup.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub enum Verification {
+    /// The metadata. All records only if the store is small, or if there is a reason to read them.
+    #[default]
+    Auto,
+    /// All records.
+    Full,
+}
+
+impl FromStr for Verification {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Verification, Self::Err> {
+        match text {
+            "auto" => Ok(Verification::Auto),
+            "full" => Ok(Verification::Full),
+            _ => Err("not a verification mode"),
+        }
+    }
+}
 
 /// What a whole store holds: a number per family, in the order of [`Family::ALL`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -82,15 +107,26 @@ pub fn verify(
     stop: &AtomicBool,
     inspect: &Inspect<'_>,
 ) -> Result<Counts, Unverified> {
+    verify_ranges(view, &Family::ALL.map(|it| (it, Vec::new())), stop, inspect)
+}
+
+/// Like [`verify`], but reads only the records with one of these families and key prefixes.
+pub(crate) fn verify_ranges(
+    view: &dyn View,
+    ranges: &[(Family, Vec<u8>)],
+    stop: &AtomicBool,
+    inspect: &Inspect<'_>,
+) -> Result<Counts, Unverified> {
     let mut counts = Counts::default();
     let mut failed = Failed {
         damages: Vec::new(),
         number: 0,
         unreadable: None,
     };
-    for family in Family::ALL {
+    for (family, prefix) in ranges {
+        let (family, end) = (*family, prefix_end(prefix));
         let mut ended = None;
-        let scanned = view.scan_each(family, &[], None, &mut |key, value| {
+        let scanned = view.scan_each(family, prefix, end.as_deref(), &mut |key, value| {
             if stop.load(Ordering::Relaxed) {
                 ended = Some(Unverified::Stopped);
                 return ControlFlow::Break(());

@@ -1,12 +1,15 @@
 //! What a node still knows after it was away.
 
 use std::fs;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::time::Duration;
 
 use hansa_node::server::serve;
-use hansa_node::store::Engine;
-use hansa_proto::v1::Level;
+use hansa_node::store::{self, Engine, Options};
+use hansa_proto::v1::{Level, StatusRequest};
 
-use crate::nodes::support::{Cluster, LEVELS, serve_briefly, settings};
+use crate::nodes::support::{Cluster, LEVELS, PATIENCE, serve_briefly, settings};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn everything_acknowledged_is_there_after_a_restart_and_the_node_votes_again() {
@@ -120,6 +123,68 @@ async fn a_shortened_store_is_refused_and_served_again_with_rebuild() {
     let names = kept.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let aside = names.filter(|name| name.starts_with("quarantine-"));
     assert_eq!(aside.count(), 1, "the old store is kept");
+}
+
+/// Flips a bit in the first value of every large table under `dir`.
+fn damage_tables(dir: &Path) {
+    for entry in fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            damage_tables(&path);
+        } else if fs::metadata(&path).unwrap().len() > 1 << 20 {
+            let file = fs::File::options()
+                .read(true)
+                .write(true)
+                .open(&path)
+                .unwrap();
+            let mut byte = [0];
+            file.read_exact_at(&mut byte, 100_000).unwrap();
+            file.write_all_at(&[byte[0] ^ 1], 100_000).unwrap();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_scrub_reports_damage_in_a_large_store_and_the_next_startup_rejects_the_store() {
+    let mut cluster = Cluster::start(1, Engine::Fjall);
+    let mut client = cluster.client(0).await;
+    client.put_when_there_is_a_quorum("first", "value").await;
+    // 18 MB that cannot be compressed, so that startup does not verify all records.
+    let mut bytes = vec![0_u8; 600_000];
+    rand::fill(&mut bytes[..]);
+    let value: String = bytes.iter().map(|it| char::from(it & 0x7f)).collect();
+    for number in 0..30 {
+        let key = format!("large {number}");
+        client.put(&key, &value, Level::Eventual).await.unwrap();
+    }
+    cluster.stop(0).await;
+    let path = cluster.store_path(0);
+    let store = store::open(Engine::Fjall, &path, Options::default()).unwrap();
+    store.maintain().unwrap();
+    drop(store);
+    damage_tables(&path.join("current/db/keyspaces"));
+
+    cluster.restart(0).await;
+    let mut client = cluster.client(0).await;
+    let reported = async {
+        loop {
+            let status = client.admin.status(StatusRequest {}).await.unwrap();
+            if status.into_inner().damage.contains("--rebuild") {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, reported).await.unwrap();
+    cluster.stop(0).await;
+
+    let refused = serve(
+        settings(1, 0, path.parent().unwrap(), Engine::Fjall),
+        std::future::pending(),
+    );
+    let refused = tokio::time::timeout(PATIENCE, refused).await.unwrap();
+    let text = refused.unwrap_err().to_string();
+    assert!(text.contains("hansa serve --rebuild"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
