@@ -5,7 +5,7 @@
 #
 #   kubernetes/     kubectl puts it together with new certificates, kubernetes-validate (from pip)
 #                   compares it with Kubernetes' own schemas, `hansa config check` reads the topology
-#                   as every pod of it would, and each pod's secret holds its certificate
+#                   as every pod of it would, each pod's secret holds its certificate, and each pod runs in its node's zone
 #   terraform/      Terraform reads all files, and its module `topology` changes the topology of one node on loopback
 #   compose*.yaml   Docker's compose reads them, where it is installed
 #
@@ -32,7 +32,7 @@ trap '[[ -z $node ]] || { kill -KILL "$node"; wait "$node"; } 2>/dev/null || tru
 
 kubernetes() {
     command -v kubectl >/dev/null || not_run "kubectl is missing" || return 0
-    local pod pods mounted file topology=$work/kubernetes/topology.toml
+    local pod pods mounted zone file topology=$work/kubernetes/topology.toml
     cp -r "$here/kubernetes" "$work/"
     # Not those that somebody may have there.
     rm -rf "$work"/kubernetes/certs*
@@ -49,6 +49,8 @@ kubernetes() {
         env -i "$binary" config check --node "$pod" --topology "$topology" --data-dir "$work/data" ||
             fail "$pod can not start"
         mounted=$(awk -v set="${pod%-0}" '/^  name:/ { name = $2 } name == set && /secretName:/ { print $2 }' "$work/all.yaml")
+        zone=$(awk -v set="${pod%-0}" '/^  name:/ { name = $2 } name == set && /topology.kubernetes.io\/zone:/ { print $2 }' "$work/all.yaml")
+        grep -qF "name = \"$pod\", zone = \"$zone\"" "$topology" || fail "$pod runs in zone '$zone', but the topology names another zone"
         for file in ca.crt "$pod.crt" "$pod.key"; do
             grep -qxF "$mounted $file:" "$work/secrets" || fail "$pod finds no $file in its secret '$mounted'"
         done
@@ -68,7 +70,7 @@ terraform_topology() {
     port=$(python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
     topology="cluster_id = 'terraform'
 epoch = 1
-regions = [{ name = 'here', nodes = [{ name = 'here-1', peer_address = '127.0.0.1:1', client_address = '127.0.0.1:$port' }] }]
+regions = [{ name = 'here', nodes = [{ name = 'here-1', zone = 'here-a', peer_address = '127.0.0.1:1', client_address = '127.0.0.1:$port' }] }]
 [[keyspaces]]
 name = 'first'
 type = 'register'

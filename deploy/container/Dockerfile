@@ -24,7 +24,7 @@ ENV HANSA_ENDPOINTS=127.0.0.1:7101
 STOPSIGNAL SIGTERM
 # `hansa status` exits with code 0 if the node responds and code 5 if it does not. Its timeout is shorter than Docker's,
 # so that its error message reaches the health log. The start period is one hour because a node verifies all of its data
-# at startup.
+# when it starts after a disk fault.
 HEALTHCHECK --interval=5s --timeout=4s --start-period=1h --retries=3 \
     CMD ["/usr/local/bin/hansa", "status", "--timeout", "3s", "--endpoint", "127.0.0.1:7101"]
 ENTRYPOINT ["/usr/local/bin/hansa"]

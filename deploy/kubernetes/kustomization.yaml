@@ -4,8 +4,9 @@
 #   hansa certs user deploy/kubernetes/certs topology
 #   kubectl apply --kustomize deploy/kubernetes          (Kubernetes 1.30 or newer)
 #
-# First set your image below, and set your regions in topology.toml and in the per-region directories. Pods are placed
-# by the label topology.kubernetes.io/region, which most providers set automatically.
+# First set your image below, and set your regions and zones in topology.toml and in the per-region directories. Pods are
+# placed by the labels topology.kubernetes.io/region and topology.kubernetes.io/zone, which most providers set
+# automatically.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: hansa

@@ -15,13 +15,15 @@ locals {
   # Do not reorder this list: data is stored under each region's position in the topology.
   regions = ["us-east", "eu-central", "ap-northeast"]
 
-  # Each node gets a fixed address, host number 10 in its zone's subnet, so that the topology can list nodes before they
-  # exist.
+  # A region's nodes take turns among three availability zones, each with its own subnet. Each node gets a fixed address,
+  # from host number 10 of that subnet, so that the topology can list nodes before they exist.
   instances = {
     for region in local.regions : region => [
-      for zone in range(min(3, var.nodes_per_region + var.leaving_per_region)) : {
-        name    = "${region}-${zone + 1}"
-        address = cidrhost(cidrsubnet(local.vpc_cidrs[region], 8, zone), 10)
+      for index in range(min(9, var.nodes_per_region + var.leaving_per_region)) : {
+        name    = "${region}-${index + 1}"
+        subnet  = index % 3
+        zone    = "${region}-az${index % 3 + 1}"
+        address = cidrhost(cidrsubnet(local.vpc_cidrs[region], 8, index % 3), 10 + floor(index / 3))
       }
     ]
   }
@@ -34,7 +36,7 @@ locals {
   topology = templatefile("${path.module}/topology.toml.tftpl", {
     cluster_id = var.cluster_id
     regions    = [for region in local.regions : { name = region, nodes = local.nodes[region] }]
-    replicas   = var.nodes_per_region
+    replicas   = min(3, var.nodes_per_region)
   })
 
   # Settings shared by all regions.

@@ -32,12 +32,12 @@ variable "instance_type" {
 }
 
 variable "nodes_per_region" {
-  description = "The number of nodes in each region. Each node runs in its own availability zone and holds a full copy of the data. Once the cluster has data, change this only with `certs` set. To lower it, also set `leaving_per_region`."
+  description = "The number of nodes in each region. The nodes are spread over up to three availability zones, and each zone holds a full copy of the data. Once the cluster has data, change this only with `certs` set. To lower it, also set `leaving_per_region`."
   type        = number
   default     = 1
   validation {
-    condition     = contains([1, 2, 3], var.nodes_per_region)
-    error_message = "The value of nodes_per_region must be 1, 2 or 3."
+    condition     = contains([1, 2, 3, 6, 9], var.nodes_per_region)
+    error_message = "The value of nodes_per_region must be 1, 2, 3, 6 or 9, so that all zones have the same size."
   }
 }
 
@@ -46,8 +46,8 @@ variable "leaving_per_region" {
   type        = number
   default     = 0
   validation {
-    condition     = contains([0, 1, 2], var.leaving_per_region)
-    error_message = "The value of leaving_per_region must be 0, 1 or 2."
+    condition     = contains(range(9), var.leaving_per_region)
+    error_message = "The value of leaving_per_region must be a whole number from 0 to 8."
   }
 }
 

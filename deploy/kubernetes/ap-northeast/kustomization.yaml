@@ -10,7 +10,10 @@ patches:
     patch: |
       - op: add
         path: /spec/template/spec/nodeSelector
-        value: {topology.kubernetes.io/region: ap-northeast}
+        value:
+          topology.kubernetes.io/region: ap-northeast
+          # Must match the zone of this StatefulSet's nodes in topology.toml.
+          topology.kubernetes.io/zone: ap-northeast-a
       - op: add
         path: /spec/template/spec/volumes/-
         value: {name: certs, secret: {secretName: ap-northeast-certs, defaultMode: 0440}}

@@ -10,7 +10,10 @@ patches:
     patch: |
       - op: add
         path: /spec/template/spec/nodeSelector
-        value: {topology.kubernetes.io/region: eu-central}
+        value:
+          topology.kubernetes.io/region: eu-central
+          # Must match the zone of this StatefulSet's nodes in topology.toml.
+          topology.kubernetes.io/zone: eu-central-a
       - op: add
         path: /spec/template/spec/volumes/-
         value: {name: certs, secret: {secretName: eu-central-certs, defaultMode: 0440}}

@@ -20,7 +20,7 @@ metadata:
   name: hansa
 spec:
   serviceName: hansa
-  # The number of nodes in each region. It must match topology.toml.
+  # The number of nodes in each zone. It must match topology.toml.
   replicas: 1
   podManagementPolicy: Parallel
   # Each region is a separate StatefulSet, so rolling updates would restart all regions at the same time. Restart the
@@ -64,7 +64,8 @@ spec:
             - {name: clients, containerPort: 7101}
             - {name: peers, containerPort: 7201}
             - {name: http, containerPort: 9464}
-          # Allow up to an hour for startup, because a node first verifies all of its data. Probes need no certificate.
+          # Allow up to an hour for startup, because a node verifies all of its data after a disk fault. Probes need
+          # no certificate.
           startupProbe:
             httpGet: {path: /healthz, port: http, scheme: HTTPS}
             periodSeconds: 10

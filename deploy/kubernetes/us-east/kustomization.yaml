@@ -10,7 +10,10 @@ patches:
     patch: |
       - op: add
         path: /spec/template/spec/nodeSelector
-        value: {topology.kubernetes.io/region: us-east}
+        value:
+          topology.kubernetes.io/region: us-east
+          # Must match the zone of this StatefulSet's nodes in topology.toml.
+          topology.kubernetes.io/zone: us-east-a
       - op: add
         path: /spec/template/spec/volumes/-
         value: {name: certs, secret: {secretName: us-east-certs, defaultMode: 0440}}

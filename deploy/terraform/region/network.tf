@@ -21,7 +21,7 @@ resource "aws_default_security_group" "closed" {
 }
 
 resource "aws_subnet" "nodes" {
-  count             = length(var.nodes)
+  count             = length(distinct(var.nodes[*].subnet))
   vpc_id            = aws_vpc.this.id
   cidr_block        = cidrsubnet(var.vpc_cidr, 8, count.index)
   availability_zone = sort(data.aws_ec2_instance_type_offerings.zones.locations)[count.index]
@@ -38,7 +38,7 @@ resource "aws_route_table" "nodes" {
 }
 
 resource "aws_route_table_association" "nodes" {
-  count          = length(var.nodes)
+  count          = length(distinct(var.nodes[*].subnet))
   subnet_id      = aws_subnet.nodes[count.index].id
   route_table_id = aws_route_table.nodes.id
 }

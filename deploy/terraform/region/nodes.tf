@@ -51,7 +51,7 @@ resource "aws_iam_instance_profile" "node" {
 # `hansa backup create` for backups.
 resource "aws_ebs_volume" "data" {
   count             = length(var.nodes)
-  availability_zone = aws_subnet.nodes[count.index].availability_zone
+  availability_zone = aws_subnet.nodes[var.nodes[count.index].subnet].availability_zone
   size              = var.common.data_gib
   type              = "gp3"
   encrypted         = true
@@ -66,7 +66,7 @@ resource "aws_instance" "node" {
   count                       = length(var.nodes)
   ami                         = data.aws_ssm_parameter.image.insecure_value
   instance_type               = var.common.instance_type
-  subnet_id                   = aws_subnet.nodes[count.index].id
+  subnet_id                   = aws_subnet.nodes[var.nodes[count.index].subnet].id
   private_ip                  = var.nodes[count.index].address
   associate_public_ip_address = false
   vpc_security_group_ids      = [aws_security_group.node.id]

@@ -19,8 +19,8 @@ variable "vpc_cidr" {
 }
 
 variable "nodes" {
-  description = "This region's nodes, with their names and addresses from the topology. The first node is placed in the first subnet, and so on."
-  type        = list(object({ name = string, address = string }))
+  description = "This region's nodes, with their names and addresses from the topology, and the number of each node's subnet. Each subnet is in another availability zone."
+  type        = list(object({ name = string, address = string, subnet = number }))
 }
 
 variable "common" {
