@@ -27,7 +27,7 @@ use crate::greeting::Greeting;
 use crate::identity::Identity;
 use crate::metrics::Metrics;
 use crate::service::Edge;
-use crate::settings::{Described, Names, Settings, SettingsError};
+use crate::settings::{Described, Names, ServerSettings, Settings, SettingsError, TopologySpec};
 use crate::store::directory::{make_durable, replace_file};
 use crate::store::keyring::Keyring;
 use crate::store::{Store, StoreError};
@@ -40,9 +40,17 @@ const FILE: &str = "configuration";
 /// # Errors
 /// [`SettingsError`] when they have problems, or do not name this node.
 pub fn names_at_start(settings: &Settings) -> Result<Arc<Names>, SettingsError> {
-    let path = settings.data_dir.join(FILE);
+    startup_names(&settings.clone().into())
+}
+
+/// Like [`names_at_start`], for a topology file that may have zones.
+///
+/// # Errors
+/// The errors of [`names_at_start`].
+pub fn startup_names(settings: &ServerSettings) -> Result<Arc<Names>, SettingsError> {
+    let path = settings.node.data_dir.join(FILE);
     match read(&path) {
-        Ok(Some(kept)) => names_of(&kept, settings),
+        Ok(Some(kept)) => names_of(&kept, &settings.node),
         Ok(None) => settings.names(),
         Err(error) => {
             tracing::warn!(file = %path.display(), %error, "cannot read the local copy of the cluster configuration; \
@@ -83,7 +91,7 @@ pub(crate) fn names_of(
         topology,
         protections,
         witnesses,
-    } = names.described().clone();
+    } = names.described().clone().split_zones().0;
     let mut configured = Settings {
         topology,
         protections,
@@ -159,6 +167,8 @@ pub(crate) fn begin_anew(
 /// Applies each new configuration to a running node. No other task publishes to the node's `LiveNames`.
 pub(crate) struct ConfigurationFollower {
     pub(crate) settings: Settings,
+    /// The contents of the node's topology file.
+    pub(crate) file: TopologySpec,
     pub(crate) me: NodeId,
     pub(crate) driver: DriverHandle,
     pub(crate) edge: Arc<Edge>,
@@ -263,7 +273,7 @@ impl ConfigurationFollower {
         }
         let drift = match self.settings.is_fetched {
             true => 0,
-            false => names.described().drift_of(&self.settings.described()).len(),
+            false => names.described().drift_of(&self.file).len(),
         };
         self.metrics.goes_by(names, drift);
         tracing::info!(

@@ -4,7 +4,7 @@
 //!
 //! 1. The listeners are bound, so that a port in use is reported before anything is changed.
 //! 2. The data directory is locked and checked ([`crate::open`]).
-//! 3. The driver, the RPC runtime, the links to the peers and the services start, in that order.
+//! 3. The driver, the scrub, the RPC runtime, the links to the peers and the services start, in that order.
 //!
 //! Shutdown answers every request that the node has received, or reports it as not applied:
 //!
@@ -60,9 +60,12 @@ use crate::metrics::Metrics;
 use crate::open::renewal::Renewal;
 use crate::open::{self, Node, OpenError, Plan};
 use crate::peers::{Outboxes, Peers};
+use crate::scrub::{Scrub, ScrubParts};
 use crate::service::security::Safeguards;
 use crate::service::{self, Edge};
-use crate::settings::{Join, LiveNames, Names, Settings, SettingsError, StorageSettings};
+use crate::settings::{
+    Join, LiveNames, Names, ServerSettings, Settings, SettingsError, StorageSettings, TopologySpec,
+};
 use crate::store::Store;
 use crate::store::keyring::Keyring;
 use crate::traces::Traces;
@@ -228,19 +231,19 @@ pub async fn serve_on(
     listeners: Listeners,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
-    serve_with(settings, StorageSettings::default(), listeners, shutdown).await
+    serve_with(settings.into(), listeners, shutdown).await
 }
 
-/// As [`serve_on`], with these settings for the store instead of [`StorageSettings::default`].
+/// Like [`serve_on`], but also takes the settings of the store and the zones of the topology.
 ///
 /// # Errors
 /// As [`serve`].
 pub async fn serve_with(
-    settings: Settings,
-    storage: StorageSettings,
+    complete: ServerSettings,
     listeners: Listeners,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
+    let settings = &complete.node;
     settings.check()?;
     if let (None, Some(listen)) = (&settings.certs, settings.exposed()) {
         tracing::warn!(%listen, "TLS is off, so anyone who can reach this port can read and write all data; see `hansa \
@@ -250,7 +253,7 @@ pub async fn serve_with(
     let mut next = Some(listeners);
     let mut certs: Option<Arc<Certs>> = None;
     while let Some(listeners) = next {
-        let names = configuration::names_at_start(&settings)?;
+        let names = configuration::startup_names(&complete)?;
         let me = names
             .node(&settings.node)
             .ok_or(ServeError::Ended(TOPOLOGY))?;
@@ -258,11 +261,10 @@ pub async fn serve_with(
         // A restart with an empty store keeps the loaded certificates, because the files may be ones that the node rejected.
         certs = match &certs {
             Some(loaded) => Some(loaded.reused_with(&names)),
-            None => Certs::of(&settings, &names)?,
+            None => Certs::of(settings, &names)?,
         };
         next = serve_store(
-            &storage,
-            &settings,
+            &complete,
             certs.as_ref(),
             &names,
             me,
@@ -303,14 +305,14 @@ impl StopReason {
 
 /// Serves from the store in the data directory. When that is outdated, the sockets come back, for the next one.
 async fn serve_store(
-    storage: &StorageSettings,
-    settings: &Settings,
+    complete: &ServerSettings,
     certs: Option<&Arc<Certs>>,
     names: &LiveNames,
     me: NodeId,
     listeners: Listeners,
     mut shutdown: impl Future<Output = ()> + Unpin,
 ) -> Result<Option<Listeners>, ServeError> {
+    let (settings, storage) = (&complete.node, &complete.storage);
     let Some(node) = look_at_disk(storage, settings, names.get(), me, &mut shutdown).await? else {
         supervisor_hears(NotifyState::Stopping);
         tracing::info!(
@@ -346,7 +348,17 @@ async fn serve_store(
     if let Some(kept) = names.get().configuration() {
         handle.configured(Arc::clone(kept));
     }
+    let scrub = Scrub::start(ScrubParts {
+        store: Arc::downgrade(&store),
+        dir: settings.data_dir.clone(),
+        period: storage.scrub_period,
+        is_verified: node.is_verified,
+        driver: handle.clone(),
+        metrics: Arc::clone(&metrics),
+    })
+    .map_err(start_error("starting the scrub"))?;
     let served = ServiceParts {
+        file: complete.topology(),
         store: &store,
         keys: node.keys.as_ref(),
         settings,
@@ -362,6 +374,8 @@ async fn serve_store(
     // Dropped now, so that connections are refused as soon as the listeners close.
     let sockets = end.announce(&settings.node).then_some(sockets);
     running.stop(driver).await?;
+    // Only a disk that does not respond uses up this time.
+    let _ = timeout(STOP_WITHIN, scrub.stop()).await;
     match end {
         StopReason::Failed(part) => return Err(ServeError::Ended(part)),
         StopReason::Outdated(eviction) => begin_renewal(settings, store, me, eviction).await?,
@@ -378,6 +392,8 @@ async fn serve_store(
 
 /// With what a node answers.
 struct ServiceParts<'a> {
+    /// The contents of the node's topology file.
+    file: TopologySpec,
     store: &'a Arc<dyn Store>,
     keys: Option<&'a Arc<Keyring>>,
     settings: &'a Settings,
@@ -416,6 +432,7 @@ impl ServiceParts<'_> {
         let edge = self.edge(handle, &metrics, self.traces(&rpc)?);
         let follower = ConfigurationFollower {
             settings: self.settings.clone(),
+            file: self.file.clone(),
             me,
             driver: handle.clone(),
             edge: Arc::clone(&edge),
@@ -605,7 +622,7 @@ async fn take_offered(
     Ok(())
 }
 
-/// Opens the data directory on a thread that may block: all data is read. `None` when the shutdown came first.
+/// Opens the data directory on a thread that may block. `None` when the shutdown came first.
 async fn look_at_disk(
     storage: &StorageSettings,
     settings: &Settings,
@@ -621,7 +638,7 @@ async fn look_at_disk(
         history_bytes: settings.history_bytes,
         ..Retention::default()
     };
-    let options = storage.options();
+    let (options, verification) = (storage.options(), storage.verification);
     tracing::info!(cache_bytes = options.cache_bytes, "opening the store");
     let provider = settings.keys.clone();
     let stop = Arc::new(AtomicBool::new(false));
@@ -636,7 +653,7 @@ async fn look_at_disk(
             rebuild,
             retention,
         };
-        open::open_with(plan, provider.as_ref(), &told)
+        open::open_with(plan, provider.as_ref(), verification, &told)
     };
     let mut looking = tokio::task::spawn_blocking(look);
     let looked = tokio::select! {

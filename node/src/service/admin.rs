@@ -127,7 +127,13 @@ impl Edge {
             },
             lost_keyspaces: self.lost_keyspaces(),
             node_numbers_trouble: self.number_shortage().unwrap_or_default(),
-            damage: status.damage.clone().unwrap_or_default(),
+            zone: names.zone(self.node).unwrap_or_default().to_owned(),
+            damage: self
+                .metrics
+                .verification
+                .damage()
+                .or_else(|| status.damage.clone())
+                .unwrap_or_default(),
             disk_trouble: match disk {
                 Condition::Serving if answers => String::new(),
                 Condition::Serving => "the disk is not responding".to_owned(),
@@ -217,7 +223,17 @@ impl Edge {
 
     pub(crate) fn topology_reply(&self) -> v1::TopologyReply {
         let names = &self.names();
+        let (joining, joining_zones) = self.joining().by_region(names, Instant::now());
+        let zone_of = |node: &String| {
+            names
+                .decided()
+                .zones
+                .get(node)
+                .or(joining_zones.get(node))
+                .cloned()
+        };
         let node_info = |node: &NodeSettings| v1::NodeInfo {
+            zone: zone_of(&node.name).unwrap_or_default(),
             name: node.name.clone(),
             peer_address: node.peer_address.clone(),
             client_address: node.client_address.clone(),
@@ -228,7 +244,6 @@ impl Edge {
             nodes: region.nodes.iter().map(node_info).collect(),
             witness: described.witnesses.contains(&region.name),
         };
-        let joining = self.joining().by_region(names, Instant::now());
         let read_only = |name: &String| {
             let own = described.protections.get(name).into_iter();
             own.flat_map(|it| it.read_only.iter().cloned()).collect()

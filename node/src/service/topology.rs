@@ -46,7 +46,7 @@ use crate::cipher::sha256;
 use crate::failure::Failure;
 use crate::greeting::Greeting;
 use crate::limits::{DROPPED_LOOK_EVERY, TOPOLOGY_BYTES_MAX, TOPOLOGY_VALUES_MAX};
-use crate::settings::{ChangeRefused, Described, Fleet, Names, Reuse, SettingsError};
+use crate::settings::{ChangeRefused, Names, NodePool, Reuse, SettingsError, TopologySpec};
 
 /// The part of an [`Edge`] that follows and changes the cluster's configuration.
 #[derive(Default)]
@@ -96,7 +96,7 @@ fn wrong(field: &'static str) -> impl Fn(SettingsError) -> Failure {
 /// What a request makes of the topology that runs.
 fn plan_topology(
     names: &Names,
-    fleet: &Fleet,
+    fleet: &NodePool,
     request: &v1::ApplyTopologyRequest,
     unable: &UnavailableVoters,
     now_ms: u64,
@@ -204,9 +204,9 @@ fn may_move(
 /// The topology that a request asks for, if it may be made now.
 fn requested_topology(
     names: &Names,
-    fleet: &Fleet,
+    fleet: &NodePool,
     request: &v1::ApplyTopologyRequest,
-) -> Result<Described, Failure> {
+) -> Result<TopologySpec, Failure> {
     if request.file.len() + request.set.iter().map(String::len).sum::<usize>() > TOPOLOGY_BYTES_MAX
         || request.set.len() + request.accept_loss.len() + request.purge.len() + request.leave.len()
             > TOPOLOGY_VALUES_MAX
@@ -519,7 +519,7 @@ mod tests {
 
     #[test]
     fn a_dropped_keyspace_is_purged_when_its_time_is_over() {
-        let file = Described::from_text(Path::new("t"), TOPOLOGY_EXAMPLE).unwrap();
+        let file = TopologySpec::from_text(Path::new("t"), TOPOLOGY_EXAMPLE).unwrap();
         let name = &file.topology.keyspaces[1].name;
         let drop = v1::ApplyTopologyRequest {
             set: vec![format!("keyspaces.{name}=none")],
@@ -527,7 +527,7 @@ mod tests {
         };
         let dropped = plan_topology(
             &file.names().unwrap(),
-            &Fleet::default(),
+            &NodePool::default(),
             &drop,
             &UnavailableVoters::default(),
             7,
@@ -539,7 +539,7 @@ mod tests {
         assert_eq!(purge_due(&dropped, due_ms - 1), None);
         let purged = plan_topology(
             &dropped,
-            &Fleet::default(),
+            &NodePool::default(),
             &purge_due(&dropped, due_ms).unwrap(),
             &UnavailableVoters::default(),
             due_ms,

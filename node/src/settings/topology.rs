@@ -17,9 +17,12 @@
 //! 8. `topology/fleet.rs`: regions that specify only a node count.
 //! 9. `topology/dropped.rs`: dropped keyspaces.
 //! 10. `topology/protection.rs`: residency, read-only regions and encryption.
+//! 11. `topology/zones.rs`: the zones of nodes.
+//! 12. `topology/described.rs`: the public types of version 0.1.0, which cannot hold zones.
 
 pub(super) mod apply;
 pub(super) mod change;
+pub(super) mod described;
 mod dropped;
 pub(super) mod file;
 pub(super) mod fleet;
@@ -27,6 +30,7 @@ pub(super) mod names;
 pub(super) mod numbers;
 pub(super) mod protection;
 mod values;
+pub(super) mod zones;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -37,8 +41,8 @@ use hansa_consistency::request::Level;
 use hansa_consistency::topology::{Mixing, ValueType};
 use serde::{Deserialize, Serialize};
 
+use self::described::Described;
 use self::protection::KEYS_TYPE;
-use super::Described;
 use super::problem::{Problem, SettingsError};
 use super::units::Span;
 use crate::limits::{KEYSPACES_MAX, NAME_BYTES_MAX, NODES_MAX, SHARDS_MAX};
@@ -120,7 +124,7 @@ impl TopologySettings {
                 "`{name}` has residency, part, encryption, read-only or witness settings that \
                 `TopologySettings` cannot represent"
             );
-            Problem::new("", what, "read this file with `Described::from_text`")
+            Problem::new("", what, "read this file with `TopologySpec::from_text`")
         };
         SettingsError::none_of(protections.keys().chain(&witnesses).map(lost).collect())?;
         Ok(topology)

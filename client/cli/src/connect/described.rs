@@ -2,14 +2,14 @@
 
 use hansa_client::admin::{KeyspaceInfo, RegionInfo, TopologyReply};
 use hansa_node::settings::{
-    Described, Fleet, KEYS_TYPE, KeyspaceSettings, NodeSettings, Protection, RegionSettings,
-    TopologySettings,
+    Fleet, KEYS_TYPE, KeyspaceSettings, NodePool, NodeSettings, Protection, RegionSettings,
+    TopologySettings, TopologySpec, Zones,
 };
 
 use crate::terminal::text::span;
 
 /// The file with which a node runs, by what it tells.
-pub(crate) fn described(reply: &TopologyReply) -> Described {
+pub(crate) fn described(reply: &TopologyReply) -> TopologySpec {
     let named = |name: &String| Some(name.clone()).filter(|it| !it.is_empty());
     let protection = |it: &KeyspaceInfo| Protection {
         restricted: it.restricted && it.r#type != KEYS_TYPE,
@@ -23,27 +23,35 @@ pub(crate) fn described(reply: &TopologyReply) -> Described {
         .iter()
         .map(|it| (it.name.clone(), protection(it)));
     let witnesses = reply.regions.iter().filter(|it| it.witness);
-    Described {
-        witnesses: witnesses.map(|it| it.name.clone()).collect(),
-        topology: TopologySettings {
-            cluster_id: reply.cluster_id.clone(),
-            epoch: reply.epoch,
-            regions: reply.regions.iter().map(region_settings).collect(),
-            keyspaces: reply.keyspaces.iter().map(keyspace_settings).collect(),
-        },
-        protections: protections
-            .filter(|(_, it)| *it != Protection::default())
-            .collect(),
-    }
+    let mut spec = TopologySpec::from(TopologySettings {
+        cluster_id: reply.cluster_id.clone(),
+        epoch: reply.epoch,
+        regions: reply.regions.iter().map(region_settings).collect(),
+        keyspaces: reply.keyspaces.iter().map(keyspace_settings).collect(),
+    });
+    spec.witnesses = witnesses.map(|it| it.name.clone()).collect();
+    spec.protections = protections
+        .filter(|(_, it)| *it != Protection::default())
+        .collect();
+    spec.zones = zones(&reply.regions);
+    spec
 }
 
 /// The nodes that it has, and those that wait to join.
-pub(crate) fn fleet(reply: &TopologyReply) -> Fleet {
-    Fleet {
+pub(crate) fn fleet(reply: &TopologyReply) -> NodePool {
+    let fleet = Fleet {
         running: reply.regions.iter().map(region_settings).collect(),
         joining: reply.joining.iter().map(region_settings).collect(),
         leaving: Vec::new(),
-    }
+    };
+    NodePool::new(fleet, zones(reply.regions.iter().chain(&reply.joining)))
+}
+
+/// The zones of the nodes in these regions.
+pub(crate) fn zones<'a>(regions: impl IntoIterator<Item = &'a RegionInfo>) -> Zones {
+    let nodes = regions.into_iter().flat_map(|it| &it.nodes);
+    let zoned = nodes.filter(|it| !it.zone.is_empty());
+    zoned.map(|it| (it.name.clone(), it.zone.clone())).collect()
 }
 
 pub(crate) fn region_settings(region: &RegionInfo) -> RegionSettings {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hansa_client::admin::{KeyspaceInfo, RegionInfo, Standing, StatusReply, TopologyReply};
 use hansa_client::{Admin, Error, ErrorKind};
-use hansa_node::settings::{Described, Names};
+use hansa_node::settings::{Names, TopologySpec};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -41,7 +41,7 @@ pub(crate) struct ClusterInfo {
     pub(crate) regions: Vec<RegionInfo>,
     pub(crate) keyspaces: Vec<KeyspaceInfo>,
     /// The same as a file says it.
-    pub(crate) described: Described,
+    pub(crate) described: TopologySpec,
     /// The nodes of the topology that did not answer, by name.
     pub(crate) silent: Vec<String>,
     /// The regions of the endpoints that were named: all that is known of where the command runs.

@@ -155,7 +155,7 @@ impl Edge {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::{Described, Reuse};
+    use crate::settings::{Reuse, TopologySpec};
 
     const FILE: &str = r#"cluster_id = "c"
         epoch = 1
@@ -166,7 +166,7 @@ mod tests {
 
     /// Whether a change is rejected after node `a` has lost the keyspace `drafts`.
     fn is_rejected(set: &str, purge: &[String]) -> bool {
-        let file = Described::from_text("t".as_ref(), FILE).unwrap();
+        let file = TopologySpec::from_text("t".as_ref(), FILE).unwrap();
         let values: Vec<String> = set.split(' ').map(str::to_owned).collect();
         let (names, wanted) = (file.names().unwrap(), file.with_values(&values).unwrap());
         let (next, _) = names

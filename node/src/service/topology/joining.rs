@@ -11,7 +11,9 @@ use crate::access::Credentials;
 use crate::failure::Failure;
 use crate::limits::{JOINING_KEPT_FOR, NAME_BYTES_MAX, NODES_MAX};
 use crate::service::Edge;
-use crate::settings::{Fleet, Names, NodeSettings, RegionSettings, address_problem, is_name};
+use crate::settings::{
+    Fleet, Names, NodePool, NodeSettings, RegionSettings, Zones, address_problem, is_name,
+};
 
 /// The longest address: a DNS name (RFC 1035, 2.3.4) and a port.
 const ADDRESS_BYTES_MAX: usize = 255 + ":65535".len();
@@ -23,6 +25,7 @@ pub(crate) struct JoiningNodes(Mutex<BTreeMap<String, JoiningNode>>);
 struct JoiningNode {
     region: String,
     node: NodeSettings,
+    zone: Option<String>,
     heard: Instant,
 }
 
@@ -39,17 +42,26 @@ impl JoiningNodes {
         all
     }
 
-    /// The same by regions.
-    pub(in crate::service) fn by_region(&self, names: &Names, now: Instant) -> Vec<RegionSettings> {
+    /// Those nodes by region, and their zones.
+    pub(in crate::service) fn by_region(
+        &self,
+        names: &Names,
+        now: Instant,
+    ) -> (Vec<RegionSettings>, Zones) {
+        let mut zones = Zones::new();
         let mut regions = BTreeMap::<String, Vec<NodeSettings>>::new();
         for it in self.waiting(names, now).values() {
             let nodes = regions.entry(it.region.clone()).or_default();
             nodes.push(it.node.clone());
+            zones.extend(it.zone.clone().map(|zone| (it.node.name.clone(), zone)));
         }
         let regions = regions.into_iter();
-        regions
-            .map(|(name, nodes)| RegionSettings { name, nodes })
-            .collect()
+        (
+            regions
+                .map(|(name, nodes)| RegionSettings { name, nodes })
+                .collect(),
+            zones,
+        )
     }
 
     fn hear(&self, names: &Names, new: JoiningNode) -> Result<(), Failure> {
@@ -84,8 +96,14 @@ fn asking(request: &v1::JoinRequest, heard: Instant) -> Result<JoiningNode, Fail
         name,
         peer_address,
         client_address,
+        zone,
     } = request.node.clone().unwrap_or_default();
-    for (field, name) in [("region", &request.region), ("node.name", &name)] {
+    let zone = Some(zone).filter(|it| !it.is_empty());
+    let required = [("region", &request.region), ("node.name", &name)];
+    for (field, name) in required
+        .into_iter()
+        .chain(zone.iter().map(|it| ("node.zone", it)))
+    {
         if !is_name(name) {
             let message = format!(
                 "invalid name; use 1 to {NAME_BYTES_MAX} characters from a-z, 0-9, `-`, `_` and \
@@ -115,6 +133,7 @@ fn asking(request: &v1::JoinRequest, heard: Instant) -> Result<JoiningNode, Fail
     Ok(JoiningNode {
         region,
         node,
+        zone,
         heard,
     })
 }
@@ -147,12 +166,15 @@ impl Edge {
     }
 
     /// The nodes that a number chooses among.
-    pub(super) fn fleet(&self, names: &Names, leaving: &[String]) -> Fleet {
-        Fleet {
+    pub(super) fn fleet(&self, names: &Names, leaving: &[String]) -> NodePool {
+        let (joining, mut zones) = self.topology.joining.by_region(names, Instant::now());
+        zones.extend(names.decided().zones.clone());
+        let fleet = Fleet {
             leaving: leaving.to_vec(),
             running: names.decided().topology.regions.clone(),
-            joining: self.topology.joining.by_region(names, Instant::now()),
-        }
+            joining,
+        };
+        NodePool::new(fleet, zones)
     }
 }
 
@@ -168,6 +190,7 @@ mod tests {
                 name: name.to_owned(),
                 peer_address: format!("{host}:1"),
                 client_address: format!("{host}:2"),
+                zone: "z".to_owned(),
             }),
         }
     }
@@ -179,6 +202,7 @@ mod tests {
         let waiting = |at| {
             joining
                 .by_region(&names, at)
+                .0
                 .iter()
                 .map(|it| it.nodes.len())
                 .sum::<usize>()
@@ -187,6 +211,7 @@ mod tests {
         hear(&names.nodes()[0].name, "member", now).unwrap();
         assert!(hear("n", "second", now).is_err());
         assert_eq!(waiting(now), 1);
+        assert_eq!(joining.by_region(&names, now).1["n"], "z");
         let later = now + JOINING_KEPT_FOR;
         assert_eq!(waiting(later), 0);
         hear("n", "second", later).unwrap();

@@ -16,10 +16,9 @@ use crate::settings::{Described, FIELDS, Partial};
 const PAGE: &str = "docs/reference/settings.md";
 
 /// The files that define the serde structs.
-const SOURCES: [&str; 3] = [
+const SOURCES: [&str; 2] = [
     include_str!("../topology/file.rs"),
     include_str!("../source.rs"),
-    include_str!("../topology.rs"),
 ];
 
 /// The tables of `topology.toml`: heading, serde struct, and a file that has an unknown key in that table.
@@ -32,7 +31,7 @@ const TABLES: [(&str, &str, &str); 5] = [
     ),
     (
         "Nodes: entries of a region's `nodes`",
-        "NodeSettings",
+        "NodeEntry",
         "regions = [{ nodes = [{ unknown = 1 }] }]",
     ),
     (
@@ -157,7 +156,7 @@ fn page() -> String {
 After the first `hansa topology apply`, the topology that the cluster stores takes precedence over this file. See
 [Topology](../operate/topology.md) for the settings that you can change on a running cluster.
 
-- Names of clusters, regions, nodes and keyspaces have 1 to {NAME_BYTES_MAX} characters (`a-z`, `0-9`, `-`, `_` and `.`) and
+- Names of clusters, regions, zones, nodes and keyspaces have 1 to {NAME_BYTES_MAX} characters (`a-z`, `0-9`, `-`, `_` and `.`) and
   start with a letter or digit.
 - A cluster can have up to {REGIONS_MAX} regions, {NODES_MAX} nodes and {KEYSPACES_MAX} keyspaces.
 - A keyspace can have up to {SHARDS_MAX} shards.

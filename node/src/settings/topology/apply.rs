@@ -13,7 +13,7 @@ use super::dropped::Dropped;
 use super::names::layout;
 use super::numbers::Reuse;
 use crate::limits::{KEYSPACES_MAX, NODES_MAX, SHARDS_ADDED_MAX, TOPOLOGY_BYTES_MAX};
-use crate::settings::{Change, Described, KEYS_TYPE, Names, SettingsError};
+use crate::settings::{Change, KEYS_TYPE, Names, SettingsError, TopologySpec};
 
 /// Fields that may change while the cluster serves.
 const CHANGING: [&str; 9] = [
@@ -33,16 +33,16 @@ const CHANGING: [&str; 9] = [
 #[error("{0}")]
 pub struct ChangeRefused(String);
 
-impl Described {
+impl TopologySpec {
     /// How a file differs from this configuration, for which its order and its epoch do not count.
-    pub fn drift_of(&self, file: &Described) -> Vec<Change> {
+    pub fn drift_of(&self, file: &TopologySpec) -> Vec<Change> {
         let mut changes = self.changes_to(&file.in_order_of(self));
         changes.retain(|it| !it.is_of_order());
         changes
     }
 
     /// The same with the order and the epoch of the topology that runs: what is new comes last, so that numbers stay.
-    fn in_order_of(&self, running: &Described) -> Described {
+    fn in_order_of(&self, running: &TopologySpec) -> TopologySpec {
         let (mut next, old) = (self.clone(), &running.topology);
         next.topology.epoch = old.epoch;
         sort_like(&mut next.topology.regions, &old.regions, |it| &it.name);
@@ -66,8 +66,8 @@ impl Described {
     /// [`ChangeRefused`] when data could not follow, or would be less protected.
     pub fn followed_by(
         &self,
-        wanted: &Described,
-    ) -> Result<(Described, Vec<Change>), ChangeRefused> {
+        wanted: &TopologySpec,
+    ) -> Result<(TopologySpec, Vec<Change>), ChangeRefused> {
         let mut next = wanted.in_order_of(self);
         let changes = self.drift_of(&next);
         let refused = |error: SettingsError| ChangeRefused(error.to_string());
@@ -113,10 +113,11 @@ impl Described {
     }
 
     /// Whether it begins with the keyspaces of another one, and stores their rows alike, wherever they lie.
-    fn keeps_keyspaces_of(&self, running: &Described) -> bool {
+    fn keeps_keyspaces_of(&self, running: &TopologySpec) -> bool {
         let mut unmoved = self.clone();
         let topology = &running.topology;
         unmoved.topology.regions.clone_from(&topology.regions);
+        unmoved.zones.clone_from(&running.zones);
         for (it, old) in unmoved
             .topology
             .keyspaces
@@ -128,8 +129,7 @@ impl Described {
         for old in &topology.keyspaces {
             unmoved.set_read_only(&old.name, &running.protection(&old.name).read_only);
         }
-        layout(&unmoved.topology, &unmoved.protections)
-            .starts_with(&layout(&running.topology, &running.protections))
+        layout(&unmoved).starts_with(&layout(running))
     }
 }
 
@@ -138,12 +138,19 @@ impl Names {
     /// and what differs.
     pub(crate) fn applying(
         &self,
-        wanted: &Described,
+        wanted: &TopologySpec,
         purge: &[String],
         now_ms: u64,
         reuse: &Reuse,
     ) -> Result<(Names, Vec<Change>), ChangeRefused> {
         let (mut next, changes) = self.decided().followed_by(wanted)?;
+        if !reuse.is_supported && self.decided().zones.is_empty() && !next.zones.is_empty() {
+            return Err(ChangeRefused(
+                "zones require stored format 3, which the cluster does not write yet; upgrade and start all nodes, remove \
+                 any `format_max` setting, and try again"
+                    .to_owned(),
+            ));
+        }
         let dropped = self.numbers().dropped;
         let dropped = dropped.followed_by(self.decided(), &mut next, purge, now_ms)?;
         let next = self
@@ -244,7 +251,7 @@ fn keeps_borders(old: &Names, new: &Names) -> Result<(), ChangeRefused> {
 }
 
 /// Refuses what nodes could not serve or carry.
-fn fits(old: &Names, new: &Names, next: &Described) -> Result<(), ChangeRefused> {
+fn fits(old: &Names, new: &Names, next: &TopologySpec) -> Result<(), ChangeRefused> {
     let (before, after) = (&old.topology().keyspaces, &new.topology().keyspaces);
     let added = after.iter().skip(before.len());
     let added: usize = added.map(|it| usize::from(it.shards)).sum();
@@ -316,8 +323,8 @@ mod tests {
         keyspaces = [{ name = "carts.v2", type = "register", ttl = "2m" },
                      { name = "people", type = "set", regions = ["eu"], residency = "restricted" }]"#;
 
-    fn read(text: &str) -> Described {
-        Described::from_text(Path::new("t"), text).unwrap()
+    fn read(text: &str) -> TopologySpec {
+        TopologySpec::from_text(Path::new("t"), text).unwrap()
     }
 
     /// The epoch and the changes that come of some values, or why nothing does.
@@ -435,7 +442,7 @@ mod tests {
 
     #[test]
     fn roles_outlive_other_changes_and_come_back_with_a_move_that_is_taken_back() {
-        let set = |from: &Described, values: &[&str]| {
+        let set = |from: &TopologySpec, values: &[&str]| {
             let values: Vec<String> = values.iter().map(|it| (*it).to_owned()).collect();
             from.with_values(&values).unwrap()
         };

@@ -6,7 +6,7 @@ use std::fmt;
 use serde::Serialize;
 
 use crate::settings::units::Span;
-use crate::settings::{Described, KeyspaceSettings, RegionSettings, SettingsError, ttl_from};
+use crate::settings::{KeyspaceSettings, RegionSettings, SettingsError, TopologySpec, ttl_from};
 
 /// One difference.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
@@ -40,9 +40,9 @@ type NamedEntries<'a> = Vec<(&'a str, Fields)>;
 
 type Fields = Vec<(&'static str, Option<String>)>;
 
-impl Described {
+impl TopologySpec {
     /// Everything that `next` has otherwise.
-    pub fn changes_to(&self, next: &Described) -> Vec<Change> {
+    pub fn changes_to(&self, next: &TopologySpec) -> Vec<Change> {
         let mut changes: Vec<Change> = of_fields("", &self.head(), &next.head()).collect();
         changes.extend(of_things("regions", &self.regions(), &next.regions()));
         changes.extend(of_things("nodes", &self.nodes(), &next.nodes()));
@@ -54,7 +54,7 @@ impl Described {
     ///
     /// # Errors
     /// [`SettingsError`] when either has problems.
-    pub fn procedure_to(&self, next: &Described) -> Result<Procedure, SettingsError> {
+    pub fn procedure_to(&self, next: &TopologySpec) -> Result<Procedure, SettingsError> {
         let (old, new) = (self.names()?, next.names()?);
         Ok(
             if old.cluster_id() != new.cluster_id() || !new.layout().starts_with(old.layout()) {
@@ -91,6 +91,7 @@ impl Described {
                 field("region", &self.topology.regions[region].name),
                 field("peer_address", &node.peer_address),
                 field("client_address", &node.client_address),
+                ("zone", self.zones.get(&node.name).cloned()),
             ];
             (&*node.name, fields)
         });
@@ -203,7 +204,7 @@ impl Change {
         self.path.strip_prefix("keyspaces.").filter(|_| is_whole)
     }
 
-    /// Whether it is about where data lies: a region or a node comes or goes, or a keyspace gets other replicas.
+    /// Whether it is about where data lies: a region or a node comes or goes, a node changes its zone, or a keyspace gets other replicas.
     pub fn moves_data(&self) -> bool {
         let is_of = |kind| self.path.starts_with(kind);
         let is = |field| self.path.ends_with(field);
@@ -213,7 +214,7 @@ impl Change {
             .iter()
             .chain(&self.to)
             .any(|it| it.starts_with("region="));
-        (is_of("nodes.") && node)
+        (is_of("nodes.") && (node || is(".zone")))
             || (is_of("keyspaces.") && [".regions", ".read_only", ".replicas"].into_iter().any(is))
     }
 
@@ -274,7 +275,7 @@ mod tests {
 
     #[test]
     fn every_difference_is_told_with_what_it_takes() {
-        let described = |text: &str| Described::from_text("t".as_ref(), text).unwrap();
+        let described = |text: &str| TopologySpec::from_text("t".as_ref(), text).unwrap();
         for (was, is, procedure, says) in CASES {
             assert!(FILE.contains(was), "{was}");
             let (old, new) = (described(FILE), described(&FILE.replace(was, is)));

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::DROPPED_KEPT_FOR;
-use crate::settings::{ChangeRefused, Described, KEYS_TYPE, KeyspaceSettings, Protection};
+use crate::settings::{ChangeRefused, KEYS_TYPE, KeyspaceSettings, Protection, TopologySpec};
 
 /// One of them, as it was.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -60,7 +60,7 @@ impl Dropped {
 
     /// A topology with these, too, so that each keyspace stands at the place of its number. One that is purged lies nowhere, and has a
     /// name that no file can give.
-    pub(super) fn among(&self, named: &Described) -> Described {
+    pub(super) fn among(&self, named: &TopologySpec) -> TopologySpec {
         let mut all = named.clone();
         for it in &self.0 {
             let mut settings = it.settings.clone();
@@ -92,8 +92,8 @@ impl Dropped {
     /// [`ChangeRefused`] when one comes back as another, or data that is kept would lie nowhere.
     pub(super) fn followed_by(
         &self,
-        running: &Described,
-        next: &mut Described,
+        running: &TopologySpec,
+        next: &mut TopologySpec,
         purge: &[String],
         now_ms: u64,
     ) -> Result<Dropped, ChangeRefused> {
@@ -143,7 +143,7 @@ impl Dropped {
     }
 
     /// Repeated, it changes nothing more. A name that `next` has means that keyspace, not an earlier one that was purged.
-    fn purge(&mut self, name: &str, next: &Described) -> Result<(), ChangeRefused> {
+    fn purge(&mut self, name: &str, next: &TopologySpec) -> Result<(), ChangeRefused> {
         let stays = next.topology.keyspaces.iter().any(|it| it.name == name);
         if stays || !self.0.iter().any(|it| it.settings.name == name) {
             return Err(ChangeRefused::new(format!(
@@ -156,7 +156,7 @@ impl Dropped {
         Ok(())
     }
 
-    fn must_lie_somewhere(&self, named: &Described) -> Result<(), ChangeRefused> {
+    fn must_lie_somewhere(&self, named: &TopologySpec) -> Result<(), ChangeRefused> {
         let all = self.among(named).topology.keyspaces;
         let is_nowhere = |name: &&str| {
             all.iter()
@@ -196,12 +196,15 @@ fn may_return(
     })
 }
 
-impl Described {
+impl TopologySpec {
     /// The same without the keyspaces that another one lacks.
     ///
     /// # Errors
     /// [`ChangeRefused`] when others depend on one of those.
-    pub(super) fn without_dropped(&self, next: &Described) -> Result<Described, ChangeRefused> {
+    pub(super) fn without_dropped(
+        &self,
+        next: &TopologySpec,
+    ) -> Result<TopologySpec, ChangeRefused> {
         let stays = |name: &String| next.topology.keyspaces.iter().any(|it| it.name == *name);
         let is_in_parts = |name: &String| {
             let mut parts = self
@@ -254,8 +257,8 @@ mod tests {
     const BACK: &str =
         "keyspaces.carts.type=set keyspaces.carts.regions=us keyspaces.carts.residency=restricted";
 
-    fn file() -> Described {
-        Described::from_text(Path::new("t"), FILE).unwrap()
+    fn file() -> TopologySpec {
+        TopologySpec::from_text(Path::new("t"), FILE).unwrap()
     }
 
     fn apply(names: &Names, set: &str, purge: &str) -> Result<Names, String> {

@@ -14,21 +14,25 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::protection;
 use super::protection::{KEYS_TYPE, Protection, Protections};
+use super::zones::{self, Zones};
 use crate::settings::lines::{self, text_of};
 use crate::settings::{
-    Fleet, KeyspaceSettings, Names, NodeSettings, Place, Problem, RegionSettings, SettingsError,
+    KeyspaceSettings, Names, NodePool, NodeSettings, Place, Problem, RegionSettings, SettingsError,
     TopologySettings, mixing_name,
 };
 
-/// All that a topology file says.
+/// The complete contents of a topology file.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Described {
+#[non_exhaustive]
+pub struct TopologySpec {
     /// Who there is, and what is kept where.
     pub topology: TopologySettings,
     /// What protects its keyspaces, and which regions only read them.
     pub protections: Protections,
     /// The regions that vote, and serve no client: `serves = false`.
     pub witnesses: BTreeSet<String>,
+    /// The zones of the nodes.
+    pub zones: Zones,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -69,8 +73,54 @@ struct RegionFile {
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Nodes {
-    Listed(Vec<NodeSettings>),
+    Listed(Vec<NodeEntry>),
     Counted(usize),
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NodeEntry {
+    /// Name of the node, unique in the cluster.
+    name: String,
+    /// Address (`host:port`) at which other nodes connect to this node.
+    peer_address: String,
+    /// Address (`host:port`) at which clients connect to this node.
+    client_address: String,
+    /// Failure domain of the node within its region, such as an availability zone or a machine. The replicas of a shard
+    /// go to different zones. Set it for all nodes of a region or for none.
+    ///
+    /// Default: none
+    zone: Option<String>,
+}
+
+impl NodeEntry {
+    /// The entries of these nodes.
+    pub(super) fn list(nodes: &[NodeSettings], zones: &Zones) -> Vec<NodeEntry> {
+        let entry = |node: &NodeSettings| NodeEntry {
+            name: node.name.clone(),
+            peer_address: node.peer_address.clone(),
+            client_address: node.client_address.clone(),
+            zone: zones.get(&node.name).cloned(),
+        };
+        nodes.iter().map(entry).collect()
+    }
+
+    /// Returns the nodes of these entries, and sets their zones in `zones`.
+    pub(super) fn split(entries: Vec<NodeEntry>, zones: &mut Zones) -> Vec<NodeSettings> {
+        let mut nodes = Vec::new();
+        for entry in entries {
+            match entry.zone {
+                Some(zone) => zones.insert(entry.name.clone(), zone),
+                None => zones.remove(&entry.name),
+            };
+            nodes.push(NodeSettings {
+                name: entry.name,
+                peer_address: entry.peer_address,
+                client_address: entry.client_address,
+            });
+        }
+        nodes
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -159,13 +209,13 @@ enum Residency {
     Restricted,
 }
 
-impl Described {
+impl TopologySpec {
     /// Reads and checks a topology file.
     ///
     /// # Errors
     /// [`SettingsError`] with every problem found.
-    pub fn read(path: &Path) -> Result<Described, SettingsError> {
-        Described::from_text(path, &Described::text_of(path)?)
+    pub fn read(path: &Path) -> Result<TopologySpec, SettingsError> {
+        TopologySpec::from_text(path, &TopologySpec::text_of(path)?)
     }
 
     /// The text of a topology file, not checked yet.
@@ -183,19 +233,19 @@ impl Described {
     pub(in crate::settings) fn read_own(
         path: &Path,
         named: Place,
-    ) -> Result<Described, SettingsError> {
+    ) -> Result<TopologySpec, SettingsError> {
         let advice = "set the path of the topology file with --topology, HANSA_TOPOLOGY or `topology` in node.toml; \
             `hansa config init` creates an example";
         let unread = |what| Problem::new("topology", what, advice).at(named);
-        Described::from_text(path, &text_of(path, unread)?)
+        TopologySpec::from_text(path, &text_of(path, unread)?)
     }
 
     /// Takes and checks the text of one; `path` is used in messages.
     ///
     /// # Errors
     /// [`SettingsError`] with every problem found.
-    pub fn from_text(path: &Path, text: &str) -> Result<Described, SettingsError> {
-        Fleet::default().parse(path, text)
+    pub fn from_text(path: &Path, text: &str) -> Result<TopologySpec, SettingsError> {
+        NodePool::default().parse(path, text)
     }
 
     /// The text of a file that says the same.
@@ -206,7 +256,7 @@ impl Described {
         let region = |it: &RegionSettings| RegionFile {
             name: it.name.clone(),
             serves: self.witnesses.contains(&it.name).then_some(false),
-            nodes: Some(Nodes::Listed(it.nodes.clone())),
+            nodes: Some(Nodes::Listed(NodeEntry::list(&it.nodes, &self.zones))),
         };
         let keyspace = |it: &KeyspaceSettings| KeyspaceFile::of(it, self.protection(&it.name));
         let text = toml::to_string(&TopologyFile {
@@ -232,6 +282,7 @@ impl Described {
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = self.topology.problems_beside(&self.witnesses);
         problems.extend(protection::problems(&self.topology, &self.protections));
+        problems.extend(zones::problems(&self.topology, &self.zones));
         let mut regions = self.topology.regions.iter();
         if !self.witnesses.is_empty() && regions.all(|it| self.witnesses.contains(&it.name)) {
             let what = "every region is a witness";
@@ -265,23 +316,24 @@ impl Described {
     }
 }
 
-impl From<TopologySettings> for Described {
-    /// One without protections and witnesses.
-    fn from(topology: TopologySettings) -> Described {
-        Described {
+impl From<TopologySettings> for TopologySpec {
+    /// A topology without protections, witnesses and zones.
+    fn from(topology: TopologySettings) -> TopologySpec {
+        TopologySpec {
             topology,
             protections: Protections::new(),
             witnesses: BTreeSet::new(),
+            zones: Zones::new(),
         }
     }
 }
 
-impl Fleet {
+impl NodePool {
     /// Takes and checks the text of a topology file, in which regions may have a number for their nodes; `path` is used in messages.
     ///
     /// # Errors
     /// [`SettingsError`] with every problem found.
-    pub fn parse(&self, path: &Path, text: &str) -> Result<Described, SettingsError> {
+    pub fn parse(&self, path: &Path, text: &str) -> Result<TopologySpec, SettingsError> {
         let (file, lines) = lines::read::<TopologyFile>(path, text)?;
         let located = |problem: Problem| {
             let place = lines.place(&problem.field);
@@ -294,27 +346,30 @@ impl Fleet {
 }
 
 impl TopologyFile {
-    fn described(self, fleet: &Fleet) -> Result<Described, Problem> {
+    fn described(self, pool: &NodePool) -> Result<TopologySpec, Problem> {
         let all: Vec<String> = self.regions.iter().map(|it| it.name.clone()).collect();
         let witnesses = self.regions.iter().filter(|it| it.serves == Some(false));
         let witnesses = witnesses.map(|it| it.name.clone()).collect();
         let protections = self.keyspaces.iter().filter_map(KeyspaceFile::protection);
         let protections = protections.collect();
-        let mut regions = Vec::new();
+        let (mut regions, mut zones) = (Vec::new(), Zones::new());
         for (at, RegionFile { name, nodes, .. }) in self.regions.into_iter().enumerate() {
-            let nodes = match nodes {
+            let entries = match nodes {
                 None => Vec::new(),
                 Some(Nodes::Listed(nodes)) => nodes,
                 Some(Nodes::Counted(count)) => {
                     let field = format!("regions[{at}].nodes");
-                    let nodes = fleet.counted(&name, fleet.running_in(&name), count);
-                    nodes.map_err(|it| Problem { field, ..it })?
+                    let nodes = pool
+                        .fleet
+                        .counted(&name, pool.fleet.running_in(&name), count);
+                    NodeEntry::list(&nodes.map_err(|it| Problem { field, ..it })?, &pool.zones)
                 }
             };
+            let nodes = NodeEntry::split(entries, &mut zones);
             regions.push(RegionSettings { name, nodes });
         }
         let keyspaces = self.keyspaces.into_iter().map(|it| it.settings(&all));
-        Ok(Described {
+        Ok(TopologySpec {
             topology: TopologySettings {
                 cluster_id: self.cluster_id,
                 epoch: self.epoch,
@@ -323,6 +378,7 @@ impl TopologyFile {
             },
             protections,
             witnesses,
+            zones,
         })
     }
 }

@@ -1,6 +1,7 @@
 //! Chooses the nodes of a region for which the topology gives only a count. The candidates are the region's current
 //! nodes and the nodes that wait to join it.
 
+use super::zones::Zones;
 use crate::limits::NODES_MAX;
 use crate::settings::{
     NodeSettings, Place, Problem, RegionSettings, SettingsError, TopologySettings,
@@ -18,6 +19,23 @@ pub struct Fleet {
     pub joining: Vec<RegionSettings>,
     /// The names of those that leave first.
     pub leaving: Vec<String>,
+}
+
+/// A [`Fleet`] with the zones of its nodes.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct NodePool {
+    /// The running nodes and the nodes that wait to join.
+    pub fleet: Fleet,
+    /// The zones of those nodes.
+    pub zones: Zones,
+}
+
+impl NodePool {
+    /// Combines a fleet with its zones.
+    pub fn new(fleet: Fleet, zones: Zones) -> NodePool {
+        NodePool { fleet, zones }
+    }
 }
 
 impl Fleet {

@@ -11,9 +11,10 @@ use hansa_consistency::request::Level;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 
 use super::dropped::Dropped;
-use super::file::Described;
+use super::file::TopologySpec;
 use super::numbers::{Numbers, Reuse};
 use super::protection::{KEYS_TYPE, Protections};
+use super::zones::grouping;
 use super::{TopologySettings, level_from, mixing_from, ttl_from, value_type_from};
 use crate::settings::problem::{Problem, SettingsError};
 
@@ -57,9 +58,9 @@ const NUMBERS_FOLLOW: char = '\0';
 /// The topology by name and by number. Numbers are positions in the file, until nodes have come or gone.
 #[derive(Clone, Debug)]
 pub struct Names {
-    described: Described,
+    described: TopologySpec,
     /// The same without what only this node's file restricts.
-    decided: Described,
+    decided: TopologySpec,
     configuration: Option<Arc<Configuration>>,
     /// `None` while they are the positions.
     numbers: Option<Numbers>,
@@ -80,24 +81,32 @@ impl Names {
     /// # Errors
     /// [`SettingsError`] when the topology has problems.
     pub fn new(settings: &TopologySettings) -> Result<Names, SettingsError> {
-        Described::from(settings.clone()).names()
+        TopologySpec::from(settings.clone()).names()
     }
 
     pub(super) fn numbered(
-        described: &Described,
+        described: &TopologySpec,
         numbers: Option<Numbers>,
     ) -> Result<Names, SettingsError> {
         SettingsError::none_of(described.problems())?;
         let settings = &described.topology;
         let all = numbers.clone().unwrap_or_else(|| Numbers::of(described));
         let node_ids = all.newest_by_name();
-        let (mut nodes, mut regions, mut former) =
-            (Vec::new(), BTreeMap::<_, Vec<_>>::new(), BTreeMap::new());
+        let (mut nodes, mut former) = (Vec::new(), BTreeMap::new());
+        let mut regions = BTreeMap::<RegionId, BTreeMap<Option<&String>, Vec<NodeId>>>::new();
         for (id, it) in (0..).map(NodeId).zip(all.nodes) {
             let region = RegionId(it.region);
             match it.former {
                 true => drop(former.insert(id, region)),
-                false => regions.entry(region).or_default().push(id),
+                false => {
+                    let zone = described.zones.get(&it.node.name);
+                    regions
+                        .entry(region)
+                        .or_default()
+                        .entry(zone)
+                        .or_default()
+                        .push(id);
+                }
             }
             nodes.push(NodeNames {
                 name: it.node.name,
@@ -126,9 +135,18 @@ impl Names {
         let keyspace_ids = ids
             .filter(|(_, id)| !all.dropped.has(id.0.into()))
             .collect();
-        let later = layout(&stored.topology, &stored.protections)
-            .into_iter()
-            .skip(all.layout.len());
+        let later = layout(&stored).into_iter().skip(all.layout.len());
+        let mut topology = Topology {
+            cluster: ClusterId::of(&settings.cluster_id),
+            regions: BTreeMap::new(),
+            system: policies.first().map(system),
+            former,
+            read_only: read_only(&stored, &all.regions),
+            keyspaces: policies,
+        };
+        for (region, zones) in regions {
+            topology.set_zones(region, zones.into_values());
+        }
         Ok(Names {
             decided: described.clone(),
             described: described.clone(),
@@ -136,14 +154,7 @@ impl Names {
             digest: digest(described),
             layout: all.layout.iter().copied().chain(later).collect(),
             numbers,
-            topology: Arc::new(Topology {
-                cluster: ClusterId::of(&settings.cluster_id),
-                regions,
-                system: policies.first().map(system),
-                former,
-                read_only: read_only(&stored, &all.regions),
-                keyspaces: policies,
-            }),
+            topology: Arc::new(topology),
             regions: all.regions,
             nodes,
             node_ids,
@@ -165,7 +176,7 @@ impl Names {
             .map(serde_json::from_str)
             .transpose()
             .map_err(unreadable)?;
-        let decided = Described::from_text(Path::new("configuration"), text)?;
+        let decided = TopologySpec::from_text(Path::new("configuration"), text)?;
         let mut described = decided.clone();
         let is_restricted = |name: &String| own.get(name).is_some_and(|it| it.restricted);
         for keyspace in described
@@ -200,16 +211,19 @@ impl Names {
     /// The names of a topology that follows this one, in its order.
     pub(super) fn followed_by(
         &self,
-        next: &Described,
+        next: &TopologySpec,
         dropped: Dropped,
         reuse: &Reuse,
     ) -> Result<Names, SettingsError> {
         let are_positions = self.numbers.is_none() && dropped.is_empty();
-        let numbers = Numbers {
+        let mut numbers = Numbers {
             layout: self.layout.clone(),
             dropped,
             ..self.numbers()
         };
+        if self.under_way().is_none() {
+            numbers.previous_zones.clone_from(&self.decided.zones);
+        }
         let numbers = numbers.followed_by(
             next,
             &|node| self.takes_part(node),
@@ -246,7 +260,7 @@ impl Names {
     }
 
     /// The topology that was decided, with the places that it had before the move under way.
-    pub(crate) fn before_move(&self) -> Described {
+    pub(crate) fn before_move(&self) -> TopologySpec {
         match self.under_way() {
             Some(under_way) => self.numbers().placed_as(&self.decided, &under_way.from),
             None => self.decided.clone(),
@@ -282,12 +296,12 @@ impl Names {
     }
 
     /// The same in the words of a file.
-    pub(crate) fn described(&self) -> &Described {
+    pub(crate) fn described(&self) -> &TopologySpec {
         &self.described
     }
 
     /// The same as the cluster has decided it: what the next change begins with.
-    pub(crate) fn decided(&self) -> &Described {
+    pub(crate) fn decided(&self) -> &TopologySpec {
         &self.decided
     }
 
@@ -312,7 +326,7 @@ impl Names {
         self.digest
     }
 
-    /// What data is stored under: a digest of the regions and nodes in their order, then one of each
+    /// What data is stored under: a digest of the regions and nodes in their order and of which nodes share a zone, then one of each
     /// keyspace (name, type, regions and their roles, replicas, shards, parts, encryption) in order. Policies, levels and addresses may change
     /// under stored data; in a file these may not, but for keyspaces appended to the end. A move leaves it as it is.
     pub fn layout(&self) -> &[u64] {
@@ -380,6 +394,15 @@ impl Names {
     /// A node's name; `?` for a number the topology does not know.
     pub fn node_name(&self, node: NodeId) -> &str {
         self.node_names(node).map_or("?", |node| &node.name)
+    }
+
+    /// The zone of a node, if it has one. A node that is leaving keeps its zone.
+    pub fn zone(&self, node: NodeId) -> Option<&str> {
+        let zones = match self.topology.has(node) {
+            true => &self.decided.zones,
+            false => &self.numbers.as_ref()?.previous_zones,
+        };
+        zones.get(self.node_name(node)).map(String::as_str)
     }
 
     /// A node's names.
@@ -497,7 +520,7 @@ fn system(first: &Keyspace) -> Keyspace {
 }
 
 /// The read-only regions of each keyspace, by their numbers.
-fn read_only(stored: &Described, regions: &[String]) -> BTreeSet<(KeyspaceId, RegionId)> {
+fn read_only(stored: &TopologySpec, regions: &[String]) -> BTreeSet<(KeyspaceId, RegionId)> {
     let mut all = BTreeSet::new();
     for (id, keyspace) in (0..).map(KeyspaceId).zip(&stored.topology.keyspaces) {
         let own = stored.protection(&keyspace.name).read_only;
@@ -558,7 +581,8 @@ fn policy(
     Some((policy, names))
 }
 
-pub(super) fn layout(settings: &TopologySettings, protections: &Protections) -> Vec<u64> {
+pub(super) fn layout(spec: &TopologySpec) -> Vec<u64> {
+    let (settings, protections) = (&spec.topology, &spec.protections);
     let hash = |out: Encoder| xxhash_rust::xxh3::xxh3_64(&out.finish());
     let mut places = Encoder::record();
     for region in &settings.regions {
@@ -566,6 +590,13 @@ pub(super) fn layout(settings: &TopologySettings, protections: &Protections) -> 
         places.number(region.nodes.len() as u64);
         for node in &region.nodes {
             places.bytes(node.name.as_bytes());
+        }
+    }
+    // Last, so that a topology without zones keeps its layout.
+    for region in &settings.regions {
+        for first in grouping(region, &spec.zones) {
+            places.bytes(region.name.as_bytes());
+            places.number(first as u64);
         }
     }
     let keyspaces = settings.keyspaces.iter().map(|keyspace| {
@@ -597,7 +628,7 @@ pub(super) fn layout(settings: &TopologySettings, protections: &Protections) -> 
 }
 
 /// Over the core's canonical encoding, so that it does not depend on how a file is laid out.
-fn digest(described: &Described) -> u128 {
+fn digest(described: &TopologySpec) -> u128 {
     let settings = &described.topology;
     let mut out = Encoder::record();
     out.bytes(settings.cluster_id.as_bytes());
@@ -646,5 +677,9 @@ fn digest(described: &Described) -> u128 {
         .witnesses
         .iter()
         .for_each(|it| out.bytes(it.as_bytes()));
+    for (node, zone) in &described.zones {
+        out.bytes(node.as_bytes());
+        out.bytes(zone.as_bytes());
+    }
     xxhash_rust::xxh3::xxh3_128(&out.finish())
 }

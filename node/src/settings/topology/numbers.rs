@@ -21,8 +21,9 @@ use hansa_consistency::topology::Topology;
 use serde::{Deserialize, Serialize};
 
 use super::dropped::Dropped;
+use super::zones::Zones;
 use crate::limits::NODES_MAX;
-use crate::settings::{Described, Names, NodeSettings, RegionSettings};
+use crate::settings::{Names, NodeSettings, RegionSettings, TopologySpec};
 
 /// A new node gets an unused number while the list has fewer nodes than this. Until its number is reused, a removed node keeps its
 /// name in conflicts and changes. The remaining numbers stay available for regions that have none to reuse.
@@ -77,6 +78,9 @@ pub(crate) struct Numbers {
     /// The regions that were witnesses when a topology named them last.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) witnesses: BTreeSet<String>,
+    /// The zones before the move in progress, which a rollback restores. Meaningless if no move is in progress.
+    #[serde(default, skip_serializing_if = "Zones::is_empty")]
+    pub(super) previous_zones: Zones,
 }
 
 /// A node.
@@ -96,13 +100,14 @@ pub(super) struct Numbered {
 
 impl Numbers {
     /// Those of a file.
-    pub(super) fn of(file: &Described) -> Numbers {
+    pub(super) fn of(file: &TopologySpec) -> Numbers {
         let none = Numbers {
             regions: Vec::new(),
             nodes: Vec::new(),
             layout: Vec::new(),
             dropped: Dropped::default(),
             witnesses: BTreeSet::new(),
+            previous_zones: Zones::new(),
         };
         none.assigned(file, &|_| false, 0, 0)
     }
@@ -111,7 +116,7 @@ impl Numbers {
     /// that configuration, or are still leaving it.
     pub(super) fn followed_by(
         mut self,
-        next: &Described,
+        next: &TopologySpec,
         takes_part: &dyn Fn(NodeId) -> bool,
         version: u64,
         moves: Option<&Moves>,
@@ -160,7 +165,7 @@ impl Numbers {
     /// The same where these are the nodes. A node that `is_leaving` and is named again stays, with its number.
     fn assigned(
         mut self,
-        next: &Described,
+        next: &TopologySpec,
         is_leaving: &dyn Fn(NodeId) -> bool,
         joined: u64,
         known_to_all: u64,
@@ -217,11 +222,13 @@ impl Numbers {
     }
 
     /// A file with the nodes of an earlier topology, and its keyspaces where that has them.
-    pub(super) fn placed_as(&self, file: &Described, earlier: &Topology) -> Described {
+    pub(super) fn placed_as(&self, file: &TopologySpec, earlier: &Topology) -> TopologySpec {
         let name = |region: &RegionId| self.regions.get(usize::from(region.0)).cloned();
         let node = |node: &NodeId| Some(self.nodes.get(usize::from(node.0))?.node.clone());
         let region = |(region, nodes): (&RegionId, &Vec<NodeId>)| {
-            let nodes = nodes.iter().filter_map(node).collect();
+            // The core orders the nodes by zone.
+            let numbers: BTreeSet<&NodeId> = nodes.iter().collect();
+            let nodes = numbers.into_iter().filter_map(node).collect();
             Some(RegionSettings {
                 name: name(region)?,
                 nodes,
@@ -229,6 +236,7 @@ impl Numbers {
         };
         let mut placed = file.clone();
         placed.topology.regions = earlier.regions.iter().filter_map(region).collect();
+        placed.zones.clone_from(&self.previous_zones);
         // One that had fewer nodes than replicas was a witness, whatever the change has made it.
         let was_small = |(region, nodes): (&RegionId, &Vec<NodeId>)| {
             let mut held = earlier

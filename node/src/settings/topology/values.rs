@@ -6,36 +6,41 @@ use std::path::Path;
 
 use toml::{Table, Value};
 
-use crate::settings::{Described, Fleet, NodeSettings, Place, Problem, SettingsError};
+use super::file::NodeEntry;
+use crate::settings::{NodePool, Place, Problem, SettingsError, TopologySpec};
 
-impl Described {
+impl TopologySpec {
     /// The same with single values set, each `PATH=VALUE`.
     ///
     /// # Errors
     /// [`SettingsError`] when one is no such thing, or what comes of them has problems.
-    pub fn with_values(&self, set: &[String]) -> Result<Described, SettingsError> {
-        Fleet::default().with_values(self, set)
+    pub fn with_values(&self, set: &[String]) -> Result<TopologySpec, SettingsError> {
+        NodePool::default().with_values(self, set)
     }
 }
 
-impl Fleet {
-    /// As [`Described::with_values`], where a value may be the number of a region's nodes.
+impl NodePool {
+    /// As [`TopologySpec::with_values`], where a value may be the number of a region's nodes.
     ///
     /// # Errors
     /// The same, and when too few nodes wait to join, or one stays that was named to leave.
     pub fn with_values(
         &self,
-        topology: &Described,
+        topology: &TopologySpec,
         set: &[String],
-    ) -> Result<Described, SettingsError> {
+    ) -> Result<TopologySpec, SettingsError> {
         // Lines of a text that nobody has seen tell nothing.
         let flag = Place::Flag("--set".into());
         let next = self.assigned(topology, set).map_err(|it| it.at(&flag))?;
-        self.check_leaving(&next.topology)?;
+        self.fleet.check_leaving(&next.topology)?;
         Ok(next)
     }
 
-    fn assigned(&self, topology: &Described, set: &[String]) -> Result<Described, SettingsError> {
+    fn assigned(
+        &self,
+        topology: &TopologySpec,
+        set: &[String],
+    ) -> Result<TopologySpec, SettingsError> {
         // Roles are kept aside, so that they stay where a keyspace gets other regions.
         let mut plain = topology.clone();
         for name in topology.protections.keys() {
@@ -58,7 +63,7 @@ impl Fleet {
             }
         }
         let text = toml::to_string(&file).map_err(unreadable)?;
-        let mut next = Described::from_text(Path::new("set"), &text)?;
+        let mut next = TopologySpec::from_text(Path::new("set"), &text)?;
         for (name, it) in &topology.protections {
             next.set_read_only(name, &it.read_only);
         }
@@ -82,15 +87,18 @@ impl Fleet {
         let region = named(file, "regions", name).ok_or_else(|| unreadable(name))?;
         let nodes = region
             .remove("nodes")
-            .map(Value::try_into::<Vec<NodeSettings>>);
+            .map(Value::try_into::<Vec<NodeEntry>>);
         let nodes = nodes.transpose().map_err(unreadable)?.unwrap_or_default();
+        let mut zones = self.zones.clone();
+        let nodes = NodeEntry::split(nodes, &mut zones);
         let field = format!("regions.{name}.nodes");
         let nodes = self
+            .fleet
             .counted(name, nodes, count)
             .map_err(|it| Problem { field, ..it })?;
         region.insert(
             "nodes".to_owned(),
-            Value::try_from(nodes).map_err(unreadable)?,
+            Value::try_from(NodeEntry::list(&nodes, &zones)).map_err(unreadable)?,
         );
         Ok(())
     }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use hansa_client::admin::{KeyspaceInfo, NodeInfo, RegionInfo, StatusReply};
-use hansa_node::settings::{Described, KeyspaceSettings, TopologySettings};
+use hansa_node::settings::{KeyspaceSettings, TopologySettings, TopologySpec};
 use serde_json::{Value as Json, json};
 use tokio::time::sleep;
 
@@ -22,7 +22,7 @@ use crate::commands::data::backup::args::SaveOptions;
 use crate::commands::data::backup::create::{begin, save_all, wanted};
 use crate::commands::data::backup::files::Manifest;
 use crate::commands::data::backup::size;
-use crate::connect::described::{keyspace_settings, region_settings};
+use crate::connect::described::{keyspace_settings, region_settings, zones};
 use crate::connect::nodes::{ClusterInfo, ReachableNodes};
 use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Code, Failure, told};
@@ -293,7 +293,7 @@ async fn wait_until_equal(nodes: &ReachableNodes) -> Result<(), Failure> {
 }
 
 /// A cluster of those who are left, under the given name or the next one.
-fn next_topology(cluster: &ClusterInfo, name: Option<String>) -> Result<Described, Failure> {
+fn next_topology(cluster: &ClusterInfo, name: Option<String>) -> Result<TopologySpec, Failure> {
     let name = name.unwrap_or_else(|| next_name(&cluster.id));
     if name == cluster.id {
         return Err(Failure::local(format!(
@@ -315,9 +315,10 @@ fn next_topology(cluster: &ClusterInfo, name: Option<String>) -> Result<Describe
             .map(|it| next_keyspace(it, cluster.keyspace(&it.part_of).unwrap_or(it), &left))
             .collect(),
     };
-    let mut next = Described::from(next);
+    let mut next = TopologySpec::from(next);
     let witnesses = left.iter().filter(|it| it.witness);
     next.witnesses = witnesses.map(|it| it.name.clone()).collect();
+    next.zones = zones(&left);
     match next.problems().first() {
         None => Ok(next),
         Some(problem) => Err(Failure::local(format!(
@@ -362,7 +363,7 @@ fn next_name(id: &str) -> String {
     }
 }
 
-fn write_topology(directory: &Path, old: &ClusterInfo, next: &Described) -> Result<(), Failure> {
+fn write_topology(directory: &Path, old: &ClusterInfo, next: &TopologySpec) -> Result<(), Failure> {
     let path = directory.join(TOPOLOGY);
     let failed = |what: String| Failure::local(format!("{}: {what}", path.display()));
     // What is left has to vote.

@@ -27,7 +27,7 @@ use std::path::Path;
 
 use hansa_client::admin::{ApplyTopologyRequest, DroppedKeyspace, TopologyMove};
 use hansa_client::{Admin, Error, ErrorKind};
-use hansa_node::settings::{Change, Described, Fleet, Procedure, SettingsError};
+use hansa_node::settings::{Change, NodePool, Procedure, SettingsError, TopologySpec};
 use serde_json::{Value as Json, json};
 
 use self::args::{TargetTopologyArgs, TopologyArgs, TopologyCommand};
@@ -50,8 +50,8 @@ struct RunningTopology {
 
 /// What one node runs with.
 struct NodeTopology {
-    described: Described,
-    fleet: Fleet,
+    described: TopologySpec,
+    fleet: NodePool,
     /// Of the cluster's configuration; 0 while the node goes by a file of its own.
     version: u64,
     may_apply: bool,
@@ -97,14 +97,14 @@ struct File<'a> {
 impl File<'_> {
     /// Says what is wrong with it before any node is asked, by the lines of the user's file.
     fn read(path: &Path) -> Result<File<'_>, Failure> {
-        let text = Described::text_of(path).map_err(wrong)?;
-        match Described::from_text(path, &text) {
+        let text = TopologySpec::text_of(path).map_err(wrong)?;
+        match TopologySpec::from_text(path, &text) {
             Err(error) if !error.has_numbers() => Err(wrong(error)),
             _ => Ok(File { path, text }),
         }
     }
 
-    fn among(&self, fleet: &Fleet) -> Result<Described, SettingsError> {
+    fn among(&self, fleet: &NodePool) -> Result<TopologySpec, SettingsError> {
         fleet.parse(self.path, &self.text)
     }
 }
@@ -138,13 +138,11 @@ impl TargetTopology<'_> {
     }
 
     /// What it comes to at one node.
-    fn at(&self, its: &NodeTopology) -> Result<Described, SettingsError> {
-        let fleet = Fleet {
-            leaving: self.leave.to_vec(),
-            ..its.fleet.clone()
-        };
-        let file = self.file.as_ref().map(|it| it.among(&fleet)).transpose()?;
-        fleet.with_values(file.as_ref().unwrap_or(&its.described), self.set)
+    fn at(&self, its: &NodeTopology) -> Result<TopologySpec, SettingsError> {
+        let mut pool = its.fleet.clone();
+        pool.fleet.leaving = self.leave.to_vec();
+        let file = self.file.as_ref().map(|it| it.among(&pool)).transpose()?;
+        pool.with_values(file.as_ref().unwrap_or(&its.described), self.set)
     }
 }
 
@@ -292,7 +290,7 @@ fn verdict(epoch: u64, rejection: Option<&Error>) -> Result<String, String> {
 
 /// Describes the consequences of a change. Each line starts with a line break.
 fn effects_of(
-    wanted: &Described,
+    wanted: &TopologySpec,
     changes: &[Change],
     newest: &NodeTopology,
     running: &RunningTopology,
@@ -312,6 +310,7 @@ fn effects_of(
     for line in copies
         .into_iter()
         .chain(votes)
+        .chain(effects::of_zones(wanted))
         .chain(effects::of_shards(wanted))
     {
         let _ = write!(text, "\n{line}");
@@ -322,7 +321,7 @@ fn effects_of(
 const NOTHING: &str = "Nothing to change.";
 
 /// What is left to do at any node that goes by its file: some may have the new one already.
-fn plan_restarts(wanted: &Described, running: &RunningTopology) -> Result<Plan, Failure> {
+fn plan_restarts(wanted: &TopologySpec, running: &RunningTopology) -> Result<Plan, Failure> {
     let (mut changes, mut procedure) = (BTreeSet::new(), Procedure::Nothing);
     for NodeTopology { described, .. } in running.by_node.values() {
         changes.extend(described.changes_to(wanted));
@@ -350,7 +349,7 @@ fn plan_restarts(wanted: &Described, running: &RunningTopology) -> Result<Plan, 
     Ok((changes.into_iter().collect(), procedure, advice.to_owned()))
 }
 
-fn drift(wanted: &Described, running: &RunningTopology) -> CommandOutput {
+fn drift(wanted: &TopologySpec, running: &RunningTopology) -> CommandOutput {
     let mut groups = BTreeMap::<Vec<Change>, Vec<&str>>::new();
     for (node, its) in &running.by_node {
         let changes = match its.version {

@@ -12,10 +12,11 @@ use std::time::SystemTime;
 use clap::Subcommand;
 use hansa_certs::files::Folder;
 use hansa_node::cipher::fresh_secret;
-use hansa_node::configuration::names_at_start;
+use hansa_node::configuration::startup_names;
 use hansa_node::identity::{Identity, IdentityError};
 use hansa_node::settings::{
-    FIELDS, Join, KEYS_TYPE, Loaded, NODE_EXAMPLE, Origin, Partial, Settings, TOPOLOGY_EXAMPLE,
+    FIELDS, Join, KEYS_TYPE, NODE_EXAMPLE, Origin, Partial, ServerSettings, Settings,
+    TOPOLOGY_EXAMPLE,
 };
 use serde_json::json;
 
@@ -61,12 +62,12 @@ Example:
 }
 
 /// Flag over environment over file over default. A node that joins by a URL has a topology of nothing.
-pub(crate) fn load(sources: [Partial; 3]) -> Result<Loaded, Failure> {
+pub(crate) fn load(sources: [Partial; 3]) -> Result<ServerSettings, Failure> {
     let [flags, environment, file] = sources.clone();
-    let joining = Settings::load_joining(flags, environment, file).map_err(wrong)?;
+    let joining = ServerSettings::load_joining(flags, environment, file).map_err(wrong)?;
     let [flags, environment, file] = sources;
     joining.map_or_else(
-        || Settings::load(flags, environment, file).map_err(wrong),
+        || ServerSettings::load(flags, environment, file).map_err(wrong),
         Ok,
     )
 }
@@ -141,15 +142,16 @@ pub(crate) fn run(
     let output = Output::new(printing.format);
     match command {
         ConfigCommand::Check(args) => {
-            let settings = load(sources(&args)?)?.settings;
+            let complete = load(sources(&args)?)?;
+            let settings = &complete.node;
             check_variables(&root_command())?;
             if let Join::Url(url) = &settings.join {
-                return check_joining(output, url, &settings);
+                return check_joining(output, url, &complete);
             }
-            check_addresses(&settings)?;
-            check_data(&settings)?;
-            check_certs(&settings)?;
-            check_keys(&settings)?;
+            check_addresses(settings)?;
+            check_data(&complete)?;
+            check_certs(settings)?;
+            check_keys(settings)?;
             let topology = &settings.topology;
             let regions = topology.regions.len();
             let line = format!(
@@ -163,7 +165,7 @@ pub(crate) fn run(
                 false => output.value(line.as_bytes())?,
             }
         }
-        ConfigCommand::Show(args) => show(output, &load(sources(&args)?)?)?,
+        ConfigCommand::Show(args) => show(output, sources(&args)?)?,
         ConfigCommand::Alerts => bytes(monitoring::alerts().as_bytes())?,
         ConfigCommand::Dashboard => bytes(monitoring::dashboard().as_bytes())?,
         ConfigCommand::Schema => bytes(include_bytes!("../../schema.json"))?,
@@ -179,8 +181,9 @@ pub(crate) fn run(
 }
 
 /// Checks what can be without the topology, which the node has from the cluster.
-fn check_joining(output: Output, url: &str, settings: &Settings) -> Result<Code, Failure> {
-    Joiner::new(url, settings)?;
+fn check_joining(output: Output, url: &str, complete: &ServerSettings) -> Result<Code, Failure> {
+    Joiner::new(url, complete)?;
+    let settings = &complete.node;
     check_certs(settings)?;
     check_keys(settings)?;
     let (node, json) = (&settings.node, json!({"ok": true, "node": settings.node}));
@@ -285,9 +288,9 @@ fn none_of(wrong: Vec<String>) -> Result<(), Failure> {
 }
 
 /// Whether the node may use what lies in its data directory, as its start would find.
-fn check_data(settings: &Settings) -> Result<(), Failure> {
+fn check_data(settings: &ServerSettings) -> Result<(), Failure> {
     let wrong = |error: String| Failure::local(error);
-    let dir = &settings.data_dir;
+    let dir = &settings.node.data_dir;
     let found = match Identity::read(&dir.join("identity")) {
         // As a rule the node runs as another user than who checks: its start will tell.
         Err(IdentityError::Io { path, source, .. }) => {
@@ -302,9 +305,9 @@ fn check_data(settings: &Settings) -> Result<(), Failure> {
     let Some(mut identity) = found else {
         return Ok(());
     };
-    let names = names_at_start(settings).map_err(|error| wrong(error.to_string()))?;
+    let names = startup_names(settings).map_err(|error| wrong(error.to_string()))?;
     let fits = identity
-        .check(dir, names.cluster_id(), &settings.node)
+        .check(dir, names.cluster_id(), &settings.node.node)
         .and_then(|()| identity.take_layout(dir, names.layout()));
     fits.map_err(|error| wrong(error.to_string()))
 }
@@ -312,16 +315,23 @@ fn check_data(settings: &Settings) -> Result<(), Failure> {
 /// Name, text and origin of a setting.
 type SettingWithOrigin = (&'static str, String, Origin);
 
-fn show(output: Output, loaded: &Loaded) -> Result<(), Failure> {
+fn show(output: Output, sources: [Partial; 3]) -> Result<(), Failure> {
+    load(sources.clone())?;
+    let [flags, environment, file] = sources;
+    let origins = flags
+        .over(environment)
+        .over(file)
+        .over(Partial::defaults())
+        .origins();
     if output.is_json() {
         let one = |(name, text, origin): &SettingWithOrigin| json!({"setting": name, "value": text, "origin": origin.to_string()});
-        let all: Vec<_> = loaded.origins.iter().map(one).collect();
+        let all: Vec<_> = origins.iter().map(one).collect();
         return output.json(&json!({"settings": all}));
     }
     let row = |(name, text, origin): &SettingWithOrigin| {
         vec![(*name).to_owned(), text.clone(), origin.to_string()]
     };
-    let rows: Vec<_> = loaded.origins.iter().map(row).collect();
+    let rows: Vec<_> = origins.iter().map(row).collect();
     output.rows(&["setting", "value", "origin"], &rows)
 }
 

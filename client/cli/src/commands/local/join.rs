@@ -9,7 +9,7 @@ use hansa_client::admin::{NodeInfo, TopologyReply};
 use hansa_client::{Admin, Certs, Error, ErrorKind};
 use hansa_node::configuration::{fetched_file, is_kept, keep_fetched};
 use hansa_node::limits::JOINING_KEPT_FOR;
-use hansa_node::settings::Settings;
+use hansa_node::settings::{ServerSettings, Settings};
 use tokio::task::JoinSet;
 
 use crate::connect::described::described;
@@ -36,7 +36,8 @@ pub(crate) struct Joiner {
 
 impl Joiner {
     /// The one that these settings describe.
-    pub(crate) fn new(url: &str, own: &Settings) -> Result<Joiner, Failure> {
+    pub(crate) fn new(url: &str, settings: &ServerSettings) -> Result<Joiner, Failure> {
+        let own = &settings.node;
         let address = |listen: SocketAddr| match &own.advertise {
             _ if listen.port() == 0 => Err(Failure::local(
                 "--join URL requires fixed ports that other nodes can connect to; set --listen \
@@ -60,6 +61,7 @@ impl Joiner {
                 name: own.node.clone(),
                 peer_address: address(own.peer_listen)?,
                 client_address: address(own.listen)?,
+                zone: settings.joining_zone.clone().unwrap_or_default(),
             },
             certs,
             data_dir: own.data_dir.clone(),
@@ -119,6 +121,7 @@ impl Joiner {
             name,
             peer_address,
             client_address,
+            zone,
         } = &self.node;
         let wrong = |why: String| Failure::local(format!("--join: {why}"));
         let nodes = reply.regions.iter().flat_map(|it| &it.nodes);
@@ -137,7 +140,16 @@ impl Joiner {
                 );
                 return Err(wrong(why));
             }
-            (Some(it), _) if it != (&self.region, &self.node) => {
+            (Some((_, listed)), _) if !zone.is_empty() && listed.zone != *zone => {
+                return Err(wrong(format!(
+                    "the topology already lists `{name}`, but not in zone {zone}; omit --zone, or \
+                     change the node's zone with `hansa topology apply`"
+                )));
+            }
+            (Some(it), _)
+                if (it.0, &it.1.peer_address, &it.1.client_address)
+                    != (&self.region, peer_address, client_address) =>
+            {
                 let (
                     region,
                     NodeInfo {
@@ -156,9 +168,13 @@ impl Joiner {
                 ("region", &self.region),
                 ("peer_address", peer_address),
                 ("client_address", client_address),
+                ("zone", zone),
             ],
         };
-        let values = values.map(|(field, value)| format!("nodes.{name}.{field}={value}"));
+        let given = values.into_iter().filter(|(_, value)| !value.is_empty());
+        let values: Vec<String> = given
+            .map(|(field, value)| format!("nodes.{name}.{field}={value}"))
+            .collect();
         let file = described(reply)
             .with_values(&values)
             .and_then(|it| it.to_text());

@@ -4,7 +4,7 @@ use clap::Args;
 use hansa_node::configuration::fetched_file;
 use hansa_node::format::NEXT_VERSION;
 use hansa_node::server::{Listeners, serve_with};
-use hansa_node::settings::{Join, Partial, Settings, StorageSettings};
+use hansa_node::settings::{Join, Partial, ServerSettings};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::config::{check_certs, load, sources, wrong};
@@ -27,8 +27,8 @@ the node immediately; no acknowledged write is lost.")]
 pub(crate) struct ServeArgs {
     #[command(flatten)]
     pub(crate) node: NodeArgs,
-    /// Move a damaged or truncated store into quarantine and restore this node's data from its peers; has no effect on
-    /// a healthy store
+    /// Verify all records; if the store is damaged or truncated, move it into quarantine and restore this node's data
+    /// from its peers
     #[arg(long)]
     pub(crate) rebuild: bool,
     /// Stop when standard input closes; `hansa demo` uses this to ensure that no node outlives it
@@ -50,10 +50,8 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
     break_a_rule()?;
     // Read once: the file may be a pipe.
     let sources = sources(&args.node)?;
-    let mut settings = load(sources.clone())?.settings;
-    let [flags, environment, file] = sources.clone();
-    let storage = StorageSettings::load(flags, environment, file).map_err(wrong)?;
-    hansa_node::telemetry::init(settings.log_format, &settings.log_level)
+    let mut settings = load(sources.clone())?;
+    hansa_node::telemetry::init(settings.node.log_format, &settings.node.log_level)
         .map_err(|error| Failure::local(error.to_string()))?;
     #[cfg(feature = "mutants")]
     hansa_node::mutant::warn();
@@ -70,20 +68,21 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
         });
     };
     tokio::pin!(shutdown);
-    if let Join::Url(url) = &settings.join {
+    if let Join::Url(url) = &settings.node.join {
         let joiner = Joiner::new(url, &settings)?;
-        if !fetched_file(&settings.data_dir).exists() {
+        if !fetched_file(&settings.node.data_dir).exists() {
             // With a certificate that the cluster rejects, the node would retry fetching the topology forever.
-            check_certs(&settings)?;
+            check_certs(&settings.node)?;
         }
         tokio::select! {
             fetched = join(joiner, sources) => settings = fetched?,
             () = &mut shutdown => return Ok(Code::Ok),
         }
     }
-    settings.rebuild = args.rebuild;
-    let listeners = Listeners::bind(&settings).map_err(|error| Failure::Node(error.to_string()))?;
-    match serve_with(settings, storage, listeners, shutdown).await {
+    settings.node.rebuild = args.rebuild;
+    let listeners =
+        Listeners::bind(&settings.node).map_err(|error| Failure::Node(error.to_string()))?;
+    match serve_with(settings, listeners, shutdown).await {
         Ok(()) => Ok(Code::Ok),
         Err(error) => Err(Failure::Node(error.to_string())),
     }
@@ -93,17 +92,15 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
 async fn join(
     joiner: Joiner,
     [flags, environment, file]: [Partial; 3],
-) -> Result<Settings, Failure> {
+) -> Result<ServerSettings, Failure> {
     let path = joiner.topology_file().await?.display().to_string();
     let flags = Partial::flags([("topology", path)])
         .map_err(wrong)?
         .over(flags);
-    let mut settings = Settings::load(flags, environment, file)
-        .map_err(wrong)?
-        .settings;
-    settings.is_fetched = true;
-    joiner.check_cluster(&settings).await?;
-    tokio::spawn(joiner.keep_telling(settings.clone()));
+    let mut settings = ServerSettings::load(flags, environment, file).map_err(wrong)?;
+    settings.node.is_fetched = true;
+    joiner.check_cluster(&settings.node).await?;
+    tokio::spawn(joiner.keep_telling(settings.node.clone()));
     Ok(settings)
 }
 

@@ -62,10 +62,16 @@ fn print(output: Output, answers: &[StatusAnswer]) -> Result<(), Failure> {
             .iter()
             .try_for_each(|answer| output.json(&node_json(answer, &membership))),
         Style::Table | Style::Plain => {
-            let head = [
+            let mut head = vec![
                 "endpoint", "node", "region", "standing", "serves", "up", "open",
             ];
-            let nodes: Vec<_> = answers.iter().map(|it| node_row(it, &membership)).collect();
+            let mut nodes: Vec<_> = answers.iter().map(|it| node_row(it, &membership)).collect();
+            if answers.iter().any(|it| zone(it).is_some()) {
+                head.push("zone");
+                for (row, answer) in nodes.iter_mut().zip(answers) {
+                    row.push(zone(answer).unwrap_or("-").to_owned());
+                }
+            }
             output.report(&head, &nodes)?;
             if output.style == Style::Table {
                 output.value(b"\n")?;
@@ -123,6 +129,12 @@ fn standing(reply: &StatusReply, membership: &Membership<'_>) -> &'static str {
 fn lost_keyspaces(reply: &StatusReply) -> Vec<&str> {
     let lost = reply.lost_keyspaces.iter();
     lost.map(|it| it.keyspace.as_str()).collect()
+}
+
+/// Returns the zone of a node that has responded and has a zone.
+fn zone((_, answer): &StatusAnswer) -> Option<&str> {
+    let reply = answer.as_ref().ok()?;
+    Some(reply.zone.as_str()).filter(|it| !it.is_empty())
 }
 
 fn votes(peer: &PeerStatus, membership: &Membership<'_>) -> bool {
@@ -205,6 +217,7 @@ fn node_json((url, answer): &StatusAnswer, membership: &Membership<'_>) -> Json 
         "cluster_id": reply.cluster_id,
         "node": reply.node,
         "region": reply.region,
+        "zone": reply.zone,
         "epoch": reply.epoch,
         "version": reply.version,
         "uptime_ms": reply.uptime_ms,

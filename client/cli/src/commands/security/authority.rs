@@ -20,7 +20,7 @@ mod made;
 use std::path::Path;
 
 use hansa_certs::Kind;
-use hansa_node::settings::Described;
+use hansa_node::settings::TopologySpec;
 
 use self::made::NODE_DAYS;
 use crate::terminal::exit::Failure;
@@ -31,8 +31,8 @@ pub(crate) use hansa_node::access::ROOT;
 
 /// Makes what is missing, and says for whom.
 pub(crate) fn create(topology: &Path, dir: &Path) -> Result<Vec<String>, Failure> {
-    let Described { topology, .. } =
-        Described::read(topology).map_err(|error| Failure::local(error.to_string()))?;
+    let TopologySpec { topology, .. } =
+        TopologySpec::read(topology).map_err(|error| Failure::local(error.to_string()))?;
     let cluster = &topology.cluster_id;
     let authority = Authority::open(dir, cluster)?;
     let (there, mut made) = (held(dir)?, Vec::new());

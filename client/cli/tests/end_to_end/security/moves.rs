@@ -495,6 +495,7 @@ fn a_node_joins_by_an_address_and_a_number_takes_it_and_lets_it_go() {
             name: name.to_owned(),
             peer_address: "elsewhere:1".to_owned(),
             client_address: "elsewhere:2".to_owned(),
+            ..NodeInfo::default()
         };
         runtime.block_on(async {
             let admin = Admin::connect_with(&url, Some(&certs), Duration::from_secs(20)).await;

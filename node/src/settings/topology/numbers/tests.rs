@@ -22,7 +22,7 @@ fn supported() -> Reuse {
 }
 
 fn founded() -> Names {
-    let file = Described::from_text("t".as_ref(), FILE).unwrap();
+    let file = TopologySpec::from_text("t".as_ref(), FILE).unwrap();
     file.names().unwrap()
 }
 

@@ -1,15 +1,15 @@
-//! The side effects of a topology change: how much data is copied, whether shards spread evenly, and which outages the
+//! The side effects of a topology change: how much data is copied, whether shards spread evenly over nodes and zones, and which outages the
 //! cluster no longer tolerates.
 
 use std::collections::BTreeMap;
 
 use hansa_node::limits::COPY_BYTES_PER_SECOND;
-use hansa_node::settings::{Described, KeyspaceSettings, NodeSettings};
+use hansa_node::settings::{KeyspaceSettings, NodeSettings, TopologySpec};
 
 /// With fewer shards of a keyspace for each node, chance gives some nodes twice as many as others.
 const SHARDS_PER_NODE_MIN: usize = 8;
 
-fn nodes_in<'a>(topology: &'a Described, region: &str) -> &'a [NodeSettings] {
+fn nodes_in<'a>(topology: &'a TopologySpec, region: &str) -> &'a [NodeSettings] {
     let mut regions = topology.topology.regions.iter();
     regions
         .find(|it| it.name == region)
@@ -17,7 +17,7 @@ fn nodes_in<'a>(topology: &'a Described, region: &str) -> &'a [NodeSettings] {
 }
 
 /// The part of a keyspace that each node of a region holds.
-fn part_held(topology: &Described, keyspace: &KeyspaceSettings, region: &String) -> f64 {
+fn part_held(topology: &TopologySpec, keyspace: &KeyspaceSettings, region: &String) -> f64 {
     match keyspace.regions.contains(region) {
         true => (f64::from(keyspace.replicas) / nodes_in(topology, region).len() as f64).min(1.0),
         false => 0.0,
@@ -25,7 +25,7 @@ fn part_held(topology: &Described, keyspace: &KeyspaceSettings, region: &String)
 }
 
 /// The largest part of any keyspace that some node copies.
-fn part_copied(running: &Described, next: &Described) -> f64 {
+fn part_copied(running: &TopologySpec, next: &TopologySpec) -> f64 {
     let mut most = 0.0;
     for keyspace in &next.topology.keyspaces {
         let mut known = running.topology.keyspaces.iter();
@@ -38,7 +38,13 @@ fn part_copied(running: &Described, next: &Described) -> f64 {
                     .iter()
                     .any(|old| old.name == it.name)
             };
-            let held = match nodes_in(next, region).iter().all(was_there) {
+            let keeps_zone = |it: &NodeSettings| {
+                keyspace.replicas == 1 || running.zones.get(&it.name) == next.zones.get(&it.name)
+            };
+            let held = match nodes_in(next, region)
+                .iter()
+                .all(|it| was_there(it) && keeps_zone(it))
+            {
                 true => part_held(running, before, region),
                 false => 0.0,
             };
@@ -50,8 +56,8 @@ fn part_copied(running: &Described, next: &Described) -> f64 {
 
 /// A line about what a node copies, if any does. It takes all that nodes have `stored` for one keyspace, the one that moves most.
 pub(super) fn of_copies(
-    running: &Described,
-    next: &Described,
+    running: &TopologySpec,
+    next: &TopologySpec,
     stored: impl Fn(&str) -> Option<u64>,
 ) -> Option<String> {
     let part = Some(part_copied(running, next)).filter(|it| *it > 0.0)?;
@@ -83,7 +89,7 @@ pub(super) fn size(bytes: f64) -> String {
 }
 
 /// A line for the keyspaces that have too few shards to spread evenly over the nodes of some region.
-pub(super) fn of_shards(next: &Described) -> Option<String> {
+pub(super) fn of_shards(next: &TopologySpec) -> Option<String> {
     let is_uneven = |keyspace: &&KeyspaceSettings| {
         let mut parts = keyspace
             .regions
@@ -103,9 +109,58 @@ pub(super) fn of_shards(next: &Described) -> Option<String> {
     })
 }
 
+/// Lines about each region with zones: its zones, and warnings if they are too few or of unequal size.
+pub(super) fn of_zones(next: &TopologySpec) -> Vec<String> {
+    let mut lines = Vec::new();
+    for region in &next.topology.regions {
+        let mut zones = BTreeMap::<&str, Vec<&str>>::new();
+        for node in &region.nodes {
+            if let Some(zone) = next.zones.get(&node.name) {
+                zones.entry(zone).or_default().push(&node.name);
+            }
+        }
+        if zones.is_empty() {
+            continue;
+        }
+        let listed: Vec<String> = zones
+            .iter()
+            .map(|(zone, nodes)| format!("{zone} ({})", nodes.join(", ")))
+            .collect();
+        let name = &region.name;
+        lines.push(format!("Zones of {name}: {}.", listed.join(", ")));
+        let (mut crowded, mut is_replicated) = (Vec::new(), false);
+        for keyspace in next
+            .topology
+            .keyspaces
+            .iter()
+            .filter(|it| it.regions.contains(name))
+        {
+            let replicas = region.nodes.len().min(keyspace.replicas.into());
+            is_replicated |= replicas > 1 && replicas < region.nodes.len();
+            if replicas > zones.len() {
+                crowded.push(keyspace.name.as_str());
+            }
+        }
+        if !crowded.is_empty() {
+            lines.push(format!(
+                "Warning: {name} has fewer zones than these keyspaces have replicas: {}. The failure of one zone can take \
+                 down several replicas of a shard. To avoid this, add nodes in more zones.",
+                crowded.join(", ")
+            ));
+        }
+        let sizes = || zones.values().map(Vec::len);
+        if is_replicated && sizes().min() != sizes().max() {
+            lines.push(format!(
+                "Warning: the zones of {name} differ in size, so nodes in the smaller zones will store more data."
+            ));
+        }
+    }
+    lines
+}
+
 /// A line for the keyspaces whose strong operations can do without fewer of their regions in `next`.
-pub(super) fn of_votes(running: &Described, next: &Described) -> Vec<String> {
-    let voting = |topology: &Described, keyspace: &KeyspaceSettings| {
+pub(super) fn of_votes(running: &TopologySpec, next: &TopologySpec) -> Vec<String> {
+    let voting = |topology: &TopologySpec, keyspace: &KeyspaceSettings| {
         let read_only = topology.protections.get(&keyspace.name);
         keyspace.regions.len() - read_only.map_or(0, |it| it.read_only.len())
     };
@@ -138,7 +193,7 @@ mod tests {
     use super::*;
 
     /// The example with so many more nodes in one region.
-    fn grown(more: usize) -> Described {
+    fn grown(more: usize) -> TopologySpec {
         let node = |it| {
             [
                 "region=us-east".to_owned(),
@@ -148,7 +203,7 @@ mod tests {
             .map(|value| format!("nodes.n{it}.{value}"))
         };
         let set: Vec<String> = (0..more).flat_map(node).collect();
-        let example = Described::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
+        let example = TopologySpec::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
         example.with_values(&set).unwrap()
     }
 
@@ -170,6 +225,36 @@ mod tests {
     }
 
     #[test]
+    fn a_plan_lists_zones_and_warns_if_they_are_too_few_or_unequal() {
+        let zoned = |zones: &str| {
+            let mut spec = grown(zones.len() - 1);
+            let nodes: Vec<String> = nodes_in(&spec, "us-east")
+                .iter()
+                .map(|it| it.name.clone())
+                .collect();
+            spec.zones = nodes
+                .into_iter()
+                .zip(zones.chars().map(String::from))
+                .collect();
+            spec.topology.keyspaces[0].replicas = 3;
+            spec
+        };
+        assert_eq!(of_zones(&grown(2)), [""; 0]);
+        assert_eq!(
+            of_zones(&zoned("abc")),
+            ["Zones of us-east: a (us-east-1), b (n0), c (n1)."]
+        );
+        for (zones, warning) in [
+            ("aabb", "have replicas: profiles."),
+            ("aabc", "differ in size"),
+        ] {
+            let lines = of_zones(&zoned(zones));
+            assert!(lines.len() == 2 && lines[1].contains(warning), "{lines:?}");
+        }
+        assert!(of_copies(&zoned("aabc"), &zoned("abcc"), |_| None).is_some());
+    }
+
+    #[test]
     fn too_few_shards_for_the_nodes_are_named() {
         assert_eq!(of_shards(&grown(1)), None);
         assert!(of_shards(&grown(8)).unwrap().contains("profiles"));
@@ -177,7 +262,7 @@ mod tests {
 
     #[test]
     fn a_change_after_which_fewer_regions_may_be_away_says_so() {
-        let running = Described::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
+        let running = TopologySpec::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
         let told = |set: &str| of_votes(&running, &running.with_values(&[set.to_owned()]).unwrap());
         assert_eq!(
             told("keyspaces.stock.read_only=us-east"),
