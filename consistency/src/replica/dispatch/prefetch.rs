@@ -394,21 +394,19 @@ fn prefetch_history(
     mut room: usize,
     reads: &mut dyn Prefetcher,
 ) {
+    let is_wanted =
+        |record: &Bytes| Entry::from_record(record).is_ok_and(|it| it.hlc > request.since);
     for newest in &request.logs {
         let mut missing = 0;
         for seq in (1..=newest.seq).rev() {
             if room == 0 || missing == ENTRIES_AT_ONCE {
                 break;
             }
-            let Some(record) = reads.get(Family::Log, &layout::entry(shard, newest.origin, seq))
-            else {
-                missing += 1;
-                continue;
-            };
-            if !Entry::from_record(&record).is_ok_and(|it| it.hlc > request.since) {
-                break;
+            match reads.get(Family::Log, &layout::entry(shard, newest.origin, seq)) {
+                None => missing += 1,
+                Some(record) if is_wanted(&record) => room = room.saturating_sub(record.len()),
+                Some(_) => break,
             }
-            room = room.saturating_sub(record.len());
         }
     }
 }
