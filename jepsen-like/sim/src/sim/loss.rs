@@ -212,7 +212,7 @@ impl Lost {
         let requested = self.request.map(client::id_text);
         let same = named == Some(self.hlc)
             || (requested.is_some() && requested.as_ref() == record.request_id.as_ref());
-        let is_written = |it: &Change| client::writes_any(record, std::slice::from_ref(&it.row));
+        let is_written = |it: &Change| client::is_written_by(record)(&it.row);
         same && self.changes.iter().any(is_written)
     }
 
