@@ -4913,6 +4913,9 @@ pub struct StatusReply {
     /// A warning that few node numbers are left for new nodes, with advice. Empty if enough are left.
     #[prost(string, tag = "39")]
     pub node_numbers_trouble: ::prost::alloc::string::String,
+    /// The node's zone within its region. Empty if it has none.
+    #[prost(string, tag = "40")]
+    pub zone: ::prost::alloc::string::String,
 }
 /// A keyspace that lost its only voting replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5105,6 +5108,9 @@ pub struct NodeInfo {
     /// The `host:port` address to which clients connect.
     #[prost(string, tag = "3")]
     pub client_address: ::prost::alloc::string::String,
+    /// The node's zone within its region. Empty if it has none.
+    #[prost(string, tag = "4")]
+    pub zone: ::prost::alloc::string::String,
 }
 /// A keyspace in the topology.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7855,8 +7861,8 @@ pub mod cluster_client {
         /// call, the cluster stores the topology itself, and nodes use their topology files only to find their
         /// peers.
         ///
-        /// Changing the nodes, the regions or a keyspace's placement starts rebalancing, which continues after the
-        /// call returns; see `TopologyReply.moving`. Until it ends, another such change fails with CHANGE_UNDER_WAY.
+        /// Changing the nodes, their zones, the regions or a keyspace's placement starts rebalancing, which continues
+        /// after the call returns; see `TopologyReply.moving`. Until it ends, another such change fails with CHANGE_UNDER_WAY.
         ///
         /// You can also add, drop and restrict keyspaces, and change addresses, `serves`, `ttl`, `default_level` and
         /// `mixing`. Any other change fails with CHANGE_REFUSED.
@@ -7925,8 +7931,8 @@ pub mod cluster_server {
         /// call, the cluster stores the topology itself, and nodes use their topology files only to find their
         /// peers.
         ///
-        /// Changing the nodes, the regions or a keyspace's placement starts rebalancing, which continues after the
-        /// call returns; see `TopologyReply.moving`. Until it ends, another such change fails with CHANGE_UNDER_WAY.
+        /// Changing the nodes, their zones, the regions or a keyspace's placement starts rebalancing, which continues
+        /// after the call returns; see `TopologyReply.moving`. Until it ends, another such change fails with CHANGE_UNDER_WAY.
         ///
         /// You can also add, drop and restrict keyspaces, and change addresses, `serves`, `ttl`, `default_level` and
         /// `mixing`. Any other change fails with CHANGE_REFUSED.
