@@ -449,6 +449,10 @@ impl Cluster {
         let next = self.nodes[node].next.then(|| (NEXT_VERSION, "1".into()));
         environment.extend(next);
         environment.extend(self.joins.then(|| ("HANSA_JOIN", "true".into())));
+        // The harness rebuilds a node only when the node rejects its data at startup. A large store would start, and its scrub
+        // would report the damage at an unpredictable time.
+        let is_harmed = self.nodes[node].harmed;
+        environment.extend(is_harmed.then(|| ("HANSA_VERIFY", "full".into())));
         let launch = Launch {
             command: self.network.command(node, &self.program),
             settings: &self.files.settings(&name),
