@@ -112,7 +112,7 @@ async fn a_shortened_store_is_refused_and_served_again_with_rebuild() {
     serve_briefly(settings.clone()).await;
     let file = dir.path().join("sequence");
     fs::remove_file(&file).unwrap();
-    hansa_node::store::sequence::SequenceFile::create(&file, 1_000_000).unwrap();
+    store::sequence::SequenceFile::create(&file, 1_000_000).unwrap();
 
     let refused = serve(settings.clone(), std::future::pending()).await;
     let text = refused.unwrap_err().to_string();

@@ -51,7 +51,7 @@ struct RunningTopology {
 /// What one node runs with.
 struct NodeTopology {
     described: TopologySpec,
-    fleet: NodePool,
+    pool: NodePool,
     /// Of the cluster's configuration; 0 while the node goes by a file of its own.
     version: u64,
     may_apply: bool,
@@ -76,7 +76,7 @@ pub(crate) async fn run(args: &TopologyArgs) -> Result<Code, Failure> {
         TopologyCommand::Back => return apply::back(&args.reach, output).await,
         TopologyCommand::Drift { file } => {
             let (file, running) = (File::read(file)?, running.await?);
-            match file.among(&running.newest()?.1.fleet) {
+            match file.among(&running.newest()?.1.pool) {
                 Err(error) if error.awaits_nodes() => {
                     let json = json!({"differing": [], "unchecked": running.unchecked});
                     (json, format!("differs from the file: {error}\n"), Code::No)
@@ -104,8 +104,8 @@ impl File<'_> {
         }
     }
 
-    fn among(&self, fleet: &NodePool) -> Result<TopologySpec, SettingsError> {
-        fleet.parse(self.path, &self.text)
+    fn among(&self, pool: &NodePool) -> Result<TopologySpec, SettingsError> {
+        pool.parse(self.path, &self.text)
     }
 }
 
@@ -139,7 +139,7 @@ impl TargetTopology<'_> {
 
     /// What it comes to at one node.
     fn at(&self, its: &NodeTopology) -> Result<TopologySpec, SettingsError> {
-        let mut pool = its.fleet.clone();
+        let mut pool = its.pool.clone();
         pool.fleet.leaving = self.leave.to_vec();
         let file = self.file.as_ref().map(|it| it.among(&pool)).transpose()?;
         pool.with_values(file.as_ref().unwrap_or(&its.described), self.set)
@@ -157,7 +157,7 @@ impl RunningTopology {
             let Ok(reply) = reply else { continue };
             let its = NodeTopology {
                 described: described(&reply),
-                fleet: fleet(&reply),
+                pool: fleet(&reply),
                 version: reply.configuration_version,
                 may_apply: reply.may_apply,
                 moving: reply.moving.clone(),
