@@ -7,21 +7,36 @@ use hansa_jepsen_check::workload::{Mix, Recipe, Workload};
 use super::profile::{Faults, Profile};
 
 /// Sessions list rows that other clients delete, and move to another region before the delete arrives there.
-pub(super) fn absence(mut profile: Profile) -> Profile {
-    profile.recipe = Recipe {
-        sets: 2,
-        whole: 400,
-        deletes: 14,
-        rotate_after: 120,
+///
+/// That window lasts only tens of milliseconds, so all clients use one key at a time. Most seeds use registers, and the others sets.
+pub(super) fn absence(mut profile: Profile, seed: u64) -> Profile {
+    let one_key = Recipe {
+        keys: 1,
+        batches: 0,
         acked: 0,
         ..Workload::Scan.recipe()
     };
-    profile.mix = Mix {
-        eventual: 250,
-        session: 720,
+    profile.recipe = match seed.is_multiple_of(4) {
+        // A history proves that an element has returned only while the element has few adds, so sets are replaced sooner.
+        true => Recipe {
+            registers: 0,
+            whole: 600,
+            rotate_after: 40,
+            ..one_key
+        },
+        false => Recipe {
+            sets: 0,
+            scans: 500,
+            deletes: 16,
+            ..one_key
+        },
     };
-    (profile.replicas, profile.processes, profile.hop) = (1, 9, 700);
-    (profile.think_us, profile.load_us) = (15_000, 6_000_000);
+    profile.mix = Mix {
+        eventual: 300,
+        session: 690,
+    };
+    (profile.replicas, profile.processes, profile.hop) = (1, 12, 700);
+    (profile.think_us, profile.load_us) = (10_000, 5_000_000);
     profile.faults = Faults {
         one_way: 2,
         heal: 3,
