@@ -275,9 +275,10 @@ fn silent_stream(world: &World, node: &Node, witness: &Witness<'_>) -> Option<St
         let range = ranges.clone().find(|it| it.1.from < hlc && hlc <= it.1.to);
         (ranges.filter(|it| Some(*it) == range).count() != 1).then(|| {
             format!(
-                "L3: in {how}, node {} must report once that region {} lost its write at {hlc:?}, but reports {lost:?}\n  {}",
+                "L3: in {how}, node {} must report once that region {} lost its write at {hlc:?}, but reports {lost:?} up to {:?}\n  {}",
                 node.id.0,
                 region.0,
+                resolved.times.get(region),
                 world.history.records[witness.line].describe()
             )
         })
