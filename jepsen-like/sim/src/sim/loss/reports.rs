@@ -38,6 +38,11 @@ use crate::sim::world::{PATIENCE_US, World};
 const FIRST_PROCESS: u64 = 4_000_000;
 /// How often L2 looks for the replies, microseconds.
 const POLL_US: u64 = 100_000;
+/// How long L3 waits, microseconds. A stream reports a loss when its resolved timestamp passes the lost range. That requires the
+/// recovered node to state all its logs again, and in some profiles a heartbeat states only one log.
+const STREAMED_WITHIN_US: u64 = 120_000_000;
+/// How often L3 reads the streams again, microseconds.
+const STREAM_POLL_US: u64 = 5_000_000;
 /// The page size of L3, in bytes. A page holds only a few entries, so some pages end inside the lost range.
 const PAGE_BYTES: usize = 500;
 
@@ -63,18 +68,32 @@ pub(in crate::sim) fn check(world: &mut World) -> Vec<String> {
     let records = &world.history.records;
     let reads = witnesses.iter().filter_map(|it| uninformed_read(world, it));
     let mut violations: Vec<String> = reads.collect();
-    let extremes = extremes(&witnesses);
-    for witness in extremes.iter().filter(|_| is_recovered) {
-        let nodes = world.nodes.values();
-        violations.extend(nodes.filter_map(|node| silent_stream(world, node, witness)));
-    }
-    let tokens = extremes.iter().map(|it| {
+    let tokens = extremes(&witnesses).into_iter().map(|it| {
         let description = records[it.line].describe();
         (it.row.clone(), it.token.clone(), description)
     });
     let tokens: Vec<_> = tokens.collect();
     violations.extend(accepted_tokens(world, &tokens, is_recovered));
+    if is_recovered {
+        violations.extend(await_streams(world));
+    }
     violations
+}
+
+/// Checks L3 until it holds at all nodes or the time is up. Returns the remaining violations.
+fn await_streams(world: &mut World) -> Vec<String> {
+    let deadline_us = world.now_us + STREAMED_WITHIN_US;
+    loop {
+        let mut violations = Vec::new();
+        for witness in extremes(&witnesses(world)) {
+            let nodes = world.nodes.values();
+            violations.extend(nodes.filter_map(|node| silent_stream(world, node, witness)));
+        }
+        if violations.is_empty() || world.now_us >= deadline_us {
+            return violations;
+        }
+        world.run_until(world.now_us + STREAM_POLL_US);
+    }
 }
 
 fn witnesses(world: &World) -> Vec<Witness<'_>> {
