@@ -10,7 +10,8 @@
 //!   or an insufficient change history, or the writer was evicted.
 //! - R3: no version is delivered twice, unless `again` is set, a region was evicted, or the change history is too short
 //!   to know.
-//! - R4: the entries of a page are in timestamp order.
+//! - R4: the entries of a page are in timestamp order. A page from a feed's cache joins several reads, so at level
+//!   `eventual` it is ordered only within each region.
 //! - R5: the current versions of a row only increase, unless `again` is set or a deletion lies between them.
 //! - R6: a node accepts every cursor within the configured history, unless the node received rows instead of log
 //!   entries outside of rebalancing. This is checked even if no reader is that far behind.
@@ -456,7 +457,7 @@ impl Reader {
             self.current.clear();
             self.told_lately.clear();
         }
-        let (mut wrong, mut last) = (Vec::new(), Hlc::ZERO);
+        let (mut wrong, mut last) = (Vec::new(), BTreeMap::new());
         for change in page.changes {
             let (row, is_row) = (change.row.clone(), change.kind == Kind::Row);
             match stamp(&change.etag, (world.is_register)(&row)) {
@@ -481,8 +482,11 @@ impl Reader {
                         wrong.push(format!("R5: {change:?} is current after a newer one"));
                     }
                 }
-                None if !is_row && std::mem::replace(&mut last, change.hlc) > change.hlc => {
-                    wrong.push(format!("R4: {change:?} comes after a later one"));
+                None if !is_row => {
+                    let region = change.region.filter(|_| self.level != ChangeLevel::Stable);
+                    if last.insert(region, change.hlc) > Some(change.hlc) {
+                        wrong.push(format!("R4: {change:?} comes after a later one"));
+                    }
                 }
                 _ => {}
             }

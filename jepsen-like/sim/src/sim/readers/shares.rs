@@ -101,7 +101,10 @@ impl<'a> Shares<'a> {
                 Err(error) => return Some(Err(error)),
             };
             match changes::join(pages, self.0.first()?.1.rules) {
-                Ok(page) => return Some(Ok(page)),
+                Ok(page) => {
+                    store::check_order(&page, &mut feeds.violations);
+                    return Some(Ok(page));
+                }
                 Err(sooner) => until = sooner,
             }
         }

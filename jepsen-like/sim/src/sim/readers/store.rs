@@ -1,4 +1,4 @@
-//! Reads one page from a node's disk, and checks R12 against that disk.
+//! Reads one page from a node's disk, and checks R4 and R12.
 
 use hansa_consistency::changes::{self, ChangesError, Cursor, Filter, Kind, Page, RowChange};
 use hansa_consistency::clock::Hlc;
@@ -19,6 +19,7 @@ pub(super) fn read(
     wrong: &mut Vec<String>,
 ) -> Result<Page, ChangesError> {
     let page = changes::read(&node.disk, resolved, (cursor, filter), None, room)?;
+    check_order(&page, wrong);
     // A strong stream marks every change as current.
     for change in page.changes.iter().filter(|_| !resolved.is_strong) {
         if is_current(node, change).is_some_and(|it| it != change.current) {
@@ -29,6 +30,13 @@ pub(super) fn read(
         }
     }
     Ok(page)
+}
+
+/// Checks R4 for a page that is the result of one read.
+pub(super) fn check_order(page: &Page, wrong: &mut Vec<String>) {
+    if !page.changes.is_sorted_by_key(|it| it.logged) {
+        wrong.push(format!("R4: {page:?} is not in timestamp order"));
+    }
 }
 
 /// Whether a change describes its row as the node has it now. `None` if the row is damaged.
