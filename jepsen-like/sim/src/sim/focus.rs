@@ -94,7 +94,7 @@ impl Focus {
             Profile::of(seed, shape.or(Some(in_turn)))
         };
         match self {
-            Focus::Absence => session_shapes::absence(profile(&[Shape::Busy])).into(),
+            Focus::Absence => session_shapes::absence(profile(&[Shape::Busy]), seed).into(),
             Focus::Losses => session_shapes::losses(profile(&[Shape::Busy])).into(),
             Focus::Streams => streams(profile(&STREAMS_SHAPES), seed).into(),
             Focus::Background => background(profile(&BACKGROUND_SHAPES), random),
