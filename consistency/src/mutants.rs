@@ -268,9 +268,9 @@ rules! {
     /// A node that lost its votes resumes voting without recovering them.
     ReadmittedWithoutVotes: Model, Simulator;
     /// A node that lost its votes resumes voting after recovering them from only one replica.
-    ReadmittedByOne: Model;
+    ReadmittedByOne: Model, Script("recovered_votes_answer_retries_without_the_other_voter");
     /// A node that lost its votes resumes voting in the same shard epoch.
-    ReadmittedInOldEpoch: Model;
+    ReadmittedInOldEpoch: Model, Script("a_lost_promise_admits_no_earlier_proposal");
     /// Sessions are not notified that writes they saw may have been lost with a disk.
     LossUntold: Simulator, Script("a_session_is_told_once_of_what_its_region_lost");
     /// Strong operations from another cluster's backup are merged as if this cluster had executed them.
