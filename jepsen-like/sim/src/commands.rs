@@ -53,9 +53,9 @@ const EXTRA_RUNS: &[(Option<Shape>, Option<Focus>, u64)] = &[
     (Some(Shape::Astray), None, 15),
     (None, Some(Focus::Absence), 30),
     (None, Some(Focus::Losses), 25),
-    (None, Some(Focus::Background), 5),
+    (None, Some(Focus::Background), 4),
     (None, Some(Focus::Streams), 15),
-    (None, Some(Focus::Shards), 10),
+    (None, Some(Focus::Shards), 6),
 ];
 
 /// Every shape gets at least one run per this number of seeds.

@@ -48,8 +48,8 @@ impl From<Profile> for Setup {
 }
 
 /// The lengths of these lists are prime, because [`Profile::of`] also makes choices by the remainder of the seed.
-const BACKGROUND_SHAPES: [Shape; 11] = [
-    Shape::Evicting,
+const BACKGROUND_SHAPES: [Shape; 13] = [
+    Shape::Flapping,
     Shape::Moving,
     Shape::Away,
     Shape::Sealing,
@@ -60,6 +60,8 @@ const BACKGROUND_SHAPES: [Shape; 11] = [
     Shape::Neighbours,
     Shape::Moving,
     Shape::TailLosing,
+    Shape::Evicting,
+    Shape::Flapping,
 ];
 const STREAMS_SHAPES: [Shape; 5] = [
     Shape::Forgetting,

@@ -295,6 +295,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         Mutant::DeletionNotResumed
         | Mutant::DeletionEndsAfterBatch
         | Mutant::SlotScanEndsAfterBatch
+        | Mutant::LostSlotsKeptAfterBatch
         | Mutant::TombstoneSearchEndsAfterBatch => Some(Focus::Background),
         Mutant::GroupOmitsLastShard | Mutant::GroupDigestOfOneShard => Some(Focus::Shards),
         _ => None,
@@ -360,6 +361,8 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         | Mutant::PageNotInToken
         | Mutant::RepeatNotInToken => Some(Shape::Wandering),
         Mutant::UncommittedNotCounted => Some(Shape::Busy),
+        Mutant::SlotScanEndsAfterBatch => Some(Shape::Flapping),
+        Mutant::LostSlotsKeptAfterBatch => Some(Shape::TailLosing),
         Mutant::LogEachStart => Some(Shape::Old),
         _ => None,
     }

@@ -13,7 +13,7 @@ use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::{NodeId, RegionId, Row};
 use hansa_consistency::layout;
 use hansa_consistency::limits::{CLOCK_RESERVE_MS, CLOCKS_HEARD_MS};
-use hansa_consistency::message::Message;
+use hansa_consistency::message::{Message, Need, Transfer};
 use hansa_consistency::mutants::{Mutant, Rules};
 use hansa_consistency::port::{Damaged, Family, Write};
 use hansa_consistency::register::acceptor::Accepted;
@@ -84,7 +84,6 @@ impl BackgroundWork {
     /// The work whose progress a write records.
     fn of_write(write: &Write) -> Option<BackgroundWork> {
         let kinds = [
-            (layout::LEAVING, BackgroundWork::ShardDeletion),
             (layout::LOST, BackgroundWork::LossRecovery),
             (layout::SNAPSHOT, BackgroundWork::RowCopy),
             (layout::FORGOTTEN, BackgroundWork::TombstoneCollection),
@@ -98,6 +97,20 @@ impl BackgroundWork {
         let kind = kinds.into_iter().find(|it| write.key.starts_with(it.0));
         kind.map(|it| it.1)
     }
+}
+
+/// Whether a write starts, continues or ends work whose stored progress may be wrong only for a moment.
+fn needs_store_check(write: &Write) -> bool {
+    let prefixes = [layout::CONFIGURATION, layout::LEAVING, layout::SNAPSHOT];
+    write.family == Family::Meta && prefixes.iter().any(|it| write.key.starts_with(it))
+}
+
+/// Whether an effect requests votes after a data loss.
+fn requests_votes(effect: &Effect) -> bool {
+    let Effect::Send { envelope, .. } = effect else {
+        return false;
+    };
+    matches!(&envelope.message, Message::Transfer(Transfer::Fetch(it)) if matches!(it.need, Need::Votes(_)))
 }
 
 /// A copy of a node's data directory.
@@ -147,6 +160,9 @@ pub struct Node {
     pub(super) work: Option<BackgroundWork>,
     /// When its store is checked next, in microseconds of the run.
     pub(super) check_due_us: u64,
+    /// Whether its last step was the first since startup to request votes after a data loss.
+    pub(super) begins_vote_recovery: bool,
+    has_requested_votes: bool,
     /// What its disk does.
     pub disk_fault: DiskFault,
     /// Whether its disk failed it: it answers nobody until it is started again.
@@ -208,6 +224,8 @@ impl Node {
             batches: BatchSizes::default(),
             work: None,
             check_due_us: 0,
+            begins_vote_recovery: false,
+            has_requested_votes: false,
             disk_fault: DiskFault::Healthy,
             stranded: false,
             paused: false,
@@ -301,6 +319,7 @@ impl Node {
         self.replica = Some(replica);
         self.sequence = stored;
         self.wake_us = None;
+        self.has_requested_votes = false;
         self.stranded = false;
         // How far it was is kept by pages, and the rows of a run fit into one.
         self.aside
@@ -460,6 +479,16 @@ impl Node {
         self.disk.take_touched_pending();
         replica.step(now, event, &self.disk, &mut effects);
         let touched = self.disk.take_touched_pending();
+        self.begins_vote_recovery = !self.has_requested_votes && effects.iter().any(requests_votes);
+        self.has_requested_votes |= self.begins_vote_recovery;
+        let needs_check = |effect: &Effect| matches!(effect, Effect::Persist(writes) if writes.iter().any(needs_store_check));
+        if self.begins_vote_recovery || effects.iter().any(needs_check) {
+            self.check_due_us = 0;
+            // Not taken from the writes, because a faulty node might not record the deletion.
+            if replica.status(now).moves.shards_deleting > 0 {
+                self.work = Some(BackgroundWork::ShardDeletion);
+            }
+        }
         self.forgotten = forgotten_by(&effects, &self.disk);
         let (mut at_once, mut said) = (Vec::new(), Vec::new());
         let mut votes = false;
@@ -469,7 +498,7 @@ impl Node {
                 Effect::Persist(writes) => {
                     accepted.extend(writes.iter().filter_map(vote_of));
                     let recorded = writes.iter().filter_map(BackgroundWork::of_write);
-                    self.work = recorded.min().or(self.work);
+                    self.work = recorded.chain(self.work).min();
                     self.disk.write(&writes);
                     self.logged
                         .extend(writes.into_iter().filter(|it| it.family == Family::Log));

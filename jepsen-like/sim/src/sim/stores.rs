@@ -2,8 +2,9 @@
 //!
 //! | Property | When | Meaning |
 //! | --- | --- | --- |
-//! | `audit` | Every second, and at the end | A restart would load the state that the node has in memory, and all totals over shards are correct. |
-//! | `stray_data` | Every second | A node has records only of shards that it holds, or whose deletion a restart would resume. |
+//! | `audit` | Every second, and after steps of rebalancing and row copies | A restart would load the state that the node has in memory, and all totals over shards are correct. |
+//! | `stray_data` | At the same times | A node has records only of shards that it holds, or whose deletion a restart would resume. |
+//! | `stray_data` | When a node first requests votes after a data loss | The node has dropped all its earlier votes. |
 //! | `recovery` | After healing | Every value that a voter has accepted reaches its rows. |
 //! | `cleanup` | At the end | No column family has a record that the node no longer needs. |
 //!
@@ -54,13 +55,23 @@ pub(super) fn check_node(node: &Node, now_us: u64) -> Option<(&'static str, Stri
     if let Some(fault) = faults.into_iter().next() {
         return Some(("audit", located(fault)));
     }
-    let known = replica.configuration().filter(|it| it.is_applied())?;
     let deleting = shards_under(&node.disk, Family::Meta, layout::LEAVING);
-    let may_have = |shard: ShardId| {
-        let placement = Placement::of(&known.topology, &known.moves, shard);
-        placement.holders().contains(node.id) || deleting.contains(&shard)
+    let earlier_votes = || {
+        let with_slots = shards_under(&node.disk, Family::Slot, &[]);
+        let shard = with_slots.difference(&deleting).next()?;
+        Some(format!(
+            "requests votes after a data loss, but still has earlier votes in {shard:?}"
+        ))
     };
-    let stray = stray_records(&node.disk, may_have)?;
+    let of_other_shard = || {
+        let known = replica.configuration().filter(|it| it.is_applied())?;
+        stray_records(&node.disk, |shard| {
+            let placement = Placement::of(&known.topology, &known.moves, shard);
+            placement.holders().contains(node.id) || deleting.contains(&shard)
+        })
+    };
+    let stray = node.begins_vote_recovery.then(earlier_votes).flatten();
+    let stray = stray.or_else(of_other_shard)?;
     // A removed node keeps its records for the operator.
     let is_removed = replica.status(node.now(now_us)).moves.is_removed;
     (!is_removed).then(|| ("stray_data", located(stray)))

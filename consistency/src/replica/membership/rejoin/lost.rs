@@ -306,6 +306,7 @@ impl Replica {
         {
             self.strong.forget_accepted(shard);
             match delete_behind(turn, Family::Slot, shard, &after, &mut room) {
+                Ok(_) if self.rules.broken(Mutant::LostSlotsKeptAfterBatch) => {}
                 Ok(last) => left.extend(last.map(|it| (shard, it))),
                 Err(damage) => {
                     left.insert(shard, after);
