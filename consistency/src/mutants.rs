@@ -688,7 +688,9 @@ rules! {
     /// The record of the log positions of 16 shards omits the last of those shards.
     GroupOmitsLastShard: Simulator, Script("log_positions_of_every_shard_survive_a_restart");
     /// The digest of a group of shards is the digest of the shard that changed last, instead of the sum.
-    GroupDigestOfOneShard: Simulator, Script("idle_nodes_agree_on_the_digests_of_many_shards");
+    GroupDigestOfOneShard: Simulator, Script("anti_entropy_finds_a_difference_in_any_shard_of_a_group");
+    /// After a data loss, a node drops only the first batch of each shard's earlier votes.
+    LostSlotsKeptAfterBatch: Simulator;
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.
