@@ -88,6 +88,13 @@ fn held(record: &Record) -> Held {
     Held { value, etag }
 }
 
+/// Whether two rows show the same. A deleted row loses its version when its tombstone is collected, and the tombstones of one write may be
+/// collected at different times.
+fn are_alike(one: &Held, other: &Held) -> bool {
+    let is_collected = one.value.is_none() && (one.etag.is_none() || other.etag.is_none());
+    one.value == other.value && (one.etag == other.etag || is_collected)
+}
+
 /// What is wrong if not all of these rows show the same; each comes with the line that shows it.
 fn torn<'h>(
     history: &History,
@@ -95,7 +102,7 @@ fn torn<'h>(
 ) -> Option<Verdict> {
     let mut shown = shown;
     let (first, (line, one)) = shown.next()?;
-    let (second, (other_line, other)) = shown.find(|(_, (_, other))| *other != one)?;
+    let (second, (other_line, other)) = shown.find(|(_, (_, other))| !are_alike(&one, other))?;
     let show = |row: &str, held: &Held| {
         let value = held.value.as_deref().unwrap_or("nothing");
         match &held.etag {
@@ -148,6 +155,16 @@ mod tests {
         );
         assert!(!shows([("a", "v1", "1"), ("b", "", "")]).is_ok());
         assert!(!shows([("a", "v1", "1"), ("b", "v1", "2")]).is_ok());
+    }
+
+    #[test]
+    fn tombstones_of_one_write_may_be_collected_at_different_times() {
+        let deleted = || write([("a", Change::Delete), ("b", Change::Delete)], 20);
+        let shows = |rows| check(&history([both("v1", 10), deleted(), page(rows)]));
+        assert_eq!(shows([("a", "", ""), ("b", "", "2")]), Verdict::Ok);
+        assert_eq!(shows([("a", "", "2"), ("b", "", "")]), Verdict::Ok);
+        assert!(!shows([("a", "", "2"), ("b", "", "3")]).is_ok());
+        assert!(!shows([("a", "", ""), ("b", "v1", "1")]).is_ok());
     }
 
     #[test]
