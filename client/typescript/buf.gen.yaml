@@ -1,0 +1,14 @@
+# `npm run generate` writes src/generated from the .proto files.
+version: v2
+clean: true
+inputs:
+  - directory: ../../proto/proto
+    types:
+      - hansa.v1.Kv.Pipe
+      - hansa.v1.Admin.Topology
+plugins:
+  - local: protoc-gen-es
+    out: src/generated
+    opt:
+      - target=ts
+      - import_extension=js

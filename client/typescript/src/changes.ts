@@ -1,0 +1,190 @@
+// Change streams. A stream is a series of calls, each of which passes the cursor from the previous reply.
+
+import { HansaError, isTemporary } from "./errors.js";
+import { execute } from "./execute.js";
+import type * as pb from "./generated/hansa/v1/kv_pb.js";
+import { DEADLINE_MAX_MS, type Router } from "./router.js";
+import { Semaphore, withScope, type Scope } from "./scope.js";
+import type { Bytes, Change, Receipt } from "./types.js";
+import * as wire from "./wire.js";
+
+/** The time that one call waits for a change. */
+const WAIT_MS = 10_000;
+/** The pause after a failed call. */
+const PAUSE_MS = 500;
+const FROM_ROWS = { case: "rows", value: true } as const;
+
+/** `rows` starts with the existing rows. A date starts with the changes made at or after that time. */
+export type Start = "now" | "rows" | Date;
+
+/**
+ * `stable` delivers a change only after every replica has stored it, in the same order at every node. `strong` delivers only
+ * versions that a strong read can return.
+ */
+export type StreamLevel = "eventual" | "stable" | "strong";
+
+export interface WatchOptions {
+  /** Limits the stream to one partition key. */
+  key?: Bytes;
+  /** Limits the stream to sort keys with this prefix. Requires `key`. */
+  sortPrefix?: Bytes;
+  /** Limits the stream to partition keys with this prefix. */
+  keyPrefix?: Bytes;
+  /** The default is `eventual`. */
+  level?: StreamLevel;
+  /** Omits the values. */
+  keysOnly?: boolean;
+  /** Reports a change when a value expires. A watch does this by default, except at level strong. */
+  ends?: boolean;
+  /** Limits the stream to one of several equal slices of the shards. Slices are numbered from 0. */
+  slice?: { index: number; of: number };
+  /** Excludes the key prefixes that are stored in other regions. */
+  withoutParts?: boolean;
+  /** Ends the stream, which then fails with `CANCELLED`. */
+  signal?: AbortSignal;
+  /** Receives each temporary error that the iteration retries. If it throws, the iteration ends. */
+  onError?: (error: HansaError) => void;
+}
+
+export interface ChangesOptions extends WatchOptions {
+  /** The default is `now`. A cursor resumes after the page that returned it. */
+  from?: Start | { cursor: string };
+  /** Omits changes that are not `current`. */
+  currentOnly?: boolean;
+}
+
+export interface ChangePage {
+  changes: Change[];
+  /** The position after this page, valid at any node. Save it after processing the page. */
+  cursor: string;
+  /** Whether more data is available immediately. The initial scan is complete at the first page where this is false. */
+  more: boolean;
+  /** Whether changes may be delivered again. */
+  again: boolean;
+  /** Whether a watch has restarted with the existing rows. Discard your copy before you apply this page. */
+  reset: boolean;
+  /** At level stable, the nodes that the stream is waiting for. */
+  waitsFor: string[];
+  /** Periods in which a region acknowledged writes that have since been lost. */
+  lost: { region: string; from: Date | undefined; to: Date }[];
+  receipt: Receipt;
+}
+
+/**
+ * The pages of changes to a keyspace, in order. The first page arrives immediately, and an idle stream yields an empty page
+ * every ten seconds.
+ *
+ * Iteration retries temporary errors and ends only by throwing. A stream holds no resources between pages.
+ */
+export class Changes implements AsyncIterable<ChangePage> {
+  readonly #router: Router;
+  readonly #filter;
+  readonly #level: pb.Level;
+  readonly #restarts: boolean;
+  readonly #signal: AbortSignal | undefined;
+  readonly #onError: WatchOptions["onError"];
+  readonly #turn = new Semaphore(1);
+  #from: pb.ChangesRequest["from"];
+  #waitMs = 0;
+  #hasRestarted = false;
+  #hasFailed = false;
+
+  /** @internal */
+  constructor(router: Router, keyspace: string, options: ChangesOptions, restarts: boolean) {
+    this.#router = router;
+    this.#filter = {
+      keyspace,
+      key: wire.partitionKey(options.key),
+      sortPrefix: wire.optionalBytes(options.sortPrefix, "sortPrefix"),
+      keyPrefix: wire.optionalBytes(options.keyPrefix, "keyPrefix"),
+      currentOnly: options.currentOnly,
+      ends: options.ends,
+      keysOnly: options.keysOnly,
+      slice: wire.count(options.slice?.index, "slice"),
+      slices: wire.count(options.slice?.of, "slice"),
+      withoutParts: options.withoutParts,
+    };
+    this.#level = wire.level(options.level ?? "eventual");
+    this.#restarts = restarts;
+    this.#signal = options.signal;
+    this.#onError = options.onError;
+    const { from = "now" } = options;
+    const cursor = (from as { cursor?: unknown } | null)?.cursor;
+    this.#from = typeof cursor === "string" ? { case: "cursor", value: cursor } : startOf(from as Start);
+  }
+
+  /** Returns the next page. A call that fails or is cancelled does not move the stream, so no change is lost. */
+  next(options: { signal?: AbortSignal } = {}): Promise<ChangePage> {
+    return withScope(this.#router.calls, this.#signal, (stream) =>
+      withScope(stream, options.signal, async (scope) => {
+        await this.#turn.acquire(scope);
+        try {
+          return await this.#nextPage(scope);
+        } finally {
+          this.#turn.release();
+        }
+      }),
+    );
+  }
+
+  async *[Symbol.asyncIterator](): AsyncGenerator<ChangePage, never, undefined> {
+    for (;;) {
+      const page = await this.next().catch((error: unknown) => {
+        if (!isTemporary(error)) throw error;
+        this.#onError?.(error);
+      });
+      if (page) yield page;
+    }
+  }
+
+  async #nextPage(scope: Scope): Promise<ChangePage> {
+    for (;;) {
+      if (this.#hasFailed) await scope.sleep(PAUSE_MS);
+      this.#hasFailed = false;
+      try {
+        const page = await this.#fetch(scope);
+        if (!this.#restarts || page.lost.length === 0) {
+          this.#from = { case: "cursor", value: page.cursor };
+          this.#waitMs = page.more ? 0 : WAIT_MS;
+          this.#hasRestarted = false;
+          return page;
+        }
+      } catch (error) {
+        this.#hasFailed = !scope.ended;
+        if (!(this.#restarts && error instanceof HansaError && error.reason === "CURSOR_TOO_OLD")) throw error;
+      }
+      this.#from = FROM_ROWS;
+      this.#waitMs = 0;
+      this.#hasRestarted = true;
+    }
+  }
+
+  async #fetch(parent: Scope): Promise<ChangePage> {
+    const { reply, receipt } = await execute(
+      this.#router,
+      { case: "changes", value: { ...this.#filter, from: this.#from, waitMs: this.#waitMs } },
+      {
+        effect: "read",
+        options: { level: this.#level },
+        deadlineMs: Math.min(this.#waitMs + this.#router.deadlineMs, DEADLINE_MAX_MS),
+        parent,
+      },
+    );
+    return {
+      changes: reply.changes.map(wire.change),
+      cursor: reply.cursor,
+      more: reply.more,
+      again: reply.again,
+      reset: this.#hasRestarted,
+      waitsFor: reply.waitsFor,
+      lost: reply.lost.map((it) => ({ region: it.region, from: wire.date(it.fromMs), to: new Date(Number(it.toMs)) })),
+      receipt,
+    };
+  }
+}
+
+/** @internal */
+export function startOf(start: Start): pb.ConsumersRequest["from"] {
+  if (start === "now") return { case: undefined };
+  return start === "rows" ? FROM_ROWS : { case: "timeMs", value: wire.unixMs(start, "from") };
+}

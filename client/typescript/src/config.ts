@@ -1,0 +1,50 @@
+// The client's options.
+
+/** A certificate directory, as `hansa certs create` writes it. The client reads it for each new connection. */
+export interface Certs {
+  /** The directory that contains `ca.crt`. */
+  dir: string;
+  /** Authenticates with the files `USER.crt` and `USER.key` in the directory. */
+  user?: string;
+}
+
+export interface ClientOptions {
+  /** The nodes to connect to, as `http://host:port` or `https://host:port`. A node in another region than stated is not used. */
+  endpoints: readonly (string | { url: string; region?: string })[];
+  /** The home region. The client tries its endpoints first. */
+  region?: string;
+  /** Fails a call instead of sending it to another region. Requires `region`. */
+  stayInRegion?: boolean;
+  /** Also connects to the other nodes in the cluster's topology. With access control, this needs the `status` permission. */
+  discover?: boolean;
+  /** The interval between two topology requests if nothing changes. The default is 10000. */
+  discoverEveryMs?: number;
+  /** Required for `https` endpoints. */
+  certs?: Certs;
+  /** A bearer token, or a callback that returns the current token for each new connection. */
+  token?: string | (() => string | Promise<string>);
+  /** A file that contains the token. The client reads it for each new connection. */
+  tokenFile?: string;
+  /** The deadline of calls that do not set their own, at most 60000. The default is 5000. */
+  deadlineMs?: number;
+  /** The time limit for one connection attempt, including the handshake. The default is 2000. */
+  connectTimeoutMs?: number;
+  /** The client closes a connection on which an HTTP/2 ping has no reply for this long. The default is 2000. */
+  keepaliveTimeoutMs?: number;
+  /** Cancels `Client.connect`. It has no effect afterward. */
+  signal?: AbortSignal;
+}
+
+/** The state of one endpoint. */
+export interface EndpointInfo {
+  url: string;
+  /** As configured, or as reported by the node. */
+  region: string | undefined;
+  node: string | undefined;
+  /** The round-trip time. It is measured at each handshake, and lowered by any faster reply. */
+  roundTripMs: number | undefined;
+  /** The last connection attempt failed, or the connection broke while the node was silent. */
+  down: boolean;
+  /** The node has missed a ping, a handshake or a hedged read, and has sent nothing since. */
+  silent: boolean;
+}

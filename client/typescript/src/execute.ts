@@ -1,0 +1,506 @@
+// Executes a call: selects an endpoint, sends an attempt, and retries where retry.ts allows it.
+
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
+
+import type { Endpoint } from "./endpoint.js";
+import { amend, HansaError, invalid, unreachable } from "./errors.js";
+import * as pb from "./generated/hansa/v1/kv_pb.js";
+import type { Pipe } from "./pipe.js";
+import * as ids from "./request-ids.js";
+import { checkResidency } from "./residency.js";
+import { FailedAttempt, failureOf, targetAfterUnknown, type Effect, type RetryTarget } from "./retry.js";
+import { DEADLINE_MAX_MS, HEDGE_AFTER_MS, type Router } from "./router.js";
+import { Interrupted, jitter, Scope } from "./scope.js";
+import type { SessionState } from "./session-state.js";
+import type { CallOptions, Level, Receipt } from "./types.js";
+import * as wire from "./wire.js";
+import { STALLED_AFTER_MS, type WriteClass } from "./write-health.js";
+
+/** A call that has applied nothing fails after this many pauses. A write with an unknown outcome continues until its deadline. */
+const PAUSES_MAX = 2;
+const PAUSE_MIN_MS = 50;
+const PAUSE_MAX_MS = 500;
+/** The node's deadline precedes the caller's by a round trip and this margin, so that the node's reason arrives in time. */
+const REPLY_MARGIN_MS = 10;
+const TRACEPARENT_LENGTH_MAX = 512;
+/** Other reads wait for changes, concern one node or are expensive. */
+const HEDGED = new Set(["get", "batchGet", "scan", "members"]);
+/** These errors show that a node completes writes. A stalled node can still return the others. */
+const WRITE_OUTCOMES = new Set(["CONDITION_FAILED", "QUORUM_UNREACHABLE", "SESSION_UNAVAILABLE"]);
+
+export type Operation = wire.RequestBody["case"];
+export type BodyInit = NonNullable<MessageInitShape<typeof pb.PipeRequestSchema>["body"]>;
+export type ReplyOf<O extends Operation> = Extract<wire.ReplyBody, { case: O }>["value"];
+
+/** Everything about a call that is the same in each attempt, except its body. */
+export interface Plan extends CallOptions {
+  effect: Effect;
+  /** The level that decides routing and retries. */
+  level?: Level | "default";
+  /** The request options that the operation sets. */
+  options?: Pick<Partial<pb.RequestOptions>, "level" | "maxStalenessMs" | "wishes" | "ackRegions" | "unlessEtag">;
+  session?: SessionState;
+  repeats?: ids.Unfinished;
+  /** The node to try first, in place of the nearest one. */
+  node?: string;
+  /** The default is the scope of all the application's calls. */
+  parent?: Scope;
+}
+
+export async function execute<O extends Operation>(
+  router: Router,
+  body: BodyInit & { case: O },
+  plan: Plan,
+): Promise<{ reply: ReplyOf<O>; receipt: Receipt }> {
+  const request = create(pb.PipeRequestSchema, { body }).body as wire.RequestBody;
+  const { reply, receipt } = await new Call(router, request, plan).run();
+  return { reply: reply.value as ReplyOf<O>, receipt };
+}
+
+class Call {
+  readonly #scope: Scope;
+  readonly #startedAt = performance.now();
+  readonly #totalMs: number;
+  readonly #level: Level | "default";
+  /** Undefined for a read. */
+  readonly #writeClass: WriteClass | undefined;
+  #attempts = 0;
+  #pauses = 0;
+  /** The endpoints tried since the last pause. */
+  readonly #tried = new Set<Endpoint>();
+  /** The reason why each endpoint could not be reached. */
+  readonly #unreached = new Map<Endpoint, string>();
+  #lastEndpoint: Endpoint | undefined;
+  #waitsFor: "session" | "connection" | "slot" | "reply" = "connection";
+  /** Whether an attempt may have been applied. */
+  #isUnknown: boolean;
+  #number: ids.RequestNumber | undefined;
+  /** The ID of the first attempt that may have been applied, or else of the latest attempt. */
+  #named: ids.Unfinished | undefined;
+  /** The destination of this call's first attempt that may have been applied. */
+  #first: { endpoint: Endpoint; node: string; region: string } | undefined;
+  /** The error that listed the only regions that serve the keys. */
+  #residency: HansaError | undefined;
+  #hasReauthenticated = false;
+
+  constructor(
+    private readonly router: Router,
+    private readonly body: wire.RequestBody,
+    private readonly plan: Plan,
+  ) {
+    this.#totalMs = wire.duration(plan.deadlineMs ?? router.deadlineMs, "deadlineMs", 1, DEADLINE_MAX_MS);
+    this.#level = plan.level ?? "default";
+    if (plan.effect === "read") this.#writeClass = undefined;
+    else if (this.#level === "strong" || plan.options?.ackRegions) this.#writeClass = "remote";
+    else this.#writeClass = this.#level === "default" ? "default" : "local";
+    this.#isUnknown = plan.repeats !== undefined;
+    this.#number = this.#named = plan.repeats;
+    this.#scope = new Scope(plan.parent ?? router.calls, { signal: plan.signal, timeoutMs: this.#totalMs });
+  }
+
+  async run(): Promise<{ reply: wire.ReplyBody; receipt: Receipt }> {
+    try {
+      this.#scope.throwIfEnded();
+      const reply = await (this.plan.session ? this.#inSession(this.plan.session) : this.#inOwnLane());
+      const header = wire.header(reply);
+      if (reply.case !== this.body.case || !header) throw wire.badReply(this.plan.effect !== "read");
+      const receipt = wire.receipt(header, {
+        attempts: this.#attempts,
+        elapsedMs: performance.now() - this.#startedAt,
+        requestId: this.#named && ids.formatRequestId(this.#named),
+      });
+      return { reply, receipt };
+    } catch (thrown) {
+      const error = thrown instanceof Interrupted ? this.#interruption(thrown) : thrown;
+      throw error instanceof HansaError ? this.#finalError(error) : error;
+    } finally {
+      this.#scope.end();
+    }
+  }
+
+  get #leftMs(): number {
+    return this.#startedAt + this.#totalMs - performance.now();
+  }
+
+  /** Changes to a consumer are idempotent and have no request ID. */
+  get #needsNumber(): boolean {
+    return this.plan.effect !== "read" && !this.plan.repeats && this.body.case !== "consumers";
+  }
+
+  async #inSession(session: SessionState): Promise<wire.ReplyBody> {
+    this.#waitsFor = "session";
+    await session.turn.acquire(this.#scope);
+    try {
+      this.#waitsFor = "connection";
+      if (this.#needsNumber) this.#number = session.lane.take();
+      const reply = await this.#retry();
+      this.#updateSession(reply);
+      return reply;
+    } finally {
+      session.issued = max(session.issued, this.router.shared.newestHlc);
+      session.turn.release();
+    }
+  }
+
+  async #inOwnLane(): Promise<wire.ReplyBody> {
+    if (!this.#needsNumber) return this.#retry();
+    const lane = this.router.idleLanes.pop() ?? new ids.Lane();
+    this.#number = lane.take();
+    try {
+      const reply = await this.#retry();
+      this.router.idleLanes.push(lane);
+      return reply;
+    } catch (error) {
+      // A later write in this lane could replace the node's record of an unknown outcome, which `repeat` needs.
+      if (!this.#isUnknown) this.router.idleLanes.push(lane);
+      throw error;
+    }
+  }
+
+  /** Makes attempts until one succeeds or no further attempt is allowed. */
+  async #retry(): Promise<wire.ReplyBody> {
+    const { repeats } = this.plan;
+    // A new process does not know yet which endpoint leads to which node.
+    if (repeats && repeats.level !== "strong") await this.router.findNode(repeats.node, this.#scope);
+    let tooOld: HansaError | undefined;
+    for (;;) {
+      const endpoint = (this.#lastEndpoint = await this.#choose());
+      this.#attempts += 1;
+      try {
+        return await (this.#writeClass ? this.#write(endpoint, this.#writeClass) : this.#hedgedRead(endpoint));
+      } catch (failed) {
+        if (!(failed instanceof FailedAttempt)) throw failed;
+        this.#scope.throwIfEnded();
+        const { error } = failed;
+        if (error.kind === "unreachable") this.#unreached.set(endpoint, error.description);
+        // An endpoint that is down would otherwise hide this error forever.
+        if (error.reason === "CURSOR_TOO_OLD") tooOld = error;
+        if (!(await this.#prepareRetry(endpoint, failed))) {
+          throw tooOld ?? (error.kind === "unreachable" ? unreachable(this.#describeUnreached()) : error);
+        }
+      }
+    }
+  }
+
+  /** Returns whether to make another attempt, after any pause that the failure requires. */
+  async #prepareRetry(endpoint: Endpoint, { failure, error }: FailedAttempt): Promise<boolean> {
+    if (failure === "permanent" || this.#target === "nowhere") return false;
+    if (failure === "limited") {
+      // The random part keeps many waiting calls from returning at the same moment.
+      const pause = (error.retryAfterMs ?? 0) + Math.min(PAUSE_MIN_MS * this.#attempts, PAUSE_MAX_MS) * Math.random();
+      if (pause + (endpoint.roundTripMs ?? 0) + REPLY_MARGIN_MS >= this.#leftMs) return false;
+      this.#tried.delete(endpoint);
+      await this.#scope.sleep(pause);
+      return true;
+    }
+    if (failure === "unauthenticated") {
+      if (this.#hasReauthenticated) return false;
+      this.#hasReauthenticated = true;
+      this.#tried.delete(endpoint);
+      return true;
+    }
+    if (error.regions.length > 0) {
+      this.#residency = error;
+      // If this endpoint is in an allowed region, the user is not, and no other endpoint can help.
+      if (this.#mayServe(endpoint) || !this.router.order().some((it) => this.#mayServe(it))) return false;
+    }
+    const mayPause = this.#pauses < PAUSES_MAX;
+    if (!this.#isUnknown && !mayPause && this.#allowed().every((it) => this.#tried.has(it))) return false;
+    if (failure === "overloaded" && mayPause && (error.retryAfterMs ?? 0) < this.#leftMs) {
+      this.#tried.delete(endpoint);
+      await this.#pause(error.retryAfterMs);
+    }
+    return true;
+  }
+
+  get #target(): RetryTarget {
+    if (!this.#isUnknown) return "anywhere";
+    return targetAfterUnknown(this.plan.effect, this.#level === "strong", this.plan.repeats !== undefined);
+  }
+
+  /** Returns the best endpoint that has not been tried. If all have been tried, a new round starts after a pause. */
+  async #choose(): Promise<Endpoint> {
+    for (;;) {
+      const allowed = this.#allowed();
+      if (allowed.length === 0) {
+        const why = this.#first
+          ? `cannot retry: no endpoint is left in region \`${this.#first.region}\`, which received the first attempt`
+          : "no endpoint is in the home region, and the client is restricted to that region: add an endpoint there";
+        throw this.#residency ?? unreachable(why);
+      }
+      const endpoint = allowed.find((it) => !this.#tried.has(it));
+      if (endpoint) {
+        this.#tried.add(endpoint);
+        return endpoint;
+      }
+      this.#tried.clear();
+      await this.#pause();
+    }
+  }
+
+  /** Returns the endpoints that the next attempt may use, best first. */
+  #allowed(): Endpoint[] {
+    const order = this.router.order(this.#writeClass).filter((it) => this.#mayServe(it));
+    const first = this.#first;
+    if (first) {
+      if (this.#target === "sameNode") return order.filter((it) => it === first.endpoint);
+      return this.#target === "sameRegion" ? order.filter((it) => it.region === first.region) : order;
+    }
+    const { node, repeats } = this.plan;
+    if (node !== undefined) {
+      // Only the node that delivered a change accepts its acknowledgment, so an acknowledgment still tries a silent node.
+      const isPreferred = (it: Endpoint) => it.node === node && !it.down && (!it.silent || this.body.case === "ack");
+      return order.sort((a, b) => Number(isPreferred(b)) - Number(isPreferred(a)));
+    }
+    // Below level strong, only the node that received a write can recognize it. Other nodes report an unknown outcome.
+    const original = repeats && repeats.level !== "strong" ? order.filter((it) => it.node === repeats.node) : [];
+    return original.length > 0 ? original : order;
+  }
+
+  #mayServe({ region }: Endpoint): boolean {
+    return !this.#residency || region === undefined || this.#residency.regions.includes(region);
+  }
+
+  #pause(hintMs?: number): Promise<void> {
+    const backoff = Math.min(PAUSE_MIN_MS * 4 ** this.#pauses, PAUSE_MAX_MS);
+    this.#pauses += 1;
+    return this.#scope.sleep(hintMs ?? jitter(backoff));
+  }
+
+  /** Reads at one endpoint, and also at the next one if the first is slow. The first reply wins. */
+  async #hedgedRead(endpoint: Endpoint): Promise<wire.ReplyBody> {
+    if (!HEDGED.has(this.body.case)) return this.#read(endpoint, this.#scope);
+    const scope = new Scope(this.#scope);
+    try {
+      let isFirstPending = true;
+      const first = this.#read(endpoint, scope).finally(() => (isFirstPending = false));
+      const other = await Promise.race([first.then(() => undefined), this.#hedgeTarget(endpoint, scope)]);
+      if (!other) return await first;
+      this.#attempts += 1;
+      this.#tried.add(other);
+      const second = this.#read(other, scope).then((reply) => {
+        if (isFirstPending) endpoint.silent = true;
+        return reply;
+      });
+      return await Promise.any([first, second]).catch(() => first);
+    } finally {
+      scope.end();
+    }
+  }
+
+  /** Waits until a read may be hedged, and returns the second endpoint. */
+  async #hedgeTarget(first: Endpoint, scope: Scope): Promise<Endpoint> {
+    // Other levels may have to wait for the farthest region.
+    const involved = this.plan.options?.level === pb.Level.EVENTUAL ? [first] : this.router.order();
+    const pause = HEDGE_AFTER_MS + Math.max(0, ...involved.map((it) => it.roundTripMs ?? 0));
+    for (;;) {
+      await scope.sleep(pause);
+      const other = this.#allowed().find((it) => !this.#tried.has(it));
+      if (other && (first.silent || this.router.takeHedge())) return other;
+    }
+  }
+
+  async #read(endpoint: Endpoint, scope: Scope): Promise<wire.ReplyBody> {
+    const pipe = await this.#connect(endpoint, scope);
+    const prepare = () => this.#setOptions(endpoint);
+    const reply = await pipe.request(scope, this.body, prepare, () => (this.#waitsFor = "reply"));
+    if (reply.case !== "error") {
+      this.router.readAnswered();
+      return reply;
+    }
+    // The loser of a hedged read must not replace the winner's token.
+    scope.throwIfEnded();
+    this.#updateSession(reply);
+    // A node finds no body in a request that is newer than the node.
+    if (reply.value.field === "body") {
+      const why = "this node's version does not support the request: upgrade the node";
+      throw new FailedAttempt("node", invalid(why, undefined, "NOT_SERVED"));
+    }
+    const error = wire.error(reply.value, true);
+    // A cursor is valid in every region, and a stream that stayed in a cut-off region would never advance.
+    if (this.body.case === "changes" && error.reason === "QUORUM_UNREACHABLE") throw new FailedAttempt("node", error);
+    throw rejection(endpoint, pipe, error);
+  }
+
+  async #write(endpoint: Endpoint, writeClass: WriteClass): Promise<wire.ReplyBody> {
+    const pipe = await this.#connect(endpoint, this.#scope);
+    const { node, region } = pipe.hello;
+    const health = endpoint.writes[writeClass];
+    const roundTripMs = endpoint.roundTripMs ?? 0;
+    const [wasUnknown, firstBefore] = [this.#isUnknown, this.#first];
+    let sentAt = Infinity;
+    let stallTimer: NodeJS.Timeout | undefined;
+    const missed = () => health.missed(sentAt, roundTripMs);
+    const prepare = () => {
+      // A retry after an unknown outcome is always sent, because it can only make the outcome clearer.
+      if (!wasUnknown && this.#leftMs < health.neededMs(roundTripMs, this.#totalMs)) {
+        const left = Math.max(0, Math.floor(this.#leftMs));
+        const why = `the write was not sent because only ${left} ms were left: increase the deadline or queue fewer calls`;
+        throw new FailedAttempt("permanent", deadlineExceeded(why));
+      }
+      this.#setOptions(endpoint, this.#requestId(node));
+    };
+    const sent = () => {
+      this.#waitsFor = "reply";
+      this.#isUnknown = true;
+      this.#first ??= { endpoint, node, region };
+      sentAt = performance.now();
+      health.sent();
+      // A timer can fire up to a millisecond early.
+      stallTimer = setTimeout(missed, STALLED_AFTER_MS + 2);
+    };
+    let reply;
+    try {
+      reply = await pipe.request(this.#scope, this.body, prepare, sent);
+    } catch (error) {
+      missed();
+      throw error;
+    } finally {
+      clearTimeout(stallTimer);
+    }
+    if (reply.case !== "error") {
+      health.completed();
+      health.recordTime(performance.now() - sentAt);
+      return reply;
+    }
+    this.#updateSession(reply);
+    const error = wire.error(reply.value, false);
+    if (WRITE_OUTCOMES.has(error.reason)) health.completed();
+    if (error.reason === "DEADLINE_EXCEEDED") missed();
+    // The client's clock value may be older than the node's records. A new handshake provides a newer one.
+    if (error.reason === "UNKNOWN_OUTCOME" && reply.value.serverHlc === 0n) endpoint.retire(pipe);
+    if (error.applied === "maybe") {
+      health.recordTime(performance.now() - sentAt);
+      throw new FailedAttempt("permanent", error);
+    }
+    // At level strong, a failed condition is stored under the request ID, so it is the outcome of every attempt.
+    const isOutcome = error.reason === "CONDITION_FAILED" && this.#level === "strong" && this.plan.effect === "once";
+    this.#isUnknown = wasUnknown && !isOutcome;
+    this.#first = firstBefore;
+    throw rejection(endpoint, pipe, error);
+  }
+
+  /** Returns the endpoint's pipe if its handshake allows this attempt. What was known about the endpoint may be outdated. */
+  async #connect(endpoint: Endpoint, scope: Scope): Promise<Pipe> {
+    if (this.#waitsFor === "slot") this.#waitsFor = "connection";
+    const pipe = await scope.wait(endpoint.connect()).catch((error: unknown) => {
+      throw error instanceof HansaError ? new FailedAttempt("notSent", error) : error;
+    });
+    const { node, region } = pipe.hello;
+    if (!this.router.mayUse(region)) {
+      const why = `${endpoint.url} is in region \`${region}\`, but the client is restricted to its home region`;
+      throw new FailedAttempt("notSent", unreachable(why));
+    }
+    const residency = checkResidency(pipe.hello, this.body);
+    if (residency) throw new FailedAttempt("node", residency);
+    if (this.#first && this.#target === "sameNode" && this.#first.node !== node) {
+      throw new FailedAttempt("permanent", unreachable(`cannot retry: another node has taken over ${endpoint.url}`));
+    }
+    if (this.#first && this.#target === "sameRegion" && this.#first.region !== region) {
+      throw new FailedAttempt("notSent", unreachable(`cannot retry: ${endpoint.url} is now in another region`));
+    }
+    if (this.#waitsFor === "connection") this.#waitsFor = "slot";
+    return pipe;
+  }
+
+  /** Returns the request ID for an attempt at this node. */
+  #requestId(node: string): pb.RequestId | undefined {
+    if (!this.#number) return undefined;
+    const { session, seq } = this.#number;
+    if (this.#isUnknown && this.#named) {
+      return create(pb.RequestIdSchema, {
+        session,
+        seq,
+        issuedHlc: this.#named.issued,
+        // The call that is being repeated made at least one attempt.
+        attempt: this.plan.repeats ? this.#attempts : this.#attempts - 1,
+        firstNode: this.#named.node,
+        firstLevel: wire.level(this.#named.level),
+      });
+    }
+    // Attempts that applied nothing do not count. A node that has restarted since would reject their older clock value.
+    const issued = max(this.router.shared.newestHlc, this.plan.session?.issued ?? 0n);
+    this.#named = { session, seq, issued, level: this.#level, node };
+    return create(pb.RequestIdSchema, { session, seq, issuedHlc: issued });
+  }
+
+  #setOptions(endpoint: Endpoint, requestId?: pb.RequestId): void {
+    const { options, session, traceparent = "" } = this.plan;
+    const left = this.#leftMs;
+    this.body.value.options = create(pb.RequestOptionsSchema, {
+      ...options,
+      requestId,
+      sessionToken: session?.token,
+      // A malformed trace context must not fail the call.
+      traceparent: traceparent?.length <= TRACEPARENT_LENGTH_MAX ? traceparent : "",
+      deadlineMs: Math.floor(Math.max(left - (endpoint.roundTripMs ?? 0) - REPLY_MARGIN_MS, left / 2, 1)),
+    });
+  }
+
+  #updateSession(reply: wire.ReplyBody): void {
+    const token = (reply.case === "error" ? reply.value : wire.header(reply))?.sessionToken;
+    if (this.plan.session && token?.length) this.plan.session.token = Uint8Array.from(token);
+  }
+
+  #describeUnreached(): string {
+    return [...this.#unreached.values()].join("; ");
+  }
+
+  #interruption(interrupted: Interrupted): HansaError {
+    if (interrupted.why !== "deadline") return interrupted.toError(this.#isUnknown ? "maybe" : "no");
+    if (this.#isUnknown) {
+      const error = deadlineExceeded(
+        "the deadline passed before the outcome was known: the write may have been applied",
+      );
+      return amend(error, { kind: "indeterminate", applied: "maybe" });
+    }
+    switch (this.#waitsFor) {
+      case "reply":
+        return deadlineExceeded("the deadline passed before a reply arrived: increase it or choose another level");
+      case "session":
+        return deadlineExceeded(
+          "the deadline passed while waiting for an earlier call in the same session: increase it or use separate sessions",
+        );
+      case "slot":
+        return deadlineExceeded(
+          "the deadline passed while the connection had its maximum number of requests in flight: run fewer calls at once",
+        );
+      case "connection":
+        return unreachable(
+          `no endpoint could be reached before the deadline: ${this.#describeUnreached() || "no reply"}`,
+        );
+    }
+  }
+
+  /** Converts the error of the last attempt into the error of the whole call. */
+  #finalError(error: HansaError): HansaError {
+    const context = { endpoint: this.#lastEndpoint?.url, attempts: this.#attempts };
+    if (!this.#isUnknown) return amend(error, context);
+    const unknown = { ...context, unfinished: this.#named && ids.formatUnfinished(this.#named) };
+    if (error.applied === "maybe") return amend(error, unknown);
+    const isBroken = error.reason === "CONNECTION_BROKEN";
+    return amend(error, {
+      ...unknown,
+      kind: "indeterminate",
+      applied: "maybe",
+      reason: isBroken ? error.reason : "UNKNOWN_OUTCOME",
+      description: isBroken
+        ? `${error.description}; the write may have been applied`
+        : `an earlier attempt may have been applied; the last attempt failed: ${error.description} (${error.reason})`,
+    });
+  }
+}
+
+/** Classifies an error that applied nothing, and replaces the connection if its credentials failed. */
+function rejection(endpoint: Endpoint, pipe: Pipe, error: HansaError): FailedAttempt {
+  const hasNewConnection = error.reason === "UNAUTHENTICATED" && endpoint.reauthenticate(pipe);
+  return new FailedAttempt(hasNewConnection ? "unauthenticated" : failureOf(error.reason), error);
+}
+
+function deadlineExceeded(description: string): HansaError {
+  return new HansaError({ kind: "unavailable", applied: "no", reason: "DEADLINE_EXCEEDED", description });
+}
+
+function max(a: bigint, b: bigint): bigint {
+  return a > b ? a : b;
+}

@@ -1,0 +1,24 @@
+// The Hansa SDK for Node.js. Reading order:
+//
+// 1. client.ts, operations.ts, session.ts, changes.ts and consumer.ts are the public API.
+// 2. execute.ts runs one call. retry.ts and request-ids.ts keep a write from being applied twice.
+// 3. router.ts orders the endpoints, endpoint.ts tracks their health, and discovery.ts finds more of them.
+// 4. pipe.ts and dial.ts are the only modules that use gRPC.
+
+export { Client } from "./client.js";
+export { HansaError, type Applied, type ErrorKind } from "./errors.js";
+export type { ChangePage, Changes, ChangesOptions, Start, StreamLevel, WatchOptions } from "./changes.js";
+export type { Certs, ClientOptions, EndpointInfo } from "./config.js";
+export type {
+  Consumer,
+  ConsumerOptions,
+  ConsumerSpec,
+  ConsumerStatus,
+  Delivery,
+  Failed,
+  PullOptions,
+} from "./consumer.js";
+export type { Operations } from "./operations.js";
+export type { Pages } from "./pages.js";
+export type { Session } from "./session.js";
+export type * from "./types.js";

@@ -1,0 +1,324 @@
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
+
+import { invalid } from "./errors.js";
+import { execute, type BodyInit, type Plan } from "./execute.js";
+import * as pb from "./generated/hansa/v1/kv_pb.js";
+import { Pages } from "./pages.js";
+import { parseUnfinished } from "./request-ids.js";
+import { startsWith } from "./residency.js";
+import type { Effect } from "./retry.js";
+import type { Router } from "./router.js";
+import type { SessionState } from "./session-state.js";
+import type * as t from "./types.js";
+import * as wire from "./wire.js";
+
+type WriteBody = BodyInit & { case: "put" | "delete" | "compareAndSet" | "update" | "atomic" };
+
+/** The reads and writes that a client and a session have in common. */
+export abstract class Operations {
+  readonly #router: Router;
+  readonly #session: SessionState | undefined;
+
+  /** @internal */
+  protected constructor(router: Router, session?: SessionState) {
+    this.#router = router;
+    this.#session = session;
+  }
+
+  /** Reads one row. An absent row is not an error. */
+  async get(keyspace: string, key: t.Bytes, options: t.ReadOptions & t.RowOptions = {}): Promise<t.Got> {
+    const body = { case: "get", value: rowAt(keyspace, key, options) } as const;
+    const { reply, receipt } = await execute(this.#router, body, this.#readPlan(options));
+    return { found: reply.found, ...wire.content(reply), receipt };
+  }
+
+  /** Like `get`, but the reply omits the contents if the row still has this etag. */
+  async getUnless(
+    keyspace: string,
+    key: t.Bytes,
+    etag: Uint8Array,
+    options: t.ReadOptions & t.RowOptions = {},
+  ): Promise<t.Checked> {
+    const known = wire.bytes(etag, "etag");
+    const body = { case: "get", value: rowAt(keyspace, key, options) } as const;
+    const { reply, receipt } = await execute(this.#router, body, this.#readPlan(options, known));
+    // A flag has no contents even when it has changed.
+    if (reply.found && !reply.content.case && Buffer.compare(reply.etag, known) === 0) {
+      return { unchanged: true, receipt };
+    }
+    return { unchanged: false, found: reply.found, ...wire.content(reply), receipt };
+  }
+
+  /** Checks whether a set contains an element. */
+  async contains(
+    keyspace: string,
+    key: t.Bytes,
+    element: t.Bytes,
+    options: t.ReadOptions & t.RowOptions = {},
+  ): Promise<t.Contained> {
+    const value = { ...rowAt(keyspace, key, options), element: wire.bytes(element, "element") };
+    const { reply, receipt } = await execute(this.#router, { case: "get", value }, this.#readPlan(options));
+    return { member: reply.found, receipt };
+  }
+
+  /** Reads up to 100 rows of one keyspace. The result is not a snapshot. */
+  async batchGet(
+    keyspace: string,
+    keys: readonly (t.Bytes | t.BatchKey)[],
+    options: t.ReadOptions = {},
+  ): Promise<t.Batch> {
+    const batchKey = (it: t.Bytes | t.BatchKey) =>
+      typeof it === "string" || it instanceof Uint8Array
+        ? rowKey(it, {})
+        : { ...rowKey(it.key, it), element: wire.optionalBytes(it.element, "element") };
+    const value = { keyspace, keys: keys.map(batchKey) };
+    const { reply, receipt } = await execute(this.#router, { case: "batchGet", value }, this.#readPlan(options));
+    return { rows: reply.rows.map((it) => ({ found: it.found, ...wire.content(it) })), receipt };
+  }
+
+  /** Counts the elements that two sets share. Fails with `TOO_FEW` if the count is below `atLeast`. */
+  async overlap(
+    keyspace: string,
+    key: t.Bytes,
+    otherKey: t.Bytes,
+    options: t.ReadOptions & { atLeast?: number } = {},
+  ): Promise<t.Overlap> {
+    const value = {
+      keyspace,
+      key: wire.bytes(key, "key"),
+      otherKey: wire.bytes(otherKey, "otherKey"),
+      atLeast: wire.count(options.atLeast, "atLeast"),
+    };
+    const { reply, receipt } = await execute(this.#router, { case: "overlap", value }, this.#readPlan(options));
+    return { common: reply.common, receipt };
+  }
+
+  /** Lists the rows of a keyspace, a key prefix or a partition key. The rows of one partition key are in order. */
+  scan(keyspace: string, options: t.ScanOptions = {}): Pages<t.Row> {
+    const key = wire.partitionKey(options.key);
+    const sortPrefix = wire.optionalBytes(options.sortPrefix, "sortPrefix");
+    const keyPrefix = wire.optionalBytes(options.keyPrefix, "keyPrefix");
+    return this.#scan({ keyspace, key, sortPrefix, keyPrefix }, options);
+  }
+
+  /** Lists the fields of a map. A set field has one row for each element. */
+  fields(keyspace: string, key: t.Bytes, options: t.PageOptions & { sort?: t.Bytes } = {}): Pages<t.Row> {
+    const sortPrefix = wire.optionalBytes(options.sort, "sort");
+    return this.#scan({ keyspace, key: wire.bytes(key, "key"), sortPrefix, wholeSort: true }, options);
+  }
+
+  /** Lists the elements of a set in byte order. */
+  members(keyspace: string, key: t.Bytes, options: t.PageOptions & t.RowOptions = {}): Pages<Buffer> {
+    const request = { ...rowAt(keyspace, key, options), pageSize: wire.count(options.pageSize, "pageSize") };
+    const plan = this.#readPlan(options);
+    return new Pages(wire.optionalBytes(options.pageToken, "pageToken"), async (pageToken) => {
+      const body = { case: "members", value: { ...request, pageToken } } as const;
+      const { reply, receipt } = await execute(this.#router, body, plan);
+      return { items: reply.elements.map(wire.buffer), nextPageToken: nextToken(reply), receipt };
+    });
+  }
+
+  /** Writes a register, or adds a sibling in a multi keyspace. */
+  async put(keyspace: string, key: t.Bytes, value: t.Bytes, options: t.PutOptions = {}): Promise<t.Written> {
+    const request = {
+      ...rowAt(keyspace, key, options),
+      value: wire.bytes(value, "value"),
+      ttlMs: wire.ttl(options.ttlMs),
+      context: wire.optionalBytes(options.context, "context"),
+    };
+    return this.#write({ case: "put", value: request }, "idempotent", options);
+  }
+
+  /** Deletes a register or siblings. For a counter, cancels the increments that the write observes. */
+  async delete(keyspace: string, key: t.Bytes, options: t.DeleteOptions = {}): Promise<t.Written> {
+    const value = { ...rowAt(keyspace, key, options), context: wire.optionalBytes(options.context, "context") };
+    return this.#write({ case: "delete", value }, "idempotent", options);
+  }
+
+  /**
+   * Writes a register if a condition holds, at level strong. A `null` value deletes the register. If the condition does not
+   * hold, the call fails with `CONDITION_FAILED`, and the error has the current etag.
+   */
+  async cas(keyspace: string, key: t.Bytes, value: t.Bytes | null, options: t.CasOptions): Promise<t.Written> {
+    const expect = exactlyOne("ifAbsent, ifEtag and ifValue", [
+      options?.ifAbsent === true && ({ case: "expectAbsent", value: true } as const),
+      options?.ifEtag !== undefined && ({ case: "expectEtag", value: wire.bytes(options.ifEtag, "ifEtag") } as const),
+      options?.ifValue !== undefined &&
+        ({ case: "expectValue", value: wire.bytes(options.ifValue, "ifValue") } as const),
+    ]);
+    const request = {
+      ...rowAt(keyspace, key, options),
+      expect,
+      value: value === null ? undefined : wire.bytes(value, "value"),
+      ttlMs: wire.ttl(options.ttlMs),
+    };
+    return this.#write({ case: "compareAndSet", value: request }, "once", options, "strong");
+  }
+
+  /** Adds an amount, which may be negative, to a counter or quota. */
+  async increment(
+    keyspace: string,
+    key: t.Bytes,
+    by: t.Integer,
+    options: t.WriteOptions & t.RowOptions = {},
+  ): Promise<t.Written> {
+    return this.#update(keyspace, key, { case: "increment", value: wire.int64(by, "by") }, options);
+  }
+
+  /** Adds an element to a set, or counts it in a distinct keyspace. */
+  async add(
+    keyspace: string,
+    key: t.Bytes,
+    element: t.Bytes,
+    options: t.WriteOptions & t.RowOptions = {},
+  ): Promise<t.Written> {
+    return this.#update(keyspace, key, { case: "add", value: wire.bytes(element, "element") }, options);
+  }
+
+  /** Removes an element from a set. */
+  async remove(
+    keyspace: string,
+    key: t.Bytes,
+    element: t.Bytes,
+    options: t.WriteOptions & t.RowOptions = {},
+  ): Promise<t.Written> {
+    return this.#update(keyspace, key, { case: "remove", value: wire.bytes(element, "element") }, options);
+  }
+
+  /** Turns a flag field of a map on or off. */
+  async turn(
+    keyspace: string,
+    key: t.Bytes,
+    enabled: boolean,
+    options: t.WriteOptions & t.RowOptions & { field: t.Field },
+  ): Promise<t.Written> {
+    if (typeof enabled !== "boolean") throw invalid("`enabled` must be true or false", "enabled");
+    return this.#update(keyspace, key, { case: "turn", value: enabled }, options);
+  }
+
+  /** Changes up to 100 rows of one partition key atomically. */
+  async atomic(
+    keyspace: string,
+    key: t.Bytes,
+    changes: readonly t.AtomicChange[],
+    options: t.AtomicOptions = {},
+  ): Promise<t.Written> {
+    const value = {
+      keyspace,
+      key: wire.bytes(key, "key"),
+      changes: changes.map(atomicChange),
+      conditions: (options.conditions ?? []).map(atomicCondition),
+      expectEtag: wire.optionalBytes(options.ifEtag, "ifEtag"),
+      ttlMs: wire.ttl(options.ttlMs),
+    };
+    const isConditional = value.conditions.length > 0 || value.expectEtag !== undefined;
+    const counts = value.changes.some((it) => it.change.case === "increment");
+    return this.#write({ case: "atomic", value }, isConditional || counts ? "once" : "idempotent", options);
+  }
+
+  #scan(
+    request: Pick<MessageInitShape<typeof pb.ScanRequestSchema>, ScanFilter>,
+    options: t.PageOptions,
+  ): Pages<t.Row> {
+    const pageSize = wire.count(options.pageSize, "pageSize");
+    const plan = this.#readPlan(options);
+    return new Pages(wire.optionalBytes(options.pageToken, "pageToken"), async (pageToken) => {
+      const body = { case: "scan", value: { ...request, pageSize, pageToken } } as const;
+      const { reply, receipt } = await execute(this.#router, body, plan);
+      // A node of version 0.1.0 ignores the prefix.
+      const rows = reply.rows.filter((it) => startsWith(it.key, request.keyPrefix ?? wire.EMPTY));
+      return { items: rows.map(wire.row), nextPageToken: nextToken(reply), receipt };
+    });
+  }
+
+  #update(keyspace: string, key: t.Bytes, change: pb.UpdateRequest["change"], options: t.WriteOptions & t.RowOptions) {
+    const value = { ...rowAt(keyspace, key, options), change };
+    return this.#write({ case: "update", value }, change.case === "increment" ? "once" : "idempotent", options);
+  }
+
+  async #write(body: WriteBody, effect: Effect, options: t.WriteOptions, usual?: t.Level): Promise<t.Written> {
+    if ("wishes" in options && options.wishes !== undefined) {
+      throw invalid("a write cannot use ranked consistency preferences: specify one level", "wishes");
+    }
+    const repeats = options.repeat === undefined ? undefined : parseUnfinished(options.repeat);
+    const level = repeats?.level ?? options.level ?? usual ?? this.#defaultLevel;
+    const { reply, receipt } = await execute(this.#router, body, {
+      ...callOptions(options),
+      effect,
+      level,
+      repeats,
+      session: this.#session,
+      options: { level: wire.level(level), ackRegions: wire.count(options.ackRegions, "ackRegions") },
+    });
+    return { etag: wire.buffer(reply.etag), total: "total" in reply ? reply.total : undefined, receipt };
+  }
+
+  #readPlan(options: t.ReadOptions, unlessEtag?: Uint8Array): Plan {
+    const wishes = (options.wishes ?? []).map((it) =>
+      create(pb.WishSchema, {
+        level: wire.level(it.level),
+        maxStalenessMs: wire.optionalDuration(it.maxStalenessMs, "maxStalenessMs", 1),
+        withinMs: wire.optionalDuration(it.withinMs, "withinMs", 1),
+      }),
+    );
+    if (wishes.length > 0 && options.level !== undefined) {
+      throw invalid("both `level` and `wishes` are set: use one of them", "wishes");
+    }
+    const level = wishes.length > 0 ? pb.Level.SLA : wire.level(options.level ?? this.#defaultLevel);
+    const maxStalenessMs = wire.optionalDuration(options.maxStalenessMs, "maxStalenessMs", 1);
+    return {
+      ...callOptions(options),
+      effect: "read",
+      session: this.#session,
+      options: { level, maxStalenessMs, wishes, unlessEtag },
+    };
+  }
+
+  get #defaultLevel(): t.Level | "default" {
+    return this.#session ? "session" : "default";
+  }
+}
+
+type ScanFilter = "keyspace" | "key" | "sortPrefix" | "keyPrefix" | "wholeSort";
+
+/** Copies the options that every call has, and no others. */
+export function callOptions({ deadlineMs, signal, traceparent }: t.CallOptions): t.CallOptions {
+  return { deadlineMs, signal, traceparent };
+}
+
+function rowKey(key: t.Bytes, { sort, field }: t.RowOptions) {
+  return { key: wire.bytes(key, "key"), sort: wire.optionalBytes(sort, "sort"), field: wire.field(field) };
+}
+
+function rowAt(keyspace: string, key: t.Bytes, options: t.RowOptions) {
+  return { keyspace, ...rowKey(key, options) };
+}
+
+function nextToken(reply: { nextPageToken: Uint8Array }): Buffer | undefined {
+  return reply.nextPageToken.length > 0 ? wire.buffer(reply.nextPageToken) : undefined;
+}
+
+function exactlyOne<T>(names: string, choices: readonly (T | false)[]): T {
+  const [chosen, ...others] = choices.filter((it): it is T => it !== false);
+  if (chosen === undefined || others.length > 0) throw invalid(`specify exactly one of ${names}`);
+  return chosen;
+}
+
+function atomicChange(it: t.AtomicChange) {
+  const change = exactlyOne<pb.AtomicChange["change"]>("put, delete, increment, add and remove in each change", [
+    "put" in it && { case: "put", value: wire.bytes(it.put, "put") },
+    "delete" in it && it.delete === true && { case: "delete", value: true },
+    "increment" in it && { case: "increment", value: wire.int64(it.increment, "increment") },
+    "add" in it && { case: "add", value: wire.bytes(it.add, "add") },
+    "remove" in it && { case: "remove", value: wire.bytes(it.remove, "remove") },
+  ]);
+  return { sort: wire.optionalBytes(it.sort, "sort"), change };
+}
+
+function atomicCondition(it: t.AtomicCondition) {
+  const expect = exactlyOne<pb.AtomicCondition["expect"]>("absent and value in each condition", [
+    "absent" in it && it.absent === true && { case: "absent", value: true },
+    "value" in it && { case: "value", value: wire.bytes(it.value, "value") },
+  ]);
+  return { sort: wire.optionalBytes(it.sort, "sort"), expect };
+}

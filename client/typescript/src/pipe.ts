@@ -1,0 +1,335 @@
+// One connection to a node, with its `Kv.Pipe` stream: many requests at once, and replies in any order.
+
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { BinaryReader, WireType } from "@bufbuild/protobuf/wire";
+import * as grpc from "@grpc/grpc-js";
+
+import { MESSAGE_BYTES_MAX, type Address, type Dialer } from "./dial.js";
+import { describe, HansaError, invalid, kindOf, unreachable } from "./errors.js";
+import { TopologyReplySchema, type TopologyReply } from "./generated/hansa/v1/admin_pb.js";
+import { PipeReplySchema, PipeRequestSchema, type Hello, type PipeReply } from "./generated/hansa/v1/kv_pb.js";
+import { FailedAttempt } from "./retry.js";
+import { Scope, Semaphore } from "./scope.js";
+import * as wire from "./wire.js";
+
+/** A quiet node is pinged after this time, and is silent if the ping has no reply for the same time. */
+export const SILENT_AFTER_MS = 1000;
+/** The number of requests that may wait for the transport. Others wait in the client, where they are known to be unsent. */
+const OUTBOX_REQUESTS = 64;
+/** The limit of requests in flight if the node does not report one. */
+const IN_FLIGHT_DEFAULT = 1024;
+
+/** Receives observations about the node, whether or not a call is waiting. */
+export interface PipeObserver {
+  heard(reply: wire.ReplyBody): void;
+  /** Reports the time that a request or a ping took. */
+  answeredIn(ms: number): void;
+  silent(): void;
+  broken(livedMs: number): void;
+}
+
+type Stream = grpc.ClientDuplexStream<Uint8Array, PipeReply>;
+
+interface OpenRequest {
+  resolve(reply: wire.ReplyBody): void;
+  reject(error: unknown): void;
+  /** Released when the node no longer counts the request. */
+  slots: Semaphore[];
+  sentAt: number;
+}
+
+export class Pipe {
+  /** Ends when the stream ends. */
+  readonly #scope: Scope;
+  readonly #channel: grpc.Client;
+  readonly #stream: Stream;
+  readonly #observer: PipeObserver;
+  readonly #open = new Map<bigint, OpenRequest>();
+  readonly #slots: Semaphore;
+  /** For reads that wait for changes, so that they cannot delay other calls. */
+  readonly #waitingSlots: Semaphore;
+  readonly #outbox = new Semaphore(OUTBOX_REQUESTS);
+  #nextId = 1n;
+  #users = 0;
+  #isRetired = false;
+  #heardAt = performance.now();
+  /** The latest ping. It is overdue if nothing has been heard since it was sent. */
+  #ping = { id: 0n, sentAt: -Infinity };
+  #timer: NodeJS.Timeout;
+
+  /** Connects and waits for the handshake within `attempt`. The pipe then lives at most as long as `lifetime`. */
+  static async open(dialer: Dialer, address: Address, attempt: Scope, lifetime: Scope, observer: PipeObserver) {
+    const channel = await attempt.wait(dialer.channel(address));
+    const scope = new Scope(lifetime);
+    scope.onEnd(() => channel.close());
+    try {
+      if (!(await attempt.wait(connect(channel)))) {
+        // Only a call reports why a channel could not connect.
+        await requestTopology(channel, new grpc.Metadata(), attempt);
+        throw unreachable("cannot connect");
+      }
+      // Loaded last, so that probing a dead node does not run the application's callback.
+      const metadata = await attempt.wait(dialer.metadata());
+      const askedAt = performance.now();
+      const decode = (data: Buffer) => fromBinary(PipeReplySchema, data);
+      const stream = channel.makeBidiStreamRequest("/hansa.v1.Kv/Pipe", asBuffer, decode, metadata);
+      scope.onEnd(() => stream.cancel());
+      const handshake = new Promise<Pipe>((resolve, reject) => {
+        const notHansa = (why: string) =>
+          unreachable(
+            `this address is not the client port of a Hansa node (${why}): use the node's \`listen\` address`,
+          );
+        stream.on("error", ({ code, details }: grpc.ServiceError) => {
+          const isOtherService = code === grpc.status.UNIMPLEMENTED || code === grpc.status.INTERNAL;
+          reject(isOtherService ? notHansa(details) : unreachable(details));
+        });
+        stream.on("status", () => reject(notHansa("the stream ended without a handshake")));
+        stream.once("data", ({ body }: PipeReply) => {
+          if (body.case !== "hello") return reject(notHansa("the first message is not a handshake"));
+          resolve(new Pipe(body.value, performance.now() - askedAt, scope, channel, stream, observer));
+        });
+      });
+      const pipe = await attempt.wait(handshake);
+      if (!pipe.isOpen) throw unreachable("the connection broke after the handshake");
+      return pipe;
+    } catch (error) {
+      scope.end();
+      throw error;
+    }
+  }
+
+  private constructor(
+    readonly hello: Hello,
+    readonly roundTripMs: number,
+    scope: Scope,
+    channel: grpc.Client,
+    stream: Stream,
+    observer: PipeObserver,
+  ) {
+    this.#scope = scope;
+    this.#channel = channel;
+    this.#stream = stream;
+    this.#observer = observer;
+    const inFlight = hello.inFlightMax || IN_FLIGHT_DEFAULT;
+    this.#slots = new Semaphore(inFlight);
+    this.#waitingSlots = new Semaphore(hello.waitingMax || Math.ceil((inFlight * 3) / 4));
+    this.#timer = setTimeout(() => this.#checkSilence(), SILENT_AFTER_MS);
+    const openedAt = performance.now();
+    let why = "the client closed the connection";
+    stream.on("data", (reply: PipeReply) => this.#deliver(reply));
+    // A node that shuts down adds a trailer which says that unanswered requests were not applied. It cannot be used here:
+    // grpc-js discards the replies that it has buffered when an error status arrives, so an applied write can look unanswered.
+    stream.on("status", (status: grpc.StatusObject) => {
+      if (scope.ended) return;
+      why = status.details || "the node closed the stream";
+      scope.end();
+      observer.broken(performance.now() - openedAt);
+    });
+    scope.onEnd(() => {
+      clearTimeout(this.#timer);
+      const description = `the connection broke before the reply arrived: ${why}`;
+      const error = new HansaError({ kind: "unavailable", applied: "no", reason: "CONNECTION_BROKEN", description });
+      for (const request of this.#open.values()) request.reject(new FailedAttempt("broken", error));
+      this.#open.clear();
+    });
+  }
+
+  get isOpen(): boolean {
+    return !this.#scope.ended;
+  }
+
+  /** Closes the connection once its calls have finished. */
+  retire(): void {
+    this.#isRetired = true;
+    if (this.#users === 0) this.#scope.end();
+  }
+
+  /**
+   * Sends a request and waits for its reply. If the scope ends first, the request is cancelled.
+   *
+   * `prepare` runs once the node has capacity for the request, and can still stop it by throwing. `sent` runs directly
+   * afterward, when the request may reach the node.
+   */
+  async request(scope: Scope, body: wire.RequestBody, prepare: () => void, sent: () => void): Promise<wire.ReplyBody> {
+    this.#users += 1;
+    try {
+      const slots = await this.#reserve(scope, body);
+      const id = this.#nextId++;
+      let data: Uint8Array;
+      try {
+        scope.throwIfEnded();
+        if (!this.isOpen) throw notSent();
+        prepare();
+        data = encode(id, body);
+      } catch (error) {
+        [...slots, this.#outbox].forEach((it) => it.release());
+        throw error;
+      }
+      const reply = new Promise<wire.ReplyBody>((resolve, reject) => {
+        this.#open.set(id, { resolve, reject, slots, sentAt: performance.now() });
+      });
+      sent();
+      this.#stream.write(data, () => this.#outbox.release());
+      try {
+        return await scope.wait(reply);
+      } finally {
+        this.#cancel(id);
+      }
+    } finally {
+      this.#leave();
+    }
+  }
+
+  async topology(metadata: grpc.Metadata, scope: Scope): Promise<TopologyReply> {
+    if (!this.isOpen) throw unreachable("the connection broke");
+    this.#users += 1;
+    try {
+      return await requestTopology(this.#channel, metadata, scope);
+    } finally {
+      this.#leave();
+    }
+  }
+
+  #leave(): void {
+    this.#users -= 1;
+    if (this.#isRetired) this.retire();
+  }
+
+  /** Takes a place in the outbox and the request's slots. Returns the slots. */
+  async #reserve(scope: Scope, body: wire.RequestBody): Promise<Semaphore[]> {
+    const waits = body.case === "changes" || body.case === "pull";
+    const slots = [waits ? this.#waitingSlots : this.#slots];
+    // An older node has one limit for all requests.
+    if (waits && this.hello.waitingMax === 0) slots.push(this.#slots);
+    const waiting = new Scope(scope);
+    waiting.onEnd(this.#scope.onEnd(() => waiting.end()));
+    const held: Semaphore[] = [];
+    try {
+      for (const semaphore of [...slots, this.#outbox]) {
+        await semaphore.acquire(waiting);
+        held.push(semaphore);
+      }
+      return slots;
+    } catch {
+      held.forEach((it) => it.release());
+      throw scope.ended ?? notSent();
+    } finally {
+      waiting.end();
+    }
+  }
+
+  /** Does nothing if the request has been answered. */
+  #cancel(id: bigint): void {
+    const request = this.#open.get(id);
+    // A node that cannot cancel counts the request until it replies, so the slots stay taken.
+    if (!request || !this.hello.supportsCancel) return;
+    this.#open.delete(id);
+    const cancel = toBinary(PipeRequestSchema, create(PipeRequestSchema, { id, cancel: true }));
+    this.#stream.write(cancel, () => request.slots.forEach((it) => it.release()));
+  }
+
+  #deliver({ id, body }: PipeReply): void {
+    this.#heardAt = performance.now();
+    this.#observer.heard(body);
+    const request = this.#open.get(id);
+    const sentAt = id === this.#ping.id ? this.#ping.sentAt : request?.sentAt;
+    if (sentAt !== undefined) this.#observer.answeredIn(this.#heardAt - sentAt);
+    if (!request) return;
+    this.#open.delete(id);
+    request.slots.forEach((it) => it.release());
+    request.resolve(body);
+  }
+
+  #checkSilence(): void {
+    let pause = this.#heardAt + SILENT_AFTER_MS - performance.now();
+    if (pause <= 0) {
+      pause = SILENT_AFTER_MS;
+      if (this.#ping.sentAt > this.#heardAt) {
+        this.#observer.silent();
+      } else {
+        this.#ping = { id: this.#nextId++, sentAt: performance.now() };
+        this.#stream.write(toBinary(PipeRequestSchema, create(PipeRequestSchema, { id: this.#ping.id, ping: true })));
+      }
+    }
+    this.#timer = setTimeout(() => this.#checkSilence(), pause);
+  }
+}
+
+function notSent(): FailedAttempt {
+  return new FailedAttempt("notSent", unreachable("the connection broke"));
+}
+
+function asBuffer(data: Uint8Array): Buffer {
+  return Buffer.from(data.buffer, data.byteOffset, data.byteLength);
+}
+
+/** A request that is too large would end the stream and all calls on it, so it is rejected here. */
+function encode(id: bigint, body: wire.RequestBody): Uint8Array {
+  let why;
+  try {
+    const data = toBinary(PipeRequestSchema, create(PipeRequestSchema, { id, body }));
+    if (data.length <= MESSAGE_BYTES_MAX) return data;
+    why = `the request is too large (${data.length} bytes) and was not sent: a value can have at most 1 MiB`;
+  } catch (error) {
+    why = `the request was not sent: ${describe(error)}`;
+  }
+  throw new FailedAttempt("permanent", invalid(why));
+}
+
+/** Returns whether the channel's first connection attempt succeeds. */
+async function connect(client: grpc.Client): Promise<boolean> {
+  const { IDLE, CONNECTING, READY } = grpc.connectivityState;
+  const channel = client.getChannel();
+  let state = channel.getConnectivityState(true);
+  while (state === IDLE || state === CONNECTING) {
+    const before = state;
+    await new Promise((resolve) => channel.watchConnectivityState(before, Infinity, resolve));
+    state = channel.getConnectivityState(false);
+    // The connection was established and has already ended.
+    if (state === IDLE) return false;
+  }
+  return state === READY;
+}
+
+async function requestTopology(channel: grpc.Client, metadata: grpc.Metadata, scope: Scope): Promise<TopologyReply> {
+  scope.throwIfEnded();
+  let call: grpc.ClientUnaryCall | undefined;
+  const reply = new Promise<TopologyReply>((resolve, reject) => {
+    const decode = (data: Buffer) => fromBinary(TopologyReplySchema, data);
+    const finish = (error: grpc.ServiceError | null, topology?: TopologyReply) =>
+      error || !topology ? reject(error ? statusError(error) : wire.badReply(false)) : resolve(topology);
+    call = channel.makeUnaryRequest("/hansa.v1.Admin/Topology", asBuffer, decode, wire.EMPTY, metadata, finish);
+  });
+  try {
+    return await scope.wait(reply);
+  } finally {
+    call?.cancel();
+  }
+}
+
+/** Converts the status of a unary call. A node puts the reason in `google.rpc.Status.details[].value.reason`. */
+function statusError({ code, details, metadata }: grpc.ServiceError): HansaError {
+  const statuses = metadata.get("grpc-status-details-bin").filter((it) => typeof it !== "string");
+  const text = (data: Uint8Array[]) => Buffer.concat(data).toString();
+  try {
+    const info = statuses.flatMap((it) => fields(it, 3)).filter((it) => text(fields(it, 1)).endsWith(".ErrorInfo"));
+    const reason = text(info.flatMap((it) => fields(it, 2)).flatMap((it) => fields(it, 1)));
+    if (reason) return new HansaError({ kind: kindOf(code, "no"), applied: "no", reason, description: details });
+  } catch {
+    // Malformed details do not come from a node.
+  }
+  // grpc-js ends its connection errors with a note that is usually empty.
+  return unreachable(details.replace(/\.? Resolution note: $/, ""));
+}
+
+/** Returns the values of one length-delimited field of a protobuf message. */
+function fields(message: Uint8Array, wanted: number): Uint8Array[] {
+  const reader = new BinaryReader(message);
+  const values = [];
+  while (reader.pos < reader.len) {
+    const [number, type] = reader.tag();
+    if (number === wanted && type === WireType.LengthDelimited) values.push(reader.bytes());
+    else reader.skip(type, number);
+  }
+  return values;
+}

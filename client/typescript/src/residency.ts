@@ -1,0 +1,50 @@
+// Keeps a request from being sent to a region that may not have its rows. A node there would reject the request, but the key
+// and the value would already have left the allowed regions.
+
+import { HansaError } from "./errors.js";
+import type { Hello, Home } from "./generated/hansa/v1/kv_pb.js";
+import { EMPTY, type RequestBody } from "./wire.js";
+
+/** Returns an error if the request must not go to the node that sent this handshake. */
+export function checkResidency(hello: Hello, body: RequestBody): HansaError | undefined {
+  if (body.case === "consumers") return undefined;
+  const { keyspace } = body.value;
+  const homes = hello.homes.filter((it) => it.keyspace === keyspace);
+  if (homes.length === 0) return undefined;
+  homes.sort((a, b) => b.prefix.length - a.prefix.length);
+  for (const key of keysOf(body, homes)) {
+    const regions = homes.find((it) => startsWith(key, it.prefix))?.regions ?? [];
+    if (regions.length > 0 && !regions.includes(hello.region)) {
+      const description = `these keys of \`${keyspace}\` are served only in ${regions.join(", ")}: connect to a node there`;
+      return new HansaError({ kind: "denied", applied: "no", reason: "RESIDENCY", description, regions });
+    }
+  }
+  return undefined;
+}
+
+function keysOf(body: Exclude<RequestBody, { case: "consumers" }>, homes: Home[]): Uint8Array[] {
+  switch (body.case) {
+    case "batchGet":
+      return body.value.keys.map((it) => it.key);
+    case "overlap":
+      return [body.value.key, body.value.otherKey];
+    case "pull":
+    case "ack":
+      return [EMPTY];
+    case "changes":
+      return [body.value.key.length > 0 ? body.value.key : body.value.keyPrefix];
+    case "scan": {
+      const { key, keyPrefix, pageToken } = body.value;
+      if (key.length > 0) return [key];
+      const hasParts = homes.some((it) => it.prefix.length > keyPrefix.length && startsWith(it.prefix, keyPrefix));
+      // Only a node knows which part a later page belongs to.
+      return hasParts && pageToken.length > 0 ? [] : [keyPrefix];
+    }
+    default:
+      return [body.value.key];
+  }
+}
+
+export function startsWith(key: Uint8Array, prefix: Uint8Array): boolean {
+  return Buffer.compare(key.subarray(0, prefix.length), prefix) === 0;
+}

@@ -1,0 +1,66 @@
+// Decides whether a failed attempt may be retried, and where. A call must never take effect twice.
+
+import type { HansaError } from "./errors.js";
+
+/**
+ * The endpoints that the next attempt may use.
+ *
+ * While no attempt may have been applied, this is `anywhere`. Afterward, only a node that can recognize the request ID may
+ * be used: any node at level strong, and the original node at other levels.
+ */
+export type RetryTarget = "anywhere" | "sameRegion" | "sameNode" | "nowhere";
+
+/** The effect of executing an operation twice. An operation that must run `once` is an increment or has a condition. */
+export type Effect = "read" | "idempotent" | "once";
+
+/** Returns the endpoints that a write may use once its outcome is unknown. */
+export function targetAfterUnknown(effect: Effect, isStrong: boolean, isRepeat: boolean): RetryTarget {
+  if (isStrong) return effect === "once" ? "sameRegion" : "anywhere";
+  return effect === "once" && !isRepeat ? "nowhere" : "sameNode";
+}
+
+export type Failure =
+  /** The request never left this process. */
+  | "notSent"
+  /** The connection broke before the reply arrived. */
+  | "broken"
+  /** Another node may be able to serve the request. */
+  | "node"
+  /** The same node may be able to serve the request soon. */
+  | "overloaded"
+  /** The user has exceeded its rate. Trying other nodes would evade the limit. */
+  | "limited"
+  /** A new connection may have newer credentials. */
+  | "unauthenticated"
+  | "permanent";
+
+export class FailedAttempt {
+  constructor(
+    readonly failure: Failure,
+    readonly error: HansaError,
+  ) {}
+}
+
+const NODE_REASONS = new Set([
+  "ACCESS_UNKNOWN",
+  "AWAITING_READMISSION",
+  "BACKLOG_FULL",
+  "CLOCK_OUT_OF_BOUNDS",
+  "CURSOR_TOO_OLD",
+  "DAMAGED",
+  "KEY_UNREACHABLE",
+  "NOT_HERE",
+  "RESIDENCY",
+  "SHUTTING_DOWN",
+  "STORE_FAILED",
+]);
+
+/**
+ * Classifies an error that applied nothing. `QUORUM_UNREACHABLE` and `SESSION_UNAVAILABLE` are permanent, so that the
+ * application can decide whether to change the region or the level.
+ */
+export function failureOf(reason: string): Failure {
+  if (reason === "OVERLOADED") return "overloaded";
+  if (reason === "RATE_LIMITED") return "limited";
+  return NODE_REASONS.has(reason) ? "node" : "permanent";
+}

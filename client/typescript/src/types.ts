@@ -1,0 +1,234 @@
+// The arguments and results of reads and writes.
+
+/** A key, value or element. A string stands for its UTF-8 encoding. */
+export type Bytes = string | Uint8Array;
+
+/** A signed 64-bit integer. A `number` must be a safe integer. */
+export type Integer = bigint | number;
+
+/** A consistency level. Level `bounded` is for reads, and requires `maxStalenessMs`. */
+export type Level = "eventual" | "bounded" | "session" | "strong";
+
+/** A field of a map. Fields with the same name but different types are different fields. */
+export interface Field<Name = Bytes> {
+  type: "register" | "counter" | "set" | "flag";
+  name: Name;
+}
+
+/** One entry in a read's ranked list of consistency preferences. */
+export interface Wish {
+  level: Level;
+  maxStalenessMs?: number;
+  /** The time after which the node falls back to the next wish. */
+  withinMs?: number;
+}
+
+export interface CallOptions {
+  /** The time for the whole call, including queueing, connecting and retries. At most 60000. */
+  deadlineMs?: number;
+  /** Cancels the call, which then fails with `CANCELLED`. */
+  signal?: AbortSignal;
+  /** The caller's W3C trace context. */
+  traceparent?: string;
+}
+
+export interface ReadOptions extends CallOptions {
+  /** The default is the keyspace's level for a client, and `session` for a session. */
+  level?: Level;
+  /** The staleness bound at level `bounded`. */
+  maxStalenessMs?: number;
+  /** Levels in order of preference. Use this instead of `level`. */
+  wishes?: readonly Wish[];
+}
+
+export interface WriteOptions extends CallOptions {
+  /** The default is the keyspace's level for a client, and `session` for a session. */
+  level?: Exclude<Level, "bounded">;
+  /** The number of other regions that must store an eventual or session write before the reply. */
+  ackRegions?: number;
+  /** The `unfinished` value of an error. The call repeats that write with its request ID and its level. */
+  repeat?: string;
+}
+
+/** Selects a row within a partition key. */
+export interface RowOptions {
+  /** The sort key. The default is empty. */
+  sort?: Bytes;
+  /** Required in a map keyspace. */
+  field?: Field;
+}
+
+export interface DeleteOptions extends WriteOptions, RowOptions {
+  /** In a multi keyspace, the etag of an earlier read. The write replaces the siblings that this read returned. */
+  context?: Uint8Array;
+}
+
+export interface PutOptions extends DeleteOptions {
+  /** The value's time to live, at least 1000. */
+  ttlMs?: number;
+}
+
+/** The options of a compare-and-set, which include exactly one condition. */
+export type CasOptions = WriteOptions &
+  RowOptions & { ttlMs?: number } & (
+    | { ifAbsent: true; ifEtag?: never; ifValue?: never }
+    | { ifAbsent?: never; ifEtag: Uint8Array; ifValue?: never }
+    | { ifAbsent?: never; ifEtag?: never; ifValue: Bytes }
+  );
+
+export type AtomicChange = { sort?: Bytes } & (
+  { put: Bytes } | { delete: true } | { increment: Integer } | { add: Bytes } | { remove: Bytes }
+);
+
+export type AtomicCondition = { sort?: Bytes } & ({ absent: true } | { value: Bytes });
+
+export interface AtomicOptions extends WriteOptions {
+  /** In a bundle keyspace, conditions on the bundle's registers. */
+  conditions?: readonly AtomicCondition[];
+  /** In a bundle keyspace, the version that the bundle must have. */
+  ifEtag?: Uint8Array;
+  /** The time to live of the values, at least 1000. */
+  ttlMs?: number;
+}
+
+export interface BatchKey extends RowOptions {
+  key: Bytes;
+  /** The set element to look up. */
+  element?: Bytes;
+}
+
+/** The deadline applies to each page. */
+export interface PageOptions extends ReadOptions {
+  /** From 1 to 1000. The default is 100. */
+  pageSize?: number;
+  /** The `nextPageToken` of an earlier page with the same arguments. */
+  pageToken?: Uint8Array;
+}
+
+export interface ScanOptions extends PageOptions {
+  /** Limits the scan to one partition key. */
+  key?: Bytes;
+  /** Limits the scan to sort keys with this prefix. Requires `key`. */
+  sortPrefix?: Bytes;
+  /** Limits the scan to partition keys with this prefix. Cannot be combined with `key`. */
+  keyPrefix?: Bytes;
+}
+
+/** The guarantees of a reply and the cost of producing it. */
+export interface Receipt {
+  /** The level reached. */
+  level: Level | "stable" | "default";
+  /** An upper bound on the staleness of a read. Undefined if the node has not heard from every region yet. */
+  stalenessMs: number | undefined;
+  /** The node that received the request. */
+  servedBy: string;
+  /** The region of that node. */
+  servedIn: string;
+  /** The nodes that took part. */
+  replicas: string[];
+  /** The regions of the nodes that took part. */
+  regions: string[];
+  /** The regions that had stored a write durably when the reply was sent. */
+  durableRegions: string[];
+  /** The number of sequential round trips between regions. */
+  wanRoundTrips: number;
+  /** The protocol path that decided a strong operation. */
+  path: "proven" | "helped" | "delegated" | "prepared" | "combined" | "repeated" | undefined;
+  /** Whether the request folded earlier eventual writes into the strong value. */
+  absorbed: boolean;
+  /** Whether a concurrent write was merged or overwritten. */
+  merged: boolean;
+  /** The node that executed the request, if the receiving node forwarded it. */
+  forwardedTo: string | undefined;
+  /** The index of the wish that was met. */
+  wish: number | undefined;
+  /** The reason why each earlier wish was not met. */
+  missedWishes: string[];
+  /** The node's topology epoch. */
+  epoch: bigint;
+  attempts: number;
+  elapsedMs: number;
+  /** The request ID of a write. */
+  requestId: string | undefined;
+}
+
+/** The contents of a row. The keyspace's type decides which of `value`, `total` and `siblings` is used. */
+export interface Content {
+  /** The value of a register, or the only sibling of a row in a multi keyspace. */
+  value: Buffer | undefined;
+  /** The value of a counter or quota, or the estimate of a distinct count. */
+  total: bigint | undefined;
+  /** The concurrent values of a row in a multi keyspace. */
+  siblings: Buffer[];
+  /** The row's version. Empty if the row was never written. */
+  etag: Buffer;
+  expiresAt: Date | undefined;
+}
+
+export interface Found extends Content {
+  /** Whether the row exists. For a flag, whether it is on. */
+  found: boolean;
+}
+
+export interface Got extends Found {
+  receipt: Receipt;
+}
+
+/** The result of a conditional read. */
+export type Checked = { unchanged: true; receipt: Receipt } | ({ unchanged: false } & Got);
+
+export interface Contained {
+  member: boolean;
+  receipt: Receipt;
+}
+
+export interface Batch {
+  /** One row for each requested key, in the same order. */
+  rows: Found[];
+  receipt: Receipt;
+}
+
+export interface Overlap {
+  /** The number of elements in both sets, rounded down to a multiple of ten. */
+  common: bigint;
+  receipt: Receipt;
+}
+
+export interface Written {
+  /** The row's version after the write. */
+  etag: Buffer;
+  /** The value of a counter or quota after the write, or the estimate of a distinct count. */
+  total: bigint | undefined;
+  receipt: Receipt;
+}
+
+/** A row with its key. */
+export interface Row extends Content {
+  key: Buffer;
+  sort: Buffer;
+  /** The element, if the row belongs to a set. */
+  element: Buffer | undefined;
+  /** The field, if the row belongs to a map. */
+  field: Field<Buffer> | undefined;
+}
+
+export interface Page<Item> {
+  /** May be empty even if more pages follow. */
+  items: Item[];
+  /** Undefined on the last page. */
+  nextPageToken: Buffer | undefined;
+  receipt: Receipt;
+}
+
+/** One version of a row in a change stream. */
+export interface Change extends Row {
+  /** `end` is an expiration, and `row` is an existing row from the initial scan. */
+  kind: "put" | "delete" | "end" | "row";
+  /** All registers of a bundle, ordered by sort key. */
+  registers: { sort: Buffer; value: Buffer }[];
+  /** Whether this was the row's current version when the stream read it. A copy applies only current changes. */
+  current: boolean;
+  writtenAt: Date;
+  /** The region in which the write was made. */
+  region: string;
+}

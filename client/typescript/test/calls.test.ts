@@ -1,0 +1,348 @@
+// Routing, retries, deadlines and cancellation, against nodes whose replies the tests control.
+
+import assert from "node:assert/strict";
+import { getEventListeners } from "node:events";
+import { describe, test, type TestContext } from "node:test";
+
+import { create } from "@bufbuild/protobuf";
+import * as grpc from "@grpc/grpc-js";
+import { Client, type ClientOptions } from "hansa-client";
+
+import { Applied, ChangeKind, HomeSchema, Level } from "../src/generated/hansa/v1/kv_pb.js";
+import { FakeNode, HLC, type Request } from "./fake.js";
+import { eventually, failure, PATIENT, TIMEOUT } from "./support.js";
+
+const hang = () => {};
+
+async function startNode(t: TestContext, name: string): Promise<FakeNode> {
+  const node = await FakeNode.start(name);
+  t.after(() => node.stop());
+  return node;
+}
+
+/** Returns a client at home in `east` that has connected to all its endpoints. */
+async function connect(t: TestContext, nodes: FakeNode[], options: Partial<ClientOptions> = {}): Promise<Client> {
+  const client = await Client.connect({ ...PATIENT, region: "east", endpoints: nodes.map((it) => it.url), ...options });
+  t.after(() => client.close());
+  await eventually(() => assert.ok(client.endpoints().every((it) => it.down || (it.node && !it.silent))));
+  return client;
+}
+
+async function oneNode(t: TestContext): Promise<[Client, FakeNode]> {
+  const node = await startNode(t, "east-1");
+  return [await connect(t, [node]), node];
+}
+
+/** Makes the nodes share a handler, so that the test does not depend on which of them the client ranks first. */
+function script(nodes: FakeNode[], ...steps: ((request: Request, node: FakeNode) => void)[]): Request[] {
+  const requests: Request[] = [];
+  for (const node of nodes) {
+    node.handle = (request) => (steps[requests.push(request) - 1] ?? ((it) => it.succeed()))(request, node);
+  }
+  return requests;
+}
+
+function received(node: FakeNode, index: number): Promise<Request> {
+  return eventually(() => node.requests[index] ?? assert.fail(`no request ${index}`));
+}
+
+describe("routing", TIMEOUT, () => {
+  test("calls prefer the home region and fail over", async (t) => {
+    const [west, east] = [await startNode(t, "west-1"), await startNode(t, "east-1")];
+    const [client, staying] = [await connect(t, [west, east]), await connect(t, [west, east], { stayInRegion: true })];
+    await eventually(async () => assert.equal((await client.put("k", "a", "v")).receipt.servedIn, "east"));
+    east.stop();
+    await eventually(() => assert.ok([client, staying].every((it) => it.endpoints().some(({ down }) => down))));
+    const before = west.requests.length;
+    await failure(staying.put("k", "a", "v"), { reason: "UNREACHABLE", applied: "no", temporary: true });
+    assert.equal((await client.increment("k", "a", 1)).receipt.servedIn, "west");
+    assert.equal(west.requests.length, before + 1);
+  });
+
+  test("a slow read is hedged, and the loser is cancelled", async (t) => {
+    const nodes = [await startNode(t, "east-1"), await startNode(t, "east-2")];
+    const requests = script(nodes, hang);
+    assert.equal((await (await connect(t, nodes)).get("k", "a")).receipt.attempts, 2);
+    await eventually(() => assert.ok(requests[0]?.isCancelled));
+  });
+
+  test("a node that misses pings or stalls writes is avoided", async (t) => {
+    const [east, west] = [await startNode(t, "east-1"), await startNode(t, "west-1")];
+    const client = await connect(t, [east, west]);
+    east.answersPings = false;
+    await eventually(() => assert.equal(client.endpoints()[0]?.node, "west-1"));
+    east.answersPings = true;
+    const other = await connect(t, [east, west]);
+    east.handle = hang;
+    const write = () => other.put("k", "a", "v", { level: "eventual", deadlineMs: 1200 });
+    assert.equal((await eventually(write)).receipt.servedIn, "west");
+  });
+
+  test("a fast reply corrects the round-trip time of a slow handshake", async (t) => {
+    const node = await startNode(t, "east-1");
+    node.handshakeMs = 300;
+    const client = await connect(t, [node]);
+    await eventually(async () => {
+      await client.get("k", "a");
+      assert.ok((client.endpoints()[0]?.roundTripMs ?? Infinity) < 250);
+    });
+  });
+
+  test("a restricted key is not sent to another region", async (t) => {
+    const east = await startNode(t, "east-1");
+    east.hello.homes = [create(HomeSchema, { keyspace: "k", prefix: Buffer.from("de/"), regions: ["west"] })];
+    const client = await connect(t, [east]);
+    await failure(client.put("k", "de/1", "v"), { reason: "RESIDENCY", applied: "no", regions: ["west"] });
+    await failure(client.batchGet("k", ["us/1", "de/1"]), { reason: "RESIDENCY" });
+    await client.put("k", "us/1", "v");
+    assert.equal(east.requests.length, 1);
+  });
+
+  test("a node in the wrong region is not used", async (t) => {
+    const west = await startNode(t, "west-1");
+    const client = await connect(t, [], { endpoints: [{ url: west.url, region: "east" }] });
+    await failure(client.get("k", "a"), { reason: "WRONG_ENDPOINT" });
+  });
+
+  test("discovery follows the topology", async (t) => {
+    const nodes = [await startNode(t, "east-1"), await startNode(t, "east-2")];
+    const publish = (epoch: bigint, members: FakeNode[]) => {
+      const listed = members.map((it) => ({ name: it.hello.node, clientAddress: new URL(it.url).host }));
+      for (const node of nodes) {
+        node.topology = { epoch, regions: [{ name: "east", nodes: listed }] };
+        node.hello.epoch = epoch;
+      }
+    };
+    publish(1n, nodes);
+    const client = await connect(t, nodes.slice(0, 1), { discover: true, discoverEveryMs: 600_000 });
+    assert.equal(client.endpoints().length, 2);
+    publish(2n, nodes.slice(0, 1));
+    await eventually(() => assert.equal(client.endpoints().length, 1));
+  });
+});
+
+describe("retries", TIMEOUT, () => {
+  test("a broken strong write is retried with the same request ID", async (t) => {
+    const nodes = [await startNode(t, "east-1"), await startNode(t, "west-1")];
+    let firstNode;
+    const requests = script(nodes, (request, node) => {
+      firstNode = node.hello.node;
+      request.break();
+    });
+    const { receipt } = await (await connect(t, nodes)).put("k", "a", "v", { level: "strong" });
+    assert.notEqual(receipt.servedBy, firstNode);
+    const [first, second] = requests.map((it) => it.requestId);
+    assert.equal(first?.issuedHlc, HLC);
+    assert.deepEqual(second, { ...first, attempt: 1, firstNode, firstLevel: Level.STRONG });
+  });
+
+  for (const [name, write] of [
+    ["a strong increment stays in its region", (it: Client) => it.increment("k", "a", 1, { level: "strong" })],
+    ["an eventual put stays at its node", (it: Client) => it.put("k", "a", "v", { level: "eventual" })],
+  ] as const) {
+    test(`after a broken connection, ${name}`, async (t) => {
+      const nodes = [await startNode(t, "east-1"), await startNode(t, "west-1")];
+      script(nodes, (it) => it.break());
+      await write(await connect(t, nodes));
+      assert.deepEqual(nodes.map((it) => it.requests.length).sort(), [0, 2]);
+    });
+  }
+
+  test("a broken eventual increment is repeated only by the caller, and its lane is not reused", async (t) => {
+    const [client, node] = await oneNode(t);
+    const trailers = new grpc.Metadata();
+    trailers.set("hansa-unanswered", "not-applied");
+    const requests = script([node], (it) => it.break(trailers));
+    const error = await failure(client.increment("k", "a", 1, { level: "eventual" }), {
+      reason: "CONNECTION_BROKEN",
+      applied: "maybe",
+      attempts: 1,
+    });
+    await client.increment("k", "a", 1);
+    await client.increment("k", "a", 1, { repeat: error.unfinished });
+    const [first, other, repeated] = requests.map((it) => it.requestId);
+    assert.equal(error.unfinished, `${first?.session}-1-${HLC}/eventual/east-1`);
+    assert.notEqual(other?.session, first?.session);
+    assert.deepEqual(repeated, { ...first, attempt: 1, firstNode: "east-1", firstLevel: Level.EVENTUAL });
+  });
+
+  test("a rejection does not hide an earlier unknown outcome, unless it is the stored outcome", async (t) => {
+    const [client, node] = await oneNode(t);
+    const breaks = (it: Request) => it.break();
+    const rejects = (reason: string) => (it: Request) => it.reject(reason);
+    script([node], breaks, rejects("QUORUM_UNREACHABLE"), breaks, rejects("CONDITION_FAILED"));
+    await failure(client.cas("k", "a", "v", { ifAbsent: true }), { reason: "UNKNOWN_OUTCOME", applied: "maybe" });
+    await failure(client.cas("k", "a", "v", { ifAbsent: true }), { applied: "no", unfinished: undefined });
+  });
+
+  test("only errors that can pass are retried", async (t) => {
+    const [client, node] = await oneNode(t);
+    for (const reason of ["OVERLOADED", "RATE_LIMITED", "SHUTTING_DOWN"]) {
+      const requests = script([node], (it) => it.reject(reason, { retryAfterMs: 1 }));
+      assert.equal((await client.increment("k", "a", 1)).receipt.attempts, 2);
+      assert.equal(requests[1]?.requestId?.attempt, 0);
+    }
+    node.handle = (it) => it.reject("OVERLOADED");
+    await failure(client.get("k", "a"), { reason: "OVERLOADED", attempts: 3 });
+    node.handle = (it) => it.reject("QUORUM_UNREACHABLE");
+    await failure(client.put("k", "a", "v"), { applied: "no", attempts: 1 });
+    node.handle = (it) => it.reject("DEADLINE_EXCEEDED", { applied: Applied.MAYBE });
+    await failure(client.put("k", "a", "v"), { applied: "maybe", attempts: 1 });
+  });
+
+  test("a watch restarts after its cursor has expired, and iteration survives temporary errors", async (t) => {
+    const [client, node] = await oneNode(t);
+    const requests = script(
+      [node],
+      (it) => it.succeed({ cursor: "one" }),
+      (it) => it.reject("SESSION_UNAVAILABLE"),
+      (it) => it.succeed({ cursor: "two", lost: [{ region: "west", toMs: 1n }] }),
+      ...Array.from({ length: 3 }, () => (it: Request) => it.reject("CURSOR_TOO_OLD", { code: 11 })),
+    );
+    const seen: unknown[] = [];
+    for await (const page of client.watch("k", { onError: (it) => seen.push(it.reason) })) {
+      if (seen.push(page.reset) === 4) break;
+    }
+    assert.deepEqual(seen, [false, "SESSION_UNAVAILABLE", true, false]);
+    const starts = requests.map(({ body }) => body.case === "changes" && body.value.from.value);
+    assert.deepEqual(starts.slice(0, 4), [true, "one", "one", true]);
+  });
+});
+
+describe("cancellation", TIMEOUT, () => {
+  test("a call that was cancelled before it started is not sent", async (t) => {
+    const [client, node] = await oneNode(t);
+    const signal = AbortSignal.abort("enough");
+    await failure(client.put("k", "a", "v", { signal }), { reason: "CANCELLED", applied: "no", cause: "enough" });
+    await failure(Client.connect({ endpoints: [node.url], signal }), { reason: "CANCELLED" });
+    await client.get("k", "a");
+    assert.equal(node.requests.length, 1);
+  });
+
+  test("cancellation reaches the node, and reports which writes were sent", async (t) => {
+    const node = await startNode(t, "east-1");
+    node.hello.inFlightMax = 2;
+    const client = await connect(t, [node]);
+    script([node], hang, hang);
+    const cancel = new AbortController();
+    const { signal } = cancel;
+    const read = failure(client.get("k", "a", { signal }), { reason: "CANCELLED", applied: "no" });
+    await received(node, 0);
+    const writes = Promise.all(Array.from({ length: 20 }, () => failure(client.put("k", "a", "v", { signal }))));
+    await received(node, 1);
+    assert.equal(getEventListeners(signal, "abort").length, 1);
+    cancel.abort();
+    await read;
+    assert.equal((await writes).filter((it) => it.applied === "maybe" && it.unfinished).length, 1);
+    assert.equal(getEventListeners(signal, "abort").length, 0);
+    await client.get("k", "a");
+    assert.deepEqual(
+      node.requests.map((it) => it.isCancelled),
+      [true, true, false],
+    );
+  });
+
+  test("a session's queue respects deadlines and cancellation", async (t) => {
+    const [client, node] = await oneNode(t);
+    script([node], hang);
+    const [session, cancel] = [client.session(), new AbortController()];
+    const first = failure(session.put("k", "a", "v", { signal: cancel.signal }), { applied: "maybe" });
+    await received(node, 0);
+    await failure(session.put("k", "a", "v", { deadlineMs: 10 }), { reason: "DEADLINE_EXCEEDED", applied: "no" });
+    const third = session.put("k", "a", "v");
+    cancel.abort();
+    await Promise.all([first, third]);
+    assert.deepEqual(
+      node.requests.map((it) => it.requestId?.seq),
+      [1, 2],
+    );
+  });
+
+  test("a write without a reply has an unknown outcome at its deadline", async (t) => {
+    const [client, node] = await oneNode(t);
+    node.handle = hang;
+    const expected = { reason: "DEADLINE_EXCEEDED", kind: "indeterminate", applied: "maybe" } as const;
+    // On a loaded machine, the client may find that too little time is left to send the write.
+    await eventually(() => failure(client.put("k", "a", "v", { deadlineMs: 100 }), expected));
+  });
+
+  test("a cancelled stream call loses no page", async (t) => {
+    const [client, node] = await oneNode(t);
+    const requests = script([node], (it) => it.succeed({ cursor: "one" }), hang);
+    const [stream, cancel] = [client.changes("k"), new AbortController()];
+    await stream.next();
+    const cancelled = failure(stream.next({ signal: cancel.signal }), { reason: "CANCELLED" });
+    await received(node, 1);
+    cancel.abort();
+    await Promise.all([cancelled, stream.next()]);
+    const starts = requests.map(({ body }) => body.case === "changes" && body.value.from.value);
+    assert.deepEqual(starts, [undefined, "one", "one"]);
+  });
+
+  test("changes that arrive after a pull was cancelled are released", async (t) => {
+    const [client, node] = await oneNode(t);
+    script([node], hang);
+    const cancel = new AbortController();
+    const cancelled = failure(client.consumer("k", "c").pull({ signal: cancel.signal }), { reason: "CANCELLED" });
+    const pull = await received(node, 0);
+    cancel.abort();
+    await cancelled;
+    const { body } = await received(node, 1);
+    assert.ok(body.case === "ack" && pull.body.case === "pull" && body.value.cancelPull === pull.body.value.pullId);
+    pull.succeed({ deliveries: [{ handle: "h", attempt: 1, change: { kind: ChangeKind.PUT } }] });
+    const isRelease = (it: Request) => it.body.case === "ack" && it.body.value.released[0] === "h";
+    await eventually(() => assert.ok(node.requests.some(isRelease)));
+  });
+
+  test("closing the client ends its calls", async (t) => {
+    const [client, node] = await oneNode(t);
+    node.handle = hang;
+    const calls = [
+      failure(client.put("k", "a", "v"), { reason: "CLIENT_CLOSED", applied: "maybe" }),
+      failure(client.changes("k").next(), { reason: "CLIENT_CLOSED", applied: "no" }),
+      failure(client.consumer("k", "c").pull(), { reason: "CLIENT_CLOSED", applied: "no" }),
+    ];
+    await received(node, 2);
+    await Promise.all([client.close(), ...calls]);
+    await failure(client.put("k", "a", "v"), { reason: "CLIENT_CLOSED", applied: "no" });
+  });
+});
+
+describe("arguments", TIMEOUT, () => {
+  test("invalid arguments are rejected and do not break the connection", async (t) => {
+    const [client, node] = await oneNode(t);
+    for (const call of [
+      () => client.increment("k", "a", 2 ** 53),
+      () => client.increment("k", "a", 1.5),
+      () => client.increment("k", "a", 1n << 63n),
+      () => client.put("k", "a", 5 as never),
+      () => client.put("k", "a", Buffer.alloc(5 << 20)),
+      () => client.put("k", "a", "v", { ttlMs: 0 }),
+      () => client.put("k", "a", "v", { level: "quorum" as never }),
+      () => client.put("k", "a", "v", { repeat: "0-1-1/strong/n" }),
+      () => client.get("k", "a", { deadlineMs: NaN }),
+      () => client.cas("k", "a", undefined as never, { ifAbsent: true }),
+      () => client.cas("k", "a", "v", { ifEtag: undefined as never }),
+      () => client.atomic("k", "a", [{ put: "v", delete: true }]),
+      async () => client.scan("k", { key: "" }),
+      () => Client.connect({ endpoints: [] }),
+      () => Client.connect({ endpoints: [node.url.replace("http://", "")] }),
+      () => Client.connect({ endpoints: [node.url], stayInRegion: true }),
+    ]) {
+      await failure(call(), { reason: "INVALID", applied: "no" });
+    }
+    await client.increment("k", "a", -(1n << 63n));
+    const amounts = node.requests.map(({ body }) => body.case === "update" && body.value.change.value);
+    assert.deepEqual(amounts, [-(1n << 63n)]);
+  });
+
+  test("the caller may reuse a buffer as soon as the call has been made", async (t) => {
+    const [client, node] = await oneNode(t);
+    const value = Buffer.from("one");
+    const call = client.put("k", "a", value);
+    value.fill(0);
+    await call;
+    const { body } = await received(node, 0);
+    assert.equal(body.case === "put" && Buffer.from(body.value.value).toString(), "one");
+  });
+});

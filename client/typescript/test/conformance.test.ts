@@ -1,0 +1,254 @@
+// Runs the cases in client/conformance, whose README defines their format.
+
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { readdirSync, readFileSync } from "node:fs";
+import { join } from "node:path";
+import { after, before, describe, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { inspect } from "node:util";
+
+import { HansaError } from "hansa-client";
+import type * as hansa from "hansa-client";
+
+import { Cluster, CONFORMANCE, THREE_REGIONS } from "./cluster.js";
+import { eventually, failure, TIMEOUT } from "./support.js";
+
+type Fields = Record<string, unknown>;
+
+const LIMIT_MS = 30_000;
+
+const cluster = new Cluster();
+const clients = new Map<string, hansa.Client>();
+
+before(async () => {
+  await cluster.start(THREE_REGIONS);
+  for (const node of cluster.nodes) clients.set(node.region, await cluster.client([node]));
+}, TIMEOUT);
+after(() => cluster.stop());
+
+for (const file of readdirSync(join(CONFORMANCE, "cases"))) {
+  describe(file, () => {
+    const cases = JSON.parse(readFileSync(join(CONFORMANCE, "cases", file), "utf8")) as { name: string }[];
+    for (const it of cases) {
+      test(it.name, TIMEOUT, () => runCase(it));
+    }
+  });
+}
+
+async function runCase(it: object): Promise<void> {
+  const text = JSON.stringify(it).replaceAll("{run}", randomBytes(8).toString("hex"));
+  const names = new Map<string, unknown>(clients);
+  for (const step of (JSON.parse(text) as { steps: Fields[] }).steps) {
+    await runStep(resolve(step, names) as Fields, names).catch((cause: unknown) => {
+      throw new Error(`step failed: ${JSON.stringify(step)}: ${String(cause)}`, { cause });
+    });
+  }
+}
+
+/** Repeats a call after temporary errors, because a busy machine can make a node unavailable for a moment. */
+async function persist<T>(call: () => Promise<T>): Promise<T> {
+  const until = performance.now() + LIMIT_MS;
+  for (;;) {
+    try {
+      return await call();
+    } catch (error) {
+      if (!(error instanceof HansaError && error.temporary) || performance.now() > until) throw error;
+      await sleep(error.retryAfterMs ?? 100);
+    }
+  }
+}
+
+async function runStep(step: Fields, names: Map<string, unknown>): Promise<void> {
+  const { op, on = "us-east", as, expect, error, until, concurrently = 1, ...args } = step;
+  const target = names.get(on as string) ?? assert.fail(`unknown target ${String(on)}`);
+  const once = async () => {
+    const reader = new Arguments(args);
+    const call = persist(() => perform(op as string, target, reader));
+    const result = await (error === undefined ? call : failure(call));
+    reader.checkAllUsed();
+    const pattern = error ?? expect;
+    if (pattern !== undefined) assert.ok(matches(pattern, result), `unexpected result: ${inspect(result, false, 5)}`);
+    if (as !== undefined) names.set(as as string, result);
+  };
+  await Promise.all(
+    Array.from({ length: concurrently as number }, () => (until ? eventually(once, LIMIT_MS) : once())),
+  );
+}
+
+/** Replaces the special forms of values. */
+function resolve(value: unknown, names: Map<string, unknown>): unknown {
+  if (Array.isArray(value)) return value.map((it) => resolve(it, names));
+  if (typeof value !== "object" || value === null) return value;
+  const { $hex, $int, $ref } = value as Record<string, string | undefined>;
+  if ($hex !== undefined) return Buffer.from($hex, "hex");
+  if ($int !== undefined) return BigInt($int);
+  if ($ref !== undefined) {
+    const [name = "", field = ""] = $ref.split(".");
+    return (names.get(name) as Fields)[field] ?? assert.fail(`unknown reference ${$ref}`);
+  }
+  return Object.fromEntries(Object.entries(value).map(([name, it]) => [name, resolve(it, names)]));
+}
+
+function camelCase(name: string): string {
+  return name.replace(/_(.)/g, (_, letter: string) => letter.toUpperCase());
+}
+
+function matches(pattern: unknown, actual: unknown): boolean {
+  if (pattern === null) return actual === undefined;
+  if (actual instanceof Buffer) {
+    return (typeof pattern === "string" || pattern instanceof Buffer) && actual.equals(Buffer.from(pattern));
+  }
+  if (typeof actual === "bigint" && typeof pattern === "number") return actual === BigInt(pattern);
+  if (typeof pattern !== "object" || pattern instanceof Buffer) return pattern === actual;
+  if (Array.isArray(actual)) {
+    const hasEach = (items: unknown[]) => items.every((item) => actual.some((it) => matches(item, it)));
+    const { $unordered, $contains } = pattern as Record<string, unknown[] | undefined>;
+    if ($unordered) return $unordered.length === actual.length && hasEach($unordered);
+    if ($contains) return hasEach($contains);
+    return (
+      Array.isArray(pattern) && pattern.length === actual.length && pattern.every((it, i) => matches(it, actual[i]))
+    );
+  }
+  if (Array.isArray(pattern) || typeof actual !== "object" || actual === null) return false;
+  return Object.entries(pattern).every(([name, it]) => {
+    const field = name === "expires" ? "expiresAt" : camelCase(name);
+    assert.ok(field in actual, `unknown result field ${name}`);
+    const value = (actual as Fields)[field];
+    return matches(it, name === "expires" ? value !== undefined : value);
+  });
+}
+
+/** The arguments of a step. The runner fails if an operation does not read all of them. */
+class Arguments {
+  readonly #unused: Set<string>;
+
+  constructor(private readonly values: Fields) {
+    this.#unused = new Set(Object.keys(values));
+  }
+
+  get<T = hansa.Bytes>(name: string): T {
+    this.#unused.delete(name);
+    return this.values[name] as T;
+  }
+
+  /** Returns arguments as the SDK's options, which have the same names in camel case. */
+  options<T>(...names: string[]): T {
+    return Object.fromEntries(names.map((it) => [camelCase(it), this.get(it)])) as T;
+  }
+
+  read<T>(...more: string[]): T {
+    const wishes = this.get<Fields[] | undefined>("wishes")?.map((it) => {
+      const wish = new Arguments(it);
+      const options = wish.options("level", "within_ms", "max_staleness_ms");
+      wish.checkAllUsed();
+      return options;
+    });
+    return { ...this.options<T>("level", "max_staleness_ms", ...more), wishes };
+  }
+
+  write<T>(...more: string[]): T {
+    return this.options("level", "ack_regions", ...more);
+  }
+
+  checkAllUsed(): void {
+    assert.deepEqual([...this.#unused], [], "unknown arguments");
+  }
+}
+
+interface Stream {
+  stream: hansa.Changes;
+  page: hansa.ChangePage;
+}
+
+interface Worker {
+  consumer: hansa.Consumer;
+  deliveries: hansa.Delivery[];
+}
+
+async function perform(op: string, target: unknown, args: Arguments): Promise<unknown> {
+  const [on, client, session] = [target as hansa.Operations, target as hansa.Client, target as hansa.Session];
+  const keyspace = () => args.get<string>("keyspace");
+  const at = () => [keyspace(), args.get("key")] as const;
+  const row = ["sort", "field"];
+  const open = async (stream: hansa.Changes): Promise<Stream> => ({ stream, page: await stream.next() });
+  switch (op) {
+    case "get":
+      return on.get(...at(), args.read(...row));
+    case "get_unless":
+      return on.getUnless(...at(), args.get("etag"), args.read(...row));
+    case "contains":
+      return on.contains(...at(), args.get("element"), args.read(...row));
+    case "batch_get":
+      return on.batchGet(keyspace(), args.get("keys"), args.read());
+    case "put":
+      return on.put(...at(), args.get("value"), args.write(...row, "ttl_ms", "context"));
+    case "delete":
+      return on.delete(...at(), args.write(...row, "context"));
+    case "cas":
+      return on.cas(...at(), args.get("value"), args.write(...row, "if_absent", "if_etag", "if_value"));
+    case "increment":
+      return on.increment(...at(), args.get("by"), args.write(...row));
+    case "add":
+    case "remove":
+      return on[op](...at(), args.get("element"), args.write(...row));
+    case "turn":
+      return on.turn(...at(), args.get("enabled"), args.write(...row));
+    case "atomic":
+      return on.atomic(...at(), args.get("changes"), args.write("conditions", "if_etag"));
+    case "overlap":
+      return on.overlap(...at(), args.get("other_key"), args.read("at_least"));
+    case "scan":
+      return { rows: await on.scan(keyspace(), args.read("key", "sort_prefix", "key_prefix", "page_size")).toArray() };
+    case "fields":
+      return { rows: await on.fields(...at(), args.read("sort", "page_size")).toArray() };
+    case "members":
+      return { elements: await on.members(...at(), args.read(...row, "page_size")).toArray() };
+    case "session":
+      return client.session(args.get("token"));
+    case "resume":
+      return client.resume(args.get("text"));
+    case "export":
+      return { text: await session.export(args.options("ahead")) };
+    case "token":
+      return { token: await session.token() };
+    case "changes": {
+      const cursor = args.get<string | undefined>("cursor");
+      const options = args.options<hansa.ChangesOptions>("key", "key_prefix", "level", "keys_only");
+      return open(client.changes(keyspace(), { ...options, from: cursor === undefined ? "now" : { cursor } }));
+    }
+    case "watch":
+      return open(client.watch(keyspace(), args.options("key", "key_prefix")));
+    case "take": {
+      const held = target as Stream;
+      const [changes, signal] = [held.page.changes.splice(0), AbortSignal.timeout(LIMIT_MS)];
+      while (changes.length < args.get<number>("count")) {
+        held.page = await persist(() => held.stream.next({ signal }));
+        changes.push(...held.page.changes.splice(0));
+      }
+      return { changes, cursor: held.page.cursor };
+    }
+    case "create_consumer":
+      return client.createConsumer(args.get("name"), args.options("keyspace", "key_prefix", "slices"));
+    case "delete_consumer":
+      return client.deleteConsumer(args.get("name"));
+    case "consumers":
+      return { names: (await client.consumers()).map((it) => it.name) };
+    case "consumer":
+      return { consumer: client.consumer(keyspace(), args.get("name")), deliveries: [] } satisfies Worker;
+    case "pull": {
+      const [worker, signal] = [target as Worker, AbortSignal.timeout(LIMIT_MS)];
+      do worker.deliveries = await worker.consumer.pull({ signal });
+      while (worker.deliveries.length === 0);
+      return { deliveries: worker.deliveries };
+    }
+    case "ack": {
+      const { consumer, deliveries } = target as Worker;
+      const failed = deliveries.map((delivery) => ({ delivery, afterMs: 1 }));
+      const lost = await (args.get("outcome") === "done" ? consumer.ack(deliveries) : consumer.ack([], failed));
+      return { lost: lost.length };
+    }
+    default:
+      assert.fail(`unknown operation ${op}`);
+  }
+}
