@@ -1,0 +1,125 @@
+"""The Python SDK for Hansa, a geo-distributed key-value database.
+
+    with hansa.Client("http://127.0.0.1:7101") as client:
+        client.put("profiles", "ada", "Lyon", level="strong")
+        print(client.get("profiles", "ada").value)
+
+`Client` blocks, and `AsyncClient` has the same methods for asyncio. Every error is a `HansaError`.
+
+To read the source, start with `_operations`, which builds the requests. `_core` runs each request as a `_call`, which
+selects an `_endpoint` through the `_router` and sends the request on a `_pipe`. `_sync_client` wraps all of this.
+"""
+
+from ._async_client import AsyncClient, AsyncSession
+from ._atomic import Atomic
+from ._changes import AsyncChanges
+from ._consumer import AsyncConsumer
+from ._credentials import Certs
+from ._errors import (
+    Applied,
+    ConflictError,
+    CorruptError,
+    DeniedError,
+    HansaError,
+    IndeterminateError,
+    InternalError,
+    InvalidError,
+    OverloadedError,
+    UnavailableError,
+    UnreachableError,
+)
+from ._operations import AsyncOperations
+from ._pages import AsyncItems, AsyncPages
+from ._sync_client import Changes, Client, Consumer, Items, Operations, Pages, Session
+from ._types import (
+    BatchResult,
+    Change,
+    ChangePage,
+    ConsumerSlice,
+    ConsumerStatus,
+    ContainsResult,
+    Content,
+    Data,
+    Delivery,
+    EndpointInfo,
+    Failed,
+    Field,
+    FieldType,
+    GetResult,
+    Lookup,
+    Lost,
+    OverlapResult,
+    Page,
+    ReadLevel,
+    ReadOptions,
+    Receipt,
+    RequestId,
+    Row,
+    Start,
+    StreamLevel,
+    Unfinished,
+    Wish,
+    WriteLevel,
+    WriteOptions,
+    WriteResult,
+)
+
+__all__ = [
+    "Applied",
+    "AsyncChanges",
+    "AsyncClient",
+    "AsyncConsumer",
+    "AsyncItems",
+    "AsyncOperations",
+    "AsyncPages",
+    "AsyncSession",
+    "Atomic",
+    "BatchResult",
+    "Certs",
+    "Change",
+    "ChangePage",
+    "Changes",
+    "Client",
+    "ConflictError",
+    "Consumer",
+    "ConsumerSlice",
+    "ConsumerStatus",
+    "ContainsResult",
+    "Content",
+    "CorruptError",
+    "Data",
+    "Delivery",
+    "DeniedError",
+    "EndpointInfo",
+    "Failed",
+    "Field",
+    "FieldType",
+    "GetResult",
+    "HansaError",
+    "IndeterminateError",
+    "InternalError",
+    "InvalidError",
+    "Items",
+    "Lookup",
+    "Lost",
+    "Operations",
+    "OverlapResult",
+    "OverloadedError",
+    "Page",
+    "Pages",
+    "ReadLevel",
+    "ReadOptions",
+    "Receipt",
+    "RequestId",
+    "Row",
+    "Session",
+    "Start",
+    "StreamLevel",
+    "UnavailableError",
+    "Unfinished",
+    "UnreachableError",
+    "Wish",
+    "WriteLevel",
+    "WriteOptions",
+    "WriteResult",
+]

@@ -1,0 +1,265 @@
+"""The asyncio client and its sessions."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable
+from typing import Self
+
+from . import _wire
+from ._changes import AsyncChanges
+from ._consumer import AsyncConsumer
+from ._core import Core
+from ._credentials import Certs, Credentials
+from ._endpoint import SharedState
+from ._errors import invalid
+from ._operations import AsyncOperations, partition_key
+from ._router import Router
+from ._session_state import TOKEN_BYTES_MAX, SessionState
+from ._types import ConsumerStatus, Data, EndpointInfo, Start, StreamLevel, to_bytes
+from .generated import kv_pb2 as pb
+
+
+class AsyncSession(AsyncOperations):
+    """A sequence of calls that reads its own writes, and never sees older data than before, in any region.
+
+    Calls use level `session` by default, and run one at a time. The guarantees do not cover a write that was cancelled
+    or whose outcome is unknown.
+    """
+
+    def __init__(self, core: Core, state: SessionState) -> None:
+        super().__init__(core, state)
+        self._state = state
+
+    async def token(self) -> bytes:
+        """Returns the record of what the session has seen. Pass it to `session` to start a separate session."""
+        async with self._state.lock:
+            return self._state.token
+
+    async def export(self, *, ahead: int = 0) -> str:
+        """Returns a string with which any SDK can `resume` the session. Never continue a session in two places.
+
+        The exported session skips the next `ahead` request IDs. If your process could crash before the next export,
+        store the string first and then make at most that many writes.
+        """
+        if ahead < 0:
+            raise invalid("`ahead` must not be negative", "ahead")
+        async with self._state.lock:
+            return self._state.export(ahead)
+
+
+class AsyncClient(AsyncOperations):
+    """The asyncio client for one cluster. Share it among all tasks of one event loop, and close it at the end.
+
+    Args:
+        endpoints: Addresses of nodes, each as `URL` or `REGION=URL`. A single string may list several, with commas.
+        region: The home region, whose endpoints the client tries first.
+        stay_in_region: Never sends a request to another region.
+        discover: Also uses the cluster's other nodes. With access control, this needs the `status` permission.
+        discover_every: The interval in seconds at which discovery fetches the topology.
+        timeout: The default time limit of a call in seconds, including all retries. At most 60.
+        connect_timeout: The time limit of one connection attempt in seconds.
+        certs: The certificates for `https` endpoints.
+        token: A bearer token, or a function that returns one. It runs in a thread for each connection attempt.
+        token_file: A file that contains a bearer token. It is read for each connection attempt.
+    """
+
+    def __init__(
+        self,
+        endpoints: str | Iterable[str],
+        *,
+        region: str | None = None,
+        stay_in_region: bool = False,
+        discover: bool = False,
+        discover_every: float = 10.0,
+        timeout: float = 5.0,
+        connect_timeout: float = 2.0,
+        certs: Certs | None = None,
+        token: str | Callable[[], str] | None = None,
+        token_file: str | os.PathLike[str] | None = None,
+    ) -> None:
+        for name, seconds in (("connect_timeout", connect_timeout), ("discover_every", discover_every)):
+            if not seconds > 0:
+                raise invalid(f"`{name}` must be greater than 0", name)
+        shared = SharedState(Credentials(certs, token, token_file), connect_timeout)
+        router = Router(
+            shared, endpoints.split(",") if isinstance(endpoints, str) else endpoints, region, stay_in_region
+        )
+        super().__init__(Core(router, timeout, discover_every if discover else None), None)
+
+    async def connect(self) -> None:
+        """Loads the credentials and connects. `async with` and the first call do this automatically.
+
+        An unreachable endpoint is not an error here: the client keeps trying it in the background.
+        """
+        await self._core.start()
+
+    async def close(self) -> None:
+        """Closes all connections. Calls in flight fail, and report whether they may have been applied."""
+        await self._core.close()
+
+    async def __aenter__(self) -> Self:
+        try:
+            await self.connect()
+        except BaseException:
+            await self.close()
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def endpoints(self) -> list[EndpointInfo]:
+        """Returns the state of each endpoint, in the order in which a read would try them."""
+        return [
+            EndpointInfo(url=it.address.url, region=it.region, node=it.node, round_trip=it.round_trip, down=it.down)
+            for it in self._core.router.order()
+        ]
+
+    def session(self, token: bytes = b"") -> AsyncSession:
+        """Starts a new session. With another session's token, it sees everything that that session has seen."""
+        if len(token) > TOKEN_BYTES_MAX:
+            raise invalid("invalid session token: a token has at most 160 bytes", "token")
+        return AsyncSession(self._core, SessionState(token=token))
+
+    def resume(self, exported: str) -> AsyncSession:
+        """Continues an exported session."""
+        return AsyncSession(self._core, SessionState.parse(exported))
+
+    def changes(
+        self,
+        keyspace: str,
+        key: Data | None = None,
+        *,
+        sort_prefix: Data = b"",
+        key_prefix: Data = b"",
+        start: Start = "now",
+        cursor: str | None = None,
+        level: StreamLevel = "eventual",
+        current_only: bool = False,
+        keys_only: bool = False,
+        ends: bool = False,
+        without_parts: bool = False,
+        slice: tuple[int, int] = (0, 1),
+        retry: bool = False,
+    ) -> AsyncChanges:
+        """Returns a stream of the changes to a keyspace, or to one partition key.
+
+        Args:
+            start: Starts `"now"`, with the existing `"rows"`, or at a time.
+            cursor: Resumes after the page that had this cursor. It takes precedence over `start`.
+            current_only: Omits changes that lost to a concurrent write or have been overwritten.
+            keys_only: Omits the values.
+            ends: Also reports a change when a value's time to live expires.
+            without_parts: Excludes the key prefixes that are stored in other regions.
+            slice: `(index, count)` reads one of `count` slices of the shards, so that readers can share the work.
+            retry: Logs temporary errors and retries indefinitely, instead of raising them.
+        """
+        request = pb.ChangesRequest(
+            keyspace=keyspace,
+            key=partition_key(key),
+            sort_prefix=to_bytes(sort_prefix),
+            key_prefix=to_bytes(key_prefix),
+            current_only=current_only,
+            keys_only=keys_only,
+            ends=ends,
+            without_parts=without_parts,
+            slice=slice[0],
+            slices=slice[1],
+        )
+        _wire.set_start(request, start)
+        if cursor is not None:
+            request.cursor = cursor
+        return AsyncChanges(self._core, request, level, resets=False, retry=retry)
+
+    def watch(
+        self,
+        keyspace: str,
+        key: Data | None = None,
+        *,
+        sort_prefix: Data = b"",
+        key_prefix: Data = b"",
+        cursor: str | None = None,
+        level: StreamLevel = "eventual",
+        keys_only: bool = False,
+        without_parts: bool = False,
+        slice: tuple[int, int] = (0, 1),
+        retry: bool = False,
+    ) -> AsyncChanges:
+        """Returns a stream for maintaining a copy: the existing rows, then every current change and expiration.
+
+        If the cursor leaves the retained history or writes are lost, the stream restarts with the existing rows, and
+        the next page has `reset` set. A strong stream needs `key` and reports no expirations. See `changes` for the
+        arguments.
+        """
+        stream = self.changes(
+            keyspace,
+            key,
+            sort_prefix=sort_prefix,
+            key_prefix=key_prefix,
+            start="rows",
+            cursor=cursor,
+            level=level,
+            current_only=True,
+            keys_only=keys_only,
+            ends=level != "strong",
+            without_parts=without_parts,
+            slice=slice,
+        )
+        return AsyncChanges(self._core, stream._request, level, resets=True, retry=retry)
+
+    def consumer(self, keyspace: str, name: str, *, ack_timeout: float = 30.0) -> AsyncConsumer:
+        """Returns a worker for an existing consumer. A change that it does not acknowledge in time has failed."""
+        return AsyncConsumer(self._core, keyspace, name, ack_timeout)
+
+    async def create_consumer(
+        self,
+        keyspace: str,
+        name: str,
+        *,
+        start: Start = "now",
+        key_prefix: Data = b"",
+        level: StreamLevel | None = None,
+        current_only: bool = False,
+        without_parts: bool = False,
+        slices: int | None = None,
+        tries: int | None = None,
+        dead_letters: str | None = None,
+    ) -> None:
+        """Creates a named consumer. Does nothing if it already exists with the same configuration.
+
+        Up to `slices` nodes share its work (default: 8). After `tries` failed attempts (default: 12), a change moves
+        to the register keyspace `dead_letters`. Without that keyspace, it is retried indefinitely.
+        """
+        spec = pb.ConsumerSpec(
+            keyspace=keyspace,
+            key_prefix=to_bytes(key_prefix),
+            level=_wire.encode_level(level),
+            current_only=current_only,
+            without_parts=without_parts,
+            slices=slices,
+            tries=tries,
+            dead_letters=dead_letters,
+        )
+        request = pb.ConsumersRequest(name=name, create=spec)
+        _wire.set_start(request, start)
+        await self._core.change_consumer(request)
+
+    async def rewind_consumer(self, name: str, start: Start) -> None:
+        """Moves a consumer to `"now"`, to the existing `"rows"`, or to a time."""
+        request = pb.ConsumersRequest(name=name, rewind=True)
+        _wire.set_start(request, start)
+        await self._core.change_consumer(request)
+
+    async def retry_consumer(self, name: str) -> None:
+        """Redelivers a consumer's dead letters."""
+        await self._core.change_consumer(pb.ConsumersRequest(name=name, retry=True))
+
+    async def delete_consumer(self, name: str) -> None:
+        """Deletes a consumer. Its dead letters are kept."""
+        await self._core.change_consumer(pb.ConsumersRequest(name=name, delete=True))
+
+    async def consumers(self) -> list[ConsumerStatus]:
+        """Lists all consumers by name, as known to the nearest region."""
+        reply, _ = await self._core.read(pb.PipeRequest(consumers=pb.ConsumersRequest()), None)
+        return [_wire.consumer_status(it) for it in reply.consumers.consumers]

@@ -1,0 +1,398 @@
+"""Executes one call: selects an endpoint, sends an attempt, and retries where `_retry` allows it."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from dataclasses import dataclass, field
+from typing import cast
+
+from . import _residency, _retry, _wire
+from ._endpoint import Endpoint
+from ._errors import (
+    HansaError,
+    IndeterminateError,
+    InvalidError,
+    UnavailableError,
+    UnreachableError,
+    closed,
+    unreachable,
+)
+from ._pipe import Broken, NotSent, Pipe
+from ._retry import Effect, Failure, Target
+from ._router import HEDGE_AFTER, Router
+from ._tasks import abandon, jitter, log, wait_for_event
+from ._types import ReadLevel, RequestId, StreamLevel, Unfinished, WriteLevel
+from ._write_health import STALLED_AFTER, WriteClass
+from .generated import kv_pb2 as pb
+
+# A call fails after this many pauses, except that a write with an unknown outcome tries until its deadline.
+PAUSES_MAX = 2
+# The first and the longest pause, in seconds.
+PAUSE_MIN, PAUSE_MAX = 0.05, 0.5
+# The node's deadline precedes the caller's by a round trip plus this time, so that the node's reason arrives in time.
+ANSWER_MARGIN = 0.01
+
+# Other reads wait for changes, are expensive, or concern a single node.
+_HEDGED = ("get", "batch_get", "scan", "members")
+# A stalled node can still return other errors. The empty reason stands for success.
+_WRITE_OUTCOMES = ("", "CONDITION_FAILED", "QUORUM_UNREACHABLE", "SESSION_UNAVAILABLE")
+_CHECK_THE_DATA = "the write may have been applied, so repeat it with its request ID or check the data"
+
+
+class AttemptFailed(Exception):
+    def __init__(self, failure: Failure, error: HansaError) -> None:
+        self.failure = failure
+        self.error = error
+
+
+@dataclass(frozen=True)
+class FirstAttempt:
+    """The destination of the first attempt that may have been applied."""
+
+    endpoint: Endpoint
+    node: str
+    region: str
+
+
+@dataclass(eq=False)
+class Call:
+    router: Router
+    request: pb.PipeRequest
+    effect: Effect
+    timeout: float
+    level: ReadLevel | StreamLevel | None
+    repeat: Unfinished | None = None
+    node: str | None = None
+    """The node to try first, instead of the nearest one."""
+
+    sequence: tuple[int, int] | None = None
+    """The lane ID and number of a new write."""
+    issued_min: int = 0
+    """The newest server clock value of the session."""
+    session_token: bytes = b""
+    """The newest session token that a reply or an error contained."""
+    attempts: int = 0
+    unknown: bool = False
+    """Whether an attempt may have been applied."""
+    identity: Unfinished | None = None
+    """The request ID as sent. It is fixed once an attempt may have been applied."""
+    waits_for_session: bool = False
+
+    _waits_for_slot: bool = False
+    _was_sent: bool = False
+    _has_reauthenticated: bool = False
+    _pauses: int = 0
+    _target: Target = Target.ANYWHERE
+    _first: FirstAttempt | None = None
+    _residency: HansaError | None = None
+    _tried: set[Endpoint] = field(default_factory=set)
+    _unreached: dict[Endpoint, str] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        self.deadline = time.monotonic() + self.timeout
+        self.options: pb.RequestOptions = _wire.body(self.request).options
+        self._name = _wire.body_name(self.request)
+        self._write_class = None if self.effect is Effect.READ else WriteClass.of(self.level, self.options.ack_regions)
+        self.identity, self.unknown = self.repeat, self.repeat is not None
+
+    async def execute(self) -> pb.PipeReply:
+        """Makes attempts until one succeeds or no further one is allowed. The caller limits the time."""
+        if self.repeat and self.repeat.level != "strong":
+            await self.router.find_node(self.repeat.node)
+        too_old = None
+        while True:
+            endpoint = await self._choose()
+            self.attempts += 1
+            try:
+                return await (self._read(endpoint) if self.effect is Effect.READ else self._write(endpoint))
+            except AttemptFailed as failed:
+                failure, error = failed.failure, failed.error
+            error.endpoint = endpoint.address.url
+            log.debug("attempt %d at %s failed: %s", self.attempts, error.endpoint, error.reason)
+            if isinstance(error, UnreachableError):
+                self._unreached[endpoint] = error.message
+            if error.reason == "CURSOR_TOO_OLD":
+                too_old = error
+            if await self._prepare_retry(endpoint, failure, error):
+                continue
+            if isinstance(error, UnreachableError):
+                error = unreachable("; ".join(self._unreached.values()))
+                error.endpoint = endpoint.address.url
+            # Otherwise an endpoint that is down would hide an expired cursor indefinitely.
+            raise too_old or error
+
+    def final_error(self, error: HansaError) -> HansaError:
+        """Turns the last attempt's error into the error of the whole call."""
+        # A strong operation stores a failed condition under its request ID, so it is the outcome of every attempt.
+        is_outcome = self.effect is Effect.ONCE and self.level == "strong" and error.reason == "CONDITION_FAILED"
+        if self.unknown and error.applied == "no" and not is_outcome:
+            last = error
+            message = f"{_CHECK_THE_DATA}; the last attempt failed: {last.message} ({last.reason})"
+            error = IndeterminateError("UNKNOWN_OUTCOME", message, "maybe")
+            error.etag, error.retry_after, error.endpoint = last.etag, last.retry_after, last.endpoint
+        error.attempts = self.attempts
+        error.unfinished = self.identity if error.applied == "maybe" else None
+        return error
+
+    def timeout_error(self) -> HansaError:
+        if self.unknown:
+            message = f"the timeout passed before the outcome was known: {_CHECK_THE_DATA}"
+            return IndeterminateError("DEADLINE_EXCEEDED", message, "maybe")
+        if self._was_sent:
+            why = "before a reply arrived: increase the timeout or choose another consistency level"
+        elif self.waits_for_session:
+            why = "while an earlier call of the session was running: increase the timeout or use a separate session"
+        elif self._waits_for_slot:
+            why = "while the connection had its maximum number of requests in flight: run fewer calls at once"
+        else:
+            return unreachable("; ".join(["no endpoint answered before the timeout", *self._unreached.values()]))
+        return UnavailableError("DEADLINE_EXCEEDED", f"the timeout passed {why}")
+
+    def _time_left(self) -> float:
+        return self.deadline - time.monotonic()
+
+    async def _choose(self) -> Endpoint:
+        """Returns the best endpoint that this round has not tried. After a pause, a new round begins."""
+        while True:
+            if self.router.shared.closed.is_set():
+                raise closed()
+            allowed = self._allowed()
+            if not allowed:
+                raise self._residency or unreachable(
+                    f"cannot retry: no endpoint is left in region `{self._first.region}`"
+                    if self._first
+                    else "no endpoint is in the home region, and the client is restricted to it: add an endpoint there"
+                )
+            if endpoint := next((it for it in allowed if it not in self._tried), None):
+                self._tried.add(endpoint)
+                return endpoint
+            self._tried.clear()
+            await self._pause(None)
+
+    def _allowed(self) -> list[Endpoint]:
+        order = [it for it in self.router.order(self._write_class) if self._may_hold_the_keys(it)]
+        if first := self._first:
+            if self._target is Target.SAME_NODE:
+                return [it for it in order if it is first.endpoint]
+            if self._target is Target.SAME_REGION:
+                return [it for it in order if it.region == first.region]
+            return order
+        if self.node is not None:
+            # Only the node that delivered a change accepts its acknowledgment, even if that node is silent.
+            order.sort(key=lambda it: it.node != self.node or it.down or (it.silent and self._name != "ack"))
+        if self.repeat and self.repeat.level != "strong":
+            return [it for it in order if it.node == self.repeat.node] or order
+        return order
+
+    def _may_hold_the_keys(self, endpoint: Endpoint) -> bool:
+        return self._residency is None or endpoint.region is None or endpoint.region in self._residency.regions
+
+    async def _prepare_retry(self, endpoint: Endpoint, failure: Failure, error: HansaError) -> bool:
+        """Returns whether to make another attempt, after waiting as long as the failure requires."""
+        if self.unknown:
+            self._target = _retry.target_after_unknown(self.effect, self.level, self.repeat is not None)
+        if failure is Failure.PERMANENT or self._target is Target.NOWHERE:
+            return False
+        if failure is Failure.UNAUTHENTICATED:
+            self._tried.discard(endpoint)
+            is_first, self._has_reauthenticated = not self._has_reauthenticated, True
+            return is_first
+        if failure is Failure.RATE_LIMITED:
+            # The random part keeps the waiting calls from all returning at once.
+            wait = (error.retry_after or 0) + jitter(min(PAUSE_MIN * self.attempts, PAUSE_MAX), 0)
+            if wait + (endpoint.round_trip or 0) + ANSWER_MARGIN >= self._time_left():
+                return False
+            self._tried.discard(endpoint)
+            await wait_for_event(self.router.shared.closed, wait)
+            return True
+        if error.regions:
+            self._residency = error
+            # If this endpoint is in an allowed region, the user is not.
+            if self._may_hold_the_keys(endpoint) or not any(map(self._may_hold_the_keys, self.router.order())):
+                return False
+        may_pause = self._pauses < PAUSES_MAX
+        if not self.unknown and not may_pause and self._tried.issuperset(self._allowed()):
+            return False
+        if failure is Failure.OVERLOADED and may_pause and (error.retry_after or 0) < self._time_left():
+            self._tried.discard(endpoint)
+            await self._pause(error.retry_after)
+        return True
+
+    async def _pause(self, hint: float | None) -> None:
+        pause = jitter(min(PAUSE_MIN * 4 ** min(self._pauses, 8), PAUSE_MAX))
+        self._pauses += 1
+        await wait_for_event(self.router.shared.closed, hint or pause)
+
+    async def _connect(self, endpoint: Endpoint) -> Pipe:
+        """Returns the endpoint's stream, if its handshake shows that the request may go there."""
+        try:
+            pipe = await endpoint.pipe()
+        except HansaError as error:
+            raise AttemptFailed(Failure.ENDPOINT, error) from None
+        hello, first = pipe.hello, self._first
+        if not self.router.may_use(hello.region):
+            message = f"this endpoint is in region `{hello.region}`, but the client is restricted to its home region"
+            raise AttemptFailed(Failure.ENDPOINT, unreachable(message))
+        if violation := _residency.violation(hello, self.request):
+            raise AttemptFailed(Failure.ENDPOINT, violation)
+        if first and self._target is Target.SAME_NODE and first.node != hello.node:
+            raise AttemptFailed(Failure.PERMANENT, unreachable("a different node has taken over this address"))
+        if first and self._target is Target.SAME_REGION and first.region != hello.region:
+            raise AttemptFailed(Failure.ENDPOINT, unreachable("a node in another region has taken over this address"))
+        self._waits_for_slot = True
+        return pipe
+
+    def _set_server_deadline(self, endpoint: Endpoint) -> None:
+        left = self._time_left()
+        seconds = max(left - (endpoint.round_trip or 0) - ANSWER_MARGIN, left / 2)
+        self.options.deadline_ms = max(1, int(seconds * 1000))
+
+    def _accept(self, endpoint: Endpoint, pipe: Pipe, reply: pb.PipeReply) -> pb.PipeReply:
+        """Returns a successful reply, and raises AttemptFailed for any other."""
+        is_read = self.effect is Effect.READ
+        self.session_token = _wire.header(reply).session_token or self.session_token
+        if _wire.body_name(reply) == self._name:
+            return reply
+        if not reply.HasField("error"):
+            raise AttemptFailed(Failure.PERMANENT, _wire.bad_reply("no" if is_read else "maybe"))
+        error = _wire.error(reply.error, is_read=is_read)
+        if error.applied == "maybe":
+            failure = Failure.PERMANENT
+        elif is_read and error.field == "body":
+            # A node finds no body in a request that is newer than itself.
+            error = InvalidError("NOT_SERVED", "this node's version does not support the request: upgrade the node")
+            failure = Failure.ENDPOINT
+        elif self._name == "changes" and error.reason == "QUORUM_UNREACHABLE":
+            # A cursor is valid in every region, and a stream in a cut-off region would never advance.
+            failure = Failure.ENDPOINT
+        elif error.reason == "UNAUTHENTICATED" and endpoint.reauthenticate(pipe):
+            failure = Failure.UNAUTHENTICATED
+        else:
+            failure = _retry.classify(error.reason)
+        raise AttemptFailed(failure, error)
+
+    async def _read(self, endpoint: Endpoint) -> pb.PipeReply:
+        """Reads at one endpoint, and also at a second one if the first is slow."""
+        if self._name not in _HEDGED or len(self.router.endpoints) == 1:
+            return await self._read_at(endpoint)
+        # Above level eventual, the node may have to contact the most distant region.
+        involved = [endpoint] if self.options.level == pb.LEVEL_EVENTUAL else self.router.order()
+        delay = HEDGE_AFTER + max((it.round_trip or 0 for it in involved), default=0)
+        first = asyncio.create_task(self._read_at(endpoint))
+        reads = [first]
+        try:
+            while len(reads) == 1:
+                await asyncio.wait(reads, timeout=delay)
+                if first.done():
+                    return first.result()
+                other = next((it for it in self._allowed() if it not in self._tried), None)
+                if other and (endpoint.silent or self.router.hedges.take()):
+                    self._tried.add(other)
+                    self.attempts += 1
+                    reads.append(asyncio.create_task(self._read_at(other)))
+            await asyncio.wait(reads, return_when=asyncio.FIRST_COMPLETED)
+            earlier, later = reads if first.done() else reversed(reads)
+            if earlier.exception():
+                return await later
+            if earlier is not first:
+                endpoint.silent = True
+            return earlier.result()
+        finally:
+            for read in reads:
+                abandon(read)
+
+    async def _read_at(self, endpoint: Endpoint) -> pb.PipeReply:
+        pipe = await self._connect(endpoint)
+
+        def before_send() -> None:
+            self._set_server_deadline(endpoint)
+            self._was_sent = True
+
+        try:
+            reply = await pipe.call(self.request, before_send)
+        except NotSent:
+            raise self._not_sent(endpoint) from None
+        except Broken as why:
+            raise AttemptFailed(Failure.ENDPOINT, UnavailableError("CONNECTION_BROKEN", str(why))) from None
+        self._accept(endpoint, pipe, reply)
+        self.router.hedges.answered()
+        return reply
+
+    def _not_sent(self, endpoint: Endpoint) -> AttemptFailed:
+        self._waits_for_slot = False
+        return AttemptFailed(Failure.ENDPOINT, unreachable(f"{endpoint.address.url}: the connection broke"))
+
+    async def _write(self, endpoint: Endpoint) -> pb.PipeReply:
+        assert self._write_class is not None
+        pipe = await self._connect(endpoint)
+        health, round_trip = endpoint.writes[self._write_class], endpoint.round_trip or 0
+        unknown_before = self.unknown
+        sent_at = 0.0
+        stall_timer: asyncio.TimerHandle | None = None
+
+        def record_miss() -> None:
+            health.missed(sent_at, time.monotonic(), round_trip)
+
+        def before_send() -> None:
+            nonlocal sent_at, stall_timer
+            # A write that is sent just before its deadline usually ends with an unknown outcome. A retry after an
+            # unknown outcome is always sent, because it can only make the outcome clearer.
+            if not self.unknown and self._time_left() < health.time_needed(round_trip, self.timeout):
+                message = "the write was not sent because too little time was left: increase the timeout"
+                raise AttemptFailed(Failure.PERMANENT, UnavailableError("DEADLINE_EXCEEDED", message))
+            self._set_server_deadline(endpoint)
+            self._set_request_id(pipe.hello.node)
+            self.unknown = self._was_sent = True
+            sent_at = time.monotonic()
+            health.sent(sent_at)
+            stall_timer = asyncio.get_running_loop().call_later(STALLED_AFTER, record_miss)
+
+        reply = None
+        try:
+            reply = await pipe.call(self.request, before_send)
+        except NotSent:
+            raise self._not_sent(endpoint) from None
+        except Broken as why:
+            self._first = self._first or FirstAttempt(endpoint, pipe.hello.node, pipe.hello.region)
+            error = IndeterminateError("CONNECTION_BROKEN", f"{why}; {_CHECK_THE_DATA}", "maybe")
+            raise AttemptFailed(Failure.ENDPOINT, error) from None
+        finally:
+            if stall_timer:
+                stall_timer.cancel()
+                if reply is None or reply.error.reason == "DEADLINE_EXCEEDED":
+                    record_miss()
+
+        if reply.error.reason in _WRITE_OUTCOMES:
+            health.completed(time.monotonic())
+        if reply.error.applied == pb.APPLIED_NO:
+            self.unknown = unknown_before
+        else:
+            health.record_duration(time.monotonic() - sent_at)
+        if reply.error.reason == "UNKNOWN_OUTCOME" and not reply.error.server_hlc:
+            # The client's clock value may be older than the node's records. A new handshake fetches a newer one.
+            endpoint.retire(pipe)
+        return self._accept(endpoint, pipe, reply)
+
+    def _set_request_id(self, node: str) -> None:
+        if self.unknown and self.identity:
+            attempt = self.attempts if self.repeat else self.attempts - 1
+            first_node, first_level = self.identity.node, _wire.encode_level(self.identity.level)
+        elif self.sequence:
+            # An attempt that applied nothing does not count. It gets a new clock value, because a node that has
+            # restarted since would take the old one as a sign that it may have forgotten the request.
+            request_id = RequestId(*self.sequence, max(self.issued_min, self.router.shared.newest_hlc))
+            self.identity = Unfinished(request_id, cast(WriteLevel | None, self.level), node)
+            attempt, first_node, first_level = 0, "", pb.LEVEL_UNSPECIFIED
+        else:
+            return
+        self.options.request_id.CopyFrom(
+            pb.RequestId(
+                session=self.identity.id.session,
+                seq=self.identity.id.seq,
+                issued_hlc=self.identity.id.issued,
+                attempt=attempt,
+                first_node=first_node,
+                first_level=first_level,
+            )
+        )

@@ -1,0 +1,130 @@
+"""Change streams. A stream is a series of calls, each passing the cursor from the previous reply."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Self
+
+from . import _wire
+from ._core import TIMEOUT_MAX, Core
+from ._errors import HansaError
+from ._tasks import log, wait_for_event
+from ._types import ChangePage, Lost, StreamLevel
+from .generated import kv_pb2 as pb
+
+# The time for which one call waits for a change, in milliseconds.
+WAIT_MS = 10_000
+# The pause after an error, in seconds.
+PAUSE = 0.5
+
+
+class AsyncChanges:
+    """An iterator over pages of changes. An idle stream yields an empty page with a newer cursor every ten seconds.
+
+    Entering the stream's context fetches the first page, which fixes its starting position. Leaving it closes the
+    stream. After a temporary error or a cancellation, you can continue to iterate, and no page is lost. Any other
+    error ends the stream.
+    """
+
+    def __init__(
+        self, core: Core, request: pb.ChangesRequest, level: StreamLevel, *, resets: bool, retry: bool
+    ) -> None:
+        self._core = core
+        self._request = request
+        self._level = level
+        self._resets = resets
+        self._retry = retry
+        self._was_reset = self._has_failed = self._is_closed = False
+        # The next page is fetched in its own task, so that it survives a cancelled caller.
+        self._pending: asyncio.Task[ChangePage] | None = None
+        self._lock = asyncio.Lock()
+
+    async def __aenter__(self) -> Self:
+        try:
+            pending = await self._wait_for_page()
+            if not pending.cancelled():
+                pending.result()
+        except BaseException:
+            await self.close()
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Ends the stream and cancels its request."""
+        self._is_closed = True
+        if self._pending:
+            self._pending.cancel()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> ChangePage:
+        async with self._lock:
+            if self._is_closed:
+                raise StopAsyncIteration
+            pending = await self._wait_for_page()
+            self._pending = None
+            if pending.cancelled():
+                if not self._is_closed:
+                    # Closing the client cancels the task. That is an error, not the end of the changes.
+                    self._core.check_usable()
+                raise StopAsyncIteration
+            try:
+                return pending.result()
+            except HansaError as error:
+                self._is_closed |= not error.temporary
+                raise
+
+    async def _wait_for_page(self) -> asyncio.Task[ChangePage]:
+        if self._pending is None:
+            self._core.check_usable()
+            self._pending = self._core.shared.tasks.spawn(self._next_page())
+        pending = self._pending
+        await asyncio.wait([pending])
+        return pending
+
+    async def _next_page(self) -> ChangePage:
+        core, request = self._core, self._request
+        while True:
+            if self._has_failed:
+                await wait_for_event(core.shared.closed, PAUSE)
+            timeout = min(request.wait_ms / 1000 + core.timeout, TIMEOUT_MAX)
+            try:
+                reply, receipt = await core.read(
+                    pb.PipeRequest(changes=request), None, level=self._level, timeout=timeout
+                )
+            except HansaError as error:
+                self._has_failed = True
+                if self._resets and error.reason == "CURSOR_TOO_OLD":
+                    self._reset()
+                elif self._retry and error.temporary:
+                    log.warning("the change stream of `%s` failed and will retry: %s", request.keyspace, error)
+                else:
+                    raise
+                continue
+            self._has_failed = False
+            body = reply.changes
+            if self._resets and body.lost:
+                self._reset()
+                continue
+            page = ChangePage(
+                changes=tuple(map(_wire.change, body.changes)),
+                cursor=body.cursor,
+                more=body.more,
+                again=body.again,
+                reset=self._was_reset,
+                waits_for=tuple(body.waits_for),
+                lost=tuple(
+                    Lost(region=it.region, start=_wire.time(it.from_ms), end=_wire.time(it.to_ms)) for it in body.lost
+                ),
+                receipt=receipt,
+            )
+            request.cursor, request.wait_ms = body.cursor, 0 if body.more else WAIT_MS
+            self._was_reset = False
+            return page
+
+    def _reset(self) -> None:
+        self._request.rows, self._request.wait_ms, self._was_reset = True, 0, True

@@ -1,0 +1,138 @@
+"""Workers of named consumers. The cluster stores the position, and redelivers a change until it is acknowledged."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import time
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Self
+
+from . import _wire
+from ._core import TIMEOUT_MAX, Core
+from ._errors import HansaError, invalid
+from ._tasks import join, log, wait_for_event
+from ._types import Delivery, Failed
+from .generated import kv_pb2 as pb
+
+# The longest time for which a node lets a pull wait, in seconds.
+WAIT_MAX = 30.0
+# The pause before a pull is repeated after a temporary error, in seconds.
+RETRY_PAUSE = 0.2
+# The pause between requests to cancel a pull, in seconds. The first request can overtake the pull.
+CANCEL_PAUSE = 0.5
+
+
+class AsyncConsumer:
+    """A worker of a named consumer. It keeps using the same node until that node fails.
+
+    Iterating over it yields batches of deliveries indefinitely. Acknowledge each delivery with `ack`.
+    """
+
+    def __init__(self, core: Core, keyspace: str, name: str, ack_timeout: float) -> None:
+        self._core = core
+        self._keyspace = keyspace
+        self._name = name
+        self._answer_ms = _wire.milliseconds(ack_timeout, "ack_timeout")
+        self._node: str | None = None
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> list[Delivery]:
+        while True:
+            if deliveries := await self.pull():
+                return deliveries
+
+    async def pull(self, limit: int = 100, *, wait: float = 10.0) -> list[Delivery]:
+        """Returns up to `limit` changes, at most one per partition key. Waits up to `wait` seconds for the first.
+
+        Temporary errors are retried until the wait is over. If the call is cancelled, its changes go back to the node
+        and do not use up a try.
+        """
+        if not 0 <= wait <= WAIT_MAX:
+            raise invalid("`wait` must be between 0 and 30 s", "wait")
+        self._core.check_usable()
+        pull_id = secrets.randbits(64) or 1
+        request = pb.PullRequest(
+            keyspace=self._keyspace, consumer=self._name, max=limit, answer_ms=self._answer_ms, pull_id=pull_id
+        )
+        node, abandoned = self._node, asyncio.Event()
+        pulling = self._core.shared.tasks.spawn(self._pull(request, wait, node, abandoned))
+        try:
+            return await join(pulling)
+        except asyncio.CancelledError:
+            abandoned.set()
+            self._core.cleanup.spawn(self._abandon(pulling, pull_id, node))
+            raise
+        except HansaError as error:
+            self._node = None
+            if error.temporary:
+                # The node may have sent changes in a reply that never arrived.
+                self._core.cleanup.spawn(self._give_back(node, pb.AckRequest(cancel_pull=pull_id)))
+            raise
+
+    async def _pull(
+        self, request: pb.PullRequest, wait: float, node: str | None, abandoned: asyncio.Event
+    ) -> list[Delivery]:
+        until = time.monotonic() + wait
+        while True:
+            request.wait_ms = int(wait * 1000)
+            timeout = min(wait + self._core.timeout, TIMEOUT_MAX)
+            try:
+                reply, receipt = await self._core.read(pb.PipeRequest(pull=request), None, timeout=timeout, node=node)
+            except HansaError as error:
+                wait = until - time.monotonic() - RETRY_PAUSE
+                if not error.temporary or wait <= 0 or await wait_for_event(abandoned, RETRY_PAUSE):
+                    raise
+                continue
+            self._node = receipt.served_by
+            return [
+                Delivery(change=_wire.change(it.change), attempt=it.attempt, handle=it.handle, node=receipt.served_by)
+                for it in reply.pull.deliveries
+            ]
+
+    async def _abandon(self, pulling: asyncio.Task[list[Delivery]], pull_id: int, node: str | None) -> None:
+        # The pull continues during the cancellation, because a reply with changes may already be in flight.
+        while not pulling.done():
+            await self._give_back(node, pb.AckRequest(cancel_pull=pull_id))
+            await asyncio.wait([pulling], timeout=CANCEL_PAUSE)
+        if pulling.cancelled() or pulling.exception():
+            await self._give_back(node, pb.AckRequest(cancel_pull=pull_id))
+        elif deliveries := pulling.result():
+            await self._give_back(deliveries[0].node, pb.AckRequest(released=[it.handle for it in deliveries]))
+
+    async def _give_back(self, node: str | None, request: pb.AckRequest) -> None:
+        try:
+            await self._send(node, request)
+        except HansaError as error:
+            # The node delivers the changes again after the acknowledgment timeout.
+            log.debug("cannot release a pull's changes: %s", error)
+
+    async def ack(
+        self, done: Iterable[Delivery] = (), *, failed: Iterable[Failed] = (), released: Iterable[Delivery] = ()
+    ) -> list[Delivery]:
+        """Acknowledges up to 1000 deliveries as done or failed, or releases them without using up a try.
+
+        Returns the deliveries whose acknowledgment came too late or whose node has failed. Their changes are delivered
+        again. Once the call has started, the acknowledgment is sent even if the call is cancelled.
+        """
+        requests: defaultdict[str, pb.AckRequest] = defaultdict(pb.AckRequest)
+        done, failed, released = list(done), list(failed), list(released)
+        for delivery in done:
+            requests[delivery.node].done.append(delivery.handle)
+        for delivery in released:
+            requests[delivery.node].released.append(delivery.handle)
+        for it in failed:
+            after_ms = None if it.after is None else _wire.milliseconds(it.after, "after")
+            requests[it.delivery.node].failed.add(handle=it.delivery.handle, why=it.why, after_ms=after_ms)
+        self._core.check_usable()
+        sending = {node: self._core.cleanup.spawn(self._send(node, request)) for node, request in requests.items()}
+        lost = {node: await join(task) for node, task in sending.items()}
+        return [it for it in (*done, *(it.delivery for it in failed), *released) if it.handle in lost[it.node]]
+
+    async def _send(self, node: str | None, request: pb.AckRequest) -> set[str]:
+        request.keyspace, request.consumer = self._keyspace, self._name
+        reply, _ = await self._core.read(pb.PipeRequest(ack=request), None, node=node)
+        return set(reply.ack.lost)

@@ -1,0 +1,126 @@
+"""The exceptions. Each has a stable `reason` and states whether the call may have changed any data."""
+
+from __future__ import annotations
+
+from typing import Literal, Self
+
+from ._types import Unfinished
+
+Applied = Literal["no", "maybe"]
+
+
+class HansaError(Exception):
+    """The base class of all errors. Messages never contain keys or values."""
+
+    reason: str
+    """The stable name of the cause, such as `QUORUM_UNREACHABLE`."""
+    message: str
+    """A description of the problem and how to fix it."""
+    applied: Applied
+    """`no` if the call was not applied and never will be; `maybe` if the outcome of a write is unknown."""
+    field: str = ""
+    """The request field or client setting that caused the error."""
+    etag: bytes = b""
+    """For a failed condition, the row's version. Empty if the row was never written."""
+    retry_after: float | None = None
+    """The delay in seconds that the node suggests before a retry."""
+    regions: tuple[str, ...] = ()
+    """For `RESIDENCY`, the regions that may serve the keyspace."""
+    endpoint: str = ""
+    """The URL of the endpoint that produced the error."""
+    attempts: int = 0
+    """The number of attempts, including those that could not connect."""
+    unfinished: Unfinished | None = None
+    """For a write that may have been applied, the value to pass as `repeat` to retry it safely."""
+
+    def __init__(self, reason: str, message: str, applied: Applied = "no") -> None:
+        super().__init__(reason, message, applied)
+        self.reason = reason
+        self.message = message
+        self.applied = applied
+
+    def __str__(self) -> str:
+        return f"{self.reason}: {self.message} (applied: {self.applied})"
+
+    @property
+    def temporary(self) -> bool:
+        """Whether nothing was applied and the same call may succeed later."""
+        return self.applied == "no" and isinstance(self, UnreachableError | UnavailableError | OverloadedError)
+
+    def _with_field(self, field: str) -> Self:
+        self.field = field
+        return self
+
+
+class InvalidError(HansaError):
+    """The request or a client setting must be corrected, or the data does not allow the request."""
+
+
+class DeniedError(HansaError):
+    """The caller is not authenticated or not allowed to make the request."""
+
+
+class OverloadedError(HansaError):
+    """The node is overloaded or a rate limit was reached."""
+
+
+class UnavailableError(HansaError):
+    """The request cannot be served now. Retry, or choose another level or region."""
+
+
+class IndeterminateError(HansaError):
+    """The outcome of a write is unknown. Retry it with `repeat=error.unfinished`."""
+
+
+class ConflictError(HansaError):
+    """A condition failed. `etag` is the row's current version."""
+
+
+class CorruptError(HansaError):
+    """Data is damaged or was lost."""
+
+
+class InternalError(HansaError):
+    """A bug in the server or in this package."""
+
+
+class UnreachableError(HansaError):
+    """The client could not reach any endpoint that it is allowed to use."""
+
+
+def invalid(message: str, field: str = "") -> InvalidError:
+    return InvalidError("INVALID", message)._with_field(field)
+
+
+def unreachable(message: str) -> UnreachableError:
+    return UnreachableError("UNREACHABLE", message)
+
+
+def closed() -> InvalidError:
+    return invalid("the client is closed: create a new client")
+
+
+def from_status(code: int, reason: str, message: str, applied: Applied) -> HansaError:
+    """Selects the exception class for a numeric gRPC status code."""
+    kind: type[HansaError]
+    match code:
+        # This failed precondition is the node's, so there is nothing to correct in the request.
+        case _ if reason == "CLOCK_OUT_OF_BOUNDS":
+            kind = UnavailableError
+        case 3 | 5 | 6 | 9 | 11 | 12:
+            kind = InvalidError
+        case 7 | 16:
+            kind = DeniedError
+        case 8:
+            kind = OverloadedError
+        case 1 | 2 | 4 | 14 if applied == "maybe":
+            kind = IndeterminateError
+        case 1 | 4 | 14:
+            kind = UnavailableError
+        case 10:
+            kind = ConflictError
+        case 15:
+            kind = CorruptError
+        case _:
+            kind = InternalError
+    return kind(reason, message, applied)

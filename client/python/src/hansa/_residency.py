@@ -1,0 +1,49 @@
+"""Keeps the client from sending a request to a region that may not have its rows.
+
+A node there would reject the request, but the key and value would already have left the allowed regions. Each node's
+handshake lists the regions that may serve each restricted keyspace or key prefix.
+"""
+
+from __future__ import annotations
+
+from . import _wire
+from ._errors import DeniedError, HansaError
+from .generated import kv_pb2 as pb
+
+
+def violation(hello: pb.Hello, request: pb.PipeRequest) -> HansaError | None:
+    """Returns the error if the request may not go to the node that sent this handshake."""
+    if not hello.homes or request.HasField("consumers"):
+        return None
+    keyspace = _wire.body(request).keyspace
+    homes = [it for it in hello.homes if it.keyspace == keyspace]
+    for key in _keys(request, homes):
+        home = max((it for it in homes if key.startswith(it.prefix)), key=lambda it: len(it.prefix), default=None)
+        if home is not None and home.regions and hello.region not in home.regions:
+            message = (
+                f"these keys of `{keyspace}` are served only in {', '.join(home.regions)}: connect to a node there"
+            )
+            error = DeniedError("RESIDENCY", message)
+            error.regions = tuple(home.regions)
+            return error
+    return None
+
+
+def _keys(request: pb.PipeRequest, homes: list[pb.Home]) -> list[bytes]:
+    """Returns the partition keys or prefixes that the request names."""
+    match _wire.body_name(request):
+        case "batch_get":
+            return [it.key for it in request.batch_get.keys]
+        case "changes":
+            return [request.changes.key or request.changes.key_prefix]
+        case "pull" | "ack":
+            return [b""]
+        case "overlap":
+            return [request.overlap.key, request.overlap.other_key]
+        case "scan" if not request.scan.key:
+            prefix = request.scan.key_prefix
+            # Only the nodes know which part a later page belongs to.
+            spans_parts = any(it.prefix != prefix and it.prefix.startswith(prefix) for it in homes)
+            return [] if request.scan.page_token and spans_parts else [prefix]
+        case _:
+            return [_wire.body(request).key]

@@ -1,0 +1,71 @@
+"""Decides whether a failed attempt may be retried, and at which endpoints. A call must never take effect twice."""
+
+from __future__ import annotations
+
+import enum
+
+
+class Effect(enum.Enum):
+    """The effect of running an operation twice."""
+
+    READ = enum.auto()
+    IDEMPOTENT = enum.auto()
+    """A put, delete, add or remove."""
+    ONCE = enum.auto()
+    """An increment or a conditional write."""
+
+
+class Target(enum.Enum):
+    """The endpoints that the next attempt may use, relative to the first attempt that may have been applied."""
+
+    ANYWHERE = enum.auto()
+    SAME_REGION = enum.auto()
+    SAME_NODE = enum.auto()
+    NOWHERE = enum.auto()
+
+
+class Failure(enum.Enum):
+    """The way in which an attempt failed."""
+
+    ENDPOINT = enum.auto()
+    """The connection or the node failed. Another endpoint may succeed."""
+    OVERLOADED = enum.auto()
+    """The same node may succeed in a moment."""
+    RATE_LIMITED = enum.auto()
+    """The user has to wait. Other nodes must not be used to evade the limit."""
+    UNAUTHENTICATED = enum.auto()
+    """A new connection may have newer credentials."""
+    PERMANENT = enum.auto()
+
+
+# QUORUM_UNREACHABLE and SESSION_UNAVAILABLE are permanent, so that the caller can choose another level or region.
+_FAILURES = {
+    "OVERLOADED": Failure.OVERLOADED,
+    "RATE_LIMITED": Failure.RATE_LIMITED,
+    "ACCESS_UNKNOWN": Failure.ENDPOINT,
+    "AWAITING_READMISSION": Failure.ENDPOINT,
+    "BACKLOG_FULL": Failure.ENDPOINT,
+    "CLOCK_OUT_OF_BOUNDS": Failure.ENDPOINT,
+    "CURSOR_TOO_OLD": Failure.ENDPOINT,
+    "DAMAGED": Failure.ENDPOINT,
+    "KEY_UNREACHABLE": Failure.ENDPOINT,
+    "NOT_HERE": Failure.ENDPOINT,
+    "RESIDENCY": Failure.ENDPOINT,
+    "SHUTTING_DOWN": Failure.ENDPOINT,
+    "STORE_FAILED": Failure.ENDPOINT,
+}
+
+
+def classify(reason: str) -> Failure:
+    """Classifies a node's error that applied nothing."""
+    return _FAILURES.get(reason, Failure.PERMANENT)
+
+
+def target_after_unknown(effect: Effect, level: str | None, is_repeat: bool) -> Target:
+    """Returns where a write may be retried once it may have been applied.
+
+    At level strong, every node recognizes the duplicate by its request ID. Otherwise, only the original node does.
+    """
+    if level == "strong":
+        return Target.SAME_REGION if effect is Effect.ONCE else Target.ANYWHERE
+    return Target.NOWHERE if effect is Effect.ONCE and not is_repeat else Target.SAME_NODE

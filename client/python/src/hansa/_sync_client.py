@@ -1,0 +1,208 @@
+"""The blocking client. It contains no logic: each method runs the asyncio method of the same name in a `LoopThread`."""
+
+from __future__ import annotations
+
+import functools
+import os
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+
+from ._async_client import AsyncClient, AsyncSession
+from ._changes import AsyncChanges
+from ._consumer import AsyncConsumer
+from ._credentials import Certs
+from ._loop_thread import LoopThread
+from ._operations import AsyncOperations
+from ._pages import AsyncItems
+from ._types import ChangePage, Delivery, EndpointInfo, Page
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class _Wrapper:
+    def __init__(self, thread: LoopThread, inner: Any) -> None:
+        self._thread = thread
+        self._inner = inner
+
+
+def _blocking(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[_Wrapper, P], T]:
+    """Turns a coroutine method into a blocking method with the same signature and documentation."""
+
+    @functools.wraps(method)
+    def call(self: _Wrapper, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return self._thread.call(lambda: method(self._inner, *args, **kwargs))
+
+    return call
+
+
+def _wrapping(
+    method: Callable[Concatenate[Any, P], Any], wrapper: Callable[[LoopThread, Any], T]
+) -> Callable[Concatenate[_Wrapper, P], T]:
+    """Adapts a method that only constructs an object, so that it returns the object's blocking wrapper."""
+
+    @functools.wraps(method)
+    def call(self: _Wrapper, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return wrapper(self._thread, method(self._inner, *args, **kwargs))
+
+    return call
+
+
+def _iterating(method: Callable[Concatenate[Any, P], AsyncItems[T]]) -> Callable[Concatenate[_Wrapper, P], Items[T]]:
+    return _wrapping(method, Items[T])
+
+
+class _Iterator(_Wrapper, Generic[T]):
+    _inner: AsyncIterator[T]
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> T:
+        item = self._thread.call(lambda: anext(self._inner, None))
+        if item is None:
+            raise StopIteration
+        return item
+
+
+class Pages(_Iterator[Page[T]]):
+    """An iterator over pages. After an error, the next call requests the same page again."""
+
+
+class Items(Generic[T]):
+    """An iterator over the items of all pages. It can continue after an error."""
+
+    def __init__(self, thread: LoopThread, inner: AsyncItems[T]) -> None:
+        self._pages: Pages[T] = Pages(thread, inner.pages())
+        self._items: deque[T] = deque()
+
+    def pages(self) -> Pages[T]:
+        """Returns an iterator over the pages that have not been fetched yet, with their receipts and tokens."""
+        return self._pages
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> T:
+        while not self._items:
+            self._items.extend(next(self._pages).items)
+        return self._items.popleft()
+
+
+class Changes(_Iterator[ChangePage]):
+    __doc__ = AsyncChanges.__doc__
+    _inner: AsyncChanges
+
+    def __enter__(self) -> Self:
+        self._thread.call(self._inner.__aenter__)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Ends the stream. A thread that is waiting for the next page leaves its loop."""
+        if self._thread.is_running:
+            self._thread.call(self._inner.close)
+
+
+class Consumer(_Iterator[list[Delivery]]):
+    __doc__ = AsyncConsumer.__doc__
+
+    pull = _blocking(AsyncConsumer.pull)
+    ack = _blocking(AsyncConsumer.ack)
+
+
+class Operations(_Wrapper):
+    __doc__ = AsyncOperations.__doc__
+
+    get = _blocking(AsyncOperations.get)
+    batch_get = _blocking(AsyncOperations.batch_get)
+    contains = _blocking(AsyncOperations.contains)
+    overlap = _blocking(AsyncOperations.overlap)
+    scan = _iterating(AsyncOperations.scan)
+    fields = _iterating(AsyncOperations.fields)
+    members = _iterating(AsyncOperations.members)
+    put = _blocking(AsyncOperations.put)
+    delete = _blocking(AsyncOperations.delete)
+    cas = _blocking(AsyncOperations.cas)
+    increment = _blocking(AsyncOperations.increment)
+    add = _blocking(AsyncOperations.add)
+    remove = _blocking(AsyncOperations.remove)
+    turn = _blocking(AsyncOperations.turn)
+    atomic = _blocking(AsyncOperations.atomic)
+
+
+class Session(Operations):
+    __doc__ = AsyncSession.__doc__
+
+    token = _blocking(AsyncSession.token)
+    export = _blocking(AsyncSession.export)
+
+
+@functools.wraps(AsyncClient.endpoints)
+async def _endpoints(client: AsyncClient) -> list[EndpointInfo]:
+    return client.endpoints()
+
+
+class Client(Operations):
+    """The blocking client for one cluster. Share it among all threads, and close it at the end.
+
+    The constructor connects. See `AsyncClient` for its arguments.
+    """
+
+    def __init__(
+        self,
+        endpoints: str | Iterable[str],
+        *,
+        region: str | None = None,
+        stay_in_region: bool = False,
+        discover: bool = False,
+        discover_every: float = 10.0,
+        timeout: float = 5.0,
+        connect_timeout: float = 2.0,
+        certs: Certs | None = None,
+        token: str | Callable[[], str] | None = None,
+        token_file: str | os.PathLike[str] | None = None,
+    ) -> None:
+        inner = AsyncClient(
+            endpoints,
+            region=region,
+            stay_in_region=stay_in_region,
+            discover=discover,
+            discover_every=discover_every,
+            timeout=timeout,
+            connect_timeout=connect_timeout,
+            certs=certs,
+            token=token,
+            token_file=token_file,
+        )
+        super().__init__(LoopThread(inner.close), inner)
+        try:
+            self._thread.call(inner.connect)
+        except BaseException:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        """Closes all connections. Calls in flight fail, and report whether they may have been applied."""
+        self._thread.stop()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    endpoints = _blocking(_endpoints)
+    session = _wrapping(AsyncClient.session, Session)
+    resume = _wrapping(AsyncClient.resume, Session)
+    changes = _wrapping(AsyncClient.changes, Changes)
+    watch = _wrapping(AsyncClient.watch, Changes)
+    consumer = _wrapping(AsyncClient.consumer, Consumer)
+    create_consumer = _blocking(AsyncClient.create_consumer)
+    rewind_consumer = _blocking(AsyncClient.rewind_consumer)
+    retry_consumer = _blocking(AsyncClient.retry_consumer)
+    delete_consumer = _blocking(AsyncClient.delete_consumer)
+    consumers = _blocking(AsyncClient.consumers)

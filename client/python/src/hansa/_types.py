@@ -1,0 +1,317 @@
+"""Arguments and results. Durations are seconds. A string that is passed as a key or value is encoded as UTF-8."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import KW_ONLY, dataclass
+from datetime import datetime
+from typing import Generic, Literal, TypeAlias, TypedDict, TypeVar, cast
+
+T = TypeVar("T")
+
+Data: TypeAlias = bytes | bytearray | memoryview | str
+WriteLevel: TypeAlias = Literal["eventual", "session", "strong"]
+ReadLevel: TypeAlias = Literal["eventual", "session", "strong", "bounded"]
+StreamLevel: TypeAlias = Literal["eventual", "stable", "strong"]
+FieldType: TypeAlias = Literal["register", "counter", "set", "flag"]
+Start: TypeAlias = Literal["now", "rows"] | datetime
+
+
+def to_bytes(data: Data) -> bytes:
+    if isinstance(data, str):
+        return data.encode()
+    # `bytes(5)` would be five zero bytes.
+    if not isinstance(data, bytes | bytearray | memoryview):
+        raise TypeError(f"expected bytes or str, not {type(data).__name__}")
+    return bytes(data)
+
+
+@dataclass(frozen=True, init=False)
+class Field:
+    """A field of a map. Fields with the same name but different types are different fields."""
+
+    type: FieldType
+    name: bytes
+
+    def __init__(self, type: FieldType, name: Data) -> None:
+        object.__setattr__(self, "type", type)
+        object.__setattr__(self, "name", to_bytes(name))
+
+
+@dataclass(frozen=True)
+class Wish:
+    """One entry in a read's ranked list of consistency levels."""
+
+    level: ReadLevel
+    _: KW_ONLY
+    within: float | None = None
+    """The time after which the node falls back to the next wish."""
+    max_staleness: float | None = None
+    """Required at level `bounded`."""
+
+
+@dataclass(frozen=True)
+class RequestId:
+    """The unique ID of a write. Every attempt carries the same ID."""
+
+    session: int
+    seq: int
+    issued: int
+
+    def __str__(self) -> str:
+        return f"{self.session}-{self.seq}-{self.issued}"
+
+
+@dataclass(frozen=True)
+class Unfinished:
+    """Identifies a write whose outcome is unknown. Store it with `str`, and restore it with `parse`."""
+
+    id: RequestId
+    level: WriteLevel | None
+    """The level of the first attempt, or None for the keyspace's default."""
+    node: str
+    """The node that received the first attempt that may have been applied."""
+
+    def __str__(self) -> str:
+        return f"{self.id}/{self.level or 'default'}/{self.node}"
+
+    @classmethod
+    def parse(cls, text: str) -> Unfinished:
+        """Parses `SESSION-SEQ-ISSUED/LEVEL/NODE`. Raises ValueError for any other string."""
+        if found := re.fullmatch(r"([0-9]+)-([0-9]+)-([0-9]+)/(default|eventual|session|strong)/(.+)", text):
+            session, seq, issued = map(int, found.group(1, 2, 3))
+            if 0 < session < 2**64 and 0 < seq < 2**32 and 0 < issued < 2**64:
+                level = None if found[4] == "default" else cast(WriteLevel, found[4])
+                return cls(RequestId(session, seq, issued), level, found[5])
+        raise ValueError("invalid ID of an unfinished write: expected SESSION-SEQ-ISSUED/LEVEL/NODE")
+
+
+class ReadOptions(TypedDict, total=False):
+    """The keyword arguments that every read accepts."""
+
+    level: ReadLevel | None
+    max_staleness: float | None
+    wishes: Sequence[Wish]
+    timeout: float | None
+    traceparent: str
+
+
+class WriteOptions(TypedDict, total=False):
+    """The keyword arguments that every write accepts."""
+
+    level: WriteLevel | None
+    ack_regions: int
+    repeat: Unfinished | None
+    timeout: float | None
+    traceparent: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class Receipt:
+    """Describes how a request was served: the guarantees of the reply and the cost of producing it."""
+
+    level: ReadLevel | StreamLevel | None
+    """The level reached. None if the node reports a level that this package does not know."""
+    staleness: float | None
+    """An upper bound on the age of the result. None if the node has not heard from every region."""
+    served_by: str
+    served_in: str
+    replicas: tuple[str, ...]
+    regions: tuple[str, ...]
+    durable_regions: tuple[str, ...]
+    wan_round_trips: int
+    path: str | None
+    """The protocol path that decided a strong operation, such as `proven`."""
+    absorbed: bool
+    merged: bool
+    forwarded_to: str | None
+    wish: int | None
+    """The index of the wish that was met."""
+    missed_wishes: tuple[str, ...]
+    epoch: int
+    attempts: int
+    elapsed: float
+    request_id: RequestId | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Content:
+    """The contents of a row. The keyspace's type determines which of `value`, `total` and `siblings` is set."""
+
+    value: bytes | None
+    """The value of a register."""
+    total: int | None
+    """The value of a counter or quota, or the estimate of a distinct count."""
+    siblings: tuple[bytes, ...]
+    """The concurrent values in a multi keyspace."""
+    etag: bytes
+    """The row's version. Empty if the row was never written."""
+    expires_at: datetime | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Lookup(Content):
+    """A row that was requested by its key."""
+
+    found: bool
+    """Whether the row exists. For a flag, whether it is on."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class GetResult(Lookup):
+    receipt: Receipt
+    unchanged: bool
+    """Whether the contents were omitted because the row has the version in `unless_etag`."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class BatchResult:
+    rows: tuple[Lookup, ...]
+    """One row for each requested key, in the same order."""
+    receipt: Receipt
+
+
+@dataclass(frozen=True, kw_only=True)
+class ContainsResult:
+    """The result of a membership test. It is true if the element is in the set."""
+
+    member: bool
+    receipt: Receipt
+
+    def __bool__(self) -> bool:
+        return self.member
+
+
+@dataclass(frozen=True, kw_only=True)
+class OverlapResult:
+    common: int
+    """The number of elements in both sets, rounded down to a multiple of ten."""
+    receipt: Receipt
+
+
+@dataclass(frozen=True, kw_only=True)
+class WriteResult:
+    etag: bytes
+    """The row's version immediately after the write."""
+    total: int | None
+    """The value of a counter, quota or distinct count immediately after the write."""
+    receipt: Receipt
+
+
+@dataclass(frozen=True, kw_only=True)
+class Row(Content):
+    """A row that a scan returned."""
+
+    key: bytes
+    sort: bytes
+    element: bytes | None
+    field: Field | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Page(Generic[T]):
+    """One page of rows or set elements. It can be empty even if more pages follow."""
+
+    items: tuple[T, ...]
+    next_token: bytes
+    """The `page_token` for the next page. Empty on the last page."""
+    receipt: Receipt
+
+
+@dataclass(frozen=True, kw_only=True)
+class Change(Row):
+    """One version of a row."""
+
+    kind: Literal["put", "delete", "end", "row"]
+    bundle: dict[bytes, bytes] | None
+    """All registers of a bundle, by sort key."""
+    current: bool
+    """Whether this was the row's current version when the stream read it."""
+    hlc: int
+    """The time of the write on the servers' hybrid logical clock."""
+    region: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class Lost:
+    """A period during which a region acknowledged writes that have since been lost."""
+
+    region: str
+    start: datetime | None
+    end: datetime | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class ChangePage:
+    """One page of a change stream."""
+
+    changes: tuple[Change, ...]
+    cursor: str
+    """The position after this page. It is valid at any node."""
+    more: bool
+    """Whether more changes are available immediately. The initial scan ends at the first page where it is false."""
+    again: bool
+    """Whether changes may be delivered again."""
+    reset: bool
+    """Whether `watch` has restarted with the existing rows. Discard your copy before you apply this page."""
+    waits_for: tuple[str, ...]
+    """At level `stable`, the nodes that the stream is waiting for."""
+    lost: tuple[Lost, ...]
+    receipt: Receipt
+
+
+@dataclass(frozen=True, kw_only=True)
+class Delivery:
+    """One attempt to deliver a change to a worker."""
+
+    change: Change
+    attempt: int
+    handle: str
+    node: str
+    """The node that delivered the change. Only this node accepts the acknowledgment."""
+
+
+@dataclass(frozen=True)
+class Failed:
+    """A negative acknowledgment: processing failed, and the change should be delivered again."""
+
+    delivery: Delivery
+    why: str = ""
+    """Recorded if the change becomes a dead letter."""
+    after: float | None = None
+    """The delay before the next attempt. By default, it starts at 1 s and doubles."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class ConsumerSlice:
+    node: str | None
+    lag: float
+    failing: int
+    dead: int
+    trouble: str | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class ConsumerStatus:
+    """The configuration of a named consumer, and its last saved state."""
+
+    name: str
+    keyspace: str
+    key_prefix: bytes
+    without_parts: bool
+    current_only: bool
+    level: ReadLevel | StreamLevel | None
+    tries: int
+    dead_letters: str | None
+    slices: tuple[ConsumerSlice, ...]
+
+
+@dataclass(frozen=True, kw_only=True)
+class EndpointInfo:
+    url: str
+    region: str | None
+    node: str | None
+    round_trip: float | None
+    down: bool
+    """Whether the last connection attempt failed, or the node stopped responding and its connection broke."""

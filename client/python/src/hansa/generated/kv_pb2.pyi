@@ -1,0 +1,926 @@
+# mypy: ignore-errors
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class Path(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    PATH_UNSPECIFIED: _ClassVar[Path]
+    PATH_PROVEN: _ClassVar[Path]
+    PATH_HELPED: _ClassVar[Path]
+    PATH_DELEGATED: _ClassVar[Path]
+    PATH_PREPARED: _ClassVar[Path]
+    PATH_COMBINED: _ClassVar[Path]
+    PATH_REPEATED: _ClassVar[Path]
+
+class Level(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    LEVEL_UNSPECIFIED: _ClassVar[Level]
+    LEVEL_EVENTUAL: _ClassVar[Level]
+    LEVEL_SESSION: _ClassVar[Level]
+    LEVEL_STRONG: _ClassVar[Level]
+    LEVEL_BOUNDED: _ClassVar[Level]
+    LEVEL_SLA: _ClassVar[Level]
+    LEVEL_STABLE: _ClassVar[Level]
+
+class Applied(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    APPLIED_UNSPECIFIED: _ClassVar[Applied]
+    APPLIED_NO: _ClassVar[Applied]
+    APPLIED_MAYBE: _ClassVar[Applied]
+
+class ChangeKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    CHANGE_KIND_UNSPECIFIED: _ClassVar[ChangeKind]
+    CHANGE_KIND_PUT: _ClassVar[ChangeKind]
+    CHANGE_KIND_DELETE: _ClassVar[ChangeKind]
+    CHANGE_KIND_END: _ClassVar[ChangeKind]
+    CHANGE_KIND_ROW: _ClassVar[ChangeKind]
+PATH_UNSPECIFIED: Path
+PATH_PROVEN: Path
+PATH_HELPED: Path
+PATH_DELEGATED: Path
+PATH_PREPARED: Path
+PATH_COMBINED: Path
+PATH_REPEATED: Path
+LEVEL_UNSPECIFIED: Level
+LEVEL_EVENTUAL: Level
+LEVEL_SESSION: Level
+LEVEL_STRONG: Level
+LEVEL_BOUNDED: Level
+LEVEL_SLA: Level
+LEVEL_STABLE: Level
+APPLIED_UNSPECIFIED: Applied
+APPLIED_NO: Applied
+APPLIED_MAYBE: Applied
+CHANGE_KIND_UNSPECIFIED: ChangeKind
+CHANGE_KIND_PUT: ChangeKind
+CHANGE_KIND_DELETE: ChangeKind
+CHANGE_KIND_END: ChangeKind
+CHANGE_KIND_ROW: ChangeKind
+
+class RequestOptions(_message.Message):
+    __slots__ = ("level", "session_token", "request_id", "ack_regions", "deadline_ms", "epoch", "max_staleness_ms", "wishes", "traceparent", "unless_etag")
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    SESSION_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    ACK_REGIONS_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_MS_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    MAX_STALENESS_MS_FIELD_NUMBER: _ClassVar[int]
+    WISHES_FIELD_NUMBER: _ClassVar[int]
+    TRACEPARENT_FIELD_NUMBER: _ClassVar[int]
+    UNLESS_ETAG_FIELD_NUMBER: _ClassVar[int]
+    level: Level
+    session_token: bytes
+    request_id: RequestId
+    ack_regions: int
+    deadline_ms: int
+    epoch: int
+    max_staleness_ms: int
+    wishes: _containers.RepeatedCompositeFieldContainer[Wish]
+    traceparent: str
+    unless_etag: bytes
+    def __init__(self, level: _Optional[_Union[Level, str]] = ..., session_token: _Optional[bytes] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ..., ack_regions: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., max_staleness_ms: _Optional[int] = ..., wishes: _Optional[_Iterable[_Union[Wish, _Mapping]]] = ..., traceparent: _Optional[str] = ..., unless_etag: _Optional[bytes] = ...) -> None: ...
+
+class Wish(_message.Message):
+    __slots__ = ("level", "max_staleness_ms", "within_ms")
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    MAX_STALENESS_MS_FIELD_NUMBER: _ClassVar[int]
+    WITHIN_MS_FIELD_NUMBER: _ClassVar[int]
+    level: Level
+    max_staleness_ms: int
+    within_ms: int
+    def __init__(self, level: _Optional[_Union[Level, str]] = ..., max_staleness_ms: _Optional[int] = ..., within_ms: _Optional[int] = ...) -> None: ...
+
+class RequestId(_message.Message):
+    __slots__ = ("session", "seq", "issued_hlc", "attempt", "first_node", "first_level")
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    SEQ_FIELD_NUMBER: _ClassVar[int]
+    ISSUED_HLC_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    FIRST_NODE_FIELD_NUMBER: _ClassVar[int]
+    FIRST_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    session: int
+    seq: int
+    issued_hlc: int
+    attempt: int
+    first_node: str
+    first_level: Level
+    def __init__(self, session: _Optional[int] = ..., seq: _Optional[int] = ..., issued_hlc: _Optional[int] = ..., attempt: _Optional[int] = ..., first_node: _Optional[str] = ..., first_level: _Optional[_Union[Level, str]] = ...) -> None: ...
+
+class ReplyHeader(_message.Message):
+    __slots__ = ("level", "session_token", "receipt", "server_hlc", "epoch")
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    SESSION_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    RECEIPT_FIELD_NUMBER: _ClassVar[int]
+    SERVER_HLC_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    level: Level
+    session_token: bytes
+    receipt: Receipt
+    server_hlc: int
+    epoch: int
+    def __init__(self, level: _Optional[_Union[Level, str]] = ..., session_token: _Optional[bytes] = ..., receipt: _Optional[_Union[Receipt, _Mapping]] = ..., server_hlc: _Optional[int] = ..., epoch: _Optional[int] = ...) -> None: ...
+
+class Receipt(_message.Message):
+    __slots__ = ("staleness_ms", "served_by", "served_in", "replicas", "regions", "durable_regions", "wan_round_trips", "absorbed", "merged", "forwarded_to", "path", "wish", "missed_wishes")
+    STALENESS_MS_FIELD_NUMBER: _ClassVar[int]
+    SERVED_BY_FIELD_NUMBER: _ClassVar[int]
+    SERVED_IN_FIELD_NUMBER: _ClassVar[int]
+    REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    REGIONS_FIELD_NUMBER: _ClassVar[int]
+    DURABLE_REGIONS_FIELD_NUMBER: _ClassVar[int]
+    WAN_ROUND_TRIPS_FIELD_NUMBER: _ClassVar[int]
+    ABSORBED_FIELD_NUMBER: _ClassVar[int]
+    MERGED_FIELD_NUMBER: _ClassVar[int]
+    FORWARDED_TO_FIELD_NUMBER: _ClassVar[int]
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    WISH_FIELD_NUMBER: _ClassVar[int]
+    MISSED_WISHES_FIELD_NUMBER: _ClassVar[int]
+    staleness_ms: int
+    served_by: str
+    served_in: str
+    replicas: _containers.RepeatedScalarFieldContainer[str]
+    regions: _containers.RepeatedScalarFieldContainer[str]
+    durable_regions: _containers.RepeatedScalarFieldContainer[str]
+    wan_round_trips: int
+    absorbed: bool
+    merged: bool
+    forwarded_to: str
+    path: Path
+    wish: int
+    missed_wishes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, staleness_ms: _Optional[int] = ..., served_by: _Optional[str] = ..., served_in: _Optional[str] = ..., replicas: _Optional[_Iterable[str]] = ..., regions: _Optional[_Iterable[str]] = ..., durable_regions: _Optional[_Iterable[str]] = ..., wan_round_trips: _Optional[int] = ..., absorbed: bool = ..., merged: bool = ..., forwarded_to: _Optional[str] = ..., path: _Optional[_Union[Path, str]] = ..., wish: _Optional[int] = ..., missed_wishes: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class Field(_message.Message):
+    __slots__ = ("register", "counter", "set", "flag")
+    REGISTER_FIELD_NUMBER: _ClassVar[int]
+    COUNTER_FIELD_NUMBER: _ClassVar[int]
+    SET_FIELD_NUMBER: _ClassVar[int]
+    FLAG_FIELD_NUMBER: _ClassVar[int]
+    register: bytes
+    counter: bytes
+    set: bytes
+    flag: bytes
+    def __init__(self, register: _Optional[bytes] = ..., counter: _Optional[bytes] = ..., set: _Optional[bytes] = ..., flag: _Optional[bytes] = ...) -> None: ...
+
+class GetRequest(_message.Message):
+    __slots__ = ("keyspace", "key", "sort", "element", "options", "field")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    ELEMENT_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    key: bytes
+    sort: bytes
+    element: bytes
+    options: RequestOptions
+    field: Field
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., element: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., field: _Optional[_Union[Field, _Mapping]] = ...) -> None: ...
+
+class GetReply(_message.Message):
+    __slots__ = ("header", "found", "value", "total", "siblings", "etag", "expires_at_ms")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    FOUND_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_FIELD_NUMBER: _ClassVar[int]
+    SIBLINGS_FIELD_NUMBER: _ClassVar[int]
+    ETAG_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    header: ReplyHeader
+    found: bool
+    value: bytes
+    total: int
+    siblings: Siblings
+    etag: bytes
+    expires_at_ms: int
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., found: bool = ..., value: _Optional[bytes] = ..., total: _Optional[int] = ..., siblings: _Optional[_Union[Siblings, _Mapping]] = ..., etag: _Optional[bytes] = ..., expires_at_ms: _Optional[int] = ...) -> None: ...
+
+class Siblings(_message.Message):
+    __slots__ = ("values",)
+    VALUES_FIELD_NUMBER: _ClassVar[int]
+    values: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, values: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
+class PutRequest(_message.Message):
+    __slots__ = ("keyspace", "key", "sort", "value", "options", "ttl_ms", "context", "field")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    key: bytes
+    sort: bytes
+    value: bytes
+    options: RequestOptions
+    ttl_ms: int
+    context: bytes
+    field: Field
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., value: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., ttl_ms: _Optional[int] = ..., context: _Optional[bytes] = ..., field: _Optional[_Union[Field, _Mapping]] = ...) -> None: ...
+
+class PutReply(_message.Message):
+    __slots__ = ("header", "etag")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    ETAG_FIELD_NUMBER: _ClassVar[int]
+    header: ReplyHeader
+    etag: bytes
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., etag: _Optional[bytes] = ...) -> None: ...
+
+class DeleteRequest(_message.Message):
+    __slots__ = ("keyspace", "key", "sort", "options", "context", "field")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    key: bytes
+    sort: bytes
+    options: RequestOptions
+    context: bytes
+    field: Field
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., context: _Optional[bytes] = ..., field: _Optional[_Union[Field, _Mapping]] = ...) -> None: ...
+
+class DeleteReply(_message.Message):
+    __slots__ = ("header", "etag")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    ETAG_FIELD_NUMBER: _ClassVar[int]
+    header: ReplyHeader
+    etag: bytes
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., etag: _Optional[bytes] = ...) -> None: ...
+
+class CompareAndSetRequest(_message.Message):
+    __slots__ = ("keyspace", "key", "sort", "expect_absent", "expect_etag", "expect_value", "value", "options", "ttl_ms", "field")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    EXPECT_ABSENT_FIELD_NUMBER: _ClassVar[int]
+    EXPECT_ETAG_FIELD_NUMBER: _ClassVar[int]
+    EXPECT_VALUE_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    key: bytes
+    sort: bytes
+    expect_absent: bool
+    expect_etag: bytes
+    expect_value: bytes
+    value: bytes
+    options: RequestOptions
+    ttl_ms: int
+    field: Field
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., expect_absent: bool = ..., expect_etag: _Optional[bytes] = ..., expect_value: _Optional[bytes] = ..., value: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., ttl_ms: _Optional[int] = ..., field: _Optional[_Union[Field, _Mapping]] = ...) -> None: ...
+
+class CompareAndSetReply(_message.Message):
+    __slots__ = ("header", "etag")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    ETAG_FIELD_NUMBER: _ClassVar[int]
+    header: ReplyHeader
+    etag: bytes
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., etag: _Optional[bytes] = ...) -> None: ...
+
+class UpdateRequest(_message.Message):
+    __slots__ = ("keyspace", "key", "sort", "increment", "add", "remove", "turn", "options", "field")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    INCREMENT_FIELD_NUMBER: _ClassVar[int]
+    ADD_FIELD_NUMBER: _ClassVar[int]
+    REMOVE_FIELD_NUMBER: _ClassVar[int]
+    TURN_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    key: bytes
+    sort: bytes
+    increment: int
+    add: bytes
+    remove: bytes
+    turn: bool
+    options: RequestOptions
+    field: Field
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., increment: _Optional[int] = ..., add: _Optional[bytes] = ..., remove: _Optional[bytes] = ..., turn: bool = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., field: _Optional[_Union[Field, _Mapping]] = ...) -> None: ...
+
+class UpdateReply(_message.Message):
+    __slots__ = ("header", "etag", "total")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    ETAG_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_FIELD_NUMBER: _ClassVar[int]
+    header: ReplyHeader
+    etag: bytes
+    total: int
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., etag: _Optional[bytes] = ..., total: _Optional[int] = ...) -> None: ...
+
+class AtomicRequest(_message.Message):
+    __slots__ = ("keyspace", "key", "changes", "options", "ttl_ms", "conditions", "expect_etag")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    CONDITIONS_FIELD_NUMBER: _ClassVar[int]
+    EXPECT_ETAG_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    key: bytes
+    changes: _containers.RepeatedCompositeFieldContainer[AtomicChange]
+    options: RequestOptions
+    ttl_ms: int
+    conditions: _containers.RepeatedCompositeFieldContainer[AtomicCondition]
+    expect_etag: bytes
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., changes: _Optional[_Iterable[_Union[AtomicChange, _Mapping]]] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., ttl_ms: _Optional[int] = ..., conditions: _Optional[_Iterable[_Union[AtomicCondition, _Mapping]]] = ..., expect_etag: _Optional[bytes] = ...) -> None: ...
+
+class AtomicCondition(_message.Message):
+    __slots__ = ("sort", "absent", "value")
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    ABSENT_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    sort: bytes
+    absent: bool
+    value: bytes
+    def __init__(self, sort: _Optional[bytes] = ..., absent: bool = ..., value: _Optional[bytes] = ...) -> None: ...
+
+class AtomicChange(_message.Message):
+    __slots__ = ("sort", "put", "delete", "increment", "add", "remove")
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    PUT_FIELD_NUMBER: _ClassVar[int]
+    DELETE_FIELD_NUMBER: _ClassVar[int]
+    INCREMENT_FIELD_NUMBER: _ClassVar[int]
+    ADD_FIELD_NUMBER: _ClassVar[int]
+    REMOVE_FIELD_NUMBER: _ClassVar[int]
+    sort: bytes
+    put: bytes
+    delete: bool
+    increment: int
+    add: bytes
+    remove: bytes
+    def __init__(self, sort: _Optional[bytes] = ..., put: _Optional[bytes] = ..., delete: bool = ..., increment: _Optional[int] = ..., add: _Optional[bytes] = ..., remove: _Optional[bytes] = ...) -> None: ...
+
+class AtomicReply(_message.Message):
+    __slots__ = ("header", "etag")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    ETAG_FIELD_NUMBER: _ClassVar[int]
+    header: ReplyHeader
+    etag: bytes
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., etag: _Optional[bytes] = ...) -> None: ...
+
+class ScanRequest(_message.Message):
+    __slots__ = ("keyspace", "key", "sort_prefix", "page_size", "page_token", "options", "whole_sort", "key_prefix")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_PREFIX_FIELD_NUMBER: _ClassVar[int]
+    PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    WHOLE_SORT_FIELD_NUMBER: _ClassVar[int]
+    KEY_PREFIX_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    key: bytes
+    sort_prefix: bytes
+    page_size: int
+    page_token: bytes
+    options: RequestOptions
+    whole_sort: bool
+    key_prefix: bytes
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort_prefix: _Optional[bytes] = ..., page_size: _Optional[int] = ..., page_token: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., whole_sort: bool = ..., key_prefix: _Optional[bytes] = ...) -> None: ...
+
+class ScanReply(_message.Message):
+    __slots__ = ("header", "rows", "next_page_token", "read_permille")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    READ_PERMILLE_FIELD_NUMBER: _ClassVar[int]
+    header: ReplyHeader
+    rows: _containers.RepeatedCompositeFieldContainer[ScanRow]
+    next_page_token: bytes
+    read_permille: int
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., rows: _Optional[_Iterable[_Union[ScanRow, _Mapping]]] = ..., next_page_token: _Optional[bytes] = ..., read_permille: _Optional[int] = ...) -> None: ...
+
+class ScanRow(_message.Message):
+    __slots__ = ("key", "sort", "element", "value", "total", "siblings", "etag", "expires_at_ms", "field")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    ELEMENT_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_FIELD_NUMBER: _ClassVar[int]
+    SIBLINGS_FIELD_NUMBER: _ClassVar[int]
+    ETAG_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    sort: bytes
+    element: bytes
+    value: bytes
+    total: int
+    siblings: Siblings
+    etag: bytes
+    expires_at_ms: int
+    field: Field
+    def __init__(self, key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., element: _Optional[bytes] = ..., value: _Optional[bytes] = ..., total: _Optional[int] = ..., siblings: _Optional[_Union[Siblings, _Mapping]] = ..., etag: _Optional[bytes] = ..., expires_at_ms: _Optional[int] = ..., field: _Optional[_Union[Field, _Mapping]] = ...) -> None: ...
+
+class BatchGetRequest(_message.Message):
+    __slots__ = ("keyspace", "keys", "options")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    keys: _containers.RepeatedCompositeFieldContainer[BatchKey]
+    options: RequestOptions
+    def __init__(self, keyspace: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[BatchKey, _Mapping]]] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ...) -> None: ...
+
+class BatchKey(_message.Message):
+    __slots__ = ("key", "sort", "element", "field")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    ELEMENT_FIELD_NUMBER: _ClassVar[int]
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    sort: bytes
+    element: bytes
+    field: Field
+    def __init__(self, key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., element: _Optional[bytes] = ..., field: _Optional[_Union[Field, _Mapping]] = ...) -> None: ...
+
+class BatchGetReply(_message.Message):
+    __slots__ = ("header", "rows")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    header: ReplyHeader
+    rows: _containers.RepeatedCompositeFieldContainer[BatchRow]
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., rows: _Optional[_Iterable[_Union[BatchRow, _Mapping]]] = ...) -> None: ...
+
+class BatchRow(_message.Message):
+    __slots__ = ("found", "value", "total", "siblings", "etag", "expires_at_ms")
+    FOUND_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_FIELD_NUMBER: _ClassVar[int]
+    SIBLINGS_FIELD_NUMBER: _ClassVar[int]
+    ETAG_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    found: bool
+    value: bytes
+    total: int
+    siblings: Siblings
+    etag: bytes
+    expires_at_ms: int
+    def __init__(self, found: bool = ..., value: _Optional[bytes] = ..., total: _Optional[int] = ..., siblings: _Optional[_Union[Siblings, _Mapping]] = ..., etag: _Optional[bytes] = ..., expires_at_ms: _Optional[int] = ...) -> None: ...
+
+class MembersRequest(_message.Message):
+    __slots__ = ("keyspace", "key", "sort", "page_size", "page_token", "options", "field")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    key: bytes
+    sort: bytes
+    page_size: int
+    page_token: bytes
+    options: RequestOptions
+    field: Field
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., page_size: _Optional[int] = ..., page_token: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., field: _Optional[_Union[Field, _Mapping]] = ...) -> None: ...
+
+class MembersReply(_message.Message):
+    __slots__ = ("header", "elements", "next_page_token")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    ELEMENTS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    header: ReplyHeader
+    elements: _containers.RepeatedScalarFieldContainer[bytes]
+    next_page_token: bytes
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., elements: _Optional[_Iterable[bytes]] = ..., next_page_token: _Optional[bytes] = ...) -> None: ...
+
+class ChangesRequest(_message.Message):
+    __slots__ = ("keyspace", "key", "sort_prefix", "key_prefix", "cursor", "time_ms", "rows", "current_only", "ends", "keys_only", "slice", "slices", "wait_ms", "options", "without_parts")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_PREFIX_FIELD_NUMBER: _ClassVar[int]
+    KEY_PREFIX_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    CURRENT_ONLY_FIELD_NUMBER: _ClassVar[int]
+    ENDS_FIELD_NUMBER: _ClassVar[int]
+    KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    SLICE_FIELD_NUMBER: _ClassVar[int]
+    SLICES_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    WITHOUT_PARTS_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    key: bytes
+    sort_prefix: bytes
+    key_prefix: bytes
+    cursor: str
+    time_ms: int
+    rows: bool
+    current_only: bool
+    ends: bool
+    keys_only: bool
+    slice: int
+    slices: int
+    wait_ms: int
+    options: RequestOptions
+    without_parts: bool
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort_prefix: _Optional[bytes] = ..., key_prefix: _Optional[bytes] = ..., cursor: _Optional[str] = ..., time_ms: _Optional[int] = ..., rows: bool = ..., current_only: bool = ..., ends: bool = ..., keys_only: bool = ..., slice: _Optional[int] = ..., slices: _Optional[int] = ..., wait_ms: _Optional[int] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., without_parts: bool = ...) -> None: ...
+
+class ChangesReply(_message.Message):
+    __slots__ = ("header", "changes", "cursor", "more", "again", "waits_for", "lost")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    AGAIN_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
+    LOST_FIELD_NUMBER: _ClassVar[int]
+    header: ReplyHeader
+    changes: _containers.RepeatedCompositeFieldContainer[Change]
+    cursor: str
+    more: bool
+    again: bool
+    waits_for: _containers.RepeatedScalarFieldContainer[str]
+    lost: _containers.RepeatedCompositeFieldContainer[Lost]
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ..., cursor: _Optional[str] = ..., more: bool = ..., again: bool = ..., waits_for: _Optional[_Iterable[str]] = ..., lost: _Optional[_Iterable[_Union[Lost, _Mapping]]] = ...) -> None: ...
+
+class Change(_message.Message):
+    __slots__ = ("kind", "key", "sort", "element", "field", "value", "total", "siblings", "bundle", "etag", "current", "expires_at_ms", "hlc", "region")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    ELEMENT_FIELD_NUMBER: _ClassVar[int]
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_FIELD_NUMBER: _ClassVar[int]
+    SIBLINGS_FIELD_NUMBER: _ClassVar[int]
+    BUNDLE_FIELD_NUMBER: _ClassVar[int]
+    ETAG_FIELD_NUMBER: _ClassVar[int]
+    CURRENT_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    HLC_FIELD_NUMBER: _ClassVar[int]
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    kind: ChangeKind
+    key: bytes
+    sort: bytes
+    element: bytes
+    field: Field
+    value: bytes
+    total: int
+    siblings: Siblings
+    bundle: Bundle
+    etag: bytes
+    current: bool
+    expires_at_ms: int
+    hlc: int
+    region: str
+    def __init__(self, kind: _Optional[_Union[ChangeKind, str]] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., element: _Optional[bytes] = ..., field: _Optional[_Union[Field, _Mapping]] = ..., value: _Optional[bytes] = ..., total: _Optional[int] = ..., siblings: _Optional[_Union[Siblings, _Mapping]] = ..., bundle: _Optional[_Union[Bundle, _Mapping]] = ..., etag: _Optional[bytes] = ..., current: bool = ..., expires_at_ms: _Optional[int] = ..., hlc: _Optional[int] = ..., region: _Optional[str] = ...) -> None: ...
+
+class Bundle(_message.Message):
+    __slots__ = ("registers",)
+    REGISTERS_FIELD_NUMBER: _ClassVar[int]
+    registers: _containers.RepeatedCompositeFieldContainer[BundleRegister]
+    def __init__(self, registers: _Optional[_Iterable[_Union[BundleRegister, _Mapping]]] = ...) -> None: ...
+
+class BundleRegister(_message.Message):
+    __slots__ = ("sort", "value")
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    sort: bytes
+    value: bytes
+    def __init__(self, sort: _Optional[bytes] = ..., value: _Optional[bytes] = ...) -> None: ...
+
+class Lost(_message.Message):
+    __slots__ = ("region", "from_ms", "to_ms")
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    FROM_MS_FIELD_NUMBER: _ClassVar[int]
+    TO_MS_FIELD_NUMBER: _ClassVar[int]
+    region: str
+    from_ms: int
+    to_ms: int
+    def __init__(self, region: _Optional[str] = ..., from_ms: _Optional[int] = ..., to_ms: _Optional[int] = ...) -> None: ...
+
+class PullRequest(_message.Message):
+    __slots__ = ("keyspace", "consumer", "max", "wait_ms", "answer_ms", "options", "pull_id")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    CONSUMER_FIELD_NUMBER: _ClassVar[int]
+    MAX_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    ANSWER_MS_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    PULL_ID_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    consumer: str
+    max: int
+    wait_ms: int
+    answer_ms: int
+    options: RequestOptions
+    pull_id: int
+    def __init__(self, keyspace: _Optional[str] = ..., consumer: _Optional[str] = ..., max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., answer_ms: _Optional[int] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., pull_id: _Optional[int] = ...) -> None: ...
+
+class PullReply(_message.Message):
+    __slots__ = ("header", "deliveries")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    DELIVERIES_FIELD_NUMBER: _ClassVar[int]
+    header: ReplyHeader
+    deliveries: _containers.RepeatedCompositeFieldContainer[Delivery]
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ...) -> None: ...
+
+class Delivery(_message.Message):
+    __slots__ = ("handle", "attempt", "change")
+    HANDLE_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    CHANGE_FIELD_NUMBER: _ClassVar[int]
+    handle: str
+    attempt: int
+    change: Change
+    def __init__(self, handle: _Optional[str] = ..., attempt: _Optional[int] = ..., change: _Optional[_Union[Change, _Mapping]] = ...) -> None: ...
+
+class AckRequest(_message.Message):
+    __slots__ = ("keyspace", "consumer", "done", "failed", "options", "released", "cancel_pull")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    CONSUMER_FIELD_NUMBER: _ClassVar[int]
+    DONE_FIELD_NUMBER: _ClassVar[int]
+    FAILED_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    RELEASED_FIELD_NUMBER: _ClassVar[int]
+    CANCEL_PULL_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    consumer: str
+    done: _containers.RepeatedScalarFieldContainer[str]
+    failed: _containers.RepeatedCompositeFieldContainer[Failed]
+    options: RequestOptions
+    released: _containers.RepeatedScalarFieldContainer[str]
+    cancel_pull: int
+    def __init__(self, keyspace: _Optional[str] = ..., consumer: _Optional[str] = ..., done: _Optional[_Iterable[str]] = ..., failed: _Optional[_Iterable[_Union[Failed, _Mapping]]] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., released: _Optional[_Iterable[str]] = ..., cancel_pull: _Optional[int] = ...) -> None: ...
+
+class Failed(_message.Message):
+    __slots__ = ("handle", "after_ms", "why")
+    HANDLE_FIELD_NUMBER: _ClassVar[int]
+    AFTER_MS_FIELD_NUMBER: _ClassVar[int]
+    WHY_FIELD_NUMBER: _ClassVar[int]
+    handle: str
+    after_ms: int
+    why: str
+    def __init__(self, handle: _Optional[str] = ..., after_ms: _Optional[int] = ..., why: _Optional[str] = ...) -> None: ...
+
+class AckReply(_message.Message):
+    __slots__ = ("header", "lost")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    LOST_FIELD_NUMBER: _ClassVar[int]
+    header: ReplyHeader
+    lost: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., lost: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class DeadLetter(_message.Message):
+    __slots__ = ("change", "attempts", "why", "is_cut")
+    CHANGE_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    WHY_FIELD_NUMBER: _ClassVar[int]
+    IS_CUT_FIELD_NUMBER: _ClassVar[int]
+    change: Change
+    attempts: int
+    why: str
+    is_cut: bool
+    def __init__(self, change: _Optional[_Union[Change, _Mapping]] = ..., attempts: _Optional[int] = ..., why: _Optional[str] = ..., is_cut: bool = ...) -> None: ...
+
+class ConsumersRequest(_message.Message):
+    __slots__ = ("name", "create", "rewind", "retry", "delete", "time_ms", "rows", "options")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    CREATE_FIELD_NUMBER: _ClassVar[int]
+    REWIND_FIELD_NUMBER: _ClassVar[int]
+    RETRY_FIELD_NUMBER: _ClassVar[int]
+    DELETE_FIELD_NUMBER: _ClassVar[int]
+    TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    create: ConsumerSpec
+    rewind: bool
+    retry: bool
+    delete: bool
+    time_ms: int
+    rows: bool
+    options: RequestOptions
+    def __init__(self, name: _Optional[str] = ..., create: _Optional[_Union[ConsumerSpec, _Mapping]] = ..., rewind: bool = ..., retry: bool = ..., delete: bool = ..., time_ms: _Optional[int] = ..., rows: bool = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ...) -> None: ...
+
+class ConsumerSpec(_message.Message):
+    __slots__ = ("keyspace", "key_prefix", "without_parts", "current_only", "level", "slices", "tries", "dead_letters")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEY_PREFIX_FIELD_NUMBER: _ClassVar[int]
+    WITHOUT_PARTS_FIELD_NUMBER: _ClassVar[int]
+    CURRENT_ONLY_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    SLICES_FIELD_NUMBER: _ClassVar[int]
+    TRIES_FIELD_NUMBER: _ClassVar[int]
+    DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    key_prefix: bytes
+    without_parts: bool
+    current_only: bool
+    level: Level
+    slices: int
+    tries: int
+    dead_letters: str
+    def __init__(self, keyspace: _Optional[str] = ..., key_prefix: _Optional[bytes] = ..., without_parts: bool = ..., current_only: bool = ..., level: _Optional[_Union[Level, str]] = ..., slices: _Optional[int] = ..., tries: _Optional[int] = ..., dead_letters: _Optional[str] = ...) -> None: ...
+
+class ConsumersReply(_message.Message):
+    __slots__ = ("header", "consumers")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    CONSUMERS_FIELD_NUMBER: _ClassVar[int]
+    header: ReplyHeader
+    consumers: _containers.RepeatedCompositeFieldContainer[ConsumerStatus]
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., consumers: _Optional[_Iterable[_Union[ConsumerStatus, _Mapping]]] = ...) -> None: ...
+
+class ConsumerStatus(_message.Message):
+    __slots__ = ("name", "spec", "slices")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    SPEC_FIELD_NUMBER: _ClassVar[int]
+    SLICES_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    spec: ConsumerSpec
+    slices: _containers.RepeatedCompositeFieldContainer[ConsumerSlice]
+    def __init__(self, name: _Optional[str] = ..., spec: _Optional[_Union[ConsumerSpec, _Mapping]] = ..., slices: _Optional[_Iterable[_Union[ConsumerSlice, _Mapping]]] = ...) -> None: ...
+
+class ConsumerSlice(_message.Message):
+    __slots__ = ("node", "lag_ms", "failing", "dead", "trouble")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    LAG_MS_FIELD_NUMBER: _ClassVar[int]
+    FAILING_FIELD_NUMBER: _ClassVar[int]
+    DEAD_FIELD_NUMBER: _ClassVar[int]
+    TROUBLE_FIELD_NUMBER: _ClassVar[int]
+    node: str
+    lag_ms: int
+    failing: int
+    dead: int
+    trouble: str
+    def __init__(self, node: _Optional[str] = ..., lag_ms: _Optional[int] = ..., failing: _Optional[int] = ..., dead: _Optional[int] = ..., trouble: _Optional[str] = ...) -> None: ...
+
+class OverlapRequest(_message.Message):
+    __slots__ = ("keyspace", "key", "other_key", "at_least", "options")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    OTHER_KEY_FIELD_NUMBER: _ClassVar[int]
+    AT_LEAST_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    key: bytes
+    other_key: bytes
+    at_least: int
+    options: RequestOptions
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., other_key: _Optional[bytes] = ..., at_least: _Optional[int] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ...) -> None: ...
+
+class OverlapReply(_message.Message):
+    __slots__ = ("header", "common")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    COMMON_FIELD_NUMBER: _ClassVar[int]
+    header: ReplyHeader
+    common: int
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., common: _Optional[int] = ...) -> None: ...
+
+class PipeRequest(_message.Message):
+    __slots__ = ("id", "get", "put", "delete", "compare_and_set", "update", "scan", "batch_get", "members", "changes", "pull", "ack", "consumers", "overlap", "atomic", "cancel", "ping")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    GET_FIELD_NUMBER: _ClassVar[int]
+    PUT_FIELD_NUMBER: _ClassVar[int]
+    DELETE_FIELD_NUMBER: _ClassVar[int]
+    COMPARE_AND_SET_FIELD_NUMBER: _ClassVar[int]
+    UPDATE_FIELD_NUMBER: _ClassVar[int]
+    SCAN_FIELD_NUMBER: _ClassVar[int]
+    BATCH_GET_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    PULL_FIELD_NUMBER: _ClassVar[int]
+    ACK_FIELD_NUMBER: _ClassVar[int]
+    CONSUMERS_FIELD_NUMBER: _ClassVar[int]
+    OVERLAP_FIELD_NUMBER: _ClassVar[int]
+    ATOMIC_FIELD_NUMBER: _ClassVar[int]
+    CANCEL_FIELD_NUMBER: _ClassVar[int]
+    PING_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    get: GetRequest
+    put: PutRequest
+    delete: DeleteRequest
+    compare_and_set: CompareAndSetRequest
+    update: UpdateRequest
+    scan: ScanRequest
+    batch_get: BatchGetRequest
+    members: MembersRequest
+    changes: ChangesRequest
+    pull: PullRequest
+    ack: AckRequest
+    consumers: ConsumersRequest
+    overlap: OverlapRequest
+    atomic: AtomicRequest
+    cancel: bool
+    ping: bool
+    def __init__(self, id: _Optional[int] = ..., get: _Optional[_Union[GetRequest, _Mapping]] = ..., put: _Optional[_Union[PutRequest, _Mapping]] = ..., delete: _Optional[_Union[DeleteRequest, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetRequest, _Mapping]] = ..., update: _Optional[_Union[UpdateRequest, _Mapping]] = ..., scan: _Optional[_Union[ScanRequest, _Mapping]] = ..., batch_get: _Optional[_Union[BatchGetRequest, _Mapping]] = ..., members: _Optional[_Union[MembersRequest, _Mapping]] = ..., changes: _Optional[_Union[ChangesRequest, _Mapping]] = ..., pull: _Optional[_Union[PullRequest, _Mapping]] = ..., ack: _Optional[_Union[AckRequest, _Mapping]] = ..., consumers: _Optional[_Union[ConsumersRequest, _Mapping]] = ..., overlap: _Optional[_Union[OverlapRequest, _Mapping]] = ..., atomic: _Optional[_Union[AtomicRequest, _Mapping]] = ..., cancel: bool = ..., ping: bool = ...) -> None: ...
+
+class PipeReply(_message.Message):
+    __slots__ = ("id", "hello", "error", "get", "put", "delete", "compare_and_set", "update", "scan", "batch_get", "members", "changes", "pull", "ack", "consumers", "overlap", "atomic")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    HELLO_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    GET_FIELD_NUMBER: _ClassVar[int]
+    PUT_FIELD_NUMBER: _ClassVar[int]
+    DELETE_FIELD_NUMBER: _ClassVar[int]
+    COMPARE_AND_SET_FIELD_NUMBER: _ClassVar[int]
+    UPDATE_FIELD_NUMBER: _ClassVar[int]
+    SCAN_FIELD_NUMBER: _ClassVar[int]
+    BATCH_GET_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    PULL_FIELD_NUMBER: _ClassVar[int]
+    ACK_FIELD_NUMBER: _ClassVar[int]
+    CONSUMERS_FIELD_NUMBER: _ClassVar[int]
+    OVERLAP_FIELD_NUMBER: _ClassVar[int]
+    ATOMIC_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    hello: Hello
+    error: Error
+    get: GetReply
+    put: PutReply
+    delete: DeleteReply
+    compare_and_set: CompareAndSetReply
+    update: UpdateReply
+    scan: ScanReply
+    batch_get: BatchGetReply
+    members: MembersReply
+    changes: ChangesReply
+    pull: PullReply
+    ack: AckReply
+    consumers: ConsumersReply
+    overlap: OverlapReply
+    atomic: AtomicReply
+    def __init__(self, id: _Optional[int] = ..., hello: _Optional[_Union[Hello, _Mapping]] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., get: _Optional[_Union[GetReply, _Mapping]] = ..., put: _Optional[_Union[PutReply, _Mapping]] = ..., delete: _Optional[_Union[DeleteReply, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetReply, _Mapping]] = ..., update: _Optional[_Union[UpdateReply, _Mapping]] = ..., scan: _Optional[_Union[ScanReply, _Mapping]] = ..., batch_get: _Optional[_Union[BatchGetReply, _Mapping]] = ..., members: _Optional[_Union[MembersReply, _Mapping]] = ..., changes: _Optional[_Union[ChangesReply, _Mapping]] = ..., pull: _Optional[_Union[PullReply, _Mapping]] = ..., ack: _Optional[_Union[AckReply, _Mapping]] = ..., consumers: _Optional[_Union[ConsumersReply, _Mapping]] = ..., overlap: _Optional[_Union[OverlapReply, _Mapping]] = ..., atomic: _Optional[_Union[AtomicReply, _Mapping]] = ...) -> None: ...
+
+class Hello(_message.Message):
+    __slots__ = ("cluster_id", "node", "region", "epoch", "server_hlc", "version", "in_flight_max", "homes", "waiting_max", "supports_cancel")
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    SERVER_HLC_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    IN_FLIGHT_MAX_FIELD_NUMBER: _ClassVar[int]
+    HOMES_FIELD_NUMBER: _ClassVar[int]
+    WAITING_MAX_FIELD_NUMBER: _ClassVar[int]
+    SUPPORTS_CANCEL_FIELD_NUMBER: _ClassVar[int]
+    cluster_id: str
+    node: str
+    region: str
+    epoch: int
+    server_hlc: int
+    version: str
+    in_flight_max: int
+    homes: _containers.RepeatedCompositeFieldContainer[Home]
+    waiting_max: int
+    supports_cancel: bool
+    def __init__(self, cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., region: _Optional[str] = ..., epoch: _Optional[int] = ..., server_hlc: _Optional[int] = ..., version: _Optional[str] = ..., in_flight_max: _Optional[int] = ..., homes: _Optional[_Iterable[_Union[Home, _Mapping]]] = ..., waiting_max: _Optional[int] = ..., supports_cancel: bool = ...) -> None: ...
+
+class Home(_message.Message):
+    __slots__ = ("keyspace", "prefix", "regions")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    REGIONS_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    prefix: bytes
+    regions: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, keyspace: _Optional[str] = ..., prefix: _Optional[bytes] = ..., regions: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class Error(_message.Message):
+    __slots__ = ("code", "reason", "applied", "message", "etag", "retry_after_ms", "session_token", "field", "server_hlc", "regions")
+    CODE_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    APPLIED_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    ETAG_FIELD_NUMBER: _ClassVar[int]
+    RETRY_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
+    SESSION_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    SERVER_HLC_FIELD_NUMBER: _ClassVar[int]
+    REGIONS_FIELD_NUMBER: _ClassVar[int]
+    code: int
+    reason: str
+    applied: Applied
+    message: str
+    etag: bytes
+    retry_after_ms: int
+    session_token: bytes
+    field: str
+    server_hlc: int
+    regions: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, code: _Optional[int] = ..., reason: _Optional[str] = ..., applied: _Optional[_Union[Applied, str]] = ..., message: _Optional[str] = ..., etag: _Optional[bytes] = ..., retry_after_ms: _Optional[int] = ..., session_token: _Optional[bytes] = ..., field: _Optional[str] = ..., server_hlc: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ...) -> None: ...

@@ -1,0 +1,106 @@
+"""A gRPC server that hands each request to the test, which decides when and how to answer it."""
+
+import queue
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+
+import grpc
+
+from cluster import PATIENCE
+from hansa.generated import admin_pb2
+from hansa.generated import kv_pb2 as pb
+
+
+@dataclass
+class Received:
+    """One request that has arrived at a fake node."""
+
+    node: "FakeNode"
+    message: pb.PipeRequest
+    outbox: queue.SimpleQueue
+
+    @property
+    def body(self):
+        return getattr(self.message, self.message.WhichOneof("body"))
+
+    def reply(self, session_token=b"", **fields):
+        header = pb.ReplyHeader(session_token=session_token, receipt=pb.Receipt(served_by=self.node.hello.node))
+        self.outbox.put(
+            pb.PipeReply(id=self.message.id, **{self.message.WhichOneof("body"): {"header": header, **fields}})
+        )
+
+    def reject(self, reason, code=grpc.StatusCode.UNAVAILABLE, applied=pb.APPLIED_NO, **fields):
+        error = pb.Error(code=code.value[0], reason=reason, applied=applied, message="rejected", **fields)
+        self.outbox.put(pb.PipeReply(id=self.message.id, error=error))
+
+    def break_stream(self, *trailers):
+        self.outbox.put(trailers)
+
+
+class FakeNode:
+    def __init__(self, name, inbox, **hello):
+        region = name.rpartition("-")[0]
+        defaults = {"cluster_id": "fake", "region": region, "epoch": 1, "server_hlc": 100, "supports_cancel": True}
+        self.hello = pb.Hello(node=name, **(defaults | hello))
+        self.topology = admin_pb2.TopologyReply(epoch=1)
+        self.inbox = inbox
+        self.cancelled = queue.SimpleQueue()
+        self.answers_pings = True
+        self.outboxes = []
+        pipe = grpc.stream_stream_rpc_method_handler(
+            self._pipe, pb.PipeRequest.FromString, pb.PipeReply.SerializeToString
+        )
+        topology = grpc.unary_unary_rpc_method_handler(lambda *_: self.topology.SerializeToString())
+        handlers = [
+            grpc.method_handlers_generic_handler("hansa.v1.Kv", {"Pipe": pipe}),
+            grpc.method_handlers_generic_handler("hansa.v1.Admin", {"Topology": topology}),
+        ]
+        # Like a real node, accept any number of HTTP/2 pings.
+        options = [("grpc.http2.max_ping_strikes", 0), ("grpc.so_reuseport", 0)]
+        self.server = grpc.server(ThreadPoolExecutor(8), handlers, options=options)
+        self.address = f"127.0.0.1:{self.server.add_insecure_port('127.0.0.1:0')}"
+        self.url = f"http://{self.address}"
+        self.server.start()
+
+    def next_cancellation(self):
+        return self.cancelled.get(timeout=PATIENCE)
+
+    def _pipe(self, requests, context):
+        outbox = queue.SimpleQueue()
+        self.outboxes.append(outbox)
+
+        def read():
+            try:
+                for request in requests:
+                    if request.cancel:
+                        self.cancelled.put(request.id)
+                    elif not request.ping:
+                        self.inbox.put(Received(self, request, outbox))
+                    elif self.answers_pings:
+                        outbox.put(pb.PipeReply(id=request.id, hello=self.hello))
+            except grpc.RpcError:
+                pass
+            outbox.put(())
+
+        threading.Thread(target=read, daemon=True).start()
+        yield pb.PipeReply(hello=self.hello)
+        while isinstance(item := outbox.get(), pb.PipeReply):
+            yield item
+        context.set_trailing_metadata(item)
+        context.abort(grpc.StatusCode.UNAVAILABLE, "the test broke the stream")
+
+
+class FakeCluster:
+    """Fake nodes with one shared inbox, so that a test sees which node the client chose."""
+
+    def __init__(self):
+        self.inbox = queue.SimpleQueue()
+        self.nodes = []
+
+    def add(self, name, **hello):
+        self.nodes.append(FakeNode(name, self.inbox, **hello))
+        return self.nodes[-1]
+
+    def next(self):
+        return self.inbox.get(timeout=PATIENCE)

@@ -1,0 +1,219 @@
+"""Runs the conformance suite through the blocking client and the asyncio client."""
+
+import asyncio
+import inspect
+import json
+import secrets
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import hansa
+from cluster import CONFORMANCE, PATIENCE
+
+CASES = {
+    f"{path.stem}.{case['name']}": case["steps"]
+    for path in sorted(CONFORMANCE.glob("cases/*.json"))
+    for case in json.loads(path.read_text())
+}
+assert CASES, "the conformance suite is missing"
+
+
+class Runner:
+    def __init__(self, clients, blocking):
+        self.blocking = blocking
+        self.named = dict(clients)
+        self.streams = []
+        # For each stream, the changes that no step has taken. For each worker, its last deliveries.
+        self.held = {}
+
+    async def call(self, function, *args, **kwargs):
+        """Calls the SDK, and repeats the call after temporary errors."""
+        deadline = time.monotonic() + PATIENCE
+        while True:
+            try:
+                if self.blocking:
+                    return await asyncio.to_thread(function, *args, **kwargs)
+                result = function(*args, **kwargs)
+                return await result if inspect.isawaitable(result) else result
+            except hansa.HansaError as error:
+                if not error.temporary or time.monotonic() > deadline:
+                    raise
+                await asyncio.sleep(0.05)
+
+    async def next(self, iterator):
+        return await self.call(next if self.blocking else anext, iterator, None)
+
+    async def collect(self, iterator):
+        items = []
+        while (item := await self.next(iterator)) is not None:
+            items.append(item)
+        return items
+
+    async def run(self, steps):
+        try:
+            for step in steps:
+                print(step)
+                async with asyncio.timeout(PATIENCE):
+                    await self.step(self.decode(step))
+        finally:
+            for stream in self.streams:
+                await self.call(stream.close)
+
+    async def step(self, arguments):
+        operation, target = arguments.pop("op"), self.named[arguments.pop("on", "us-east")]
+        name, expect, error = (arguments.pop(it, None) for it in ("as", "expect", "error"))
+        until, copies = arguments.pop("until", False), arguments.pop("concurrently", 1)
+        if error is not None:
+            with pytest.raises(hansa.HansaError) as raised:
+                await self.perform(target, operation, arguments)
+            assert matches(error, raised.value), raised.value
+            return
+        while True:
+            results = await asyncio.gather(*(self.perform(target, operation, dict(arguments)) for _ in range(copies)))
+            if expect is None or all(matches(expect, it) for it in results):
+                break
+            assert until, results
+            await asyncio.sleep(0.02)
+        if name:
+            self.named[name] = results[0]
+
+    async def perform(self, target, operation, arguments):
+        arguments = python_arguments(arguments)
+        match operation:
+            case "scan" | "fields":
+                return {"rows": await self.collect(getattr(target, operation)(**arguments))}
+            case "members":
+                return {"elements": await self.collect(target.members(**arguments))}
+            case "get_unless":
+                return await self.call(target.get, unless_etag=arguments.pop("etag"), **arguments)
+            case "turn":
+                return await self.call(target.turn, on=arguments.pop("enabled"), **arguments)
+            case "atomic":
+                return await self.call(target.atomic, changes=take_atomic(arguments), **arguments)
+            case "resume":
+                return target.resume(arguments.pop("text"), **arguments)
+            case "export":
+                return {"text": await self.call(target.export, **arguments)}
+            case "token":
+                return {"token": await self.call(target.token, **arguments)}
+            case "changes" | "watch":
+                stream = getattr(target, operation)(**arguments)
+                self.streams.append(stream)
+                page = await self.next(stream)
+                self.held[stream] = {"changes": page.changes, "cursor": page.cursor}
+                return stream
+            case "take":
+                return await self.take(target, **arguments)
+            case "consumers":
+                return {"names": [it.name for it in await self.call(target.consumers, **arguments)]}
+            case "pull":
+                self.held[target] = await self.next(target, **arguments)
+                return {"deliveries": self.held[target]}
+            case "ack":
+                return {"lost": len(await self.ack(target, **arguments))}
+            case _:
+                return await self.call(getattr(target, operation), **arguments)
+
+    async def take(self, stream, count):
+        taken = self.held[stream]
+        while len(taken["changes"]) < count:
+            page = await self.next(stream)
+            taken = {"changes": taken["changes"] + page.changes, "cursor": page.cursor}
+        self.held[stream] = taken | {"changes": ()}
+        return taken
+
+    async def ack(self, worker, outcome):
+        deliveries = self.held[worker]
+        if outcome == "failed":
+            deliveries = [hansa.Failed(it, after=0.001) for it in deliveries]
+        return await self.call(worker.ack, **{outcome: deliveries})
+
+    def decode(self, value):
+        match value:
+            case {"$hex": digits}:
+                return bytes.fromhex(digits)
+            case {"$int": digits}:
+                return int(digits)
+            case {"$ref": path}:
+                name, field = path.split(".")
+                return member(self.named[name], field)
+            case dict():
+                return {name: self.decode(it) for name, it in value.items()}
+            case list():
+                return [self.decode(it) for it in value]
+        return value
+
+
+def python_arguments(arguments):
+    converted = {}
+    for name, value in arguments.items():
+        if name.endswith("_ms"):
+            name, value = name.removesuffix("_ms"), value / 1000
+        elif name == "field":
+            value = hansa.Field(**value)
+        elif name == "wishes":
+            value = [hansa.Wish(**python_arguments(it)) for it in value]
+        elif name == "keys":
+            value = [(it["key"], it["sort"]) if "sort" in it else it["key"] for it in value]
+        converted[name] = value
+    return converted
+
+
+def take_atomic(arguments):
+    atomic = hansa.Atomic()
+    for prefix, items in (("", arguments.pop("changes")), ("if_", arguments.pop("conditions", []))):
+        for item in items:
+            (kind,) = item.keys() - {"sort"}
+            getattr(atomic, prefix + kind)(item["sort"], *([] if item[kind] is True else [item[kind]]))
+    return atomic.if_etag(arguments.pop("if_etag")) if "if_etag" in arguments else atomic
+
+
+def member(result, name):
+    if isinstance(result, dict):
+        return result[name]
+    return result.expires_at is not None if name == "expires" else getattr(result, name)
+
+
+def matches(pattern, actual):
+    match pattern:
+        case {"$unordered": patterns}:
+            return len(patterns) == len(actual) and matches({"$contains": patterns}, actual)
+        case {"$contains": patterns}:
+            return all(any(matches(it, item) for item in actual) for it in patterns)
+        case dict():
+            return actual is not None and all(matches(it, member(actual, name)) for name, it in pattern.items())
+        case list():
+            return len(pattern) == len(actual) and all(map(matches, pattern, actual))
+        case str() if isinstance(actual, bytes):
+            return pattern.encode() == actual
+    return type(pattern) is type(actual) and pattern == actual
+
+
+@pytest.fixture(scope="module", params=[hansa.Client, hansa.AsyncClient], ids=["blocking", "asyncio"])
+def run_case(request, cluster):
+    settings = {"timeout": 30, "connect_timeout": PATIENCE}
+    clients = {region: request.param(cluster.url(region), region=region, **settings) for region in cluster.regions}
+    blocking = request.param is hansa.Client
+    with asyncio.Runner() as loop:
+        loop.get_loop().set_default_executor(ThreadPoolExecutor(20))
+        yield lambda steps: loop.run(Runner(clients, blocking).run(steps))
+        for client in clients.values():
+            loop.run(Runner(clients, blocking).call(client.close))
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_conformance(run_case, name):
+    run_case(json.loads(json.dumps(CASES[name]).replace("{run}", secrets.token_hex(6))))
+
+
+def test_runner_rejects_wrong_results(run_case):
+    get = {"op": "get", "keyspace": "registers", "key": "absent"}
+    for wrong in ({"expect": {"found": True}}, {"expect": {"value": ""}}, {"expect": {"receipt": {"level": "strong"}}}):
+        with pytest.raises(AssertionError):
+            run_case([get | wrong])
+    with pytest.raises(pytest.fail.Exception):
+        run_case([get | {"error": {"reason": "INVALID"}}])
+    with pytest.raises(TypeError):
+        run_case([get | {"unknown": 1}])

@@ -1,0 +1,240 @@
+"""Routing, failover and request IDs, against fake nodes."""
+
+import pickle
+
+import grpc
+import pytest
+
+import hansa
+from cluster import eventually, reserve_port
+from hansa.generated import admin_pb2
+from hansa.generated import kv_pb2 as pb
+
+
+def identity(received):
+    sent = received.body.options.request_id
+    return sent.session, sent.seq, sent.issued_hlc
+
+
+@pytest.fixture
+def two_regions(fakes, connect):
+    us, eu = fakes.add("us-1"), fakes.add("eu-1")
+    return connect(), eu, us
+
+
+@pytest.mark.parametrize(
+    ("operation", "level", "expected"),
+    [("put", "strong", "us-1"), ("put", "eventual", "eu-1"), ("increment", "strong", "eu-1")],
+)
+def test_interrupted_write_is_retried_only_where_it_is_recognized(
+    fakes, two_regions, background, operation, level, expected
+):
+    client, eu, _ = two_regions
+    call = background(getattr(client, operation), "k", "a", "v" if operation == "put" else 1, level=level)
+    first = fakes.next()
+    assert first.node is eu
+    eu.hello.server_hlc += 1
+    first.break_stream()
+    second = fakes.next()
+    retry = second.body.options.request_id
+    assert (second.node.hello.node, identity(second)) == (expected, identity(first))
+    assert (retry.attempt, retry.first_node, retry.first_level) == (1, "eu-1", first.body.options.level)
+    second.reply()
+    assert call.result().receipt.attempts == 2
+
+
+def test_interrupted_eventual_increment_is_left_to_the_caller(fakes, two_regions, background):
+    client, eu, _ = two_regions
+    call = background(client.increment, "k", "a", level="eventual")
+    first = fakes.next()
+    first.break_stream()
+    error = pickle.loads(pickle.dumps(call.exception()))
+    assert (type(error), error.reason, error.applied) == (hansa.IndeterminateError, "CONNECTION_BROKEN", "maybe")
+
+    # A write with the same lane would replace the node's record of the interrupted write.
+    call = background(client.increment, "k", "a", level="eventual")
+    other = fakes.next()
+    assert identity(other)[0] != identity(first)[0]
+    other.reply()
+    call.result()
+
+    call = background(client.increment, "k", "a", repeat=error.unfinished)
+    repeated = fakes.next()
+    assert (repeated.node, identity(repeated)) == (eu, identity(first))
+    assert (repeated.body.options.request_id.attempt, repeated.body.options.level) == (1, pb.LEVEL_EVENTUAL)
+    repeated.reply(total=2)
+    assert call.result().total == 2
+
+
+@pytest.mark.parametrize(
+    ("reason", "code", "expected"),
+    [
+        ("QUORUM_UNREACHABLE", grpc.StatusCode.UNAVAILABLE, ("UNKNOWN_OUTCOME", "maybe")),
+        ("CONDITION_FAILED", grpc.StatusCode.ABORTED, ("CONDITION_FAILED", "no")),
+    ],
+)
+def test_rejected_retry_keeps_the_outcome_unknown_unless_it_is_the_outcome(
+    fakes, two_regions, background, reason, code, expected
+):
+    call = background(two_regions[0].cas, "k", "a", "v", if_absent=True)
+    fakes.next().break_stream()
+    fakes.next().reject(reason, code)
+    assert (call.exception().reason, call.exception().applied) == expected
+
+
+@pytest.mark.parametrize("by_trailer", [False, True])
+def test_write_that_was_not_applied_fails_over_as_a_first_attempt(fakes, two_regions, background, by_trailer):
+    client, _, us = two_regions
+    call = background(client.increment, "k", "a", level="eventual")
+    if by_trailer:
+        fakes.next().break_stream(("hansa-unanswered", "not-applied"))
+    else:
+        fakes.next().reject("SHUTTING_DOWN")
+    second = fakes.next()
+    assert (second.node, second.body.options.request_id.attempt) == (us, 0)
+    second.reply()
+    call.result()
+
+
+@pytest.mark.parametrize("reason", ["OVERLOADED", "RATE_LIMITED"])
+def test_busy_node_is_retried_after_its_hint(fakes, two_regions, background, reason):
+    client, eu, _ = two_regions
+    call = background(client.get, "k", "a")
+    fakes.next().reject(reason, grpc.StatusCode.RESOURCE_EXHAUSTED, retry_after_ms=100)
+    second = fakes.next()
+    assert second.node is eu
+    second.reply()
+    assert call.result().receipt.elapsed >= 0.099
+
+
+def test_concurrent_writes_use_separate_lanes_which_are_reused(fakes, two_regions, background):
+    rounds = []
+    for _ in range(2):
+        calls = [background(two_regions[0].increment, "k", "a") for _ in range(3)]
+        requests = [fakes.next() for _ in calls]
+        rounds.append({identity(it)[:2] for it in requests})
+        for request in requests:
+            request.reply()
+        for call in calls:
+            call.result()
+    assert len({session for session, _ in rounds[0]}) == 3
+    assert rounds[1] == {(session, 2) for session, _ in rounds[0]}
+
+
+def test_session_adopts_the_token_of_an_error(fakes, two_regions, background):
+    session = two_regions[0].session(b"old")
+    call = background(session.get, "k", "a")
+    request = fakes.next()
+    assert request.body.options.session_token == b"old"
+    request.reject("SESSION_LOST", grpc.StatusCode.DATA_LOSS, session_token=b"new")
+    assert isinstance(call.exception(), hansa.CorruptError)
+    assert session.token() == b"new"
+
+
+def test_slow_read_is_hedged(fakes, two_regions, background, monkeypatch):
+    client, eu, us = two_regions
+    monkeypatch.setattr("hansa._call.HEDGE_AFTER", 0.01)
+    call = background(client.get, "k", "a")
+    requests = {it.node: it for it in (fakes.next(), fakes.next())}
+    requests[us].reply(found=True)
+    assert call.result().receipt.served_by == "us-1"
+    assert eu.next_cancellation() == requests[eu].message.id
+
+
+def test_silent_node_is_avoided_until_it_responds(fakes, connect, monkeypatch):
+    monkeypatch.setattr("hansa._pipe.SILENT_AFTER", 0.5)
+    _, eu = fakes.add("us-1"), fakes.add("eu-1")
+    client = connect()
+    eu.answers_pings = False
+    eventually(lambda: client.endpoints()[0].node == "us-1", "the silent node to be avoided")
+    eu.answers_pings = True
+    for outbox in eu.outboxes:
+        outbox.put(pb.PipeReply(id=2**63, hello=eu.hello))
+    eventually(lambda: client.endpoints()[0].node == "eu-1", "the node to be used again")
+
+
+def test_node_that_completes_no_writes_is_avoided_for_writes_only(fakes, two_regions, background, monkeypatch):
+    client, eu, us = two_regions
+    monkeypatch.setattr("hansa._write_health.STALLED_AFTER", 0)
+    monkeypatch.setattr("hansa._write_health.EVIDENCE_MIN", -60)
+    monkeypatch.setattr("hansa._write_health.TRIAL_EVERY", 600)
+    call = background(client.put, "k", "a", "v")
+    fakes.next().reject("DEADLINE_EXCEEDED", grpc.StatusCode.DEADLINE_EXCEEDED, pb.APPLIED_MAYBE)
+    assert call.exception().unfinished.node == "eu-1"
+    for operation, node in ((lambda: client.put("k", "a", "v"), us), (lambda: client.get("k", "a"), eu)):
+        call = background(operation)
+        request = fakes.next()
+        assert request.node is node
+        request.reply()
+        call.result()
+
+
+def test_restricted_keys_never_reach_another_region(fakes, connect, background):
+    homes = [pb.Home(keyspace="k", prefix=b"us/", regions=["us"])]
+    eu, us = fakes.add("eu-1", homes=homes), fakes.add("us-1", homes=homes)
+    call = background(connect().put, "k", "us/a", "v")
+    request = fakes.next()
+    assert request.node is us
+    request.reply()
+    call.result()
+    with pytest.raises(hansa.DeniedError) as raised:
+        connect([eu]).get("k", "us/a")
+    assert (raised.value.reason, raised.value.regions) == ("RESIDENCY", ("us",))
+
+
+def test_client_can_stay_in_its_region(fakes, connect, background):
+    fakes.add("us-1")
+    eu = fakes.add("eu-1")
+    call = background(connect(stay_in_region=True).get, "k", "a")
+    for _ in range(3):
+        request = fakes.next()
+        assert request.node is eu
+        request.reject("SHUTTING_DOWN")
+    assert call.exception().reason == "SHUTTING_DOWN"
+
+
+def test_endpoint_in_the_wrong_region_is_not_used(fakes):
+    with (
+        hansa.Client(f"eu={fakes.add('us-1').url}", timeout=60, connect_timeout=60) as client,
+        pytest.raises(hansa.InvalidError, match="WRONG_ENDPOINT"),
+    ):
+        client.get("k", "a")
+
+
+def test_unreachable_cluster_has_applied_nothing():
+    with (
+        reserve_port() as holder,
+        hansa.Client(url := f"http://127.0.0.1:{holder.getsockname()[1]}", timeout=60) as client,
+    ):
+        with pytest.raises(hansa.UnreachableError, match=url) as raised:
+            client.increment("k", "a")
+        assert (raised.value.applied, raised.value.unfinished, client.endpoints()[0].down) == ("no", None, True)
+
+
+def test_discovery_follows_the_topology(fakes, connect, monkeypatch):
+    monkeypatch.setattr("hansa._pipe.SILENT_AFTER", 1)
+    eu, us, ap = fakes.add("eu-1"), fakes.add("us-1"), fakes.add("ap-1")
+
+    def publish(epoch, *nodes, witness=None):
+        regions = [
+            {
+                "name": it.hello.region,
+                "witness": it is witness,
+                "nodes": [{"name": it.hello.node, "client_address": it.address}],
+            }
+            for it in nodes
+        ]
+        for node in fakes.nodes:
+            node.topology, node.hello.epoch = admin_pb2.TopologyReply(epoch=epoch, regions=regions), epoch
+
+    publish(1, eu, us, ap, witness=ap)
+    # With this interval, the second fetch depends on the client noticing the new epoch in a ping.
+    client = connect([eu], discover=True, discover_every=3600)
+    assert {it.node for it in client.endpoints()} == {"eu-1", "us-1"}
+    publish(2, ap)
+    eventually(lambda: [it.node for it in client.endpoints()] == ["ap-1", "eu-1"], "the new topology")
+
+
+def test_discovery_finds_all_real_nodes(cluster):
+    with hansa.Client(cluster.url("us-east"), discover=True, connect_timeout=60) as client:
+        assert {it.url for it in client.endpoints()} == {cluster.url(it) for it in cluster.regions}

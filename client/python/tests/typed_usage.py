@@ -1,0 +1,25 @@
+"""Checked by mypy and never run. Strict mode fails if an ignored error does not occur."""
+
+from typing import assert_type
+
+import hansa
+
+
+def blocking(client: hansa.Client) -> None:
+    assert_type(client.get("k", "a", level="strong").value, bytes | None)
+    assert_type(client.session().increment("k", b"a", 2, timeout=1), hansa.WriteResult)
+    assert_type(next(client.scan("k")), hansa.Row)
+    assert_type(next(client.members("k", "a").pages()), hansa.Page[bytes])
+    assert_type(client.endpoints(), list[hansa.EndpointInfo])
+    assert_type(client.consumer("k", "c").pull(), list[hansa.Delivery])
+    with client.watch("k") as stream:
+        assert_type(next(stream), hansa.ChangePage)
+    client.put("k", "a", "v", level="bounded")  # type: ignore[arg-type]
+    client.put("k", "a", 1)  # type: ignore[arg-type]
+    client.get("k", "a", ack_regions=1)  # type: ignore[call-arg]
+
+
+async def asynchronous(client: hansa.AsyncClient) -> None:
+    assert_type(await client.get("k", "a"), hansa.GetResult)
+    assert_type([it async for it in client.members("k", "a")], list[bytes])
+    await client.put("k", "a", "v", level="bounded")  # type: ignore[arg-type]
