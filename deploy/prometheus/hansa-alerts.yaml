@@ -122,6 +122,14 @@ groups:
         annotations:
           summary: "{{ $labels.node }} has {{ $value }} corrupted rows that it cannot fetch from any peer"
           runbook: docs/operate/runbooks.md#hansadamagedrows
+      - alert: HansaStoreDamaged
+        expr: "hansa_store_damaged > 0"
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The store of {{ $labels.node }} is damaged and needs a rebuild"
+          runbook: docs/operate/runbooks.md#hansastoredamaged
       - alert: HansaMoveWaits
         expr: "max(hansa_move_stage) > 0 and sum(changes(hansa_move_shards_left[10m]) + changes(hansa_move_stage[10m])) == 0"
         for: 1m
