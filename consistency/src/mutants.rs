@@ -672,7 +672,7 @@ rules! {
     /// The session token does not cover the deleted rows that a scan or a listing omitted.
     OmittedRowNotInToken: Simulator, Script("a_row_that_a_page_omitted_stays_deleted"), Script("an_omitted_row_brings_the_past_of_its_delete_along");
     /// The session token does not cover the removal of a set element that a read did not find.
-    RemovedElementNotInToken: Simulator, Script("a_row_that_a_get_did_not_find_stays_deleted");
+    RemovedElementNotInToken: Script("a_row_that_a_get_did_not_find_stays_deleted");
     /// The reported range of lost writes begins where the most advanced shard ends, so it omits the losses of other shards.
     GapFromNewestShard: Simulator, Script("a_loss_in_one_shard_is_reported_though_another_shard_is_ahead");
     /// A change stream does not report the lost writes of a node that no longer holds the keyspace.

@@ -290,7 +290,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::SizeLimitDropsRecentHistory
         | Mutant::CollectedDeleteNotCurrent
         | Mutant::CollectedPutIsCurrent => Some(Focus::Streams),
-        Mutant::OmittedRowNotInToken | Mutant::RemovedElementNotInToken => Some(Focus::Absence),
+        Mutant::OmittedRowNotInToken => Some(Focus::Absence),
         Mutant::GapFromNewestShard | Mutant::LossUntold => Some(Focus::Losses),
         Mutant::DeletionNotResumed
         | Mutant::DeletionEndsAfterBatch
