@@ -126,6 +126,28 @@ impl Replica {
             .copied()
     }
 
+    /// Selects the `waiting` shards to request now, given the shards that have an `open` request.
+    ///
+    /// A new replica responds only when its own copy of the shard is complete. Requests to such replicas must not block the other
+    /// requests, or the replicas of a new region would wait for each other forever.
+    pub(super) fn select_transfers<'a>(
+        &self,
+        open: impl ExactSizeIterator<Item = &'a ShardId>,
+        waiting: impl Iterator<Item = ShardId>,
+    ) -> Vec<ShardId> {
+        let most = self.batches.transferred_shards;
+        let room = most.saturating_sub(open.len());
+        if room > 0 || self.is_lost() || self.rules.broken(Mutant::NewReplicasBlockEachOther) {
+            return waiting.take(room).collect();
+        }
+        let is_direct = |shard: &ShardId| {
+            self.first_to_copy(*shard)
+                .is_none_or(|it| it == self.me.node)
+        };
+        let room = most.saturating_sub(open.copied().filter(is_direct).count());
+        waiting.filter(is_direct).take(room).collect()
+    }
+
     /// Whether a shard's first copy has to wait for the move's rate. The timer of the move goes on with it.
     pub(crate) fn copies_too_fast(&self, now: Duration, shard: ShardId) -> bool {
         // A node that has lost data votes in no shard before it has them all.
