@@ -90,6 +90,9 @@ use world::World;
 /// How long after healing all replicas must be equal, virtual microseconds.
 const CONVERGED_WITHIN_US: u64 = 60_000_000;
 
+/// The time in which a node that has just crashed restarts and reaches its peers, in virtual microseconds.
+const RECONNECTED_WITHIN_US: u64 = 3_000_000;
+
 /// The outcome of one seed.
 #[derive(Debug)]
 pub struct Run {
@@ -203,13 +206,13 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
     world.heal();
     let limit_us = setup.sizes.time_limit_us(CONVERGED_WITHIN_US);
     let deadline = world.now_us + limit_us;
-    while world.now_us < deadline {
-        world.run_until(world.now_us + 1_000_000);
-        if world.converged() {
-            break;
-        }
+    world.run_until(world.now_us + 1_000_000);
+    converge(&mut world, deadline);
+    if setup.interrupts {
+        world.end_interruptions();
+        world.run_until(world.now_us + RECONNECTED_WITHIN_US);
+        converge(&mut world, deadline);
     }
-    world.end_interruptions();
     let unrecovered = match !setup.sizes.is_default() && world.converged() {
         true => stores::await_recovery(&mut world),
         false => None,
@@ -219,6 +222,11 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
         true => world.finish_readers(),
         false => Vec::new(),
     };
+    // Tombstone collection continues while the readers finish, and the replicas differ during each collection.
+    if converged {
+        let deadline = world.now_us + limit_us;
+        converge(&mut world, deadline);
+    }
     // It damages rows at any node, and where shards move not all hold them.
     let unrepaired = match converged && world.profile.move_us == 0 {
         true => repair::demand(&mut world, seed),
@@ -284,6 +292,13 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
         refused: world.faults.refused,
         history: world.history,
         violations,
+    }
+}
+
+/// Runs the world until the replicas have converged, or until the deadline.
+fn converge(world: &mut World, deadline_us: u64) {
+    while world.now_us < deadline_us && !world.converged() {
+        world.run_until(world.now_us + 1_000_000);
     }
 }
 
