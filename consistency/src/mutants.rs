@@ -691,6 +691,8 @@ rules! {
     GroupDigestOfOneShard: Simulator, Script("anti_entropy_finds_a_difference_in_any_shard_of_a_group");
     /// After a data loss, a node drops only the first batch of each shard's earlier votes.
     LostSlotsKeptAfterBatch: Simulator;
+    /// Requests to a neighbor that is still copying count toward the limit of all requests, so the replicas of a new region deadlock.
+    NewReplicasBlockEachOther: Script("replicas_of_a_new_region_do_not_wait_for_each_other");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -189,14 +189,13 @@ impl Replica {
 
     fn begin_transfers(&mut self, turn: &mut Turn<'_>) {
         let fetches = self.membership.fetches();
-        let most = self.batches.transferred_shards;
-        let room = most.saturating_sub(fetches.asking.len());
         let answers = |(shard, left): &(&ShardId, &RemainingSources)| {
             self.next_holder(turn.now.monotonic, **shard, left)
                 .is_some()
         };
-        let due = fetches.waiting.iter().filter(answers).take(room);
-        for shard in due.map(|(shard, _)| *shard).collect::<Vec<_>>() {
+        let waiting = fetches.waiting.iter().filter(answers).map(|it| *it.0);
+        let due = self.select_transfers(fetches.asking.keys(), waiting);
+        for shard in due {
             self.ask_next_holder(turn, shard);
         }
     }

@@ -88,11 +88,10 @@ impl Replica {
     pub(crate) fn copy_some_history(&mut self, turn: &mut Turn<'_>) {
         let (now, requests) = (turn.now.monotonic, &self.membership.moving.history.requests);
         let overdue = requests.iter().filter(|it| now >= it.1.retry_at);
-        let most = self.batches.transferred_shards;
         let waiting = self
             .shards_awaiting_history()
-            .filter(|it| !requests.contains_key(it))
-            .take(most.saturating_sub(requests.len()));
+            .filter(|it| !requests.contains_key(it));
+        let waiting = self.select_transfers(requests.keys(), waiting);
         let due: Vec<ShardId> = overdue.map(|it| *it.0).chain(waiting).collect();
         for shard in due {
             self.request_history(turn, shard);
