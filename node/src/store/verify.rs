@@ -18,6 +18,10 @@ use super::{StoreError, View};
 /// Damaged records named, at most.
 const NAMED_MAX: usize = 16;
 
+/// One record in this many is also read by its key, because a scan does not read the engine's filter blocks. A filter block
+/// covers a few thousand keys.
+const LOOKUP_EVERY: u64 = 1024;
+
 /// How much of its store a node verifies at startup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
@@ -125,7 +129,7 @@ pub(crate) fn verify_ranges(
     };
     for (family, prefix) in ranges {
         let (family, end) = (*family, prefix_end(prefix));
-        let mut ended = None;
+        let (mut ended, mut lookups) = (None, Vec::<Vec<u8>>::new());
         let scanned = view.scan_each(family, prefix, end.as_deref(), &mut |key, value| {
             if stop.load(Ordering::Relaxed) {
                 ended = Some(Unverified::Stopped);
@@ -133,6 +137,9 @@ pub(crate) fn verify_ranges(
             }
             match value.and_then(|value| inspect(family, &value).map(|()| value)) {
                 Ok(value) => {
+                    if counts.records[family as usize].is_multiple_of(LOOKUP_EVERY) {
+                        lookups.push(key.to_vec());
+                    }
                     counts.records[family as usize] += 1;
                     counts.bytes[family as usize] += (key.len() + value.len()) as u64;
                 }
@@ -147,7 +154,12 @@ pub(crate) fn verify_ranges(
         if let Some(ended) = ended {
             return Err(ended);
         }
-        match scanned {
+        let mut lookups = lookups.iter().take_while(|_| !stop.load(Ordering::Relaxed));
+        let read = scanned.and_then(|()| lookups.try_for_each(|it| view.get(family, it).map(drop)));
+        if stop.load(Ordering::Relaxed) {
+            return Err(Unverified::Stopped);
+        }
+        match read {
             Ok(()) => {}
             Err(error) if error.condemns() => {
                 failed.unreadable.get_or_insert(error);
@@ -241,5 +253,34 @@ mod tests {
         for lost in [2, 5] {
             assert!(matches!(verified(lost), Err(Unverified::Failed(_))));
         }
+    }
+
+    /// A store whose scans work and whose reads by key fail, as with a damaged filter block.
+    struct DamagedFilter(std::sync::Arc<dyn Store>);
+
+    impl View for DamagedFilter {
+        fn get(&self, _: Family, _: &[u8]) -> Result<Option<Bytes>, StoreError> {
+            Err(StoreError::Broken {
+                engine: Engine::Fjall,
+                what: "checksum mismatch".to_owned(),
+            })
+        }
+
+        fn scan_each(
+            &self,
+            family: Family,
+            from: &[u8],
+            to: Option<&[u8]>,
+            visit: &mut VisitEach<'_>,
+        ) -> Result<(), StoreError> {
+            self.0.scan_each(family, from, to, visit)
+        }
+    }
+
+    #[test]
+    fn damage_that_only_a_read_by_key_reaches_is_found() {
+        let stop = AtomicBool::new(false);
+        let verified = verify(&DamagedFilter(filled()), &stop, &|_, _| Ok(()));
+        assert!(matches!(verified, Err(Unverified::Failed(_))));
     }
 }

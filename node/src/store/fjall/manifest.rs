@@ -2,10 +2,15 @@
 //!
 //! If these bytes are damaged, the engine panics while it holds its locks, and panics again during cleanup. The second
 //! panic aborts the process without a useful error.
+//!
+//! The engine also stores a checksum of each manifest, but never verifies it. A damaged list of tables would make it delete the
+//! unlisted tables. The store sequence does not detect that loss, because the sequence is in another tree.
 
 use std::io::Read as _;
 use std::path::Path;
 use std::{fs, io};
+
+use xxhash_rust::xxh3::xxh3_128;
 
 /// The parts that the engine takes for granted, with what stands in those of one byte.
 const PARTS: [(&[u8], Option<u8>); 4] = [
@@ -51,6 +56,14 @@ pub(super) fn damage(db: &Path) -> io::Result<Option<String>> {
                     named()
                 )));
             }
+        }
+        // The file `current` holds: manifest number u64 | xxh3-128 of the manifest | 0 (`version/persist.rs`).
+        let checksum = xxh3_128(&fs::read(&manifest)?).to_le_bytes();
+        if current.as_deref().and_then(|it| it.get(8..24)) != Some(&checksum[..]) {
+            return Ok(Some(format!(
+                "the manifest {} does not match its checksum",
+                manifest.display()
+            )));
         }
     }
     Ok(None)

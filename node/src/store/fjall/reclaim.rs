@@ -43,6 +43,9 @@ const UNLIMITED: f32 = 1e9;
 /// The pause while the engine's own compaction of a family is running.
 const RECHECK_AFTER: Duration = Duration::from_millis(50);
 
+/// The number of runs in level 0 at which the engine stops writes (`keyspace/mod.rs`).
+pub(super) const HALT_RUNS: usize = 30;
+
 fn is_compacting(keyspace: &Keyspace) -> bool {
     matches!(&keyspace.tree, AnyTree::Standard(tree) if tree.is_compacting())
 }
@@ -149,6 +152,22 @@ impl FjallStore {
         Ok(is_busy)
     }
 
+    /// Runs one compaction of each family whose writes have stopped and that the engine is not compacting.
+    ///
+    /// The engine looks for a compaction only after a flush. If level 0 fills up while the next level is busy, writes stop, so no
+    /// flush follows and the engine would never look again.
+    fn compact_halted(&self) -> Result<(), StoreError> {
+        for keyspace in &self.families {
+            if keyspace.tree.l0_run_count() >= HALT_RUNS && !is_compacting(keyspace) {
+                let strategy = Arc::clone(&keyspace.config.compaction_strategy);
+                let unneeded = self.db.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
+                let compacted = keyspace.tree.compact(strategy, unneeded);
+                compacted.map_err(|error| failure("compacting", error.into()))?;
+            }
+        }
+        Ok(())
+    }
+
     /// The work of [`Store::housekeep`](crate::store::Store::housekeep).
     pub(super) fn keep_house(&self) -> Result<(), StoreError> {
         let [data, log] = [Family::Data, Family::Log].map(|it| &self.families[it as usize]);
@@ -159,6 +178,7 @@ impl FjallStore {
                 .disk_space()
                 .min(self.tuning.compaction_bytes(Family::Log));
         self.compaction_bytes.store(needed, Ordering::Relaxed);
+        self.compact_halted()?;
         while self.drop_forgotten_tables(Family::Log)? {}
         // The engine keeps a flushed buffer in memory until it next rotates the buffer of any family. Without this rotation
         // of a small buffer, the large buffers would take twice their size.

@@ -265,3 +265,47 @@ fn closing_cancels_a_long_compaction_and_loses_nothing() {
     );
     store.maintain().unwrap();
 }
+
+#[test]
+fn housekeeping_compacts_a_level_that_has_stopped_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path(), 16 * MIB);
+    let tree = &store.families[Family::Data as usize].tree;
+    for _ in 0..reclaim::HALT_RUNS {
+        let write = Write {
+            family: Family::Data,
+            key: key(0),
+            value: Some(value(0, 0)),
+        };
+        store.apply(vec![write]).unwrap();
+        // This flush bypasses the engine's threads, so they do not look for a compaction.
+        tree.flush_active_memtable(0).unwrap();
+    }
+    assert_eq!(tree.l0_run_count(), reclaim::HALT_RUNS);
+    store.housekeep().unwrap();
+    assert_eq!(tree.l0_run_count(), 0);
+    assert_eq!(store.get(Family::Data, &key(0)).unwrap(), Some(value(0, 0)));
+}
+
+#[test]
+fn a_manifest_that_omits_its_tables_is_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path(), 16 * MIB);
+    write_table(&store, Family::Slot, 0..10, Some(0));
+    let folder = store.families[Family::Slot as usize].path().to_path_buf();
+    drop(store);
+    assert_eq!(manifest::damage(dir.path()).unwrap(), None);
+
+    let current = std::fs::read(folder.join("current")).unwrap();
+    let number = u64::from_le_bytes(current[..8].try_into().unwrap());
+    let path = folder.join(format!("v{number}"));
+    let mut bytes = std::fs::read(&path).unwrap();
+    let parts = sfa::Reader::new(&path).unwrap();
+    let tables = parts.toc().section(b"tables").unwrap();
+    // The level count stays, and every level gets a run count of zero.
+    let at = usize::try_from(tables.pos()).unwrap();
+    bytes[at + 1..at + 8].fill(0);
+    std::fs::write(&path, bytes).unwrap();
+    let damage = manifest::damage(dir.path()).unwrap().unwrap();
+    assert!(damage.contains("checksum"), "{damage}");
+}
