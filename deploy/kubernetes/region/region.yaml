@@ -88,7 +88,8 @@ spec:
             # Keep serving briefly, for clients that have just resolved this pod. The node then shuts down gracefully.
             preStop: {sleep: {seconds: 5}}
           resources:
-            requests: {cpu: 500m, memory: 512Mi}
+            # The default cache is a quarter of the limit. The request covers that cache and the node's other memory.
+            requests: {cpu: 500m, memory: 1Gi}
             limits: {memory: 2Gi}
           securityContext:
             readOnlyRootFilesystem: true
