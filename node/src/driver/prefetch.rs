@@ -395,7 +395,13 @@ impl Prefetch {
     }
 
     /// Starts as many queued reads as the pool has threads for.
-    pub(super) fn dispatch(&mut self) {
+    ///
+    /// While the driver cannot step, no event releases its records, so loading pauses at a limit. It pauses only if an event may be
+    /// ready, because that makes the driver take another turn as soon as it can step again.
+    pub(super) fn dispatch(&mut self, can_step: bool) {
+        if !can_step && self.bytes >= PREFETCH_AHEAD_BYTES_MAX && self.may_be_ready() {
+            return;
+        }
         let mut started = Vec::new();
         while self.loads.len() < PREFETCH_THREADS_MAX
             && let Some((source, ticket)) = self.next_in_turn()
@@ -408,6 +414,12 @@ impl Prefetch {
         if !started.is_empty() {
             self.pool.submit(started, self.loads.len());
         }
+    }
+
+    /// The number of reads that have started and have not been collected.
+    #[cfg(test)]
+    pub(super) fn reads_in_flight(&self) -> usize {
+        self.loads.len()
     }
 
     /// The first event of the next queue that can start a read.

@@ -188,7 +188,7 @@ impl Turns {
             for task in std::mem::take(&mut self.tasks) {
                 self.admit(Work::Task(task));
             }
-            self.prefetch.dispatch();
+            self.prefetch.dispatch(!self.open.is_full());
             self.finish_flushes();
             self.recover();
             self.serve_deferred();

@@ -1,5 +1,6 @@
 //! Tests of prefetching, with a store whose reads block at a gate until the test opens it.
 
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::task::{Context, Waker};
 
@@ -10,7 +11,8 @@ use hansa_consistency::version::{Ballot, ShardEpoch};
 
 use super::peers::{PEER, from_peer, pair, pushed};
 use super::*;
-use crate::limits::FORWARDS_OVERTAKING_MAX;
+use crate::driver::prefetch::Work;
+use crate::limits::{FORWARDS_OVERTAKING_MAX, PREFETCH_AHEAD_BYTES_MAX, PREFETCH_THREADS_MAX};
 
 /// Bounds every wait, so that a failing test ends.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -404,4 +406,51 @@ async fn a_forwarded_request_is_answered_however_many_arrive_while_it_waits() {
     gate.open();
     assert!(handle.flush().await);
     assert_eq!(fixture.said.count("forwarded"), FORWARDS);
+}
+
+#[test]
+fn loading_pauses_at_its_limit_while_the_driver_cannot_step() {
+    let store = TestStore::new();
+    let pending = Pending::default();
+    let opened = Opened {
+        incarnation: 7,
+        start: 1,
+        lost: false,
+    };
+    let overlay = Overlay::new(&*store, &pending);
+    let replica = Replica::open(config(), opened, 1, now(), &overlay).unwrap();
+    let mailbox = Mailbox::new(MAILBOX_REQUEST_BYTES_MAX, MAILBOX_PEER_BYTES_MAX);
+    let mailbox = Arc::new(mailbox);
+    let meter = Meter::fixed(true);
+    let mut loader = Prefetch::start(store.clone(), Arc::clone(&mailbox), meter).unwrap();
+
+    // The first round of reads reaches the limit, and one read is left.
+    let value = Bytes::from(vec![0_u8; PREFETCH_AHEAD_BYTES_MAX / PREFETCH_THREADS_MAX]);
+    for number in 0..=PREFETCH_THREADS_MAX as u64 {
+        let cold = row(&format!("cold {number}"));
+        let stored = Write {
+            family: Family::Data,
+            key: cold.as_bytes().clone(),
+            value: Some(value.clone()),
+        };
+        store.apply(&[stored]).unwrap();
+        let work = Work::Request {
+            caller: Caller::NODE,
+            id: OpId(number),
+            request: Box::new(request(Command::Get(cold), Level::Eventual)),
+            answerer: oneshot::channel().0,
+        };
+        assert!(loader.admit(work, &replica, &pending).is_none());
+    }
+    loader.dispatch(false);
+    assert_eq!(loader.reads_in_flight(), PREFETCH_THREADS_MAX);
+    while loader.reads_in_flight() > 0 {
+        mailbox.take(&mut VecDeque::new(), 0, Some(PATIENCE));
+        loader.collect();
+    }
+
+    loader.dispatch(false);
+    assert_eq!(loader.reads_in_flight(), 0);
+    loader.dispatch(true);
+    assert_eq!(loader.reads_in_flight(), 1);
 }
