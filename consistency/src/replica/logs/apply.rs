@@ -174,7 +174,11 @@ impl Replica {
             let mut states = Vec::with_capacity(layout::LOGS_TOGETHER.into());
             let omitted = self.rules.broken(Mutant::GroupOmitsLastShard);
             let omitted = omitted.then_some(*shards.end());
-            for (shard, held) in self.shards.range(shards).filter(|it| Some(*it.0) != omitted) {
+            for (shard, held) in self
+                .shards
+                .range(shards)
+                .filter(|it| Some(*it.0) != omitted)
+            {
                 states.extend(held.logs.get(&origin).map(|log| (shard.index, *log)));
             }
             turn.store(Family::Meta, key, &LogStates(states));
