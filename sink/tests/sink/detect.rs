@@ -59,7 +59,9 @@ async fn a_burst_is_alerted_once_though_the_sink_is_killed_within_it() {
         .collect();
     subjects.sort_unstable();
     assert_eq!(subjects, ["Visby", "logins/ada", "logins/eve"]);
+    // The sink may write its alerts in another region than the one that the test reads from.
     there("towns/Visby").await;
+    there("bursts/logins/ada").await;
     let row = world
         .client
         .get("profiles", "bursts/logins/ada")
