@@ -123,6 +123,14 @@ pub struct Prefix {
     pub seq: Seq,
 }
 
+impl Prefix {
+    /// The position that `prefixes` lists for the log of `origin`, or 0 if it does not list that log.
+    pub(crate) fn position(prefixes: &[Prefix], origin: Origin) -> Seq {
+        let prefix = prefixes.iter().find(|it| it.origin == origin);
+        prefix.map_or(0, |it| it.seq)
+    }
+}
+
 /// How far one replica has applied one origin's log of a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct End {

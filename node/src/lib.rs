@@ -83,10 +83,12 @@
 //! - `feed.rs`: shared readers for change streams.
 //! - `metrics.rs`, `telemetry.rs`, `traces.rs`: metrics, logs and traces.
 //! - `mutant.rs`: deliberate bugs that tests must detect.
+//! - `background.rs`: background threads that can be stopped.
 //! - `lock.rs`: locking that ignores mutex poisoning.
 
 pub mod access;
 pub mod audit;
+mod background;
 mod certs;
 pub mod cipher;
 pub mod configuration;

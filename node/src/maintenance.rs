@@ -9,86 +9,58 @@
 //!
 //! A large store is compacted in steps. The work pauses when load returns, and continues when the node is idle again.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, TryRecvError};
 use std::time::Instant;
-use std::{io, thread};
+use std::{fs, io};
 
-use tokio::sync::watch;
-
+use crate::background::BackgroundThread;
 use crate::limits::{MAINTAIN_FROM_BYTES, MAINTENANCE_INTERVAL, QUIET_BYTES, ROTATION_LOOKED_AT};
 use crate::store::keyring::Keyring;
 use crate::store::{Stats, Store, StoreError};
 
-/// The thread that looks after a store. Dropped, it ends as soon as it does not merge.
-pub(crate) struct Maintenance {
-    /// Nothing is ever sent: it ends when this is dropped.
-    stop: Option<mpsc::Sender<()>>,
-    /// As little: its other end is dropped when the store is closed there.
-    ended: watch::Receiver<()>,
-}
-
-impl Maintenance {
-    /// Looks after the store of the data directory `dir` until it is stopped, and tells its size on the disk at each look. Runs
-    /// `chore` about once a second, on the same thread as compactions.
-    ///
-    /// # Errors
-    /// When the system has no thread left.
-    pub(crate) fn start(
-        store: Arc<dyn Store>,
-        keys: Option<Arc<Keyring>>,
-        dir: &Path,
-        tell_size: impl Fn(u64) + Send + 'static,
-        mut chore: impl FnMut(&dyn Store) + Send + 'static,
-    ) -> io::Result<Maintenance> {
-        let note = UnmergedBytesFile(dir.join("unmerged"));
-        let (stop, stopped) = mpsc::channel();
-        let (ends, ended) = watch::channel(());
-        let look = move || {
-            let at_first = store.stats().disk_bytes;
-            tell_size(at_first);
-            let mut due = MergeSchedule::new(note.read().unwrap_or(at_first));
-            let keys = keys.filter(|_| store.engine().rewrites());
-            while pause(&stopped, &*store, keys.as_deref(), &mut chore) {
-                let stats = store.stats();
-                tell_size(stats.disk_bytes);
-                if due.look(stats, store.table_bytes()) {
-                    let mut load = Load::new(stats.written_bytes, Instant::now());
-                    let mut proceed = || {
-                        housekeep(&*store);
-                        chore(&*store);
-                        stopped.try_recv() == Err(TryRecvError::Empty)
-                            && !keys.as_ref().is_some_and(|it| {
-                                it.is_rewrite_due() && has_room_for_copy(&*store).is_ok()
-                            })
-                            && load.is_quiet(store.stats().written_bytes, Instant::now())
-                    };
-                    if reclaim(&*store, &mut proceed) {
-                        due.unmerged = 0;
-                    }
+/// Starts the thread that compacts the store in the data directory `dir`. The thread reports the store's size on disk to
+/// `tell_size`, and runs `chore` about once a second. Stopping it waits for a running compaction, which can take minutes.
+///
+/// # Errors
+/// The operating system cannot create a thread.
+pub(crate) fn start(
+    store: Arc<dyn Store>,
+    keys: Option<Arc<Keyring>>,
+    dir: &Path,
+    tell_size: impl Fn(u64) + Send + 'static,
+    mut chore: impl FnMut(&dyn Store) + Send + 'static,
+) -> io::Result<BackgroundThread> {
+    let note = UnmergedBytesFile(dir.join("unmerged"));
+    BackgroundThread::spawn("hansa-maintain", move |stopped| {
+        let at_first = store.stats().disk_bytes;
+        tell_size(at_first);
+        let mut due = MergeSchedule::new(note.read().unwrap_or(at_first));
+        let keys = keys.filter(|_| store.engine().rewrites());
+        while pause(&stopped, &*store, keys.as_deref(), &mut chore) {
+            let stats = store.stats();
+            tell_size(stats.disk_bytes);
+            if due.look(stats, store.table_bytes()) {
+                let mut load = Load::new(stats.written_bytes, Instant::now());
+                let mut proceed = || {
+                    housekeep(&*store);
+                    chore(&*store);
+                    stopped.try_recv() == Err(TryRecvError::Empty)
+                        && !keys.as_ref().is_some_and(|it| {
+                            it.is_rewrite_due() && has_room_for_copy(&*store).is_ok()
+                        })
+                        && load.is_quiet(store.stats().written_bytes, Instant::now())
+                };
+                if reclaim(&*store, &mut proceed) {
+                    due.unmerged = 0;
                 }
-                note.write(due.unmerged);
             }
-            due.look(store.stats(), store.table_bytes());
             note.write(due.unmerged);
-            drop(store);
-            drop(ends);
-        };
-        let thread = thread::Builder::new().name("hansa-maintain".into());
-        thread.spawn(look)?;
-        Ok(Maintenance {
-            stop: Some(stop),
-            ended,
-        })
-    }
-
-    /// Ends it. Returns when nobody merges the store's files any more, which may take minutes.
-    pub(crate) async fn ended(&mut self) {
-        self.stop = None;
-        while self.ended.changed().await.is_ok() {}
-    }
+        }
+        due.look(store.stats(), store.table_bytes());
+        note.write(due.unmerged);
+    })
 }
 
 /// Waits for the next look at the store, and meanwhile runs `chore` and follows rotations of its keys. `false` when it is stopped.
@@ -316,9 +288,8 @@ mod tests {
                 value: Some("value".into()),
             };
             store.apply(&[write]).unwrap();
-            let mut maintenance =
-                Maintenance::start(store, None, dir.path(), drop, |_| ()).unwrap();
-            maintenance.ended().await;
+            let mut maintenance = start(store, None, dir.path(), drop, |_| ()).unwrap();
+            maintenance.stop().await;
             let note = fs::read_to_string(dir.path().join("unmerged")).unwrap();
             assert_eq!(note, noted, "start {number}");
         }
@@ -331,9 +302,9 @@ mod tests {
     #[tokio::test]
     async fn it_ends_when_it_is_told() {
         let dir = tempfile::tempdir().unwrap();
-        let mut maintenance = Maintenance::start(memory(), None, dir.path(), drop, |_| ()).unwrap();
-        let ended = tokio::time::timeout(MAINTENANCE_INTERVAL / 2, maintenance.ended());
+        let mut maintenance = start(memory(), None, dir.path(), drop, |_| ()).unwrap();
+        let ended = tokio::time::timeout(MAINTENANCE_INTERVAL / 2, maintenance.stop());
         assert!(ended.await.is_ok());
-        maintenance.ended().await;
+        maintenance.stop().await;
     }
 }

@@ -25,14 +25,14 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, UNIX_EPOCH};
-use std::{fs, io, thread};
+use std::{fs, io};
 
 use bytes::Bytes;
 use hansa_consistency::key::Row;
 use hansa_consistency::port::Family;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 
+use crate::background::BackgroundThread;
 use crate::driver::DriverHandle;
 use crate::metrics::Metrics;
 use crate::open::check::mark_suspect;
@@ -74,42 +74,20 @@ pub(crate) struct ScrubParts {
     pub(crate) metrics: Arc<Metrics>,
 }
 
-/// The handle of the scrub thread. When the handle is dropped, the thread ends after its current batch.
-pub(crate) struct Scrub {
-    stop: mpsc::Sender<()>,
-    /// The thread drops the sender when it ends.
-    ended: watch::Receiver<()>,
-}
-
-impl Scrub {
-    /// Starts the thread.
-    ///
-    /// # Errors
-    /// The operating system cannot create a thread.
-    pub(crate) fn start(parts: ScrubParts) -> io::Result<Scrub> {
-        let (stop, stopped) = mpsc::channel();
-        let (ends, ended) = watch::channel(());
+/// Starts the scrub thread. When it is stopped, it ends after its current batch.
+///
+/// # Errors
+/// The operating system cannot create a thread.
+pub(crate) fn start(parts: ScrubParts) -> io::Result<BackgroundThread> {
+    BackgroundThread::spawn("hansa-scrub", move |stopped| {
         let worker = Worker {
             parts,
             stopped,
             has_damage: false,
             is_marked: false,
         };
-        thread::Builder::new()
-            .name("hansa-scrub".into())
-            .spawn(move || {
-                worker.run();
-                drop(ends);
-            })?;
-        Ok(Scrub { stop, ended })
-    }
-
-    /// Stops the thread, and waits until it has released the store.
-    pub(crate) async fn stop(self) {
-        let Scrub { stop, mut ended } = self;
-        drop(stop);
-        while ended.changed().await.is_ok() {}
-    }
+        worker.run();
+    })
 }
 
 /// The position of the current pass, and the results of the previous pass.

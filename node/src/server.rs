@@ -47,6 +47,7 @@ use sd_notify::NotifyState;
 use tokio::time::timeout;
 
 use self::rpc::{Health, Rpc};
+use crate::background::BackgroundThread;
 use crate::certs::Certs;
 use crate::configuration::{self, ConfigurationFollower};
 use crate::defaults::DefaultLevels;
@@ -55,12 +56,12 @@ use crate::greeting::{Formats, Greeting};
 use crate::identity::Identity;
 use crate::late::LateRowMerger;
 use crate::limits::DRAIN_WITHIN;
-use crate::maintenance::Maintenance;
+use crate::maintenance;
 use crate::metrics::Metrics;
 use crate::open::renewal::Renewal;
 use crate::open::{self, Node, OpenError, Plan};
 use crate::peers::{Outboxes, Peers};
-use crate::scrub::{Scrub, ScrubParts};
+use crate::scrub::{self, ScrubParts};
 use crate::service::security::Safeguards;
 use crate::service::{self, Edge};
 use crate::settings::{
@@ -340,7 +341,7 @@ async fn serve_store(
     let (keys, dir, told) = (node.keys.clone(), &settings.data_dir, Arc::clone(&metrics));
     let tell_size = move |bytes| told.set_store_bytes(bytes);
     let erase = crate::residency::eraser(names, me);
-    let maintenance = Maintenance::start(Arc::clone(&store), keys, dir, tell_size, erase);
+    let maintenance = maintenance::start(Arc::clone(&store), keys, dir, tell_size, erase);
     let mut maintenance = maintenance.map_err(start_error("starting maintenance"))?;
     let sockets = listeners.try_clone();
     let sockets = sockets.map_err(start_error("duplicating the listening sockets"))?;
@@ -348,7 +349,7 @@ async fn serve_store(
     if let Some(kept) = names.get().configuration() {
         handle.configured(Arc::clone(kept));
     }
-    let scrub = Scrub::start(ScrubParts {
+    let mut scrub = scrub::start(ScrubParts {
         store: Arc::downgrade(&store),
         dir: settings.data_dir.clone(),
         period: storage.scrub_period,
@@ -381,7 +382,7 @@ async fn serve_store(
         StopReason::Outdated(eviction) => begin_renewal(settings, store, me, eviction).await?,
         StopReason::Offered(offered) => take_offered(settings, store, offered).await?,
         StopReason::Told => {
-            let merged = timeout(STOP_WITHIN, maintenance.ended()).await;
+            let merged = timeout(STOP_WITHIN, maintenance.stop()).await;
             if merged.is_err() {
                 tracing::warn!("compaction did not finish before the shutdown timeout");
             }
@@ -526,7 +527,7 @@ impl NetworkTasks {
         &mut self,
         settings: &Settings,
         store: &dyn Store,
-        maintenance: &mut Maintenance,
+        maintenance: &mut BackgroundThread,
         shutdown: impl Future<Output = ()>,
     ) -> StopReason {
         let anew = async {
@@ -545,7 +546,7 @@ impl NetworkTasks {
             };
             // The store's files are put aside next, so nobody may merge them any more. That may take minutes to end, in
             // which the node answers as before.
-            maintenance.ended().await;
+            maintenance.stop().await;
             end
         };
         tokio::select! {

@@ -245,7 +245,7 @@ impl Settings {
         environment: Partial,
         file: Partial,
     ) -> Result<Loaded, SettingsError> {
-        let partial = flags.over(environment).over(file).over(Partial::defaults());
+        let partial = Partial::merge(flags, environment, file);
         let complete = ServerSettings::read(&partial)?;
         complete.topology().without_zones()?;
         Ok(Loaded {
@@ -263,7 +263,7 @@ impl Settings {
         environment: Partial,
         file: Partial,
     ) -> Result<Option<Loaded>, SettingsError> {
-        let partial = flags.over(environment).over(file).over(Partial::defaults());
+        let partial = Partial::merge(flags, environment, file);
         if !matches!(partial.parse("join", ""), Ok(Join::Url(_))) {
             return Ok(None);
         }

@@ -45,7 +45,7 @@ impl ServerSettings {
         environment: Partial,
         file: Partial,
     ) -> Result<ServerSettings, SettingsError> {
-        ServerSettings::read(&flags.over(environment).over(file).over(Partial::defaults()))
+        ServerSettings::read(&Partial::merge(flags, environment, file))
     }
 
     /// Like [`Settings::load_joining`]: the settings with an empty topology if the node joins by URL, and otherwise `None`.
@@ -57,7 +57,7 @@ impl ServerSettings {
         environment: Partial,
         file: Partial,
     ) -> Result<Option<ServerSettings>, SettingsError> {
-        let partial = flags.over(environment).over(file).over(Partial::defaults());
+        let partial = Partial::merge(flags, environment, file);
         let joining =
             Settings::load_joining(partial.clone(), Partial::default(), Partial::default())?;
         joining

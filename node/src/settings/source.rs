@@ -197,6 +197,11 @@ impl Partial {
         self
     }
 
+    /// Merges all sources of settings. Flags take precedence, then the environment, the file and the defaults.
+    pub fn merge(flags: Partial, environment: Partial, file: Partial) -> Partial {
+        flags.over(environment).over(file).over(Partial::defaults())
+    }
+
     /// Name, text and origin of each value, in the order of [`FIELDS`].
     pub fn origins(&self) -> Vec<(&'static str, String, Origin)> {
         let one = |field: &Field| {

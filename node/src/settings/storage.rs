@@ -49,7 +49,7 @@ impl StorageSettings {
         environment: Partial,
         file: Partial,
     ) -> Result<StorageSettings, SettingsError> {
-        StorageSettings::read(&flags.over(environment).over(file).over(Partial::defaults()))
+        StorageSettings::read(&Partial::merge(flags, environment, file))
     }
 
     pub(super) fn read(partial: &Partial) -> Result<StorageSettings, SettingsError> {

@@ -172,7 +172,15 @@ pub(crate) const LAYERS: &[Layers] = &[
     (
         "hansa-node",
         &[
-            &["cipher", "format", "limits", "lock", "mutant", "provider"],
+            &[
+                "background",
+                "cipher",
+                "format",
+                "limits",
+                "lock",
+                "mutant",
+                "provider",
+            ],
             &["identity", "json", "store"],
             &["driver", "maintenance", "settings"],
             &[

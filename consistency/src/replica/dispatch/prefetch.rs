@@ -9,8 +9,6 @@
 //! The timers that scan the store would otherwise run in the step of an unrelated event. [`Replica::step_foreground`]
 //! returns them as [`BackgroundTask`]s, which the caller prefetches and runs separately.
 
-use std::ops::ControlFlow;
-
 use bytes::Bytes;
 
 use crate::clock::Now;
@@ -24,12 +22,11 @@ use crate::limits::{
 use crate::message::{
     Fetch, HISTORY_ROUND, HistoryRequest, Message, Prefix, Repair, Run, Snapshot, Transfer, Votes,
 };
-use crate::port::{Damaged, Family, Prefetched, Prefetcher, Reader, ScanRange};
+use crate::port::{Family, Prefetched, Prefetcher, ScanRange};
 use crate::record::{Entry, Record};
 use crate::request::{Command, Level, Request, Scan};
 use crate::version::{Origin, Seq};
 
-use crate::replica::step::Turn;
 use crate::replica::stored::range_behind;
 use crate::replica::{Replica, Timer};
 
@@ -119,7 +116,8 @@ impl Replica {
                     return;
                 };
                 let mut logs = held.logs.iter();
-                let needs_rows = logs.any(|(origin, log)| position(have, *origin) < log.dropped)
+                let needs_rows = logs
+                    .any(|(origin, log)| Prefix::position(have, *origin) < log.dropped)
                     || retired.is_some_and(|it| it < held.watermarks.retired);
                 match after {
                     Some(after) if needs_rows => self.prefetch_sent_rows(*shard, after, reads),
@@ -250,7 +248,7 @@ impl Replica {
     fn prefetch_sent_entries(&self, shard: ShardId, have: &[Prefix], reads: &mut dyn Prefetcher) {
         let (bytes, mut estimate) = (self.batches.pull_bytes, 0);
         for (origin, log) in self.shards.get(&shard).into_iter().flat_map(|it| &it.logs) {
-            let has = position(have, *origin);
+            let has = Prefix::position(have, *origin);
             if has < log.dropped || has >= log.applied || estimate >= bytes as u64 {
                 continue;
             }
@@ -331,7 +329,7 @@ impl Replica {
 
     /// The next rows that the search for tombstones passes, and the slots of the tombstones among them.
     fn prefetch_tombstone_search(&self, now: Now, reads: &mut dyn Prefetcher) {
-        let shards = self.next_tombstone_search(&Turn::new(now, &NoRecords));
+        let shards = self.next_tombstone_search(now);
         let ranges = shards.into_iter().take(TASK_RANGES_MAX);
         let ranges = ranges.map(|(shard, after)| (Family::Data, shard, after));
         let before = now.oldest_kept(self.retention.deleted);
@@ -347,25 +345,6 @@ impl Replica {
         for row in tombstones {
             prefetch_register(&row, reads);
         }
-    }
-}
-
-/// The store of a [`Turn`] that only provides the time.
-struct NoRecords;
-
-impl Reader for NoRecords {
-    fn get(&self, _: Family, _: &[u8]) -> Result<Option<Bytes>, Damaged> {
-        Ok(None)
-    }
-
-    fn scan(
-        &self,
-        _: Family,
-        _: &[u8],
-        _: Option<&[u8]>,
-        _: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
-    ) -> Result<(), Damaged> {
-        Ok(())
     }
 }
 
@@ -455,10 +434,4 @@ fn shard_range(
 ) -> Option<ScanRange> {
     let (from, to) = range_behind(shard, after)?;
     Some(ScanRange::new(family, from, Some(to), records, bytes))
-}
-
-/// The position up to which a peer has a log.
-fn position(have: &[Prefix], origin: Origin) -> Seq {
-    let prefix = have.iter().find(|it| it.origin == origin);
-    prefix.map_or(0, |it| it.seq)
 }

@@ -8,7 +8,7 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 
-use crate::clock::Hlc;
+use crate::clock::{Hlc, Now};
 use crate::codec::Encode;
 use crate::key::{NodeId, Row, ShardId};
 use crate::limits::{COLLECT_ROW_BYTES, COLLECT_TRIES_MAX, COLLECT_TURN_MS};
@@ -98,15 +98,15 @@ impl Replica {
     }
 
     /// The shards that the next search passes, each with the key after which the search starts.
-    pub(crate) fn next_tombstone_search(&self, turn: &Turn<'_>) -> Vec<(ShardId, Bytes)> {
+    pub(crate) fn next_tombstone_search(&self, now: Now) -> Vec<(ShardId, Bytes)> {
         let search = &self.maintenance.collection.search;
-        let before = turn.now.oldest_kept(self.retention.deleted);
+        let before = now.oldest_kept(self.retention.deleted);
         let behind = search.passed.map_or(Bound::Unbounded, Bound::Excluded);
         let next = search.deleted.range((behind, Bound::Unbounded));
         let next = next
             .take(self.batches.tombstone_search_shards)
             .take_while(|(since, _)| *since < before)
-            .filter(|(_, shard)| self.may_collect(turn, *shard) && self.leads(turn, *shard))
+            .filter(|(_, shard)| self.may_collect(now, *shard) && self.leads(now, *shard))
             .map(|(_, shard)| (*shard, Bytes::new()));
         search.seen.clone().into_iter().chain(next).collect()
     }
@@ -130,7 +130,7 @@ impl Replica {
             let next = deleted.next().filter(|(since, _)| *since < before);
             self.maintenance.collection.search.passed = next.copied();
             let (_, shard) = self.maintenance.collection.search.passed?;
-            if self.may_collect(turn, shard) && self.leads(turn, shard) {
+            if self.may_collect(turn.now, shard) && self.leads(turn.now, shard) {
                 return Some((shard, Bytes::new()));
             }
         }
@@ -146,7 +146,7 @@ impl Replica {
         room: &mut usize,
     ) -> Result<DeletedRowsPage, Damaged> {
         let mut rows = Vec::new();
-        if !self.may_collect(turn, shard) {
+        if !self.may_collect(turn.now, shard) {
             // Somebody went away. The rest of the shard is for another time.
             self.note_deleted(shard, Hlc::ZERO);
             return Ok((rows, None));
@@ -175,11 +175,11 @@ impl Replica {
     }
 
     /// Whether all replicas of a shard are there and stay, so that something can be forgotten.
-    fn may_collect(&self, turn: &Turn<'_>, shard: ShardId) -> bool {
+    fn may_collect(&self, now: Now, shard: ShardId) -> bool {
         let Some(held) = self.shards.get(&shard) else {
             return false;
         };
-        let now = turn.now.monotonic;
+        let now = now.monotonic;
         let outdated = |node| self.is_outdated(node);
         let votes = |node: NodeId| {
             let peer = self.peers.get(&node);
@@ -202,11 +202,11 @@ impl Replica {
 
     /// Whether it is this replica's turn to lead: one after the other, by their clocks. Where those differ two lead, which does no
     /// harm, but takes longer.
-    fn leads(&self, turn: &Turn<'_>, shard: ShardId) -> bool {
+    fn leads(&self, now: Now, shard: ShardId) -> bool {
         let nodes = self.shards.get(&shard).into_iter();
         let nodes = nodes.flat_map(|held| held.holders().nodes());
         let nodes: Vec<NodeId> = nodes.filter(|node| !self.is_outdated(*node)).collect();
-        let turns = turn.now.wall_ms / COLLECT_TURN_MS + u64::from(shard.index);
+        let turns = now.wall_ms / COLLECT_TURN_MS + u64::from(shard.index);
         let next = nodes.get((turns % nodes.len().max(1) as u64) as usize);
         next == Some(&self.me.node)
     }

@@ -5,9 +5,10 @@
 //! # The configuration chain
 //!
 //! The versions of the configuration form a *chain*. The *configuration voters* of version n (`deciders` in the code)
-//! are the first three nodes of each region. They choose version n + 1 with one instance of Paxos. A quorum is a
-//! majority of the regions, with a majority of the configuration voters in each. There is no leader and no log: each
-//! version contains the whole configuration, so a node that is behind needs only the newest one.
+//! are up to three nodes of each region, in different zones where possible. They choose version n + 1 with one
+//! instance of Paxos. A quorum is a majority of the regions, with a majority of the configuration voters in each. There
+//! is no leader and no log: each version contains the whole configuration, so a node that is behind needs only the
+//! newest one.
 //!
 //! Every message carries its sender's version. A node that learns a version sends it to its peers before anything that
 //! depends on it, and a receiver defers messages from a version that it does not know.

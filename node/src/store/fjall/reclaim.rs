@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use fjall::compaction::Leveled;
 use fjall::{AbstractTree as _, AnyTree, Keyspace};
 use hansa_consistency::port::Family;
+use lsm_tree::compaction::CompactionStrategy;
 
 use super::{FLUSH_WAIT_MAX, FjallStore, failure, flush, force_flush};
 use crate::store::StoreError;
@@ -134,9 +135,7 @@ impl FjallStore {
     fn step(&self, keyspace: &Keyspace, strategy: &Leveled) -> Result<bool, StoreError> {
         let version = || keyspace.tree.current_version().id();
         let before = version();
-        let unneeded = self.db.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
-        let compacted = keyspace.tree.compact(Arc::new(strategy.clone()), unneeded);
-        compacted.map_err(|error| failure("compacting", error.into()))?;
+        self.compact(keyspace, Arc::new(strategy.clone()))?;
         // In this order: a compaction that ends between the two checks has changed the version.
         let is_busy = is_compacting(keyspace);
         if version() != before {
@@ -152,6 +151,17 @@ impl FjallStore {
         Ok(is_busy)
     }
 
+    /// Runs the compaction that `strategy` picks, if any, on the calling thread.
+    fn compact(
+        &self,
+        keyspace: &Keyspace,
+        strategy: Arc<dyn CompactionStrategy>,
+    ) -> Result<(), StoreError> {
+        let unneeded = self.db.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
+        let compacted = keyspace.tree.compact(strategy, unneeded);
+        compacted.map_err(|error| failure("compacting", error.into()))
+    }
+
     /// Runs one compaction of each family whose writes have stopped and that the engine is not compacting.
     ///
     /// The engine looks for a compaction only after a flush. If level 0 fills up while the next level is busy, writes stop, so no
@@ -159,10 +169,7 @@ impl FjallStore {
     fn compact_halted(&self) -> Result<(), StoreError> {
         for keyspace in &self.families {
             if keyspace.tree.l0_run_count() >= HALT_RUNS && !is_compacting(keyspace) {
-                let strategy = Arc::clone(&keyspace.config.compaction_strategy);
-                let unneeded = self.db.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
-                let compacted = keyspace.tree.compact(strategy, unneeded);
-                compacted.map_err(|error| failure("compacting", error.into()))?;
+                self.compact(keyspace, keyspace.config.compaction_strategy.clone())?;
             }
         }
         Ok(())

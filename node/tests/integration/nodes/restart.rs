@@ -3,12 +3,12 @@
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::time::Duration;
 
 use hansa_node::server::serve;
 use hansa_node::store::{self, Engine, Options};
 use hansa_proto::v1::{Level, StatusRequest};
 
+use crate::nodes::membership::until;
 use crate::nodes::support::{Cluster, LEVELS, PATIENCE, serve_briefly, settings};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -165,17 +165,13 @@ async fn the_scrub_reports_damage_in_a_large_store_and_the_next_startup_rejects_
     damage_tables(&path.join("current/db/keyspaces"));
 
     cluster.restart(0).await;
-    let mut client = cluster.client(0).await;
-    let reported = async {
-        loop {
-            let status = client.admin.status(StatusRequest {}).await.unwrap();
-            if status.into_inner().damage.contains("--rebuild") {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, reported).await.unwrap();
+    let client = cluster.client(0).await;
+    until(async || {
+        let status = client.admin.clone().status(StatusRequest {}).await.unwrap();
+        let damage = status.into_inner().damage;
+        damage.contains("--rebuild").then_some(()).ok_or(damage)
+    })
+    .await;
     cluster.stop(0).await;
 
     let refused = serve(

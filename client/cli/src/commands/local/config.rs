@@ -318,11 +318,7 @@ type SettingWithOrigin = (&'static str, String, Origin);
 fn show(output: Output, sources: [Partial; 3]) -> Result<(), Failure> {
     load(sources.clone())?;
     let [flags, environment, file] = sources;
-    let origins = flags
-        .over(environment)
-        .over(file)
-        .over(Partial::defaults())
-        .origins();
+    let origins = Partial::merge(flags, environment, file).origins();
     if output.is_json() {
         let one = |(name, text, origin): &SettingWithOrigin| json!({"setting": name, "value": text, "origin": origin.to_string()});
         let all: Vec<_> = origins.iter().map(one).collect();

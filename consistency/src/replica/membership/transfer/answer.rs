@@ -144,8 +144,7 @@ impl Replica {
         let held = self.shards.get(&shard).into_iter().flat_map(|it| &it.logs);
         for (origin, log) in held.filter(|(origin, _)| origin.node == node) {
             logs.insert(*origin, if near { log.logged } else { log.applied });
-            let has = theirs.iter().find(|it| it.origin == *origin);
-            let has = has.map_or(0, |it| it.seq);
+            let has = Prefix::position(theirs, *origin);
             if near && has >= log.applied && has < log.logged && room > 0 {
                 let seqs = has + 1..=log.logged;
                 tails.push(read_run(turn, shard, *origin, seqs, &mut room)?);
