@@ -557,6 +557,51 @@ pub struct ScanRequest {
     /// Limits the result to partition keys with this prefix, at most 4096 bytes. Cannot be combined with `key`.
     #[prost(bytes = "bytes", tag = "8")]
     pub key_prefix: ::prost::bytes::Bytes,
+    /// Bounds, order, limit and the form of the result. The bounds apply to sort keys. With `whole_sort`, they
+    /// apply to the field names of a map or the elements of a set. Bounds and descending order require `key`.
+    #[prost(message, optional, tag = "9")]
+    pub range: ::core::option::Option<Range>,
+}
+/// Narrows and orders a scan or a list of elements. Bounds have at most 4096 bytes and compare in byte order.
+/// If the lower bound is above the upper bound, the result is empty.
+///
+/// Send the same range with every page. A node without range support ignores this message, so check
+/// `range_applied` in the reply.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Range {
+    /// Starts at the upper bound and returns the rows in descending order.
+    #[prost(bool, tag = "5")]
+    pub descending: bool,
+    /// The maximum number of rows in all pages together. 0 means no limit.
+    #[prost(uint64, tag = "6")]
+    pub limit: u64,
+    #[prost(enumeration = "RangeSelect", tag = "7")]
+    pub select: i32,
+    #[prost(oneof = "range::Lower", tags = "1, 2")]
+    pub lower: ::core::option::Option<range::Lower>,
+    #[prost(oneof = "range::Upper", tags = "3, 4")]
+    pub upper: ::core::option::Option<range::Upper>,
+}
+/// Nested message and enum types in `Range`.
+pub mod range {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Lower {
+        /// The inclusive lower bound.
+        #[prost(bytes, tag = "1")]
+        Gte(::prost::bytes::Bytes),
+        /// The exclusive lower bound.
+        #[prost(bytes, tag = "2")]
+        Gt(::prost::bytes::Bytes),
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Upper {
+        /// The inclusive upper bound.
+        #[prost(bytes, tag = "3")]
+        Lte(::prost::bytes::Bytes),
+        /// The exclusive upper bound.
+        #[prost(bytes, tag = "4")]
+        Lt(::prost::bytes::Bytes),
+    }
 }
 /// One page of rows.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -572,6 +617,13 @@ pub struct ScanReply {
     /// The fraction of shards read completely so far, in thousandths. 1000 on the last page.
     #[prost(uint32, tag = "4")]
     pub read_permille: u32,
+    /// True if the request had a range. If it is false for such a request, the node does not support ranges, and
+    /// the client must discard the page.
+    #[prost(bool, tag = "5")]
+    pub range_applied: bool,
+    /// The number of rows that this page covers, if the range selects a count.
+    #[prost(uint64, optional, tag = "6")]
+    pub count: ::core::option::Option<u64>,
 }
 /// One row returned by a scan.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -711,6 +763,9 @@ pub struct MembersRequest {
     /// The set field to list. Required for map keyspaces and not allowed otherwise.
     #[prost(message, optional, tag = "7")]
     pub field: ::core::option::Option<Field>,
+    /// Bounds, order, limit and the form of the result. The bounds apply to the elements.
+    #[prost(message, optional, tag = "8")]
+    pub range: ::core::option::Option<Range>,
 }
 /// One page of a set's elements, in byte order.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -723,6 +778,12 @@ pub struct MembersReply {
     /// The token for the next page, at most 16 KiB. Empty on the last page.
     #[prost(bytes = "bytes", tag = "3")]
     pub next_page_token: ::prost::bytes::Bytes,
+    /// Whether the node applied a range, as in ScanReply.
+    #[prost(bool, tag = "4")]
+    pub range_applied: bool,
+    /// The number of elements that this page covers, if the range selects a count.
+    #[prost(uint64, optional, tag = "5")]
+    pub count: ::core::option::Option<u64>,
 }
 /// A request for one page of changes. To follow a stream, repeat the call with the same filter and the cursor
 /// from the previous reply. Each call can go to any node.
@@ -1496,6 +1557,44 @@ impl Applied {
             "APPLIED_UNSPECIFIED" => Some(Self::Unspecified),
             "APPLIED_NO" => Some(Self::No),
             "APPLIED_MAYBE" => Some(Self::Maybe),
+            _ => None,
+        }
+    }
+}
+/// The form of a range's result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RangeSelect {
+    /// Whole rows.
+    Unspecified = 0,
+    /// Rows that have only `key`, `sort`, `element` and `field`.
+    Keys = 1,
+    /// Only `count`, the number of rows that the page covers. The page size does not apply, but a long range
+    /// still has several pages. Add their counts.
+    Count = 2,
+    /// One row for each partition key, with only `key`. Requires a scan without `key`.
+    PartitionKeys = 3,
+}
+impl RangeSelect {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RANGE_SELECT_UNSPECIFIED",
+            Self::Keys => "RANGE_SELECT_KEYS",
+            Self::Count => "RANGE_SELECT_COUNT",
+            Self::PartitionKeys => "RANGE_SELECT_PARTITION_KEYS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RANGE_SELECT_UNSPECIFIED" => Some(Self::Unspecified),
+            "RANGE_SELECT_KEYS" => Some(Self::Keys),
+            "RANGE_SELECT_COUNT" => Some(Self::Count),
+            "RANGE_SELECT_PARTITION_KEYS" => Some(Self::PartitionKeys),
             _ => None,
         }
     }
@@ -3987,7 +4086,7 @@ pub struct ForwardedRequest {
     pub max_staleness_us: ::core::option::Option<u64>,
     #[prost(
         oneof = "forwarded_request::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 15, 17, 20, 21, 22"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 15, 17, 20, 21, 22"
     )]
     pub command: ::core::option::Option<forwarded_request::Command>,
 }
@@ -4015,6 +4114,9 @@ pub mod forwarded_request {
         RemoveElement(::prost::bytes::Bytes),
         #[prost(message, tag = "8")]
         Scan(super::ForwardedScan),
+        /// Scans the same range as `scan`, starting at its end. Requires format 3.
+        #[prost(message, tag = "40")]
+        DescendingScan(super::ForwardedScan),
         #[prost(message, tag = "15")]
         Merge(super::ForwardedMerge),
         #[prost(message, tag = "17")]
