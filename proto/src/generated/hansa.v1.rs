@@ -65,7 +65,8 @@ pub struct Wish {
 /// retry on a Pipe to another node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RequestId {
-    /// A random, nonzero number that identifies the client session.
+    /// A random, nonzero number that identifies a sequence of writes. Writes that are in flight at the same time
+    /// need different numbers. Do not reuse the number after a write whose outcome is unknown.
     #[prost(fixed64, tag = "1")]
     pub session: u64,
     /// The request's number within the session. It starts at 1 and increases with each request.
@@ -109,6 +110,11 @@ pub struct ReplyHeader {
     /// The node's topology epoch.
     #[prost(uint64, tag = "5")]
     pub epoch: u64,
+    /// The fencing number of a register or bundle at level strong, or 0 if there is none. The number of a write is
+    /// greater than that of every earlier strong write to the row, even if the row expired or was deleted in between.
+    /// A Get returns the number of the write whose value it found, unless that write used a weaker level.
+    #[prost(uint64, tag = "10")]
+    pub fence: u64,
 }
 /// Describes how a request was served: the guarantees of the reply and the cost of producing it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -324,8 +330,8 @@ pub struct DeleteReply {
 /// A request to write or delete a register if a condition holds. In a multi keyspace, it replaces all siblings
 /// that it finds. The level must be strong or unspecified, which means strong here.
 ///
-/// A failed condition returns status ABORTED with reason CONDITION_FAILED and the current etag. Nothing is
-/// applied.
+/// A failed condition returns status ABORTED with reason CONDITION_FAILED, and the row's value in `Error.current`.
+/// Nothing is applied.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CompareAndSetRequest {
     /// The name of a register, multi, map or bundle keyspace, 1 to 64 bytes.
@@ -722,6 +728,9 @@ pub struct BatchRow {
     /// The time at which the register's value expires, as in GetReply. 0 means never.
     #[prost(uint64, tag = "5")]
     pub expires_at_ms: u64,
+    /// The fencing number of the value, as in ReplyHeader. 0 if there is none.
+    #[prost(uint64, tag = "7")]
+    pub fence: u64,
     #[prost(oneof = "batch_row::Content", tags = "2, 3, 6")]
     pub content: ::core::option::Option<batch_row::Content>,
 }
@@ -1424,6 +1433,11 @@ pub struct Error {
     /// metadata key `regions`.
     #[prost(string, repeated, tag = "10")]
     pub regions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For CONDITION_FAILED of a CompareAndSet, the row as a strong read found it at or after the failure. Base the
+    /// next attempt on this value and its etag. Absent if the node could not read the row in time. A unary call
+    /// returns the encoded message in hexadecimal in the metadata key `current`, if it has at most 2048 bytes.
+    #[prost(message, optional, tag = "11")]
+    pub current: ::core::option::Option<BatchRow>,
 }
 /// The protocol path that decided a strong operation. A reply that covers several operations reports the path
 /// that comes last in this list.
