@@ -225,8 +225,7 @@ pub struct GetReply {
     /// keyspace. In a multi keyspace, pass it as the `context` of a write to replace the values in this reply.
     #[prost(bytes = "bytes", tag = "5")]
     pub etag: ::prost::bytes::Bytes,
-    /// The time at which the register's value expires, as Unix time in milliseconds on the `server_hlc` clock. 0
-    /// means never.
+    /// The time at which the row expires, as Unix time in milliseconds on the `server_hlc` clock. 0 means never.
     #[prost(uint64, tag = "6")]
     pub expires_at_ms: u64,
     #[prost(oneof = "get_reply::Content", tags = "3, 4, 7")]
@@ -327,6 +326,47 @@ pub struct DeleteReply {
     #[prost(bytes = "bytes", tag = "2")]
     pub etag: ::prost::bytes::Bytes,
 }
+/// A request to delete all rows of a partition key, a set or a map. It requires the permissions `delete` and
+/// `scan`.
+///
+/// The node lists the rows and deletes them in batches, so the operation is not atomic. An error with
+/// APPLIED_MAYBE means that some rows may have been deleted. Repeat the request to delete the remaining rows.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClearRequest {
+    /// The name of the keyspace, 1 to 64 bytes. Quota and distinct keyspaces are not supported.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The partition key, 1 to 4096 bytes. The partition key and sort key can total at most 4096 bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    /// For set and map keyspaces only: the sort key of the set or map to delete. May be empty. If both `sort`
+    /// and `field` are absent, the request deletes the rows of all sort keys.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub sort: ::core::option::Option<::prost::bytes::Bytes>,
+    /// For map keyspaces only: the set field whose elements to delete.
+    #[prost(message, optional, tag = "4")]
+    pub field: ::core::option::Option<Field>,
+    /// The `next_page_token` from the previous reply, or empty for the first request.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub page_token: ::prost::bytes::Bytes,
+    /// The level is eventual, session or strong. At level strong, the node lists the rows at level session and
+    /// deletes each row with a strong operation. A request ID is not allowed.
+    #[prost(message, optional, tag = "6")]
+    pub options: ::core::option::Option<RequestOptions>,
+}
+/// The reply to a successful Clear.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClearReply {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ReplyHeader>,
+    /// The number of rows that this request deleted. Each element and each field is a row. A bundle is one row.
+    #[prost(uint64, tag = "2")]
+    pub deleted: u64,
+    /// Empty if all rows were deleted. The node stops when half of the deadline has passed; send the request
+    /// again with this token to continue. At most 16 KiB.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub next_page_token: ::prost::bytes::Bytes,
+}
 /// A request to write or delete a register if a condition holds. In a multi keyspace, it replaces all siblings
 /// that it finds. The level must be strong or unspecified, which means strong here.
 ///
@@ -384,7 +424,8 @@ pub struct CompareAndSetReply {
     #[prost(bytes = "bytes", tag = "2")]
     pub etag: ::prost::bytes::Bytes,
 }
-/// A request to update a counter, quota, set, flag or distinct count.
+/// A request to update a counter, quota, set, flag or distinct count. If the keyspace has a time to live, an
+/// increment, an add or turning a flag on restarts the time to live of that row.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateRequest {
     /// The name of the keyspace, 1 to 64 bytes. Its type must support the change.
@@ -646,7 +687,7 @@ pub struct ScanRow {
     /// The row's version, as in GetReply.
     #[prost(bytes = "bytes", tag = "6")]
     pub etag: ::prost::bytes::Bytes,
-    /// The time at which the register's value expires, as in GetReply. 0 means never.
+    /// The time at which the row expires, as in GetReply. 0 means never.
     #[prost(uint64, tag = "7")]
     pub expires_at_ms: u64,
     /// The field, if the row belongs to a map keyspace.
@@ -725,7 +766,7 @@ pub struct BatchRow {
     /// The row's version, as in GetReply.
     #[prost(bytes = "bytes", tag = "4")]
     pub etag: ::prost::bytes::Bytes,
-    /// The time at which the register's value expires, as in GetReply. 0 means never.
+    /// The time at which the row expires, as in GetReply. 0 means never.
     #[prost(uint64, tag = "5")]
     pub expires_at_ms: u64,
     /// The fencing number of the value, as in ReplyHeader. 0 if there is none.
@@ -919,7 +960,7 @@ pub struct Change {
     /// concurrent write or has since been overwritten. To maintain a copy, apply only current changes.
     #[prost(bool, tag = "10")]
     pub current: bool,
-    /// The time at which the register's value expires, as in GetReply. 0 means never.
+    /// The time at which the row expires, as in GetReply. 0 means never.
     #[prost(uint64, tag = "11")]
     pub expires_at_ms: u64,
     /// The time of the write, in the format of `server_hlc`. For an expiration that is reported as it happens,
@@ -1252,7 +1293,7 @@ pub struct PipeRequest {
     /// The operation. Required, unless `cancel` or `ping` is set.
     #[prost(
         oneof = "pipe_request::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21"
     )]
     pub body: ::core::option::Option<pipe_request::Body>,
 }
@@ -1289,6 +1330,8 @@ pub mod pipe_request {
         Overlap(super::OverlapRequest),
         #[prost(message, tag = "20")]
         Atomic(super::AtomicRequest),
+        #[prost(message, tag = "21")]
+        Clear(super::ClearRequest),
     }
 }
 /// One reply on a Pipe.
@@ -1299,7 +1342,7 @@ pub struct PipeReply {
     pub id: u64,
     #[prost(
         oneof = "pipe_reply::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 20"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 20, 21"
     )]
     pub body: ::core::option::Option<pipe_reply::Body>,
 }
@@ -1341,6 +1384,8 @@ pub mod pipe_reply {
         Overlap(super::OverlapReply),
         #[prost(message, tag = "20")]
         Atomic(super::AtomicReply),
+        #[prost(message, tag = "21")]
+        Clear(super::ClearReply),
     }
 }
 /// The handshake of a Pipe, which identifies the node.
@@ -1805,6 +1850,25 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Delete"));
             self.inner.unary(req, path, codec).await
         }
+        /// Deletes a whole partition key, set or map. Rows that are added concurrently survive.
+        pub async fn clear(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ClearRequest>,
+        ) -> std::result::Result<tonic::Response<super::ClearReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Clear");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Clear"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Writes or deletes a register if a condition holds. Requires level strong.
         pub async fn compare_and_set(
             &mut self,
@@ -2101,6 +2165,13 @@ pub mod kv_server {
             &self,
             request: tonic::Request<super::DeleteRequest>,
         ) -> std::result::Result<tonic::Response<super::DeleteReply>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Deletes a whole partition key, set or map. Rows that are added concurrently survive.
+        async fn clear(
+            &self,
+            request: tonic::Request<super::ClearRequest>,
+        ) -> std::result::Result<tonic::Response<super::ClearReply>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Writes or deletes a register if a condition holds. Requires level strong.
@@ -2406,6 +2477,49 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Kv/Clear" => {
+                    #[allow(non_camel_case_types)]
+                    struct ClearSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::ClearRequest>
+                    for ClearSvc<T> {
+                        type Response = super::ClearReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ClearRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::clear(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ClearSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
