@@ -1045,6 +1045,11 @@ pub struct PullRequest {
     /// to repeat a pull whose reply did not arrive. The node then releases the changes in the lost reply.
     #[prost(uint64, tag = "7")]
     pub pull_id: u64,
+    /// The maximum number of changes of one partition key, from 1 to 1000. 0 means 1. Process the changes of
+    /// each key in order. If a change fails or is released, the later changes of its key are delivered again
+    /// without using an attempt, even if they are acknowledged as done.
+    #[prost(uint32, tag = "8")]
+    pub max_per_key: u32,
 }
 /// The changes delivered to a worker.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1052,10 +1057,13 @@ pub struct PullReply {
     /// The session token covers the delivered changes. Send acknowledgments to the node named in the receipt.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ReplyHeader>,
-    /// At most one change per partition key. A key's next change is delivered after this one is done or becomes
-    /// a dead letter. May be empty.
+    /// At most `max_per_key` changes of each partition key, oldest first. A key's next changes are delivered
+    /// after these are done or have become dead letters. May be empty.
     #[prost(message, repeated, tag = "2")]
     pub deliveries: ::prost::alloc::vec::Vec<Delivery>,
+    /// A random number that changes whenever the consumer is rewound or created again. 0 if it is not reported.
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
 }
 /// One delivery attempt of a change.
 #[derive(Clone, PartialEq, ::prost::Message)]
