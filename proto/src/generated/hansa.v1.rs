@@ -3100,1858 +3100,6 @@ pub mod kv_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// A client's change stream request, limited to some of its shards.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PeerChangesRequest {
-    /// The caller's cluster ID. It and `node` identify the caller, as in PeerHello.
-    #[prost(string, tag = "1")]
-    pub cluster_id: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub node: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "3")]
-    pub request: ::core::option::Option<ChangesRequest>,
-    /// The indexes of the shards to read.
-    #[prost(uint32, repeated, tag = "4")]
-    pub shards: ::prost::alloc::vec::Vec<u32>,
-    /// An encoded causal context. The page ends at this position at the latest and has about `room` bytes. If
-    /// absent, the page has the same limits as a reply to a client.
-    #[prost(bytes = "bytes", optional, tag = "5")]
-    pub until: ::core::option::Option<::prost::bytes::Bytes>,
-    #[prost(uint32, tag = "6")]
-    pub room: u32,
-    /// The rebalancing stage of `until`, which an encoded causal context does not contain.
-    #[prost(uint64, tag = "7")]
-    pub until_stage: u64,
-}
-/// The reply to a PeerChangesRequest: a page or an error.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PeerChangesReply {
-    #[prost(oneof = "peer_changes_reply::Outcome", tags = "1, 2")]
-    pub outcome: ::core::option::Option<peer_changes_reply::Outcome>,
-}
-/// Nested message and enum types in `PeerChangesReply`.
-pub mod peer_changes_reply {
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub enum Outcome {
-        #[prost(message, tag = "1")]
-        Page(super::PeerPage),
-        #[prost(message, tag = "2")]
-        Refusal(super::Error),
-    }
-}
-/// The internal form of ChangesReply, with numeric IDs and storage encodings.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PeerPage {
-    #[prost(message, repeated, tag = "1")]
-    pub changes: ::prost::alloc::vec::Vec<PeerChange>,
-    /// The cursor's encoded causal context. During the initial scan, the cursor also includes the storage key in
-    /// `place`.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub times: ::prost::bytes::Bytes,
-    #[prost(bytes = "bytes", optional, tag = "3")]
-    pub place: ::core::option::Option<::prost::bytes::Bytes>,
-    #[prost(bool, tag = "4")]
-    pub more: bool,
-    #[prost(bool, tag = "5")]
-    pub again: bool,
-    #[prost(message, repeated, tag = "6")]
-    pub lost: ::prost::alloc::vec::Vec<PeerLoss>,
-    /// The encoded causal context that the reader has observed.
-    #[prost(bytes = "bytes", tag = "7")]
-    pub seen: ::prost::bytes::Bytes,
-    #[prost(uint64, optional, tag = "8")]
-    pub staleness_ms: ::core::option::Option<u64>,
-    #[prost(uint32, repeated, tag = "9")]
-    pub waits_for: ::prost::alloc::vec::Vec<u32>,
-    /// The rebalancing stage of the cursor, which `times` does not contain. Absent if the sender runs version
-    /// 0.1.0.
-    #[prost(uint64, optional, tag = "10")]
-    pub stage: ::core::option::Option<u64>,
-}
-/// The internal form of Change.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerChange {
-    #[prost(enumeration = "ChangeKind", tag = "1")]
-    pub kind: i32,
-    /// The row's storage key.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub row: ::prost::bytes::Bytes,
-    #[prost(message, optional, tag = "3")]
-    pub found: ::core::option::Option<ForwardedFound>,
-    #[prost(bytes = "bytes", tag = "4")]
-    pub etag: ::prost::bytes::Bytes,
-    #[prost(bool, tag = "5")]
-    pub current: bool,
-    #[prost(fixed64, tag = "6")]
-    pub expires_at: u64,
-    #[prost(fixed64, tag = "7")]
-    pub hlc: u64,
-    #[prost(uint32, optional, tag = "8")]
-    pub region: ::core::option::Option<u32>,
-    /// The log timestamp by which the changes in a page are ordered.
-    #[prost(fixed64, tag = "9")]
-    pub logged: u64,
-}
-/// The internal form of Lost, with hybrid clock values as times.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerLoss {
-    #[prost(uint32, tag = "1")]
-    pub region: u32,
-    #[prost(fixed64, tag = "2")]
-    pub from: u64,
-    #[prost(fixed64, tag = "3")]
-    pub to: u64,
-}
-/// One frame on a link.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PeerFrame {
-    #[prost(oneof = "peer_frame::Body", tags = "1, 2, 3, 4, 10")]
-    pub body: ::core::option::Option<peer_frame::Body>,
-}
-/// Nested message and enum types in `PeerFrame`.
-pub mod peer_frame {
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub enum Body {
-        /// The handshake, which is the first frame in each direction.
-        #[prost(message, tag = "1")]
-        Hello(super::PeerHello),
-        /// A protocol message.
-        #[prost(message, tag = "2")]
-        Envelope(super::Envelope),
-        /// The sender's round-trip times to other regions. Sent periodically.
-        #[prost(message, tag = "3")]
-        Trips(super::PeerTrips),
-        /// The sender's security state. Sent when the link is established, and then periodically.
-        #[prost(message, tag = "4")]
-        Known(super::PeerKnown),
-        /// The accepting node is shutting down.
-        #[prost(message, tag = "10")]
-        Closing(super::PeerClosing),
-    }
-}
-/// Asks the connecting node to send the messages that it has queued and then to end its stream. The sender reads
-/// the stream to its end, so that it can answer every forwarded request. Nodes that do not know this message
-/// ignore it.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerClosing {}
-/// The state of a node's access rules and audit log. A node that never sends this message does not support
-/// access rules.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerKnown {
-    /// The version of the access rules that the sender enforces.
-    #[prost(uint64, tag = "1")]
-    pub access_version: u64,
-    /// Whether the sender uses TLS for all connections with other machines.
-    #[prost(bool, tag = "2")]
-    pub closed: bool,
-    /// The number of the latest durable line in the sender's audit log, or 0 if there is none. `audit_hash` is
-    /// the hash of that line.
-    #[prost(uint64, tag = "3")]
-    pub audit_line: u64,
-    #[prost(string, tag = "4")]
-    pub audit_hash: ::prost::alloc::string::String,
-    /// The version of the configuration that the sender uses, or 0 if the sender uses its topology file.
-    #[prost(uint64, tag = "5")]
-    pub configuration_version: u64,
-    /// The numbers of the keyspaces that the sender could not recover after a data loss.
-    #[prost(uint32, repeated, tag = "6")]
-    pub lost_keyspaces: ::prost::alloc::vec::Vec<u32>,
-}
-/// The round-trip times measured by one node.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PeerTrips {
-    #[prost(message, repeated, tag = "1")]
-    pub trips: ::prost::alloc::vec::Vec<PeerTrip>,
-}
-/// The shortest round-trip time to a region.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerTrip {
-    /// The region's index in the topology.
-    #[prost(uint32, tag = "1")]
-    pub region: u32,
-    /// The round-trip time in microseconds.
-    #[prost(uint64, tag = "2")]
-    pub rtt_us: u64,
-}
-/// The handshake, which identifies the sender. A mismatch in cluster, topology or node name ends the stream
-/// with FAILED_PRECONDITION.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerHello {
-    /// The format version that the sender uses for storage and messages, starting at 1. A receiver that cannot
-    /// read this version rejects the link with an error that names the version.
-    #[prost(uint32, tag = "1")]
-    pub format_version: u32,
-    /// The cluster ID.
-    #[prost(string, tag = "2")]
-    pub cluster_id: ::prost::alloc::string::String,
-    /// The epoch of the topology file.
-    #[prost(uint64, tag = "3")]
-    pub topology_epoch: u64,
-    /// The 16-byte digest of the canonical topology.
-    #[prost(bytes = "bytes", tag = "4")]
-    pub topology_digest: ::prost::bytes::Bytes,
-    /// The sender's name.
-    #[prost(string, tag = "5")]
-    pub node: ::prost::alloc::string::String,
-    /// The sender's region.
-    #[prost(string, tag = "6")]
-    pub region: ::prost::alloc::string::String,
-    /// The sender's startup ID, which increases each time the node starts. It is approximately the Unix time of
-    /// the startup in nanoseconds, and a node never reuses it.
-    #[prost(uint64, tag = "7")]
-    pub start: u64,
-    /// The sender's incarnation. Never 0.
-    #[prost(uint32, tag = "8")]
-    pub incarnation: u32,
-    /// The sender's software version.
-    #[prost(string, tag = "9")]
-    pub build_version: ::prost::alloc::string::String,
-    /// The newest format version that the sender can read. Nodes write the newest version that all nodes can
-    /// read.
-    #[prost(uint32, tag = "16")]
-    pub newest_format: u32,
-    /// The sender's encoded cluster configuration, or empty while it uses its topology file. If either side has
-    /// a configuration, the nodes compare `layout` instead of the topology digest.
-    #[prost(bytes = "bytes", tag = "17")]
-    pub configuration: ::prost::bytes::Bytes,
-    /// The layout of the sender's stored data: a digest of the regions and nodes, followed by a digest of each
-    /// keyspace. The older node's list must be a prefix of the newer node's list.
-    #[prost(fixed64, repeated, tag = "18")]
-    pub layout: ::prost::alloc::vec::Vec<u64>,
-}
-/// A protocol message with the header fields common to all messages.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Envelope {
-    /// The short form of the sender's cluster ID.
-    #[prost(fixed64, tag = "1")]
-    pub cluster: u64,
-    /// The sender's index in the topology.
-    #[prost(uint32, tag = "2")]
-    pub from: u32,
-    /// The sender's startup ID.
-    #[prost(uint64, tag = "3")]
-    pub start: u64,
-    /// The sender's incarnation.
-    #[prost(uint32, tag = "4")]
-    pub incarnation: u32,
-    /// The sender's store sequence number. It is durable if the message is a heartbeat or carries a vote.
-    #[prost(uint64, tag = "5")]
-    pub store_sequence: u64,
-    /// The sender's hybrid logical clock.
-    #[prost(fixed64, tag = "6")]
-    pub hlc: u64,
-    /// Other nodes in the receiver's region to which the receiver should relay this message.
-    #[prost(message, repeated, tag = "7")]
-    pub also: ::prost::alloc::vec::Vec<PeerReceiver>,
-    /// The version of the sender's configuration, or 0 if it has none yet. A receiver with an older
-    /// configuration ignores the message.
-    #[prost(uint64, tag = "8")]
-    pub configuration: u64,
-    #[prost(
-        oneof = "envelope::Message",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52"
-    )]
-    pub message: ::core::option::Option<envelope::Message>,
-}
-/// Nested message and enum types in `Envelope`.
-pub mod envelope {
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub enum Message {
-        #[prost(message, tag = "16")]
-        Heartbeat(super::PeerHeartbeat),
-        #[prost(message, tag = "17")]
-        Append(super::PeerAppend),
-        #[prost(message, tag = "18")]
-        Committed(super::PeerCommitted),
-        #[prost(message, tag = "19")]
-        Acknowledge(super::PeerAcknowledge),
-        #[prost(message, tag = "20")]
-        ExchangeRequest(super::PeerExchangeRequest),
-        #[prost(message, tag = "21")]
-        ExchangeReply(super::PeerExchangeReply),
-        #[prost(message, tag = "22")]
-        Pull(super::PeerPull),
-        #[prost(message, tag = "23")]
-        Entries(super::PeerEntries),
-        #[prost(message, tag = "24")]
-        Prepare(super::PeerPrepare),
-        #[prost(message, tag = "25")]
-        Promised(super::PeerPromised),
-        #[prost(message, tag = "26")]
-        Accept(super::PeerAccept),
-        #[prost(message, tag = "27")]
-        Accepted(super::PeerAccepted),
-        #[prost(message, tag = "28")]
-        Nack(super::PeerNack),
-        #[prost(message, tag = "29")]
-        Read(super::PeerRead),
-        #[prost(message, tag = "30")]
-        ReadAnswer(super::PeerReadAnswer),
-        #[prost(message, tag = "31")]
-        StaleEpoch(super::PeerStaleEpoch),
-        #[prost(message, tag = "32")]
-        Forward(super::PeerForward),
-        #[prost(message, tag = "33")]
-        Forwarded(super::PeerForwarded),
-        #[prost(message, tag = "34")]
-        StartAsk(super::PeerStartAsk),
-        #[prost(message, tag = "35")]
-        StartAnswer(super::PeerStartAnswer),
-        #[prost(message, tag = "36")]
-        ClockRefused(super::PeerClockRefused),
-        #[prost(message, tag = "37")]
-        Delegate(super::PeerDelegate),
-        #[prost(message, tag = "38")]
-        Delegated(super::PeerDelegated),
-        #[prost(message, tag = "39")]
-        Combine(super::PeerCombine),
-        #[prost(message, tag = "40")]
-        Combined(super::PeerCombined),
-        #[prost(message, tag = "41")]
-        Roster(super::PeerRoster),
-        #[prost(message, tag = "42")]
-        Relayed(::prost::alloc::boxed::Box<super::PeerRelayed>),
-        #[prost(message, tag = "43")]
-        Snapshot(super::PeerSnapshot),
-        #[prost(message, tag = "44")]
-        Readmit(super::PeerReadmit),
-        #[prost(message, tag = "45")]
-        Handover(super::PeerHandover),
-        #[prost(message, tag = "46")]
-        Collect(super::PeerCollect),
-        #[prost(message, tag = "47")]
-        Collected(super::PeerCollected),
-        #[prost(message, tag = "48")]
-        Repair(super::PeerRepair),
-        #[prost(message, tag = "49")]
-        AskShare(super::PeerAskShare),
-        #[prost(message, tag = "50")]
-        Chain(super::PeerChain),
-        #[prost(message, tag = "51")]
-        Transfer(super::PeerTransfer),
-        /// Sent only between replicas in one region.
-        #[prost(message, tag = "52")]
-        Seal(super::PeerSeal),
-    }
-}
-/// A version of the cluster configuration, or a message in the protocol that agrees on the next version.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerChain {
-    /// The message in its storage encoding.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub word: ::prost::bytes::Bytes,
-}
-/// A message in the seal protocol, which determines where a writer's logs end.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerSeal {
-    /// The message in its storage encoding.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub word: ::prost::bytes::Bytes,
-}
-/// A shard transfer message between a replica that holds a shard and a replica that is new or has lost the
-/// shard.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerTransfer {
-    /// The message in its storage encoding.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub word: ::prost::bytes::Bytes,
-}
-/// A node to which a message should be relayed.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerReceiver {
-    /// The node's index in the topology.
-    #[prost(uint32, tag = "1")]
-    pub node: u32,
-    /// If the message is a push, its position in the sequence of pushes to this node.
-    #[prost(message, optional, tag = "2")]
-    pub place: ::core::option::Option<Place>,
-}
-/// A message from another region that the sender relays to the receiver.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PeerRelayed {
-    /// The original message without `also`. It is a push or a proposed value.
-    #[prost(message, optional, boxed, tag = "1")]
-    pub envelope: ::core::option::Option<::prost::alloc::boxed::Box<Envelope>>,
-}
-/// Identifies a shard.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Shard {
-    /// The keyspace's index in the topology.
-    #[prost(uint32, tag = "1")]
-    pub keyspace: u32,
-    /// The shard's index within its keyspace.
-    #[prost(uint32, tag = "2")]
-    pub index: u32,
-}
-/// The single writer of a log: one incarnation of one node.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Origin {
-    /// The node's index in the topology.
-    #[prost(uint32, tag = "1")]
-    pub node: u32,
-    /// The node's incarnation. Never 0.
-    #[prost(fixed32, tag = "2")]
-    pub incarnation: u32,
-}
-/// Identifies one attempt to choose a value for a row's strong register. An absent ballot means that there is
-/// none.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Ballot {
-    /// The ballot number, which increases with each attempt.
-    #[prost(uint64, tag = "1")]
-    pub n: u64,
-    /// The proposer.
-    #[prost(message, optional, tag = "2")]
-    pub origin: ::core::option::Option<Origin>,
-}
-/// The epoch of a shard's set of voters.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ShardEpoch {
-    /// The epoch number, which increases whenever the voters change.
-    #[prost(uint64, tag = "1")]
-    pub n: u64,
-    /// The node that proposed the epoch.
-    #[prost(uint32, tag = "2")]
-    pub proposer: u32,
-}
-/// Identifies the row, epoch and round that a consensus message belongs to.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Vote {
-    /// The row's storage key.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub row: ::prost::bytes::Bytes,
-    /// The epoch in which the vote was requested or cast.
-    #[prost(message, optional, tag = "2")]
-    pub epoch: ::core::option::Option<ShardEpoch>,
-    /// The round ID chosen by the requesting node. The reply repeats it.
-    #[prost(uint64, tag = "3")]
-    pub round: u64,
-}
-/// A prefix of one origin's log for a shard.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Prefix {
-    /// The origin that wrote the log.
-    #[prost(message, optional, tag = "1")]
-    pub origin: ::core::option::Option<Origin>,
-    /// The sequence number of the last entry in the prefix, or 0 if the prefix is empty.
-    #[prost(uint64, tag = "2")]
-    pub seq: u64,
-}
-/// A run of consecutive entries from one origin's log.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Run {
-    /// The origin that wrote the log.
-    #[prost(message, optional, tag = "1")]
-    pub origin: ::core::option::Option<Origin>,
-    /// The sequence number of the first entry.
-    #[prost(uint64, tag = "2")]
-    pub first: u64,
-    /// The encoded entries.
-    #[prost(bytes = "bytes", repeated, tag = "3")]
-    pub entries: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-}
-/// A closed timestamp: a statement that all of a node's writes to a shard up to some time are within the given
-/// log prefixes.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Statement {
-    /// The node that wrote the entries.
-    #[prost(uint32, tag = "1")]
-    pub node: u32,
-    /// The closed timestamp, as a hybrid clock value.
-    #[prost(fixed64, tag = "2")]
-    pub hlc: u64,
-    /// Log prefixes that contain every entry that the node wrote up to `hlc`.
-    #[prost(message, repeated, tag = "3")]
-    pub ends: ::prost::alloc::vec::Vec<Prefix>,
-    /// A roster version for that node's region. A receiver that knows only older rosters must ignore the
-    /// statement.
-    #[prost(uint64, tag = "4")]
-    pub roster: u64,
-}
-/// A replica's eventually consistent state of a row.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Eventual {
-    /// The encoded state.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub state: ::prost::bytes::Bytes,
-    /// The encoded causal context that a reader of this state observes.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub context: ::prost::bytes::Bytes,
-}
-/// A heartbeat, which carries liveness, clock and replication progress.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PeerHeartbeat {
-    /// The sequence number of this heartbeat.
-    #[prost(uint64, tag = "1")]
-    pub ping: u64,
-    /// The latest heartbeat received from the peer. Absent if none has been received.
-    #[prost(message, optional, tag = "2")]
-    pub echo: ::core::option::Option<Echo>,
-    /// The last sequence number assigned in the sender's own logs, for each shard that has changed since the
-    /// echoed heartbeat.
-    #[prost(message, repeated, tag = "3")]
-    pub assigned: ::prost::alloc::vec::Vec<Assigned>,
-    /// A digest of the sender's version vectors for the shards that it shares with the peer. Absent if it was
-    /// not computed.
-    #[prost(fixed64, optional, tag = "4")]
-    pub digest: ::core::option::Option<u64>,
-    /// Whether the sender votes.
-    #[prost(bool, tag = "5")]
-    pub votes: bool,
-    /// Whether the sender has lost data and is waiting for readmission.
-    #[prost(bool, tag = "6")]
-    pub lost: bool,
-    /// Whether a request is waiting at the sender.
-    #[prost(bool, tag = "7")]
-    pub urgent: bool,
-    /// The earlier heartbeat from the sender to which `assigned` is relative. 0 means that `assigned` lists all
-    /// shards.
-    #[prost(uint64, tag = "8")]
-    pub since: u64,
-    /// The sender's round-trip time to its nearest majority of regions, in microseconds. Absent while it cannot
-    /// reach a majority.
-    #[prost(uint64, optional, tag = "9")]
-    pub quorum_us: ::core::option::Option<u64>,
-    /// The encoded rosters that are known to be chosen and have changed since the echoed heartbeat.
-    #[prost(bytes = "bytes", repeated, tag = "10")]
-    pub rosters: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// Rosters that the sender has accepted but does not know to be chosen.
-    #[prost(message, repeated, tag = "11")]
-    pub accepted: ::prost::alloc::vec::Vec<AcceptedRoster>,
-    /// The encoded records of evicted regions.
-    #[prost(bytes = "bytes", repeated, tag = "12")]
-    pub evicted: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// The encoded records of nodes whose stores were created after an eviction.
-    #[prost(bytes = "bytes", repeated, tag = "13")]
-    pub renewed: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// If the sender has lost data, whether it still knows what its region's replicas decided about their logs.
-    #[prost(bool, tag = "14")]
-    pub remembers: bool,
-    /// Whether `assigned` continues in the next heartbeat. If so, this heartbeat's clock value does not close a
-    /// timestamp.
-    #[prost(bool, tag = "15")]
-    pub more: bool,
-    /// Whether the sender supports `more`. A node without this support receives the whole list in one heartbeat.
-    #[prost(bool, tag = "16")]
-    pub takes_more: bool,
-    /// The sender's local wall clock as Unix time in milliseconds. This can differ from the time that the sender
-    /// uses.
-    #[prost(uint64, optional, tag = "17")]
-    pub clock_ms: ::core::option::Option<u64>,
-    /// The latest time that the sender knows the clocks of a majority of regions to have reached, as Unix time
-    /// in milliseconds. 0 if it is unknown.
-    #[prost(uint64, tag = "18")]
-    pub agreed_ms: u64,
-    /// A copy of `Envelope.configuration` for older builds that read it only here.
-    #[prost(uint64, tag = "19")]
-    pub configuration: u64,
-    /// The latest rebalancing stage that the sender has completed, identified by the configuration version that
-    /// started the stage.
-    #[prost(uint64, tag = "20")]
-    pub stage_done: u64,
-    /// The ID of the sender's store, or 0 if it has none yet.
-    #[prost(fixed64, tag = "21")]
-    pub store: u64,
-    /// The clock value up to which the sender durably holds all writes to its shards, from every origin. Absent
-    /// if the sender cannot determine it.
-    #[prost(fixed64, optional, tag = "22")]
-    pub applied_hlc: ::core::option::Option<u64>,
-}
-/// A roster that a shard's replicas in the sender's region may choose. A receiver that knows only older
-/// rosters must ignore what the heartbeat reports about those replicas' shards.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AcceptedRoster {
-    /// One of the shards that those replicas hold.
-    #[prost(message, optional, tag = "1")]
-    pub shard: ::core::option::Option<Shard>,
-    /// The roster's version.
-    #[prost(uint64, tag = "2")]
-    pub version: u64,
-}
-/// The echo of a received heartbeat.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Echo {
-    /// The sequence number of the echoed heartbeat.
-    #[prost(uint64, tag = "1")]
-    pub ping: u64,
-    /// The time between receiving the heartbeat and echoing it, in microseconds.
-    #[prost(uint64, tag = "2")]
-    pub held_us: u64,
-}
-/// The last sequence number assigned in one log.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Assigned {
-    /// The shard that the log belongs to.
-    #[prost(message, optional, tag = "1")]
-    pub shard: ::core::option::Option<Shard>,
-    /// The log's origin and last sequence number.
-    #[prost(message, optional, tag = "2")]
-    pub end: ::core::option::Option<Prefix>,
-}
-/// A push of new entries from the sender's own log.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PeerAppend {
-    #[prost(message, optional, tag = "1")]
-    pub shard: ::core::option::Option<Shard>,
-    #[prost(message, optional, tag = "2")]
-    pub run: ::core::option::Option<Run>,
-    /// The sequence number up to which the sender's log is committed in its region.
-    #[prost(uint64, tag = "3")]
-    pub committed: u64,
-    /// True if no request is waiting for the receiver to acknowledge these entries.
-    #[prost(bool, tag = "8")]
-    pub silent: bool,
-    /// The ends of the sender's logs for this shard from earlier startups. A node that holds those logs and this
-    /// run has everything that the sender wrote up to the run's last clock value.
-    #[prost(message, repeated, tag = "4")]
-    pub others: ::prost::alloc::vec::Vec<Prefix>,
-    /// This push's position among all pushes to the receiver. Absent within a region.
-    #[prost(message, optional, tag = "5")]
-    pub place: ::core::option::Option<Place>,
-    /// The log's term. Used only within a region.
-    #[prost(uint64, tag = "6")]
-    pub term: u64,
-    /// The version of the newest roster that the sender has accepted.
-    #[prost(uint64, tag = "7")]
-    pub roster: u64,
-}
-/// The position of a push among all pushes from one node to another since a heartbeat. A receiver that has the
-/// heartbeat and every later push knows how complete its copy of the sender's entries is, across all shards.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Place {
-    /// The sender's latest heartbeat to the receiver.
-    #[prost(uint64, tag = "1")]
-    pub after: u64,
-    /// The number of pushes since that heartbeat, including this push and any that were skipped.
-    #[prost(uint64, tag = "2")]
-    pub number: u64,
-    /// Every entry that the sender wrote up to this clock value was announced in that heartbeat or has been
-    /// pushed since.
-    #[prost(fixed64, tag = "3")]
-    pub complete: u64,
-}
-/// Announces that a log is committed up to the given position.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerCommitted {
-    #[prost(message, optional, tag = "1")]
-    pub shard: ::core::option::Option<Shard>,
-    #[prost(message, optional, tag = "2")]
-    pub end: ::core::option::Option<Prefix>,
-    /// The writer's term number, as known to the sender. 0 for the first term and for messages between regions.
-    #[prost(uint64, tag = "3")]
-    pub continuation: u64,
-}
-/// Acknowledges that the sender has durably stored the receiver's log up to the given position.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerAcknowledge {
-    #[prost(message, optional, tag = "1")]
-    pub shard: ::core::option::Option<Shard>,
-    #[prost(message, optional, tag = "2")]
-    pub end: ::core::option::Option<Prefix>,
-    /// The writer's term number, as known to the sender. 0 for the first term and for messages between regions.
-    #[prost(uint64, tag = "3")]
-    pub continuation: u64,
-}
-/// Starts an anti-entropy exchange with digests of the sender's version vectors, one for each group of shards.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerExchangeRequest {
-    #[prost(fixed64, repeated, tag = "1")]
-    pub digests: ::prost::alloc::vec::Vec<u64>,
-}
-/// The sender's version vectors for the shards in the groups whose digests differed.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PeerExchangeReply {
-    #[prost(message, repeated, tag = "1")]
-    pub vectors: ::prost::alloc::vec::Vec<ShardVector>,
-}
-/// The version vector of one shard.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ShardVector {
-    #[prost(message, optional, tag = "1")]
-    pub shard: ::core::option::Option<Shard>,
-    #[prost(message, repeated, tag = "2")]
-    pub prefixes: ::prost::alloc::vec::Vec<Prefix>,
-}
-/// Requests the log entries that follow the given prefixes.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PeerPull {
-    #[prost(message, optional, tag = "1")]
-    pub shard: ::core::option::Option<Shard>,
-    /// The log prefixes that the sender already has.
-    #[prost(message, repeated, tag = "2")]
-    pub have: ::prost::alloc::vec::Vec<Prefix>,
-    /// If the logs no longer contain the requested entries, the receiver sends a page of rows that starts after
-    /// this storage key. Absent if the sender is fetching rows from another node, in which case only entries are
-    /// sent.
-    #[prost(bytes = "bytes", optional, tag = "3")]
-    pub after: ::core::option::Option<::prost::bytes::Bytes>,
-    /// Set if the sender has lost data. The receiver also sends rows if it has retired tombstones since this
-    /// clock value.
-    #[prost(fixed64, optional, tag = "4")]
-    pub retired: ::core::option::Option<u64>,
-}
-/// The log entries requested by a PeerPull.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PeerEntries {
-    #[prost(message, optional, tag = "1")]
-    pub shard: ::core::option::Option<Shard>,
-    /// The entries, at most about 1 MiB unless a single entry is larger.
-    #[prost(message, repeated, tag = "2")]
-    pub runs: ::prost::alloc::vec::Vec<Run>,
-    /// The closed timestamps known to the sender. Each becomes valid once the receiver has the prefixes that it
-    /// names.
-    #[prost(message, repeated, tag = "3")]
-    pub statements: ::prost::alloc::vec::Vec<Statement>,
-    /// Whether more entries are available.
-    #[prost(bool, tag = "4")]
-    pub more: bool,
-}
-/// A page of a shard's rows, sent when the requested log entries are no longer retained.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PeerSnapshot {
-    #[prost(message, optional, tag = "1")]
-    pub shard: ::core::option::Option<Shard>,
-    /// The storage key after which the page starts. Empty for the first page.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub after: ::prost::bytes::Bytes,
-    /// The rows in key order, at most about 1 MiB unless a single row is larger.
-    #[prost(message, repeated, tag = "3")]
-    pub rows: ::prost::alloc::vec::Vec<SnapshotRow>,
-    /// The log prefixes that the rows are guaranteed to reflect.
-    #[prost(message, repeated, tag = "4")]
-    pub ends: ::prost::alloc::vec::Vec<SnapshotEnd>,
-    /// Whether more rows follow.
-    #[prost(bool, tag = "5")]
-    pub more: bool,
-    /// If a row was last changed at or before this clock value and is missing from the snapshot, it was deleted
-    /// and its tombstone was garbage-collected.
-    #[prost(fixed64, tag = "6")]
-    pub retired: u64,
-}
-/// One row of a snapshot.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SnapshotRow {
-    /// The row's storage key.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub row: ::prost::bytes::Bytes,
-    /// The encoded record.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub record: ::prost::bytes::Bytes,
-}
-/// The position up to which a log has been applied.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SnapshotEnd {
-    /// The log's origin and last sequence number.
-    #[prost(message, optional, tag = "1")]
-    pub end: ::core::option::Option<Prefix>,
-    /// The clock value of the last applied entry.
-    #[prost(fixed64, tag = "2")]
-    pub hlc: u64,
-}
-/// A message in the repair protocol, which fixes rows that differ even though no log entry is missing.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerRepair {
-    /// The message in its storage encoding.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub repair: ::prost::bytes::Bytes,
-}
-/// A readmission request from a node that has lost its votes and needs to vote again.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PeerReadmit {
-    #[prost(message, optional, tag = "1")]
-    pub shard: ::core::option::Option<Shard>,
-    /// The epoch in which the node will vote. The receiver adopts this epoch before it replies.
-    #[prost(message, optional, tag = "2")]
-    pub epoch: ::core::option::Option<ShardEpoch>,
-    /// A ballot that receivers in the sender's region promise for their next roster.
-    #[prost(message, optional, tag = "3")]
-    pub ballot: ::core::option::Option<Ballot>,
-    /// Requests the acceptor slots after this storage key.
-    #[prost(bytes = "bytes", tag = "4")]
-    pub after: ::prost::bytes::Bytes,
-    /// The prefixes of its own logs that the sender still has.
-    #[prost(message, repeated, tag = "5")]
-    pub logs: ::prost::alloc::vec::Vec<Prefix>,
-}
-/// One page of a voter's promises and accepted values.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PeerHandover {
-    #[prost(message, optional, tag = "1")]
-    pub shard: ::core::option::Option<Shard>,
-    /// The sender's epoch. If it differs from the requested epoch, the page is empty.
-    #[prost(message, optional, tag = "2")]
-    pub epoch: ::core::option::Option<ShardEpoch>,
-    /// The storage key after which the page starts. Empty for the first page.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub after: ::prost::bytes::Bytes,
-    /// The slots in key order, at most about 1 MiB unless a single slot is larger.
-    #[prost(message, repeated, tag = "4")]
-    pub slots: ::prost::alloc::vec::Vec<HandedSlot>,
-    /// Present on the last page.
-    #[prost(message, optional, tag = "5")]
-    pub rest: ::core::option::Option<HandoverRest>,
-}
-/// The acceptor state of one row: its promise and accepted value.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct HandedSlot {
-    /// The row's storage key.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub key: ::prost::bytes::Bytes,
-    /// The encoded record.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub record: ::prost::bytes::Bytes,
-}
-/// A voter's other knowledge about the node that requested readmission.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct HandoverRest {
-    /// The prefixes of the node's logs that the voter holds. The sequence number is 0 for logs that it has only
-    /// heard about.
-    #[prost(message, repeated, tag = "1")]
-    pub logs: ::prost::alloc::vec::Vec<Prefix>,
-    /// Entries that the node is missing and that are not known to be committed. Used only within a region.
-    #[prost(message, repeated, tag = "2")]
-    pub tails: ::prost::alloc::vec::Vec<Run>,
-    /// The voter holds everything that the node wrote up to this clock value.
-    #[prost(fixed64, tag = "3")]
-    pub safe: u64,
-    /// The highest store sequence number that the voter has seen from the node.
-    #[prost(uint64, tag = "4")]
-    pub seen: u64,
-    /// The voter's encoded acceptor state for the region's next roster. Used only within a region.
-    #[prost(bytes = "bytes", optional, tag = "5")]
-    pub acceptor: ::core::option::Option<::prost::bytes::Bytes>,
-    /// The region's latest chosen roster, encoded. Used only within a region.
-    #[prost(bytes = "bytes", optional, tag = "6")]
-    pub roster: ::core::option::Option<::prost::bytes::Bytes>,
-    /// The encoded watermark that replaces the slots that the voter has dropped.
-    #[prost(bytes = "bytes", tag = "7")]
-    pub floor: ::prost::bytes::Bytes,
-    /// The clock value up to which the voter has retired tombstones.
-    #[prost(fixed64, tag = "8")]
-    pub retired: u64,
-}
-/// A request to run one step of tombstone garbage collection.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerCollect {
-    /// The encoded step: the affected rows and the action to take.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub step: ::prost::bytes::Bytes,
-}
-/// A replica's reply to a PeerCollect.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerCollected {
-    /// The encoded result of the step.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub answer: ::prost::bytes::Bytes,
-}
-/// Requests an amount from the receiver's share of a quota.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerAskShare {
-    /// The storage key of the quota's row.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub row: ::prost::bytes::Bytes,
-    #[prost(uint64, tag = "2")]
-    pub amount: u64,
-}
-/// A message in the roster protocol of format 1, which determines which replicas may write. Sent only within
-/// a region.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerRoster {
-    /// The message in its storage encoding.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub decree: ::prost::bytes::Bytes,
-}
-/// Asks an acceptor to promise a ballot (Paxos phase 1a).
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerPrepare {
-    #[prost(message, optional, tag = "1")]
-    pub vote: ::core::option::Option<Vote>,
-    #[prost(message, optional, tag = "2")]
-    pub ballot: ::core::option::Option<Ballot>,
-}
-/// An acceptor's promise (Paxos phase 1b).
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerPromised {
-    #[prost(message, optional, tag = "1")]
-    pub vote: ::core::option::Option<Vote>,
-    /// The promised ballot.
-    #[prost(message, optional, tag = "2")]
-    pub ballot: ::core::option::Option<Ballot>,
-    /// The ballot of the accepted value.
-    #[prost(message, optional, tag = "3")]
-    pub accepted: ::core::option::Option<Ballot>,
-    /// The encoded accepted value. Absent if there is none.
-    #[prost(bytes = "bytes", optional, tag = "4")]
-    pub value: ::core::option::Option<::prost::bytes::Bytes>,
-    /// The acceptor's eventual state. Absent if the accepted value already includes all of it.
-    #[prost(message, optional, tag = "5")]
-    pub eventual: ::core::option::Option<Eventual>,
-}
-/// Asks an acceptor to accept a value (Paxos phase 2a).
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerAccept {
-    #[prost(message, optional, tag = "1")]
-    pub vote: ::core::option::Option<Vote>,
-    #[prost(message, optional, tag = "2")]
-    pub ballot: ::core::option::Option<Ballot>,
-    /// The encoded value.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub value: ::prost::bytes::Bytes,
-    /// The sender's next ballot, which the acceptor should promise at the same time. May be absent.
-    #[prost(message, optional, tag = "4")]
-    pub next: ::core::option::Option<Ballot>,
-}
-/// Confirms that an acceptor has accepted a value (Paxos phase 2b).
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerAccepted {
-    #[prost(message, optional, tag = "1")]
-    pub vote: ::core::option::Option<Vote>,
-    #[prost(message, optional, tag = "2")]
-    pub ballot: ::core::option::Option<Ballot>,
-    /// Whether the acceptor has also promised the next ballot.
-    #[prost(bool, tag = "3")]
-    pub along: bool,
-}
-/// Passes a ballot along a chain of acceptors. The receiver promises the ballot. If its promise completes a
-/// quorum, it executes the operations; otherwise it forwards the message to the next node.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerDelegate {
-    /// The proposer's row, epoch and round.
-    #[prost(message, optional, tag = "1")]
-    pub vote: ::core::option::Option<Vote>,
-    /// The proposer's ballot. Each ballot is sent along only one chain.
-    #[prost(message, optional, tag = "2")]
-    pub ballot: ::core::option::Option<Ballot>,
-    /// The highest ballot at which an earlier node in the chain has accepted a value.
-    #[prost(message, optional, tag = "3")]
-    pub accepted: ::core::option::Option<Ballot>,
-    /// The encoded accepted value. Absent if there is none.
-    #[prost(bytes = "bytes", optional, tag = "4")]
-    pub value: ::core::option::Option<::prost::bytes::Bytes>,
-    /// The merged eventual state of the earlier nodes. Absent if their accepted values already include all of
-    /// it.
-    #[prost(message, optional, tag = "5")]
-    pub eventual: ::core::option::Option<Eventual>,
-    /// The encoded group of operations from the proposer, and any groups combined with it.
-    #[prost(bytes = "bytes", tag = "6")]
-    pub errand: ::prost::bytes::Bytes,
-    /// The nodes that have promised the ballot, starting with the proposer.
-    #[prost(uint32, repeated, tag = "7")]
-    pub promised: ::prost::alloc::vec::Vec<u32>,
-    /// The nodes that follow the receiver in the chain.
-    #[prost(uint32, repeated, tag = "8")]
-    pub ahead: ::prost::alloc::vec::Vec<u32>,
-    /// The proposer's next ballot, to be promised when the value is accepted. May be absent.
-    #[prost(message, optional, tag = "9")]
-    pub next: ::core::option::Option<Ballot>,
-}
-/// Returns the result of delegated operations along the chain. The receiver accepts the value and passes it
-/// back toward the proposer.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerDelegated {
-    /// The proposer's row, epoch and round.
-    #[prost(message, optional, tag = "1")]
-    pub vote: ::core::option::Option<Vote>,
-    /// The proposer's ballot.
-    #[prost(message, optional, tag = "2")]
-    pub ballot: ::core::option::Option<Ballot>,
-    /// The accepted value, the outcome of each operation, and the state that they are based on, encoded.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub executed: ::prost::bytes::Bytes,
-    /// The nodes that have accepted the value.
-    #[prost(uint32, repeated, tag = "4")]
-    pub accepted: ::prost::alloc::vec::Vec<u32>,
-    /// The nodes that follow the receiver on the way back, in reverse order. Empty if the receiver is the
-    /// proposer.
-    #[prost(uint32, repeated, tag = "5")]
-    pub back: ::prost::alloc::vec::Vec<u32>,
-    /// The proposer's next ballot, if every node that accepted has also promised it. Otherwise absent.
-    #[prost(message, optional, tag = "6")]
-    pub next: ::core::option::Option<Ballot>,
-}
-/// Asks the node whose ballots are winning a contended row to include the sender's group of operations in its
-/// next proposal. The group keeps its ID, so it takes effect once no matter which node proposes it.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerCombine {
-    #[prost(message, optional, tag = "1")]
-    pub vote: ::core::option::Option<Vote>,
-    /// The encoded group, with the row state that the sender has applied.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub errand: ::prost::bytes::Bytes,
-}
-/// Reports that a combined group was chosen.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerCombined {
-    #[prost(message, optional, tag = "1")]
-    pub vote: ::core::option::Option<Vote>,
-    /// The ballot at which the value was chosen.
-    #[prost(message, optional, tag = "2")]
-    pub ballot: ::core::option::Option<Ballot>,
-    /// The chosen value, the group's outcome, and the voters that chose the value, encoded.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub combined: ::prost::bytes::Bytes,
-}
-/// Rejects a ballot because the acceptor has promised a higher ballot.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerNack {
-    #[prost(message, optional, tag = "1")]
-    pub vote: ::core::option::Option<Vote>,
-    /// The rejected ballot.
-    #[prost(message, optional, tag = "2")]
-    pub ballot: ::core::option::Option<Ballot>,
-    /// The higher ballot that the acceptor has promised.
-    #[prost(message, optional, tag = "3")]
-    pub promised: ::core::option::Option<Ballot>,
-}
-/// Requests an acceptor's state of a row for a strong read.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerRead {
-    #[prost(message, optional, tag = "1")]
-    pub vote: ::core::option::Option<Vote>,
-    /// The ballot of the reader's own accepted value. The acceptor omits its value if it has the same ballot.
-    #[prost(message, optional, tag = "2")]
-    pub have: ::core::option::Option<Ballot>,
-}
-/// An acceptor's reply to a PeerRead.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerReadAnswer {
-    #[prost(message, optional, tag = "1")]
-    pub vote: ::core::option::Option<Vote>,
-    /// The ballot of the accepted value.
-    #[prost(message, optional, tag = "2")]
-    pub accepted: ::core::option::Option<Ballot>,
-    /// The highest ballot that is known to be chosen.
-    #[prost(message, optional, tag = "3")]
-    pub chosen: ::core::option::Option<Ballot>,
-    /// The encoded accepted value. Absent if there is none or the reader already has it.
-    #[prost(bytes = "bytes", optional, tag = "4")]
-    pub value: ::core::option::Option<::prost::bytes::Bytes>,
-    /// The acceptor's eventual state. Absent if the accepted value already includes all of it.
-    #[prost(message, optional, tag = "5")]
-    pub eventual: ::core::option::Option<Eventual>,
-}
-/// Rejects a message because its epoch is outdated.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerStaleEpoch {
-    #[prost(message, optional, tag = "1")]
-    pub vote: ::core::option::Option<Vote>,
-    /// The shard's current epoch.
-    #[prost(message, optional, tag = "2")]
-    pub epoch: ::core::option::Option<ShardEpoch>,
-}
-/// Forwards a client request to another node for execution.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PeerForward {
-    /// An ID chosen by the forwarding node.
-    #[prost(uint64, tag = "1")]
-    pub id: u64,
-    #[prost(message, optional, tag = "2")]
-    pub request: ::core::option::Option<ForwardedRequest>,
-    /// The receiver's expected startup ID. If the receiver has restarted since, it drops the request, because it
-    /// may have executed the request before the restart.
-    #[prost(uint64, tag = "3")]
-    pub start: u64,
-}
-/// The result of a forwarded request.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PeerForwarded {
-    /// The ID from the PeerForward.
-    #[prost(uint64, tag = "1")]
-    pub id: u64,
-    #[prost(oneof = "peer_forwarded::Result", tags = "2, 3")]
-    pub result: ::core::option::Option<peer_forwarded::Result>,
-}
-/// Nested message and enum types in `PeerForwarded`.
-pub mod peer_forwarded {
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub enum Result {
-        #[prost(message, tag = "2")]
-        Reply(super::ForwardedReply),
-        #[prost(message, tag = "3")]
-        Refusal(super::ForwardedRefusal),
-    }
-}
-/// Sent at startup to ask what a peer has seen of the sender, so that the sender can detect data loss.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerStartAsk {}
-/// The reply to a PeerStartAsk.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerStartAnswer {
-    /// The highest store sequence number seen from the requesting node.
-    #[prost(uint64, tag = "1")]
-    pub seen: u64,
-    /// The highest startup ID seen from the requesting node before its current startup.
-    #[prost(uint64, tag = "2")]
-    pub seen_start: u64,
-    /// Whether the sender itself has lost data.
-    #[prost(bool, tag = "3")]
-    pub lost: bool,
-}
-/// Reports that the sender dropped a message because the receiver's clock appears to be out of bounds.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerClockRefused {
-    /// How far ahead the receiver's clock is, in milliseconds.
-    #[prost(uint64, tag = "1")]
-    pub ahead_ms: u64,
-}
-/// A client request in the form used for forwarding.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ForwardedRequest {
-    #[prost(enumeration = "ForwardLevel", tag = "9")]
-    pub level: i32,
-    /// The session's encoded causal context.
-    #[prost(bytes = "bytes", tag = "10")]
-    pub context: ::prost::bytes::Bytes,
-    /// The client's request ID, if any.
-    #[prost(message, optional, tag = "11")]
-    pub request_id: ::core::option::Option<ForwardedRequestId>,
-    /// For a retry, the node and level of the first attempt.
-    #[prost(message, optional, tag = "12")]
-    pub retry_of: ::core::option::Option<ForwardedRetry>,
-    /// The number of additional regions that must store the write durably.
-    #[prost(uint32, tag = "13")]
-    pub ack_regions: u32,
-    /// The time remaining until the deadline, in microseconds.
-    #[prost(uint64, tag = "14")]
-    pub deadline_us: u64,
-    /// The time to live of a register's new value, in milliseconds. 0 uses the keyspace's time to live.
-    #[prost(uint64, tag = "16")]
-    pub ttl_ms: u64,
-    /// For an eventual read, the staleness bound in microseconds. If absent, there is no bound.
-    #[prost(uint64, optional, tag = "23")]
-    pub max_staleness_us: ::core::option::Option<u64>,
-    #[prost(
-        oneof = "forwarded_request::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 15, 17, 20, 21, 22"
-    )]
-    pub command: ::core::option::Option<forwarded_request::Command>,
-}
-/// Nested message and enum types in `ForwardedRequest`.
-pub mod forwarded_request {
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub enum Command {
-        /// Reads the row with this storage key.
-        #[prost(bytes, tag = "1")]
-        Get(::prost::bytes::Bytes),
-        #[prost(message, tag = "2")]
-        Put(super::ForwardedPut),
-        /// Deletes the row with this storage key.
-        #[prost(bytes, tag = "3")]
-        Delete(::prost::bytes::Bytes),
-        #[prost(message, tag = "4")]
-        CompareAndSet(super::ForwardedCompareAndSet),
-        #[prost(message, tag = "5")]
-        Increment(super::ForwardedIncrement),
-        /// Adds the set element with this storage key.
-        #[prost(bytes, tag = "6")]
-        AddElement(::prost::bytes::Bytes),
-        /// Removes the set element with this storage key.
-        #[prost(bytes, tag = "7")]
-        RemoveElement(::prost::bytes::Bytes),
-        #[prost(message, tag = "8")]
-        Scan(super::ForwardedScan),
-        /// Scans the same range as `scan`, starting at its end. Requires format 3.
-        #[prost(message, tag = "40")]
-        DescendingScan(super::ForwardedScan),
-        #[prost(message, tag = "15")]
-        Merge(super::ForwardedMerge),
-        #[prost(message, tag = "17")]
-        Replace(super::ForwardedReplace),
-        #[prost(message, tag = "20")]
-        Atomic(super::ForwardedAtomic),
-        #[prost(message, tag = "21")]
-        AddItem(super::ForwardedItem),
-        #[prost(message, tag = "22")]
-        Alter(super::ForwardedAlter),
-    }
-}
-/// Writes a register.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ForwardedPut {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub row: ::prost::bytes::Bytes,
-    #[prost(bytes = "bytes", tag = "2")]
-    pub value: ::prost::bytes::Bytes,
-}
-/// Writes or deletes a register if a condition holds.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ForwardedCompareAndSet {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub row: ::prost::bytes::Bytes,
-    /// The value to write. Absent for a delete.
-    #[prost(bytes = "bytes", optional, tag = "5")]
-    pub new_value: ::core::option::Option<::prost::bytes::Bytes>,
-    #[prost(oneof = "forwarded_compare_and_set::Expect", tags = "2, 3, 4")]
-    pub expect: ::core::option::Option<forwarded_compare_and_set::Expect>,
-}
-/// Nested message and enum types in `ForwardedCompareAndSet`.
-pub mod forwarded_compare_and_set {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Expect {
-        /// The row must be absent. Always true if set.
-        #[prost(bool, tag = "2")]
-        Absent(bool),
-        #[prost(bytes, tag = "3")]
-        Etag(::prost::bytes::Bytes),
-        #[prost(bytes, tag = "4")]
-        Value(::prost::bytes::Bytes),
-    }
-}
-/// Replaces the siblings that the client has read.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ForwardedReplace {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub row: ::prost::bytes::Bytes,
-    /// The encoded context of the client's read.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub seen: ::prost::bytes::Bytes,
-    /// The value to write. Absent for a delete.
-    #[prost(bytes = "bytes", optional, tag = "3")]
-    pub value: ::core::option::Option<::prost::bytes::Bytes>,
-}
-/// Adds an amount to a counter.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ForwardedIncrement {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub row: ::prost::bytes::Bytes,
-    #[prost(sint64, tag = "2")]
-    pub amount: i64,
-}
-/// Checks conditions on a bundle and writes its registers.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ForwardedAlter {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub row: ::prost::bytes::Bytes,
-    /// The encoded conditions and writes.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub alteration: ::prost::bytes::Bytes,
-}
-/// Counts an item in a distinct keyspace.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ForwardedItem {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub row: ::prost::bytes::Bytes,
-    #[prost(bytes = "bytes", tag = "2")]
-    pub item: ::prost::bytes::Bytes,
-}
-/// Changes several rows of one partition key atomically.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ForwardedAtomic {
-    /// The storage key for the partition key, without a sort key.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub key: ::prost::bytes::Bytes,
-    /// The changes. Only `command` is set in each.
-    #[prost(message, repeated, tag = "2")]
-    pub changes: ::prost::alloc::vec::Vec<ForwardedRequest>,
-}
-/// Merges one row from a backup.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ForwardedMerge {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub row: ::prost::bytes::Bytes,
-    /// The short ID of the cluster that the backup came from, as in Envelope.
-    #[prost(fixed64, tag = "2")]
-    pub cluster: u64,
-    /// The row's encoded state.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub state: ::prost::bytes::Bytes,
-}
-/// Scans a range of rows within one shard.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ForwardedScan {
-    /// The keyspace's index in the topology.
-    #[prost(uint32, tag = "1")]
-    pub keyspace: u32,
-    /// The storage key at which the range starts (inclusive).
-    #[prost(bytes = "bytes", tag = "2")]
-    pub from: ::prost::bytes::Bytes,
-    /// The storage key at which the range ends (exclusive).
-    #[prost(bytes = "bytes", tag = "3")]
-    pub to: ::prost::bytes::Bytes,
-    /// The maximum number of rows, from 1 to 1000.
-    #[prost(uint32, tag = "4")]
-    pub limit: u32,
-}
-/// The client's request ID. See RequestId.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ForwardedRequestId {
-    #[prost(fixed64, tag = "1")]
-    pub session: u64,
-    #[prost(uint32, tag = "2")]
-    pub seq: u32,
-    #[prost(fixed64, tag = "3")]
-    pub issued: u64,
-}
-/// The node and level of a retried request's first attempt.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ForwardedRetry {
-    /// The node's index in the topology.
-    #[prost(uint32, tag = "1")]
-    pub node: u32,
-    #[prost(enumeration = "ForwardLevel", tag = "2")]
-    pub level: i32,
-}
-/// The contents of a row.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ForwardedFound {
-    #[prost(oneof = "forwarded_found::Found", tags = "1, 2, 3, 4, 5")]
-    pub found: ::core::option::Option<forwarded_found::Found>,
-}
-/// Nested message and enum types in `ForwardedFound`.
-pub mod forwarded_found {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Found {
-        /// The row is absent. Always true if set.
-        #[prost(bool, tag = "1")]
-        Nothing(bool),
-        #[prost(bytes, tag = "2")]
-        Value(::prost::bytes::Bytes),
-        #[prost(sint64, tag = "3")]
-        Total(i64),
-        /// The element is in the set. Always true if set.
-        #[prost(bool, tag = "4")]
-        Member(bool),
-        #[prost(message, tag = "5")]
-        Siblings(super::ForwardedSiblings),
-    }
-}
-/// The concurrent values of a row in a multi keyspace.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ForwardedSiblings {
-    #[prost(bytes = "bytes", repeated, tag = "1")]
-    pub values: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-}
-/// The reply to a forwarded request.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ForwardedReply {
-    #[prost(enumeration = "ForwardLevel", tag = "4")]
-    pub level: i32,
-    /// The session's encoded causal context after this reply.
-    #[prost(bytes = "bytes", tag = "5")]
-    pub context: ::prost::bytes::Bytes,
-    #[prost(fixed64, tag = "6")]
-    pub hlc: u64,
-    #[prost(message, optional, tag = "7")]
-    pub receipt: ::core::option::Option<ForwardedReceipt>,
-    #[prost(oneof = "forwarded_reply::Answer", tags = "1, 2, 3")]
-    pub answer: ::core::option::Option<forwarded_reply::Answer>,
-}
-/// Nested message and enum types in `ForwardedReply`.
-pub mod forwarded_reply {
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub enum Answer {
-        #[prost(message, tag = "1")]
-        Read(super::ForwardedReadAnswer),
-        #[prost(message, tag = "2")]
-        Written(super::ForwardedWritten),
-        #[prost(message, tag = "3")]
-        Page(super::ForwardedPage),
-    }
-}
-/// The result of reading one row.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ForwardedReadAnswer {
-    #[prost(message, optional, tag = "1")]
-    pub found: ::core::option::Option<ForwardedFound>,
-    #[prost(bytes = "bytes", tag = "2")]
-    pub etag: ::prost::bytes::Bytes,
-    /// The hybrid clock value at which the row's value expires. 0 means never.
-    #[prost(fixed64, tag = "3")]
-    pub expires_at: u64,
-}
-/// The result of a write.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ForwardedWritten {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub etag: ::prost::bytes::Bytes,
-    #[prost(sint64, tag = "2")]
-    pub total: i64,
-}
-/// The result of a scan.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ForwardedPage {
-    #[prost(message, repeated, tag = "1")]
-    pub rows: ::prost::alloc::vec::Vec<ForwardedRow>,
-    /// The storage key at which to continue. Absent at the end of the range.
-    #[prost(bytes = "bytes", optional, tag = "2")]
-    pub next: ::core::option::Option<::prost::bytes::Bytes>,
-}
-/// One row in a page.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ForwardedRow {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub row: ::prost::bytes::Bytes,
-    #[prost(message, optional, tag = "2")]
-    pub found: ::core::option::Option<ForwardedFound>,
-    #[prost(bytes = "bytes", tag = "3")]
-    pub etag: ::prost::bytes::Bytes,
-    /// The hybrid clock value at which the row's value expires. 0 means never.
-    #[prost(fixed64, tag = "4")]
-    pub expires_at: u64,
-}
-/// The internal form of Receipt.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ForwardedReceipt {
-    /// The staleness bound in microseconds. Absent if it is unknown.
-    #[prost(uint64, optional, tag = "1")]
-    pub staleness_us: ::core::option::Option<u64>,
-    /// The indexes of the nodes that took part.
-    #[prost(uint32, repeated, tag = "2")]
-    pub replicas: ::prost::alloc::vec::Vec<u32>,
-    /// The indexes of the regions that took part.
-    #[prost(uint32, repeated, tag = "3")]
-    pub regions: ::prost::alloc::vec::Vec<u32>,
-    /// The indexes of the regions that had stored the write durably.
-    #[prost(uint32, repeated, tag = "4")]
-    pub durable_regions: ::prost::alloc::vec::Vec<u32>,
-    #[prost(uint32, tag = "5")]
-    pub wan_round_trips: u32,
-    #[prost(bool, tag = "6")]
-    pub absorbed: bool,
-    #[prost(bool, tag = "7")]
-    pub merged: bool,
-    /// The index of the node that executed the request, if it was forwarded.
-    #[prost(uint32, optional, tag = "8")]
-    pub forwarded_to: ::core::option::Option<u32>,
-    /// The path that decided a strong operation, as a position in the list of paths starting at 1. 0 if the
-    /// operation was not strong.
-    #[prost(uint32, tag = "9")]
-    pub path: u32,
-}
-/// The error from a forwarded request.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ForwardedRefusal {
-    /// The stable name of the cause.
-    #[prost(string, tag = "1")]
-    pub reason: ::prost::alloc::string::String,
-    /// Whether the request may have been applied.
-    #[prost(bool, tag = "2")]
-    pub maybe_applied: bool,
-    #[prost(string, tag = "3")]
-    pub message: ::prost::alloc::string::String,
-    #[prost(bytes = "bytes", tag = "4")]
-    pub etag: ::prost::bytes::Bytes,
-    /// The session's encoded causal context.
-    #[prost(bytes = "bytes", tag = "5")]
-    pub context: ::prost::bytes::Bytes,
-}
-/// The consistency level of a forwarded request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum ForwardLevel {
-    Unspecified = 0,
-    Eventual = 1,
-    Session = 2,
-    Strong = 3,
-}
-impl ForwardLevel {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "FORWARD_LEVEL_UNSPECIFIED",
-            Self::Eventual => "FORWARD_LEVEL_EVENTUAL",
-            Self::Session => "FORWARD_LEVEL_SESSION",
-            Self::Strong => "FORWARD_LEVEL_STRONG",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "FORWARD_LEVEL_UNSPECIFIED" => Some(Self::Unspecified),
-            "FORWARD_LEVEL_EVENTUAL" => Some(Self::Eventual),
-            "FORWARD_LEVEL_SESSION" => Some(Self::Session),
-            "FORWARD_LEVEL_STRONG" => Some(Self::Strong),
-            _ => None,
-        }
-    }
-}
-/// Generated client implementations.
-pub mod peer_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// The connection between two nodes.
-    #[derive(Debug, Clone)]
-    pub struct PeerClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl PeerClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> PeerClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> PeerClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            PeerClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// A one-way link. The connecting node sends `hello` and then its messages. The other node replies with
-        /// `hello`, and sends nothing else except `closing` when it shuts down.
-        pub async fn link(
-            &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::PeerFrame>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::PeerFrame>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Peer/Link");
-            let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Peer", "Link"));
-            self.inner.streaming(req, path, codec).await
-        }
-        /// Returns the changes of some shards to a node in the same region that does not hold those shards.
-        pub async fn changes(
-            &mut self,
-            request: impl tonic::IntoRequest<super::PeerChangesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PeerChangesReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Peer/Changes");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Peer", "Changes"));
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod peer_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with PeerServer.
-    #[async_trait]
-    pub trait Peer: std::marker::Send + std::marker::Sync + 'static {
-        /// Server streaming response type for the Link method.
-        type LinkStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::PeerFrame, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// A one-way link. The connecting node sends `hello` and then its messages. The other node replies with
-        /// `hello`, and sends nothing else except `closing` when it shuts down.
-        async fn link(
-            &self,
-            request: tonic::Request<tonic::Streaming<super::PeerFrame>>,
-        ) -> std::result::Result<
-            tonic::Response<Self::LinkStream>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
-        /// Returns the changes of some shards to a node in the same region that does not hold those shards.
-        async fn changes(
-            &self,
-            request: tonic::Request<super::PeerChangesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PeerChangesReply>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
-    }
-    /// The connection between two nodes.
-    #[derive(Debug)]
-    pub struct PeerServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> PeerServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for PeerServer<T>
-    where
-        T: Peer,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/hansa.v1.Peer/Link" => {
-                    #[allow(non_camel_case_types)]
-                    struct LinkSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::PeerFrame>
-                    for LinkSvc<T> {
-                        type Response = super::PeerFrame;
-                        type ResponseStream = T::LinkStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::PeerFrame>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::link(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LinkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/hansa.v1.Peer/Changes" => {
-                    #[allow(non_camel_case_types)]
-                    struct ChangesSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::PeerChangesRequest>
-                    for ChangesSvc<T> {
-                        type Response = super::PeerChangesReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PeerChangesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::changes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ChangesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for PeerServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "hansa.v1.Peer";
-    impl<T> tonic::server::NamedService for PeerServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
 /// A request for the most frequently used keys.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HotKeysRequest {}
@@ -7057,6 +5205,2556 @@ pub mod admin_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Identifies a node that is waiting to join, and its region.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JoinRequest {
+    #[prost(string, tag = "1")]
+    pub region: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub node: ::core::option::Option<NodeInfo>,
+}
+/// The desired topology.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApplyTopologyRequest {
+    /// The contents of a topology file, or empty to start from the current topology. The file's `epoch` and the
+    /// order of its entries are ignored.
+    #[prost(string, tag = "1")]
+    pub file: ::prost::alloc::string::String,
+    /// Edits to apply on top of `file`, each in the form `PATH=VALUE`. A path is `keyspaces.NAME.FIELD`,
+    /// `regions.NAME.FIELD` or `nodes.NAME.FIELD`. Setting `region` for a new node name adds that node. The
+    /// value `none` removes a field. `nodes.NAME=none` removes a node, and regions and keyspaces are removed in
+    /// the same way.
+    #[prost(string, repeated, tag = "2")]
+    pub set: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If not 0, the change applies only if this is the current epoch. Otherwise the call fails with
+    /// CONDITION_FAILED.
+    #[prost(uint64, tag = "3")]
+    pub if_epoch: u64,
+    /// Reports the changes without applying them (a dry run).
+    #[prost(bool, tag = "4")]
+    pub plan_only: bool,
+    /// Leaving nodes that are unreachable and should be force-removed. Rebalancing continues without them, and
+    /// any data that exists only on these nodes is lost.
+    #[prost(string, repeated, tag = "5")]
+    pub accept_loss: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Rolls back the rebalancing in progress. The target is the current topology with the previous data
+    /// placement. Use this instead of `file`.
+    #[prost(bool, tag = "6")]
+    pub back: bool,
+    /// Dropped keyspaces whose data should be deleted immediately. By default, the data is kept for 24 hours,
+    /// and adding the keyspace again within that time restores it.
+    #[prost(string, repeated, tag = "7")]
+    pub purge: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The maximum rate at which each node copies data during rebalancing, in bytes per second. It also applies
+    /// to rebalancing in progress. 0 keeps the current rate, which is initially 32,000,000.
+    #[prost(uint64, tag = "8")]
+    pub max_rate: u64,
+    /// The nodes to remove first when a region's node count is reduced. By default, the nodes whose names sort
+    /// last are removed.
+    #[prost(string, repeated, tag = "9")]
+    pub leave: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The result of a topology change.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApplyTopologyReply {
+    /// The epoch that includes the changes, or the current epoch if nothing changed.
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    /// The differences from the previous topology, one per line.
+    #[prost(string, repeated, tag = "2")]
+    pub changes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The configuration version that includes the changes, as in TopologyReply. With `plan_only`, the version
+    /// that the plan was compared with.
+    #[prost(uint64, tag = "3")]
+    pub configuration_version: u64,
+}
+/// A request for the cluster's health.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckRequest {}
+/// The cluster's health, as seen from one node.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckReply {
+    /// The severity of the most severe finding: `ok`, `warning` or `critical`.
+    #[prost(string, tag = "1")]
+    pub severity: ::prost::alloc::string::String,
+    /// A sentence that says how many regions are up and how many more can fail.
+    #[prost(string, tag = "2")]
+    pub can_lose: ::prost::alloc::string::String,
+    /// The number of regions that can fail before strong requests are rejected. Absent if they are already rejected.
+    #[prost(uint32, optional, tag = "3")]
+    pub spare_regions: ::core::option::Option<u32>,
+    /// The number of regions that have voting nodes.
+    #[prost(uint32, tag = "4")]
+    pub regions: u32,
+    /// The number of regions in which a majority of the voting nodes is up.
+    #[prost(uint32, tag = "5")]
+    pub regions_up: u32,
+    /// The number of nodes that count toward quorums.
+    #[prost(uint32, tag = "6")]
+    pub nodes: u32,
+    /// The number of those nodes that vote and can reach a majority of regions.
+    #[prost(uint32, tag = "7")]
+    pub nodes_up: u32,
+    /// The problems, the most severe first.
+    #[prost(message, repeated, tag = "8")]
+    pub findings: ::prost::alloc::vec::Vec<Finding>,
+    /// One report for each node, ordered by region and name.
+    #[prost(message, repeated, tag = "9")]
+    pub reports: ::prost::alloc::vec::Vec<NodeReport>,
+}
+/// A problem of the cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Finding {
+    /// `warning` or `critical`.
+    #[prost(string, tag = "1")]
+    pub severity: ::prost::alloc::string::String,
+    /// A description of the problem.
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
+}
+/// The status and the resources of one node.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeReport {
+    /// The node's name.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// The node's region.
+    #[prost(string, tag = "2")]
+    pub region: ::prost::alloc::string::String,
+    /// The reason why the other fields are missing: UNREACHABLE, DEADLINE_EXCEEDED, or NOT_SERVED for a node that
+    /// runs an older version. Empty if the node has responded.
+    #[prost(string, tag = "3")]
+    pub error: ::prost::alloc::string::String,
+    /// The node's state, as in `hansa status`: `voting`, `asking`, `lost`, `joining`, `leaving`, `unlisted` or
+    /// `removed`.
+    #[prost(string, tag = "4")]
+    pub state: ::prost::alloc::string::String,
+    /// The node's status. In a CheckReply, it omits `peers`, `trips` and `keyspaces`.
+    #[prost(message, optional, tag = "5")]
+    pub status: ::core::option::Option<StatusReply>,
+    /// The node's use of disk space and memory.
+    #[prost(message, optional, tag = "6")]
+    pub usage: ::core::option::Option<NodeUsage>,
+    /// The node's progress, while the cluster is rebalancing.
+    #[prost(message, optional, tag = "7")]
+    pub moving: ::core::option::Option<TopologyMove>,
+}
+/// A node's use of disk space and memory. An optional field is absent if the operating system does not report it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeUsage {
+    /// The size of the node's store on disk in bytes, as last measured.
+    #[prost(uint64, tag = "1")]
+    pub store_bytes: u64,
+    /// The size of the file system that holds the data directory, in bytes.
+    #[prost(uint64, optional, tag = "2")]
+    pub disk_bytes: ::core::option::Option<u64>,
+    /// The space in that file system that the node can still use, in bytes.
+    #[prost(uint64, optional, tag = "3")]
+    pub disk_free_bytes: ::core::option::Option<u64>,
+    /// The resident memory of the node's process, in bytes.
+    #[prost(uint64, optional, tag = "4")]
+    pub memory_bytes: ::core::option::Option<u64>,
+    /// The machine's memory in bytes, or the container's memory limit if that is lower.
+    #[prost(uint64, optional, tag = "5")]
+    pub memory_limit_bytes: ::core::option::Option<u64>,
+}
+/// Generated client implementations.
+pub mod cluster_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Checks the cluster's health and changes its topology.
+    #[derive(Debug, Clone)]
+    pub struct ClusterClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ClusterClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ClusterClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ClusterClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ClusterClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Changes the topology and returns once the change is committed. Other nodes apply it shortly afterward.
+        /// The call is idempotent. It needs a majority of regions, or all regions the first time. After the first
+        /// call, the cluster stores the topology itself, and nodes use their topology files only to find their
+        /// peers.
+        ///
+        /// Changing the nodes, their zones, the regions or a keyspace's placement starts rebalancing, which continues
+        /// after the call returns; see `TopologyReply.moving`. Until it ends, another such change fails with CHANGE_UNDER_WAY.
+        ///
+        /// You can also add, drop and restrict keyspaces, and change addresses, `serves`, `ttl`, `default_level` and
+        /// `mixing`. Any other change fails with CHANGE_REFUSED.
+        pub async fn apply_topology(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ApplyTopologyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyTopologyReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Cluster/ApplyTopology",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hansa.v1.Cluster", "ApplyTopology"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Announces that a node is waiting to join, and returns the topology. The receiving node lists the new node
+        /// in `TopologyReply.joining` for 10 s. A topology change that sets the region's node count can then add it.
+        /// Requires the joining node's certificate or the `access` permission.
+        pub async fn join(
+            &mut self,
+            request: impl tonic::IntoRequest<super::JoinRequest>,
+        ) -> std::result::Result<tonic::Response<super::TopologyReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Cluster/Join");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Cluster", "Join"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the cluster's health, by the rules of `hansa check`, and a report for each node. The receiving node
+        /// queries the peers that it can reach, and waits at most 2 s for them. It reuses their reports for 1 s.
+        pub async fn check(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckRequest>,
+        ) -> std::result::Result<tonic::Response<super::CheckReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Cluster/Check");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Cluster", "Check"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod cluster_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ClusterServer.
+    #[async_trait]
+    pub trait Cluster: std::marker::Send + std::marker::Sync + 'static {
+        /// Changes the topology and returns once the change is committed. Other nodes apply it shortly afterward.
+        /// The call is idempotent. It needs a majority of regions, or all regions the first time. After the first
+        /// call, the cluster stores the topology itself, and nodes use their topology files only to find their
+        /// peers.
+        ///
+        /// Changing the nodes, their zones, the regions or a keyspace's placement starts rebalancing, which continues
+        /// after the call returns; see `TopologyReply.moving`. Until it ends, another such change fails with CHANGE_UNDER_WAY.
+        ///
+        /// You can also add, drop and restrict keyspaces, and change addresses, `serves`, `ttl`, `default_level` and
+        /// `mixing`. Any other change fails with CHANGE_REFUSED.
+        async fn apply_topology(
+            &self,
+            request: tonic::Request<super::ApplyTopologyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyTopologyReply>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Announces that a node is waiting to join, and returns the topology. The receiving node lists the new node
+        /// in `TopologyReply.joining` for 10 s. A topology change that sets the region's node count can then add it.
+        /// Requires the joining node's certificate or the `access` permission.
+        async fn join(
+            &self,
+            request: tonic::Request<super::JoinRequest>,
+        ) -> std::result::Result<tonic::Response<super::TopologyReply>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Returns the cluster's health, by the rules of `hansa check`, and a report for each node. The receiving node
+        /// queries the peers that it can reach, and waits at most 2 s for them. It reuses their reports for 1 s.
+        async fn check(
+            &self,
+            request: tonic::Request<super::CheckRequest>,
+        ) -> std::result::Result<tonic::Response<super::CheckReply>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+    }
+    /// Checks the cluster's health and changes its topology.
+    #[derive(Debug)]
+    pub struct ClusterServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ClusterServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ClusterServer<T>
+    where
+        T: Cluster,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/hansa.v1.Cluster/ApplyTopology" => {
+                    #[allow(non_camel_case_types)]
+                    struct ApplyTopologySvc<T: Cluster>(pub Arc<T>);
+                    impl<
+                        T: Cluster,
+                    > tonic::server::UnaryService<super::ApplyTopologyRequest>
+                    for ApplyTopologySvc<T> {
+                        type Response = super::ApplyTopologyReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ApplyTopologyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::apply_topology(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ApplyTopologySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Cluster/Join" => {
+                    #[allow(non_camel_case_types)]
+                    struct JoinSvc<T: Cluster>(pub Arc<T>);
+                    impl<T: Cluster> tonic::server::UnaryService<super::JoinRequest>
+                    for JoinSvc<T> {
+                        type Response = super::TopologyReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::JoinRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::join(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = JoinSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Cluster/Check" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckSvc<T: Cluster>(pub Arc<T>);
+                    impl<T: Cluster> tonic::server::UnaryService<super::CheckRequest>
+                    for CheckSvc<T> {
+                        type Response = super::CheckReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::check(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ClusterServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "hansa.v1.Cluster";
+    impl<T> tonic::server::NamedService for ClusterServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// A request for a peer's report.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerReportRequest {
+    /// The caller's cluster ID. It and `node` identify the caller, as in PeerHello.
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+}
+/// A client's change stream request, limited to some of its shards.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerChangesRequest {
+    /// The caller's cluster ID. It and `node` identify the caller, as in PeerHello.
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub request: ::core::option::Option<ChangesRequest>,
+    /// The indexes of the shards to read.
+    #[prost(uint32, repeated, tag = "4")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+    /// An encoded causal context. The page ends at this position at the latest and has about `room` bytes. If
+    /// absent, the page has the same limits as a reply to a client.
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub until: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(uint32, tag = "6")]
+    pub room: u32,
+    /// The rebalancing stage of `until`, which an encoded causal context does not contain.
+    #[prost(uint64, tag = "7")]
+    pub until_stage: u64,
+}
+/// The reply to a PeerChangesRequest: a page or an error.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerChangesReply {
+    #[prost(oneof = "peer_changes_reply::Outcome", tags = "1, 2")]
+    pub outcome: ::core::option::Option<peer_changes_reply::Outcome>,
+}
+/// Nested message and enum types in `PeerChangesReply`.
+pub mod peer_changes_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        Page(super::PeerPage),
+        #[prost(message, tag = "2")]
+        Refusal(super::Error),
+    }
+}
+/// The internal form of ChangesReply, with numeric IDs and storage encodings.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerPage {
+    #[prost(message, repeated, tag = "1")]
+    pub changes: ::prost::alloc::vec::Vec<PeerChange>,
+    /// The cursor's encoded causal context. During the initial scan, the cursor also includes the storage key in
+    /// `place`.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub times: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub place: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "4")]
+    pub more: bool,
+    #[prost(bool, tag = "5")]
+    pub again: bool,
+    #[prost(message, repeated, tag = "6")]
+    pub lost: ::prost::alloc::vec::Vec<PeerLoss>,
+    /// The encoded causal context that the reader has observed.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub seen: ::prost::bytes::Bytes,
+    #[prost(uint64, optional, tag = "8")]
+    pub staleness_ms: ::core::option::Option<u64>,
+    #[prost(uint32, repeated, tag = "9")]
+    pub waits_for: ::prost::alloc::vec::Vec<u32>,
+    /// The rebalancing stage of the cursor, which `times` does not contain. Absent if the sender runs version
+    /// 0.1.0.
+    #[prost(uint64, optional, tag = "10")]
+    pub stage: ::core::option::Option<u64>,
+}
+/// The internal form of Change.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerChange {
+    #[prost(enumeration = "ChangeKind", tag = "1")]
+    pub kind: i32,
+    /// The row's storage key.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub row: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "3")]
+    pub found: ::core::option::Option<ForwardedFound>,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub etag: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "5")]
+    pub current: bool,
+    #[prost(fixed64, tag = "6")]
+    pub expires_at: u64,
+    #[prost(fixed64, tag = "7")]
+    pub hlc: u64,
+    #[prost(uint32, optional, tag = "8")]
+    pub region: ::core::option::Option<u32>,
+    /// The log timestamp by which the changes in a page are ordered.
+    #[prost(fixed64, tag = "9")]
+    pub logged: u64,
+}
+/// The internal form of Lost, with hybrid clock values as times.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerLoss {
+    #[prost(uint32, tag = "1")]
+    pub region: u32,
+    #[prost(fixed64, tag = "2")]
+    pub from: u64,
+    #[prost(fixed64, tag = "3")]
+    pub to: u64,
+}
+/// One frame on a link.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerFrame {
+    #[prost(oneof = "peer_frame::Body", tags = "1, 2, 3, 4, 10")]
+    pub body: ::core::option::Option<peer_frame::Body>,
+}
+/// Nested message and enum types in `PeerFrame`.
+pub mod peer_frame {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Body {
+        /// The handshake, which is the first frame in each direction.
+        #[prost(message, tag = "1")]
+        Hello(super::PeerHello),
+        /// A protocol message.
+        #[prost(message, tag = "2")]
+        Envelope(super::Envelope),
+        /// The sender's round-trip times to other regions. Sent periodically.
+        #[prost(message, tag = "3")]
+        Trips(super::PeerTrips),
+        /// The sender's security state. Sent when the link is established, and then periodically.
+        #[prost(message, tag = "4")]
+        Known(super::PeerKnown),
+        /// The accepting node is shutting down.
+        #[prost(message, tag = "10")]
+        Closing(super::PeerClosing),
+    }
+}
+/// Asks the connecting node to send the messages that it has queued and then to end its stream. The sender reads
+/// the stream to its end, so that it can answer every forwarded request. Nodes that do not know this message
+/// ignore it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerClosing {}
+/// The state of a node's access rules and audit log. A node that never sends this message does not support
+/// access rules.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerKnown {
+    /// The version of the access rules that the sender enforces.
+    #[prost(uint64, tag = "1")]
+    pub access_version: u64,
+    /// Whether the sender uses TLS for all connections with other machines.
+    #[prost(bool, tag = "2")]
+    pub closed: bool,
+    /// The number of the latest durable line in the sender's audit log, or 0 if there is none. `audit_hash` is
+    /// the hash of that line.
+    #[prost(uint64, tag = "3")]
+    pub audit_line: u64,
+    #[prost(string, tag = "4")]
+    pub audit_hash: ::prost::alloc::string::String,
+    /// The version of the configuration that the sender uses, or 0 if the sender uses its topology file.
+    #[prost(uint64, tag = "5")]
+    pub configuration_version: u64,
+    /// The numbers of the keyspaces that the sender could not recover after a data loss.
+    #[prost(uint32, repeated, tag = "6")]
+    pub lost_keyspaces: ::prost::alloc::vec::Vec<u32>,
+}
+/// The round-trip times measured by one node.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerTrips {
+    #[prost(message, repeated, tag = "1")]
+    pub trips: ::prost::alloc::vec::Vec<PeerTrip>,
+}
+/// The shortest round-trip time to a region.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerTrip {
+    /// The region's index in the topology.
+    #[prost(uint32, tag = "1")]
+    pub region: u32,
+    /// The round-trip time in microseconds.
+    #[prost(uint64, tag = "2")]
+    pub rtt_us: u64,
+}
+/// The handshake, which identifies the sender. A mismatch in cluster, topology or node name ends the stream
+/// with FAILED_PRECONDITION.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerHello {
+    /// The format version that the sender uses for storage and messages, starting at 1. A receiver that cannot
+    /// read this version rejects the link with an error that names the version.
+    #[prost(uint32, tag = "1")]
+    pub format_version: u32,
+    /// The cluster ID.
+    #[prost(string, tag = "2")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// The epoch of the topology file.
+    #[prost(uint64, tag = "3")]
+    pub topology_epoch: u64,
+    /// The 16-byte digest of the canonical topology.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub topology_digest: ::prost::bytes::Bytes,
+    /// The sender's name.
+    #[prost(string, tag = "5")]
+    pub node: ::prost::alloc::string::String,
+    /// The sender's region.
+    #[prost(string, tag = "6")]
+    pub region: ::prost::alloc::string::String,
+    /// The sender's startup ID, which increases each time the node starts. It is approximately the Unix time of
+    /// the startup in nanoseconds, and a node never reuses it.
+    #[prost(uint64, tag = "7")]
+    pub start: u64,
+    /// The sender's incarnation. Never 0.
+    #[prost(uint32, tag = "8")]
+    pub incarnation: u32,
+    /// The sender's software version.
+    #[prost(string, tag = "9")]
+    pub build_version: ::prost::alloc::string::String,
+    /// The newest format version that the sender can read. Nodes write the newest version that all nodes can
+    /// read.
+    #[prost(uint32, tag = "16")]
+    pub newest_format: u32,
+    /// The sender's encoded cluster configuration, or empty while it uses its topology file. If either side has
+    /// a configuration, the nodes compare `layout` instead of the topology digest.
+    #[prost(bytes = "bytes", tag = "17")]
+    pub configuration: ::prost::bytes::Bytes,
+    /// The layout of the sender's stored data: a digest of the regions and nodes, followed by a digest of each
+    /// keyspace. The older node's list must be a prefix of the newer node's list.
+    #[prost(fixed64, repeated, tag = "18")]
+    pub layout: ::prost::alloc::vec::Vec<u64>,
+}
+/// A protocol message with the header fields common to all messages.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Envelope {
+    /// The short form of the sender's cluster ID.
+    #[prost(fixed64, tag = "1")]
+    pub cluster: u64,
+    /// The sender's index in the topology.
+    #[prost(uint32, tag = "2")]
+    pub from: u32,
+    /// The sender's startup ID.
+    #[prost(uint64, tag = "3")]
+    pub start: u64,
+    /// The sender's incarnation.
+    #[prost(uint32, tag = "4")]
+    pub incarnation: u32,
+    /// The sender's store sequence number. It is durable if the message is a heartbeat or carries a vote.
+    #[prost(uint64, tag = "5")]
+    pub store_sequence: u64,
+    /// The sender's hybrid logical clock.
+    #[prost(fixed64, tag = "6")]
+    pub hlc: u64,
+    /// Other nodes in the receiver's region to which the receiver should relay this message.
+    #[prost(message, repeated, tag = "7")]
+    pub also: ::prost::alloc::vec::Vec<PeerReceiver>,
+    /// The version of the sender's configuration, or 0 if it has none yet. A receiver with an older
+    /// configuration ignores the message.
+    #[prost(uint64, tag = "8")]
+    pub configuration: u64,
+    #[prost(
+        oneof = "envelope::Message",
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52"
+    )]
+    pub message: ::core::option::Option<envelope::Message>,
+}
+/// Nested message and enum types in `Envelope`.
+pub mod envelope {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Message {
+        #[prost(message, tag = "16")]
+        Heartbeat(super::PeerHeartbeat),
+        #[prost(message, tag = "17")]
+        Append(super::PeerAppend),
+        #[prost(message, tag = "18")]
+        Committed(super::PeerCommitted),
+        #[prost(message, tag = "19")]
+        Acknowledge(super::PeerAcknowledge),
+        #[prost(message, tag = "20")]
+        ExchangeRequest(super::PeerExchangeRequest),
+        #[prost(message, tag = "21")]
+        ExchangeReply(super::PeerExchangeReply),
+        #[prost(message, tag = "22")]
+        Pull(super::PeerPull),
+        #[prost(message, tag = "23")]
+        Entries(super::PeerEntries),
+        #[prost(message, tag = "24")]
+        Prepare(super::PeerPrepare),
+        #[prost(message, tag = "25")]
+        Promised(super::PeerPromised),
+        #[prost(message, tag = "26")]
+        Accept(super::PeerAccept),
+        #[prost(message, tag = "27")]
+        Accepted(super::PeerAccepted),
+        #[prost(message, tag = "28")]
+        Nack(super::PeerNack),
+        #[prost(message, tag = "29")]
+        Read(super::PeerRead),
+        #[prost(message, tag = "30")]
+        ReadAnswer(super::PeerReadAnswer),
+        #[prost(message, tag = "31")]
+        StaleEpoch(super::PeerStaleEpoch),
+        #[prost(message, tag = "32")]
+        Forward(super::PeerForward),
+        #[prost(message, tag = "33")]
+        Forwarded(super::PeerForwarded),
+        #[prost(message, tag = "34")]
+        StartAsk(super::PeerStartAsk),
+        #[prost(message, tag = "35")]
+        StartAnswer(super::PeerStartAnswer),
+        #[prost(message, tag = "36")]
+        ClockRefused(super::PeerClockRefused),
+        #[prost(message, tag = "37")]
+        Delegate(super::PeerDelegate),
+        #[prost(message, tag = "38")]
+        Delegated(super::PeerDelegated),
+        #[prost(message, tag = "39")]
+        Combine(super::PeerCombine),
+        #[prost(message, tag = "40")]
+        Combined(super::PeerCombined),
+        #[prost(message, tag = "41")]
+        Roster(super::PeerRoster),
+        #[prost(message, tag = "42")]
+        Relayed(::prost::alloc::boxed::Box<super::PeerRelayed>),
+        #[prost(message, tag = "43")]
+        Snapshot(super::PeerSnapshot),
+        #[prost(message, tag = "44")]
+        Readmit(super::PeerReadmit),
+        #[prost(message, tag = "45")]
+        Handover(super::PeerHandover),
+        #[prost(message, tag = "46")]
+        Collect(super::PeerCollect),
+        #[prost(message, tag = "47")]
+        Collected(super::PeerCollected),
+        #[prost(message, tag = "48")]
+        Repair(super::PeerRepair),
+        #[prost(message, tag = "49")]
+        AskShare(super::PeerAskShare),
+        #[prost(message, tag = "50")]
+        Chain(super::PeerChain),
+        #[prost(message, tag = "51")]
+        Transfer(super::PeerTransfer),
+        /// Sent only between replicas in one region.
+        #[prost(message, tag = "52")]
+        Seal(super::PeerSeal),
+    }
+}
+/// A version of the cluster configuration, or a message in the protocol that agrees on the next version.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerChain {
+    /// The message in its storage encoding.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub word: ::prost::bytes::Bytes,
+}
+/// A message in the seal protocol, which determines where a writer's logs end.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerSeal {
+    /// The message in its storage encoding.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub word: ::prost::bytes::Bytes,
+}
+/// A shard transfer message between a replica that holds a shard and a replica that is new or has lost the
+/// shard.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerTransfer {
+    /// The message in its storage encoding.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub word: ::prost::bytes::Bytes,
+}
+/// A node to which a message should be relayed.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerReceiver {
+    /// The node's index in the topology.
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    /// If the message is a push, its position in the sequence of pushes to this node.
+    #[prost(message, optional, tag = "2")]
+    pub place: ::core::option::Option<Place>,
+}
+/// A message from another region that the sender relays to the receiver.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerRelayed {
+    /// The original message without `also`. It is a push or a proposed value.
+    #[prost(message, optional, boxed, tag = "1")]
+    pub envelope: ::core::option::Option<::prost::alloc::boxed::Box<Envelope>>,
+}
+/// Identifies a shard.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Shard {
+    /// The keyspace's index in the topology.
+    #[prost(uint32, tag = "1")]
+    pub keyspace: u32,
+    /// The shard's index within its keyspace.
+    #[prost(uint32, tag = "2")]
+    pub index: u32,
+}
+/// The single writer of a log: one incarnation of one node.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Origin {
+    /// The node's index in the topology.
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    /// The node's incarnation. Never 0.
+    #[prost(fixed32, tag = "2")]
+    pub incarnation: u32,
+}
+/// Identifies one attempt to choose a value for a row's strong register. An absent ballot means that there is
+/// none.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Ballot {
+    /// The ballot number, which increases with each attempt.
+    #[prost(uint64, tag = "1")]
+    pub n: u64,
+    /// The proposer.
+    #[prost(message, optional, tag = "2")]
+    pub origin: ::core::option::Option<Origin>,
+}
+/// The epoch of a shard's set of voters.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShardEpoch {
+    /// The epoch number, which increases whenever the voters change.
+    #[prost(uint64, tag = "1")]
+    pub n: u64,
+    /// The node that proposed the epoch.
+    #[prost(uint32, tag = "2")]
+    pub proposer: u32,
+}
+/// Identifies the row, epoch and round that a consensus message belongs to.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Vote {
+    /// The row's storage key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub row: ::prost::bytes::Bytes,
+    /// The epoch in which the vote was requested or cast.
+    #[prost(message, optional, tag = "2")]
+    pub epoch: ::core::option::Option<ShardEpoch>,
+    /// The round ID chosen by the requesting node. The reply repeats it.
+    #[prost(uint64, tag = "3")]
+    pub round: u64,
+}
+/// A prefix of one origin's log for a shard.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Prefix {
+    /// The origin that wrote the log.
+    #[prost(message, optional, tag = "1")]
+    pub origin: ::core::option::Option<Origin>,
+    /// The sequence number of the last entry in the prefix, or 0 if the prefix is empty.
+    #[prost(uint64, tag = "2")]
+    pub seq: u64,
+}
+/// A run of consecutive entries from one origin's log.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Run {
+    /// The origin that wrote the log.
+    #[prost(message, optional, tag = "1")]
+    pub origin: ::core::option::Option<Origin>,
+    /// The sequence number of the first entry.
+    #[prost(uint64, tag = "2")]
+    pub first: u64,
+    /// The encoded entries.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub entries: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+/// A closed timestamp: a statement that all of a node's writes to a shard up to some time are within the given
+/// log prefixes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Statement {
+    /// The node that wrote the entries.
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    /// The closed timestamp, as a hybrid clock value.
+    #[prost(fixed64, tag = "2")]
+    pub hlc: u64,
+    /// Log prefixes that contain every entry that the node wrote up to `hlc`.
+    #[prost(message, repeated, tag = "3")]
+    pub ends: ::prost::alloc::vec::Vec<Prefix>,
+    /// A roster version for that node's region. A receiver that knows only older rosters must ignore the
+    /// statement.
+    #[prost(uint64, tag = "4")]
+    pub roster: u64,
+}
+/// A replica's eventually consistent state of a row.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Eventual {
+    /// The encoded state.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub state: ::prost::bytes::Bytes,
+    /// The encoded causal context that a reader of this state observes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub context: ::prost::bytes::Bytes,
+}
+/// A heartbeat, which carries liveness, clock and replication progress.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerHeartbeat {
+    /// The sequence number of this heartbeat.
+    #[prost(uint64, tag = "1")]
+    pub ping: u64,
+    /// The latest heartbeat received from the peer. Absent if none has been received.
+    #[prost(message, optional, tag = "2")]
+    pub echo: ::core::option::Option<Echo>,
+    /// The last sequence number assigned in the sender's own logs, for each shard that has changed since the
+    /// echoed heartbeat.
+    #[prost(message, repeated, tag = "3")]
+    pub assigned: ::prost::alloc::vec::Vec<Assigned>,
+    /// A digest of the sender's version vectors for the shards that it shares with the peer. Absent if it was
+    /// not computed.
+    #[prost(fixed64, optional, tag = "4")]
+    pub digest: ::core::option::Option<u64>,
+    /// Whether the sender votes.
+    #[prost(bool, tag = "5")]
+    pub votes: bool,
+    /// Whether the sender has lost data and is waiting for readmission.
+    #[prost(bool, tag = "6")]
+    pub lost: bool,
+    /// Whether a request is waiting at the sender.
+    #[prost(bool, tag = "7")]
+    pub urgent: bool,
+    /// The earlier heartbeat from the sender to which `assigned` is relative. 0 means that `assigned` lists all
+    /// shards.
+    #[prost(uint64, tag = "8")]
+    pub since: u64,
+    /// The sender's round-trip time to its nearest majority of regions, in microseconds. Absent while it cannot
+    /// reach a majority.
+    #[prost(uint64, optional, tag = "9")]
+    pub quorum_us: ::core::option::Option<u64>,
+    /// The encoded rosters that are known to be chosen and have changed since the echoed heartbeat.
+    #[prost(bytes = "bytes", repeated, tag = "10")]
+    pub rosters: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Rosters that the sender has accepted but does not know to be chosen.
+    #[prost(message, repeated, tag = "11")]
+    pub accepted: ::prost::alloc::vec::Vec<AcceptedRoster>,
+    /// The encoded records of evicted regions.
+    #[prost(bytes = "bytes", repeated, tag = "12")]
+    pub evicted: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The encoded records of nodes whose stores were created after an eviction.
+    #[prost(bytes = "bytes", repeated, tag = "13")]
+    pub renewed: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// If the sender has lost data, whether it still knows what its region's replicas decided about their logs.
+    #[prost(bool, tag = "14")]
+    pub remembers: bool,
+    /// Whether `assigned` continues in the next heartbeat. If so, this heartbeat's clock value does not close a
+    /// timestamp.
+    #[prost(bool, tag = "15")]
+    pub more: bool,
+    /// Whether the sender supports `more`. A node without this support receives the whole list in one heartbeat.
+    #[prost(bool, tag = "16")]
+    pub takes_more: bool,
+    /// The sender's local wall clock as Unix time in milliseconds. This can differ from the time that the sender
+    /// uses.
+    #[prost(uint64, optional, tag = "17")]
+    pub clock_ms: ::core::option::Option<u64>,
+    /// The latest time that the sender knows the clocks of a majority of regions to have reached, as Unix time
+    /// in milliseconds. 0 if it is unknown.
+    #[prost(uint64, tag = "18")]
+    pub agreed_ms: u64,
+    /// A copy of `Envelope.configuration` for older builds that read it only here.
+    #[prost(uint64, tag = "19")]
+    pub configuration: u64,
+    /// The latest rebalancing stage that the sender has completed, identified by the configuration version that
+    /// started the stage.
+    #[prost(uint64, tag = "20")]
+    pub stage_done: u64,
+    /// The ID of the sender's store, or 0 if it has none yet.
+    #[prost(fixed64, tag = "21")]
+    pub store: u64,
+    /// The clock value up to which the sender durably holds all writes to its shards, from every origin. Absent
+    /// if the sender cannot determine it.
+    #[prost(fixed64, optional, tag = "22")]
+    pub applied_hlc: ::core::option::Option<u64>,
+}
+/// A roster that a shard's replicas in the sender's region may choose. A receiver that knows only older
+/// rosters must ignore what the heartbeat reports about those replicas' shards.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcceptedRoster {
+    /// One of the shards that those replicas hold.
+    #[prost(message, optional, tag = "1")]
+    pub shard: ::core::option::Option<Shard>,
+    /// The roster's version.
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+}
+/// The echo of a received heartbeat.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Echo {
+    /// The sequence number of the echoed heartbeat.
+    #[prost(uint64, tag = "1")]
+    pub ping: u64,
+    /// The time between receiving the heartbeat and echoing it, in microseconds.
+    #[prost(uint64, tag = "2")]
+    pub held_us: u64,
+}
+/// The last sequence number assigned in one log.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Assigned {
+    /// The shard that the log belongs to.
+    #[prost(message, optional, tag = "1")]
+    pub shard: ::core::option::Option<Shard>,
+    /// The log's origin and last sequence number.
+    #[prost(message, optional, tag = "2")]
+    pub end: ::core::option::Option<Prefix>,
+}
+/// A push of new entries from the sender's own log.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerAppend {
+    #[prost(message, optional, tag = "1")]
+    pub shard: ::core::option::Option<Shard>,
+    #[prost(message, optional, tag = "2")]
+    pub run: ::core::option::Option<Run>,
+    /// The sequence number up to which the sender's log is committed in its region.
+    #[prost(uint64, tag = "3")]
+    pub committed: u64,
+    /// True if no request is waiting for the receiver to acknowledge these entries.
+    #[prost(bool, tag = "8")]
+    pub silent: bool,
+    /// The ends of the sender's logs for this shard from earlier startups. A node that holds those logs and this
+    /// run has everything that the sender wrote up to the run's last clock value.
+    #[prost(message, repeated, tag = "4")]
+    pub others: ::prost::alloc::vec::Vec<Prefix>,
+    /// This push's position among all pushes to the receiver. Absent within a region.
+    #[prost(message, optional, tag = "5")]
+    pub place: ::core::option::Option<Place>,
+    /// The log's term. Used only within a region.
+    #[prost(uint64, tag = "6")]
+    pub term: u64,
+    /// The version of the newest roster that the sender has accepted.
+    #[prost(uint64, tag = "7")]
+    pub roster: u64,
+}
+/// The position of a push among all pushes from one node to another since a heartbeat. A receiver that has the
+/// heartbeat and every later push knows how complete its copy of the sender's entries is, across all shards.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Place {
+    /// The sender's latest heartbeat to the receiver.
+    #[prost(uint64, tag = "1")]
+    pub after: u64,
+    /// The number of pushes since that heartbeat, including this push and any that were skipped.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    /// Every entry that the sender wrote up to this clock value was announced in that heartbeat or has been
+    /// pushed since.
+    #[prost(fixed64, tag = "3")]
+    pub complete: u64,
+}
+/// Announces that a log is committed up to the given position.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerCommitted {
+    #[prost(message, optional, tag = "1")]
+    pub shard: ::core::option::Option<Shard>,
+    #[prost(message, optional, tag = "2")]
+    pub end: ::core::option::Option<Prefix>,
+    /// The writer's term number, as known to the sender. 0 for the first term and for messages between regions.
+    #[prost(uint64, tag = "3")]
+    pub continuation: u64,
+}
+/// Acknowledges that the sender has durably stored the receiver's log up to the given position.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerAcknowledge {
+    #[prost(message, optional, tag = "1")]
+    pub shard: ::core::option::Option<Shard>,
+    #[prost(message, optional, tag = "2")]
+    pub end: ::core::option::Option<Prefix>,
+    /// The writer's term number, as known to the sender. 0 for the first term and for messages between regions.
+    #[prost(uint64, tag = "3")]
+    pub continuation: u64,
+}
+/// Starts an anti-entropy exchange with digests of the sender's version vectors, one for each group of shards.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerExchangeRequest {
+    #[prost(fixed64, repeated, tag = "1")]
+    pub digests: ::prost::alloc::vec::Vec<u64>,
+}
+/// The sender's version vectors for the shards in the groups whose digests differed.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerExchangeReply {
+    #[prost(message, repeated, tag = "1")]
+    pub vectors: ::prost::alloc::vec::Vec<ShardVector>,
+}
+/// The version vector of one shard.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ShardVector {
+    #[prost(message, optional, tag = "1")]
+    pub shard: ::core::option::Option<Shard>,
+    #[prost(message, repeated, tag = "2")]
+    pub prefixes: ::prost::alloc::vec::Vec<Prefix>,
+}
+/// Requests the log entries that follow the given prefixes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerPull {
+    #[prost(message, optional, tag = "1")]
+    pub shard: ::core::option::Option<Shard>,
+    /// The log prefixes that the sender already has.
+    #[prost(message, repeated, tag = "2")]
+    pub have: ::prost::alloc::vec::Vec<Prefix>,
+    /// If the logs no longer contain the requested entries, the receiver sends a page of rows that starts after
+    /// this storage key. Absent if the sender is fetching rows from another node, in which case only entries are
+    /// sent.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub after: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Set if the sender has lost data. The receiver also sends rows if it has retired tombstones since this
+    /// clock value.
+    #[prost(fixed64, optional, tag = "4")]
+    pub retired: ::core::option::Option<u64>,
+}
+/// The log entries requested by a PeerPull.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerEntries {
+    #[prost(message, optional, tag = "1")]
+    pub shard: ::core::option::Option<Shard>,
+    /// The entries, at most about 1 MiB unless a single entry is larger.
+    #[prost(message, repeated, tag = "2")]
+    pub runs: ::prost::alloc::vec::Vec<Run>,
+    /// The closed timestamps known to the sender. Each becomes valid once the receiver has the prefixes that it
+    /// names.
+    #[prost(message, repeated, tag = "3")]
+    pub statements: ::prost::alloc::vec::Vec<Statement>,
+    /// Whether more entries are available.
+    #[prost(bool, tag = "4")]
+    pub more: bool,
+}
+/// A page of a shard's rows, sent when the requested log entries are no longer retained.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerSnapshot {
+    #[prost(message, optional, tag = "1")]
+    pub shard: ::core::option::Option<Shard>,
+    /// The storage key after which the page starts. Empty for the first page.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub after: ::prost::bytes::Bytes,
+    /// The rows in key order, at most about 1 MiB unless a single row is larger.
+    #[prost(message, repeated, tag = "3")]
+    pub rows: ::prost::alloc::vec::Vec<SnapshotRow>,
+    /// The log prefixes that the rows are guaranteed to reflect.
+    #[prost(message, repeated, tag = "4")]
+    pub ends: ::prost::alloc::vec::Vec<SnapshotEnd>,
+    /// Whether more rows follow.
+    #[prost(bool, tag = "5")]
+    pub more: bool,
+    /// If a row was last changed at or before this clock value and is missing from the snapshot, it was deleted
+    /// and its tombstone was garbage-collected.
+    #[prost(fixed64, tag = "6")]
+    pub retired: u64,
+}
+/// One row of a snapshot.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotRow {
+    /// The row's storage key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub row: ::prost::bytes::Bytes,
+    /// The encoded record.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub record: ::prost::bytes::Bytes,
+}
+/// The position up to which a log has been applied.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotEnd {
+    /// The log's origin and last sequence number.
+    #[prost(message, optional, tag = "1")]
+    pub end: ::core::option::Option<Prefix>,
+    /// The clock value of the last applied entry.
+    #[prost(fixed64, tag = "2")]
+    pub hlc: u64,
+}
+/// A message in the repair protocol, which fixes rows that differ even though no log entry is missing.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerRepair {
+    /// The message in its storage encoding.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub repair: ::prost::bytes::Bytes,
+}
+/// A readmission request from a node that has lost its votes and needs to vote again.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerReadmit {
+    #[prost(message, optional, tag = "1")]
+    pub shard: ::core::option::Option<Shard>,
+    /// The epoch in which the node will vote. The receiver adopts this epoch before it replies.
+    #[prost(message, optional, tag = "2")]
+    pub epoch: ::core::option::Option<ShardEpoch>,
+    /// A ballot that receivers in the sender's region promise for their next roster.
+    #[prost(message, optional, tag = "3")]
+    pub ballot: ::core::option::Option<Ballot>,
+    /// Requests the acceptor slots after this storage key.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub after: ::prost::bytes::Bytes,
+    /// The prefixes of its own logs that the sender still has.
+    #[prost(message, repeated, tag = "5")]
+    pub logs: ::prost::alloc::vec::Vec<Prefix>,
+}
+/// One page of a voter's promises and accepted values.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerHandover {
+    #[prost(message, optional, tag = "1")]
+    pub shard: ::core::option::Option<Shard>,
+    /// The sender's epoch. If it differs from the requested epoch, the page is empty.
+    #[prost(message, optional, tag = "2")]
+    pub epoch: ::core::option::Option<ShardEpoch>,
+    /// The storage key after which the page starts. Empty for the first page.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub after: ::prost::bytes::Bytes,
+    /// The slots in key order, at most about 1 MiB unless a single slot is larger.
+    #[prost(message, repeated, tag = "4")]
+    pub slots: ::prost::alloc::vec::Vec<HandedSlot>,
+    /// Present on the last page.
+    #[prost(message, optional, tag = "5")]
+    pub rest: ::core::option::Option<HandoverRest>,
+}
+/// The acceptor state of one row: its promise and accepted value.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HandedSlot {
+    /// The row's storage key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// The encoded record.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub record: ::prost::bytes::Bytes,
+}
+/// A voter's other knowledge about the node that requested readmission.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HandoverRest {
+    /// The prefixes of the node's logs that the voter holds. The sequence number is 0 for logs that it has only
+    /// heard about.
+    #[prost(message, repeated, tag = "1")]
+    pub logs: ::prost::alloc::vec::Vec<Prefix>,
+    /// Entries that the node is missing and that are not known to be committed. Used only within a region.
+    #[prost(message, repeated, tag = "2")]
+    pub tails: ::prost::alloc::vec::Vec<Run>,
+    /// The voter holds everything that the node wrote up to this clock value.
+    #[prost(fixed64, tag = "3")]
+    pub safe: u64,
+    /// The highest store sequence number that the voter has seen from the node.
+    #[prost(uint64, tag = "4")]
+    pub seen: u64,
+    /// The voter's encoded acceptor state for the region's next roster. Used only within a region.
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub acceptor: ::core::option::Option<::prost::bytes::Bytes>,
+    /// The region's latest chosen roster, encoded. Used only within a region.
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    pub roster: ::core::option::Option<::prost::bytes::Bytes>,
+    /// The encoded watermark that replaces the slots that the voter has dropped.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub floor: ::prost::bytes::Bytes,
+    /// The clock value up to which the voter has retired tombstones.
+    #[prost(fixed64, tag = "8")]
+    pub retired: u64,
+}
+/// A request to run one step of tombstone garbage collection.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerCollect {
+    /// The encoded step: the affected rows and the action to take.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub step: ::prost::bytes::Bytes,
+}
+/// A replica's reply to a PeerCollect.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerCollected {
+    /// The encoded result of the step.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub answer: ::prost::bytes::Bytes,
+}
+/// Requests an amount from the receiver's share of a quota.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerAskShare {
+    /// The storage key of the quota's row.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub row: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub amount: u64,
+}
+/// A message in the roster protocol of format 1, which determines which replicas may write. Sent only within
+/// a region.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerRoster {
+    /// The message in its storage encoding.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub decree: ::prost::bytes::Bytes,
+}
+/// Asks an acceptor to promise a ballot (Paxos phase 1a).
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerPrepare {
+    #[prost(message, optional, tag = "1")]
+    pub vote: ::core::option::Option<Vote>,
+    #[prost(message, optional, tag = "2")]
+    pub ballot: ::core::option::Option<Ballot>,
+}
+/// An acceptor's promise (Paxos phase 1b).
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerPromised {
+    #[prost(message, optional, tag = "1")]
+    pub vote: ::core::option::Option<Vote>,
+    /// The promised ballot.
+    #[prost(message, optional, tag = "2")]
+    pub ballot: ::core::option::Option<Ballot>,
+    /// The ballot of the accepted value.
+    #[prost(message, optional, tag = "3")]
+    pub accepted: ::core::option::Option<Ballot>,
+    /// The encoded accepted value. Absent if there is none.
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub value: ::core::option::Option<::prost::bytes::Bytes>,
+    /// The acceptor's eventual state. Absent if the accepted value already includes all of it.
+    #[prost(message, optional, tag = "5")]
+    pub eventual: ::core::option::Option<Eventual>,
+}
+/// Asks an acceptor to accept a value (Paxos phase 2a).
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerAccept {
+    #[prost(message, optional, tag = "1")]
+    pub vote: ::core::option::Option<Vote>,
+    #[prost(message, optional, tag = "2")]
+    pub ballot: ::core::option::Option<Ballot>,
+    /// The encoded value.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub value: ::prost::bytes::Bytes,
+    /// The sender's next ballot, which the acceptor should promise at the same time. May be absent.
+    #[prost(message, optional, tag = "4")]
+    pub next: ::core::option::Option<Ballot>,
+}
+/// Confirms that an acceptor has accepted a value (Paxos phase 2b).
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerAccepted {
+    #[prost(message, optional, tag = "1")]
+    pub vote: ::core::option::Option<Vote>,
+    #[prost(message, optional, tag = "2")]
+    pub ballot: ::core::option::Option<Ballot>,
+    /// Whether the acceptor has also promised the next ballot.
+    #[prost(bool, tag = "3")]
+    pub along: bool,
+}
+/// Passes a ballot along a chain of acceptors. The receiver promises the ballot. If its promise completes a
+/// quorum, it executes the operations; otherwise it forwards the message to the next node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerDelegate {
+    /// The proposer's row, epoch and round.
+    #[prost(message, optional, tag = "1")]
+    pub vote: ::core::option::Option<Vote>,
+    /// The proposer's ballot. Each ballot is sent along only one chain.
+    #[prost(message, optional, tag = "2")]
+    pub ballot: ::core::option::Option<Ballot>,
+    /// The highest ballot at which an earlier node in the chain has accepted a value.
+    #[prost(message, optional, tag = "3")]
+    pub accepted: ::core::option::Option<Ballot>,
+    /// The encoded accepted value. Absent if there is none.
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub value: ::core::option::Option<::prost::bytes::Bytes>,
+    /// The merged eventual state of the earlier nodes. Absent if their accepted values already include all of
+    /// it.
+    #[prost(message, optional, tag = "5")]
+    pub eventual: ::core::option::Option<Eventual>,
+    /// The encoded group of operations from the proposer, and any groups combined with it.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub errand: ::prost::bytes::Bytes,
+    /// The nodes that have promised the ballot, starting with the proposer.
+    #[prost(uint32, repeated, tag = "7")]
+    pub promised: ::prost::alloc::vec::Vec<u32>,
+    /// The nodes that follow the receiver in the chain.
+    #[prost(uint32, repeated, tag = "8")]
+    pub ahead: ::prost::alloc::vec::Vec<u32>,
+    /// The proposer's next ballot, to be promised when the value is accepted. May be absent.
+    #[prost(message, optional, tag = "9")]
+    pub next: ::core::option::Option<Ballot>,
+}
+/// Returns the result of delegated operations along the chain. The receiver accepts the value and passes it
+/// back toward the proposer.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerDelegated {
+    /// The proposer's row, epoch and round.
+    #[prost(message, optional, tag = "1")]
+    pub vote: ::core::option::Option<Vote>,
+    /// The proposer's ballot.
+    #[prost(message, optional, tag = "2")]
+    pub ballot: ::core::option::Option<Ballot>,
+    /// The accepted value, the outcome of each operation, and the state that they are based on, encoded.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub executed: ::prost::bytes::Bytes,
+    /// The nodes that have accepted the value.
+    #[prost(uint32, repeated, tag = "4")]
+    pub accepted: ::prost::alloc::vec::Vec<u32>,
+    /// The nodes that follow the receiver on the way back, in reverse order. Empty if the receiver is the
+    /// proposer.
+    #[prost(uint32, repeated, tag = "5")]
+    pub back: ::prost::alloc::vec::Vec<u32>,
+    /// The proposer's next ballot, if every node that accepted has also promised it. Otherwise absent.
+    #[prost(message, optional, tag = "6")]
+    pub next: ::core::option::Option<Ballot>,
+}
+/// Asks the node whose ballots are winning a contended row to include the sender's group of operations in its
+/// next proposal. The group keeps its ID, so it takes effect once no matter which node proposes it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerCombine {
+    #[prost(message, optional, tag = "1")]
+    pub vote: ::core::option::Option<Vote>,
+    /// The encoded group, with the row state that the sender has applied.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub errand: ::prost::bytes::Bytes,
+}
+/// Reports that a combined group was chosen.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerCombined {
+    #[prost(message, optional, tag = "1")]
+    pub vote: ::core::option::Option<Vote>,
+    /// The ballot at which the value was chosen.
+    #[prost(message, optional, tag = "2")]
+    pub ballot: ::core::option::Option<Ballot>,
+    /// The chosen value, the group's outcome, and the voters that chose the value, encoded.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub combined: ::prost::bytes::Bytes,
+}
+/// Rejects a ballot because the acceptor has promised a higher ballot.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerNack {
+    #[prost(message, optional, tag = "1")]
+    pub vote: ::core::option::Option<Vote>,
+    /// The rejected ballot.
+    #[prost(message, optional, tag = "2")]
+    pub ballot: ::core::option::Option<Ballot>,
+    /// The higher ballot that the acceptor has promised.
+    #[prost(message, optional, tag = "3")]
+    pub promised: ::core::option::Option<Ballot>,
+}
+/// Requests an acceptor's state of a row for a strong read.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerRead {
+    #[prost(message, optional, tag = "1")]
+    pub vote: ::core::option::Option<Vote>,
+    /// The ballot of the reader's own accepted value. The acceptor omits its value if it has the same ballot.
+    #[prost(message, optional, tag = "2")]
+    pub have: ::core::option::Option<Ballot>,
+}
+/// An acceptor's reply to a PeerRead.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerReadAnswer {
+    #[prost(message, optional, tag = "1")]
+    pub vote: ::core::option::Option<Vote>,
+    /// The ballot of the accepted value.
+    #[prost(message, optional, tag = "2")]
+    pub accepted: ::core::option::Option<Ballot>,
+    /// The highest ballot that is known to be chosen.
+    #[prost(message, optional, tag = "3")]
+    pub chosen: ::core::option::Option<Ballot>,
+    /// The encoded accepted value. Absent if there is none or the reader already has it.
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub value: ::core::option::Option<::prost::bytes::Bytes>,
+    /// The acceptor's eventual state. Absent if the accepted value already includes all of it.
+    #[prost(message, optional, tag = "5")]
+    pub eventual: ::core::option::Option<Eventual>,
+}
+/// Rejects a message because its epoch is outdated.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerStaleEpoch {
+    #[prost(message, optional, tag = "1")]
+    pub vote: ::core::option::Option<Vote>,
+    /// The shard's current epoch.
+    #[prost(message, optional, tag = "2")]
+    pub epoch: ::core::option::Option<ShardEpoch>,
+}
+/// Forwards a client request to another node for execution.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerForward {
+    /// An ID chosen by the forwarding node.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(message, optional, tag = "2")]
+    pub request: ::core::option::Option<ForwardedRequest>,
+    /// The receiver's expected startup ID. If the receiver has restarted since, it drops the request, because it
+    /// may have executed the request before the restart.
+    #[prost(uint64, tag = "3")]
+    pub start: u64,
+}
+/// The result of a forwarded request.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerForwarded {
+    /// The ID from the PeerForward.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(oneof = "peer_forwarded::Result", tags = "2, 3")]
+    pub result: ::core::option::Option<peer_forwarded::Result>,
+}
+/// Nested message and enum types in `PeerForwarded`.
+pub mod peer_forwarded {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Result {
+        #[prost(message, tag = "2")]
+        Reply(super::ForwardedReply),
+        #[prost(message, tag = "3")]
+        Refusal(super::ForwardedRefusal),
+    }
+}
+/// Sent at startup to ask what a peer has seen of the sender, so that the sender can detect data loss.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerStartAsk {}
+/// The reply to a PeerStartAsk.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerStartAnswer {
+    /// The highest store sequence number seen from the requesting node.
+    #[prost(uint64, tag = "1")]
+    pub seen: u64,
+    /// The highest startup ID seen from the requesting node before its current startup.
+    #[prost(uint64, tag = "2")]
+    pub seen_start: u64,
+    /// Whether the sender itself has lost data.
+    #[prost(bool, tag = "3")]
+    pub lost: bool,
+}
+/// Reports that the sender dropped a message because the receiver's clock appears to be out of bounds.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerClockRefused {
+    /// How far ahead the receiver's clock is, in milliseconds.
+    #[prost(uint64, tag = "1")]
+    pub ahead_ms: u64,
+}
+/// A client request in the form used for forwarding.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ForwardedRequest {
+    #[prost(enumeration = "ForwardLevel", tag = "9")]
+    pub level: i32,
+    /// The session's encoded causal context.
+    #[prost(bytes = "bytes", tag = "10")]
+    pub context: ::prost::bytes::Bytes,
+    /// The client's request ID, if any.
+    #[prost(message, optional, tag = "11")]
+    pub request_id: ::core::option::Option<ForwardedRequestId>,
+    /// For a retry, the node and level of the first attempt.
+    #[prost(message, optional, tag = "12")]
+    pub retry_of: ::core::option::Option<ForwardedRetry>,
+    /// The number of additional regions that must store the write durably.
+    #[prost(uint32, tag = "13")]
+    pub ack_regions: u32,
+    /// The time remaining until the deadline, in microseconds.
+    #[prost(uint64, tag = "14")]
+    pub deadline_us: u64,
+    /// The time to live of a register's new value, in milliseconds. 0 uses the keyspace's time to live.
+    #[prost(uint64, tag = "16")]
+    pub ttl_ms: u64,
+    /// For an eventual read, the staleness bound in microseconds. If absent, there is no bound.
+    #[prost(uint64, optional, tag = "23")]
+    pub max_staleness_us: ::core::option::Option<u64>,
+    #[prost(
+        oneof = "forwarded_request::Command",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 15, 17, 20, 21, 22"
+    )]
+    pub command: ::core::option::Option<forwarded_request::Command>,
+}
+/// Nested message and enum types in `ForwardedRequest`.
+pub mod forwarded_request {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Command {
+        /// Reads the row with this storage key.
+        #[prost(bytes, tag = "1")]
+        Get(::prost::bytes::Bytes),
+        #[prost(message, tag = "2")]
+        Put(super::ForwardedPut),
+        /// Deletes the row with this storage key.
+        #[prost(bytes, tag = "3")]
+        Delete(::prost::bytes::Bytes),
+        #[prost(message, tag = "4")]
+        CompareAndSet(super::ForwardedCompareAndSet),
+        #[prost(message, tag = "5")]
+        Increment(super::ForwardedIncrement),
+        /// Adds the set element with this storage key.
+        #[prost(bytes, tag = "6")]
+        AddElement(::prost::bytes::Bytes),
+        /// Removes the set element with this storage key.
+        #[prost(bytes, tag = "7")]
+        RemoveElement(::prost::bytes::Bytes),
+        #[prost(message, tag = "8")]
+        Scan(super::ForwardedScan),
+        /// Scans the same range as `scan`, starting at its end. Requires format 3.
+        #[prost(message, tag = "40")]
+        DescendingScan(super::ForwardedScan),
+        #[prost(message, tag = "15")]
+        Merge(super::ForwardedMerge),
+        #[prost(message, tag = "17")]
+        Replace(super::ForwardedReplace),
+        #[prost(message, tag = "20")]
+        Atomic(super::ForwardedAtomic),
+        #[prost(message, tag = "21")]
+        AddItem(super::ForwardedItem),
+        #[prost(message, tag = "22")]
+        Alter(super::ForwardedAlter),
+    }
+}
+/// Writes a register.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardedPut {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub row: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+}
+/// Writes or deletes a register if a condition holds.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardedCompareAndSet {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub row: ::prost::bytes::Bytes,
+    /// The value to write. Absent for a delete.
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub new_value: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(oneof = "forwarded_compare_and_set::Expect", tags = "2, 3, 4")]
+    pub expect: ::core::option::Option<forwarded_compare_and_set::Expect>,
+}
+/// Nested message and enum types in `ForwardedCompareAndSet`.
+pub mod forwarded_compare_and_set {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Expect {
+        /// The row must be absent. Always true if set.
+        #[prost(bool, tag = "2")]
+        Absent(bool),
+        #[prost(bytes, tag = "3")]
+        Etag(::prost::bytes::Bytes),
+        #[prost(bytes, tag = "4")]
+        Value(::prost::bytes::Bytes),
+    }
+}
+/// Replaces the siblings that the client has read.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardedReplace {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub row: ::prost::bytes::Bytes,
+    /// The encoded context of the client's read.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub seen: ::prost::bytes::Bytes,
+    /// The value to write. Absent for a delete.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub value: ::core::option::Option<::prost::bytes::Bytes>,
+}
+/// Adds an amount to a counter.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardedIncrement {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub row: ::prost::bytes::Bytes,
+    #[prost(sint64, tag = "2")]
+    pub amount: i64,
+}
+/// Checks conditions on a bundle and writes its registers.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardedAlter {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub row: ::prost::bytes::Bytes,
+    /// The encoded conditions and writes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub alteration: ::prost::bytes::Bytes,
+}
+/// Counts an item in a distinct keyspace.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardedItem {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub row: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub item: ::prost::bytes::Bytes,
+}
+/// Changes several rows of one partition key atomically.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ForwardedAtomic {
+    /// The storage key for the partition key, without a sort key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// The changes. Only `command` is set in each.
+    #[prost(message, repeated, tag = "2")]
+    pub changes: ::prost::alloc::vec::Vec<ForwardedRequest>,
+}
+/// Merges one row from a backup.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardedMerge {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub row: ::prost::bytes::Bytes,
+    /// The short ID of the cluster that the backup came from, as in Envelope.
+    #[prost(fixed64, tag = "2")]
+    pub cluster: u64,
+    /// The row's encoded state.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub state: ::prost::bytes::Bytes,
+}
+/// Scans a range of rows within one shard.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardedScan {
+    /// The keyspace's index in the topology.
+    #[prost(uint32, tag = "1")]
+    pub keyspace: u32,
+    /// The storage key at which the range starts (inclusive).
+    #[prost(bytes = "bytes", tag = "2")]
+    pub from: ::prost::bytes::Bytes,
+    /// The storage key at which the range ends (exclusive).
+    #[prost(bytes = "bytes", tag = "3")]
+    pub to: ::prost::bytes::Bytes,
+    /// The maximum number of rows, from 1 to 1000.
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+}
+/// The client's request ID. See RequestId.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardedRequestId {
+    #[prost(fixed64, tag = "1")]
+    pub session: u64,
+    #[prost(uint32, tag = "2")]
+    pub seq: u32,
+    #[prost(fixed64, tag = "3")]
+    pub issued: u64,
+}
+/// The node and level of a retried request's first attempt.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardedRetry {
+    /// The node's index in the topology.
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    #[prost(enumeration = "ForwardLevel", tag = "2")]
+    pub level: i32,
+}
+/// The contents of a row.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardedFound {
+    #[prost(oneof = "forwarded_found::Found", tags = "1, 2, 3, 4, 5")]
+    pub found: ::core::option::Option<forwarded_found::Found>,
+}
+/// Nested message and enum types in `ForwardedFound`.
+pub mod forwarded_found {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Found {
+        /// The row is absent. Always true if set.
+        #[prost(bool, tag = "1")]
+        Nothing(bool),
+        #[prost(bytes, tag = "2")]
+        Value(::prost::bytes::Bytes),
+        #[prost(sint64, tag = "3")]
+        Total(i64),
+        /// The element is in the set. Always true if set.
+        #[prost(bool, tag = "4")]
+        Member(bool),
+        #[prost(message, tag = "5")]
+        Siblings(super::ForwardedSiblings),
+    }
+}
+/// The concurrent values of a row in a multi keyspace.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardedSiblings {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub values: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+/// The reply to a forwarded request.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ForwardedReply {
+    #[prost(enumeration = "ForwardLevel", tag = "4")]
+    pub level: i32,
+    /// The session's encoded causal context after this reply.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub context: ::prost::bytes::Bytes,
+    #[prost(fixed64, tag = "6")]
+    pub hlc: u64,
+    #[prost(message, optional, tag = "7")]
+    pub receipt: ::core::option::Option<ForwardedReceipt>,
+    #[prost(oneof = "forwarded_reply::Answer", tags = "1, 2, 3")]
+    pub answer: ::core::option::Option<forwarded_reply::Answer>,
+}
+/// Nested message and enum types in `ForwardedReply`.
+pub mod forwarded_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Answer {
+        #[prost(message, tag = "1")]
+        Read(super::ForwardedReadAnswer),
+        #[prost(message, tag = "2")]
+        Written(super::ForwardedWritten),
+        #[prost(message, tag = "3")]
+        Page(super::ForwardedPage),
+    }
+}
+/// The result of reading one row.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardedReadAnswer {
+    #[prost(message, optional, tag = "1")]
+    pub found: ::core::option::Option<ForwardedFound>,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub etag: ::prost::bytes::Bytes,
+    /// The hybrid clock value at which the row's value expires. 0 means never.
+    #[prost(fixed64, tag = "3")]
+    pub expires_at: u64,
+}
+/// The result of a write.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardedWritten {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub etag: ::prost::bytes::Bytes,
+    #[prost(sint64, tag = "2")]
+    pub total: i64,
+}
+/// The result of a scan.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ForwardedPage {
+    #[prost(message, repeated, tag = "1")]
+    pub rows: ::prost::alloc::vec::Vec<ForwardedRow>,
+    /// The storage key at which to continue. Absent at the end of the range.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub next: ::core::option::Option<::prost::bytes::Bytes>,
+}
+/// One row in a page.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardedRow {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub row: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub found: ::core::option::Option<ForwardedFound>,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub etag: ::prost::bytes::Bytes,
+    /// The hybrid clock value at which the row's value expires. 0 means never.
+    #[prost(fixed64, tag = "4")]
+    pub expires_at: u64,
+}
+/// The internal form of Receipt.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardedReceipt {
+    /// The staleness bound in microseconds. Absent if it is unknown.
+    #[prost(uint64, optional, tag = "1")]
+    pub staleness_us: ::core::option::Option<u64>,
+    /// The indexes of the nodes that took part.
+    #[prost(uint32, repeated, tag = "2")]
+    pub replicas: ::prost::alloc::vec::Vec<u32>,
+    /// The indexes of the regions that took part.
+    #[prost(uint32, repeated, tag = "3")]
+    pub regions: ::prost::alloc::vec::Vec<u32>,
+    /// The indexes of the regions that had stored the write durably.
+    #[prost(uint32, repeated, tag = "4")]
+    pub durable_regions: ::prost::alloc::vec::Vec<u32>,
+    #[prost(uint32, tag = "5")]
+    pub wan_round_trips: u32,
+    #[prost(bool, tag = "6")]
+    pub absorbed: bool,
+    #[prost(bool, tag = "7")]
+    pub merged: bool,
+    /// The index of the node that executed the request, if it was forwarded.
+    #[prost(uint32, optional, tag = "8")]
+    pub forwarded_to: ::core::option::Option<u32>,
+    /// The path that decided a strong operation, as a position in the list of paths starting at 1. 0 if the
+    /// operation was not strong.
+    #[prost(uint32, tag = "9")]
+    pub path: u32,
+}
+/// The error from a forwarded request.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardedRefusal {
+    /// The stable name of the cause.
+    #[prost(string, tag = "1")]
+    pub reason: ::prost::alloc::string::String,
+    /// Whether the request may have been applied.
+    #[prost(bool, tag = "2")]
+    pub maybe_applied: bool,
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub etag: ::prost::bytes::Bytes,
+    /// The session's encoded causal context.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub context: ::prost::bytes::Bytes,
+}
+/// The consistency level of a forwarded request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ForwardLevel {
+    Unspecified = 0,
+    Eventual = 1,
+    Session = 2,
+    Strong = 3,
+}
+impl ForwardLevel {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "FORWARD_LEVEL_UNSPECIFIED",
+            Self::Eventual => "FORWARD_LEVEL_EVENTUAL",
+            Self::Session => "FORWARD_LEVEL_SESSION",
+            Self::Strong => "FORWARD_LEVEL_STRONG",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FORWARD_LEVEL_UNSPECIFIED" => Some(Self::Unspecified),
+            "FORWARD_LEVEL_EVENTUAL" => Some(Self::Eventual),
+            "FORWARD_LEVEL_SESSION" => Some(Self::Session),
+            "FORWARD_LEVEL_STRONG" => Some(Self::Strong),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod peer_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// The connection between two nodes.
+    #[derive(Debug, Clone)]
+    pub struct PeerClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl PeerClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> PeerClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> PeerClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            PeerClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// A one-way link. The connecting node sends `hello` and then its messages. The other node replies with
+        /// `hello`, and sends nothing else except `closing` when it shuts down.
+        pub async fn link(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::PeerFrame>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::PeerFrame>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Peer/Link");
+            let mut req = request.into_streaming_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Peer", "Link"));
+            self.inner.streaming(req, path, codec).await
+        }
+        /// Returns the changes of some shards to a node in the same region that does not hold those shards.
+        pub async fn changes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PeerChangesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PeerChangesReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Peer/Changes");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Peer", "Changes"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the node's status and resources to another node that serves `Cluster.Check`.
+        pub async fn report(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PeerReportRequest>,
+        ) -> std::result::Result<tonic::Response<super::NodeReport>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Peer/Report");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Peer", "Report"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod peer_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with PeerServer.
+    #[async_trait]
+    pub trait Peer: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Link method.
+        type LinkStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::PeerFrame, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// A one-way link. The connecting node sends `hello` and then its messages. The other node replies with
+        /// `hello`, and sends nothing else except `closing` when it shuts down.
+        async fn link(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::PeerFrame>>,
+        ) -> std::result::Result<
+            tonic::Response<Self::LinkStream>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Returns the changes of some shards to a node in the same region that does not hold those shards.
+        async fn changes(
+            &self,
+            request: tonic::Request<super::PeerChangesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PeerChangesReply>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Returns the node's status and resources to another node that serves `Cluster.Check`.
+        async fn report(
+            &self,
+            request: tonic::Request<super::PeerReportRequest>,
+        ) -> std::result::Result<tonic::Response<super::NodeReport>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+    }
+    /// The connection between two nodes.
+    #[derive(Debug)]
+    pub struct PeerServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> PeerServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for PeerServer<T>
+    where
+        T: Peer,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/hansa.v1.Peer/Link" => {
+                    #[allow(non_camel_case_types)]
+                    struct LinkSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::StreamingService<super::PeerFrame>
+                    for LinkSvc<T> {
+                        type Response = super::PeerFrame;
+                        type ResponseStream = T::LinkStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::PeerFrame>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::link(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LinkSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Peer/Changes" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangesSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::UnaryService<super::PeerChangesRequest>
+                    for ChangesSvc<T> {
+                        type Response = super::PeerChangesReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PeerChangesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::changes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Peer/Report" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::UnaryService<super::PeerReportRequest>
+                    for ReportSvc<T> {
+                        type Response = super::NodeReport;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PeerReportRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::report(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for PeerServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "hansa.v1.Peer";
+    impl<T> tonic::server::NamedService for PeerServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// A request for the access rules.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AccessRequest {
@@ -7936,465 +8634,6 @@ pub mod security_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "hansa.v1.Security";
     impl<T> tonic::server::NamedService for SecurityServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-/// Identifies a node that is waiting to join, and its region.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct JoinRequest {
-    #[prost(string, tag = "1")]
-    pub region: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "2")]
-    pub node: ::core::option::Option<NodeInfo>,
-}
-/// The desired topology.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ApplyTopologyRequest {
-    /// The contents of a topology file, or empty to start from the current topology. The file's `epoch` and the
-    /// order of its entries are ignored.
-    #[prost(string, tag = "1")]
-    pub file: ::prost::alloc::string::String,
-    /// Edits to apply on top of `file`, each in the form `PATH=VALUE`. A path is `keyspaces.NAME.FIELD`,
-    /// `regions.NAME.FIELD` or `nodes.NAME.FIELD`. Setting `region` for a new node name adds that node. The
-    /// value `none` removes a field. `nodes.NAME=none` removes a node, and regions and keyspaces are removed in
-    /// the same way.
-    #[prost(string, repeated, tag = "2")]
-    pub set: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// If not 0, the change applies only if this is the current epoch. Otherwise the call fails with
-    /// CONDITION_FAILED.
-    #[prost(uint64, tag = "3")]
-    pub if_epoch: u64,
-    /// Reports the changes without applying them (a dry run).
-    #[prost(bool, tag = "4")]
-    pub plan_only: bool,
-    /// Leaving nodes that are unreachable and should be force-removed. Rebalancing continues without them, and
-    /// any data that exists only on these nodes is lost.
-    #[prost(string, repeated, tag = "5")]
-    pub accept_loss: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Rolls back the rebalancing in progress. The target is the current topology with the previous data
-    /// placement. Use this instead of `file`.
-    #[prost(bool, tag = "6")]
-    pub back: bool,
-    /// Dropped keyspaces whose data should be deleted immediately. By default, the data is kept for 24 hours,
-    /// and adding the keyspace again within that time restores it.
-    #[prost(string, repeated, tag = "7")]
-    pub purge: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The maximum rate at which each node copies data during rebalancing, in bytes per second. It also applies
-    /// to rebalancing in progress. 0 keeps the current rate, which is initially 32,000,000.
-    #[prost(uint64, tag = "8")]
-    pub max_rate: u64,
-    /// The nodes to remove first when a region's node count is reduced. By default, the nodes whose names sort
-    /// last are removed.
-    #[prost(string, repeated, tag = "9")]
-    pub leave: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-/// The result of a topology change.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ApplyTopologyReply {
-    /// The epoch that includes the changes, or the current epoch if nothing changed.
-    #[prost(uint64, tag = "1")]
-    pub epoch: u64,
-    /// The differences from the previous topology, one per line.
-    #[prost(string, repeated, tag = "2")]
-    pub changes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The configuration version that includes the changes, as in TopologyReply. With `plan_only`, the version
-    /// that the plan was compared with.
-    #[prost(uint64, tag = "3")]
-    pub configuration_version: u64,
-}
-/// Generated client implementations.
-pub mod cluster_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Changes the cluster's topology.
-    #[derive(Debug, Clone)]
-    pub struct ClusterClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl ClusterClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> ClusterClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> ClusterClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            ClusterClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Changes the topology and returns once the change is committed. Other nodes apply it shortly afterward.
-        /// The call is idempotent. It needs a majority of regions, or all regions the first time. After the first
-        /// call, the cluster stores the topology itself, and nodes use their topology files only to find their
-        /// peers.
-        ///
-        /// Changing the nodes, their zones, the regions or a keyspace's placement starts rebalancing, which continues
-        /// after the call returns; see `TopologyReply.moving`. Until it ends, another such change fails with CHANGE_UNDER_WAY.
-        ///
-        /// You can also add, drop and restrict keyspaces, and change addresses, `serves`, `ttl`, `default_level` and
-        /// `mixing`. Any other change fails with CHANGE_REFUSED.
-        pub async fn apply_topology(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ApplyTopologyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ApplyTopologyReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hansa.v1.Cluster/ApplyTopology",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Cluster", "ApplyTopology"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Announces that a node is waiting to join, and returns the topology. The receiving node lists the new node
-        /// in `TopologyReply.joining` for 10 s. A topology change that sets the region's node count can then add it.
-        /// Requires the joining node's certificate or the `access` permission.
-        pub async fn join(
-            &mut self,
-            request: impl tonic::IntoRequest<super::JoinRequest>,
-        ) -> std::result::Result<tonic::Response<super::TopologyReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Cluster/Join");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Cluster", "Join"));
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod cluster_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with ClusterServer.
-    #[async_trait]
-    pub trait Cluster: std::marker::Send + std::marker::Sync + 'static {
-        /// Changes the topology and returns once the change is committed. Other nodes apply it shortly afterward.
-        /// The call is idempotent. It needs a majority of regions, or all regions the first time. After the first
-        /// call, the cluster stores the topology itself, and nodes use their topology files only to find their
-        /// peers.
-        ///
-        /// Changing the nodes, their zones, the regions or a keyspace's placement starts rebalancing, which continues
-        /// after the call returns; see `TopologyReply.moving`. Until it ends, another such change fails with CHANGE_UNDER_WAY.
-        ///
-        /// You can also add, drop and restrict keyspaces, and change addresses, `serves`, `ttl`, `default_level` and
-        /// `mixing`. Any other change fails with CHANGE_REFUSED.
-        async fn apply_topology(
-            &self,
-            request: tonic::Request<super::ApplyTopologyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ApplyTopologyReply>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
-        /// Announces that a node is waiting to join, and returns the topology. The receiving node lists the new node
-        /// in `TopologyReply.joining` for 10 s. A topology change that sets the region's node count can then add it.
-        /// Requires the joining node's certificate or the `access` permission.
-        async fn join(
-            &self,
-            request: tonic::Request<super::JoinRequest>,
-        ) -> std::result::Result<tonic::Response<super::TopologyReply>, tonic::Status> {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
-    }
-    /// Changes the cluster's topology.
-    #[derive(Debug)]
-    pub struct ClusterServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> ClusterServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for ClusterServer<T>
-    where
-        T: Cluster,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/hansa.v1.Cluster/ApplyTopology" => {
-                    #[allow(non_camel_case_types)]
-                    struct ApplyTopologySvc<T: Cluster>(pub Arc<T>);
-                    impl<
-                        T: Cluster,
-                    > tonic::server::UnaryService<super::ApplyTopologyRequest>
-                    for ApplyTopologySvc<T> {
-                        type Response = super::ApplyTopologyReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ApplyTopologyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::apply_topology(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ApplyTopologySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/hansa.v1.Cluster/Join" => {
-                    #[allow(non_camel_case_types)]
-                    struct JoinSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::JoinRequest>
-                    for JoinSvc<T> {
-                        type Response = super::TopologyReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::JoinRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::join(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = JoinSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for ClusterServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "hansa.v1.Cluster";
-    impl<T> tonic::server::NamedService for ClusterServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
