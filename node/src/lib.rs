@@ -81,6 +81,7 @@
 //! Everything else:
 //!
 //! - `feed.rs`: shared readers for change streams.
+//! - `health.rs`: the cluster's health, derived from the status of its nodes.
 //! - `metrics.rs`, `telemetry.rs`, `traces.rs`: metrics, logs and traces.
 //! - `mutant.rs`: deliberate bugs that tests must detect.
 //! - `background.rs`: background threads that can be stopped.
@@ -99,6 +100,7 @@ mod feed;
 pub mod format;
 pub mod greeting;
 pub mod grpc;
+pub mod health;
 pub mod http;
 pub mod identity;
 pub mod json;

@@ -18,12 +18,10 @@
 //! 3. This file: credentials, clients and stored sessions.
 //! 4. `nodes.rs`: node discovery and failover for administrative requests.
 //! 5. `described.rs`: converts a topology reply to the structure of a topology file.
-//! 6. `health/`: derives the cluster's health from status replies.
-//! 7. `samples.rs`: parses a node's metrics.
+//! 6. `samples.rs`: parses a node's metrics.
 
 pub(crate) mod context;
 pub(crate) mod described;
-pub(crate) mod health;
 pub(crate) mod nodes;
 pub(crate) mod options;
 pub(crate) mod samples;
@@ -37,6 +35,7 @@ use std::time::{Duration, SystemTime};
 use hansa_certs::chain::Chain;
 use hansa_client::admin::StatusReply;
 use hansa_client::{Admin, Builder, Certs, Client, Error, Session};
+use hansa_node::health::{Answer, Health};
 use serde_json::{Value as Json, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -163,6 +162,17 @@ where
 /// How all endpoints see themselves and their peers.
 pub(crate) async fn ask_statuses(reach: &ConnectionOptions) -> Vec<EndpointReply<StatusReply>> {
     ask_all(reach, |admin| async move { admin.status().await }).await
+}
+
+/// Derives the cluster's health from the endpoints' status. A lag above `stale` causes a warning.
+pub(crate) fn cluster_health(replies: &[EndpointReply<StatusReply>], stale: Duration) -> Health {
+    let answer = |(url, reply): &EndpointReply<StatusReply>| -> Answer {
+        (
+            url.clone(),
+            reply.clone().map_err(|it| it.reason().to_owned()),
+        )
+    };
+    Health::of(&replies.iter().map(answer).collect::<Vec<_>>(), stale)
 }
 
 /// What those said that answered.

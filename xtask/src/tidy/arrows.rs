@@ -181,7 +181,7 @@ pub(crate) const LAYERS: &[Layers] = &[
                 "mutant",
                 "provider",
             ],
-            &["identity", "json", "store"],
+            &["health", "identity", "json", "store"],
             &["driver", "maintenance", "settings"],
             &[
                 "access",

@@ -1,7 +1,7 @@
 //! Commands that report on a running cluster.
 //!
 //! Each node knows only its own view of the cluster, so these commands query several nodes concurrently and combine the
-//! replies. `connect::health` interprets status replies, and `connect::samples` parses metrics. Only `hansa tune apply`
+//! replies. `hansa_node::health` interprets status replies, and `connect::samples` parses metrics. Only `hansa tune apply`
 //! changes the cluster. See `docs/operate/monitoring.md` for usage.
 //!
 //! Reading order:

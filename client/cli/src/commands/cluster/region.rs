@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use hansa_client::admin::StatusReply;
+use hansa_node::health::{Health, Membership};
 use serde_json::{Value as Json, json};
 
 use crate::commands::observe::top::behind;
-use crate::connect::health::{Health, Membership};
 use crate::connect::options::ConnectionOptions;
-use crate::connect::{answered, ask_statuses};
+use crate::connect::{answered, ask_statuses, cluster_health};
 use crate::terminal::exit::{Code, Failure, told};
 use crate::terminal::output::{Output, OutputOptions, Style};
 
@@ -45,7 +45,7 @@ pub(crate) async fn run(
 ) -> Result<Code, Failure> {
     let RegionCommand::List = command;
     let answers = ask_statuses(reach).await;
-    let health = Health::of(&answers, Duration::MAX);
+    let health = cluster_health(&answers, Duration::MAX);
     let said = answered(answers)?;
     let printed = print(Output::new(printing.format), &regions(&said), &health);
     told(printed, Code::Ok)

@@ -5,11 +5,11 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use hansa_client::Error;
 use hansa_client::admin::StatusReply;
+use hansa_node::health::{Health, Severity};
 use serde_json::json;
 
-use crate::connect::health::{Health, Severity};
 use crate::connect::options::ConnectionOptions;
-use crate::connect::{EndpointReply, ask_statuses};
+use crate::connect::{EndpointReply, ask_statuses, cluster_health};
 use crate::terminal::exit::{Code, Failure, told};
 use crate::terminal::output::{self, Format, Output};
 use crate::terminal::parse::ttl;
@@ -59,7 +59,7 @@ pub(crate) async fn run(args: &CheckArgs) -> Result<Code, Failure> {
     if let Some(error) = refused.and_then(|all| all.into_iter().next()) {
         return Err(error.into());
     }
-    let health = Health::of(&answers, args.stale);
+    let health = cluster_health(&answers, args.stale);
     let text = match args.format {
         CheckFormat::Nagios => nagios(&health),
         CheckFormat::Prometheus => prometheus(&health),
@@ -68,7 +68,7 @@ pub(crate) async fn run(args: &CheckArgs) -> Result<Code, Failure> {
     let code = match health.severity() {
         Severity::Ok => Code::Ok,
         Severity::Warning => Code::WARNING,
-        Severity::Critical => Code::CRITICAL,
+        _ => Code::CRITICAL,
     };
     told(output::bytes(text.as_bytes()), code)
 }
@@ -181,24 +181,48 @@ fn json(health: &Health) -> String {
 
 #[cfg(test)]
 mod tests {
+    use hansa_client::admin::{PeerStatus, Standing};
+    use hansa_node::health::LAG_WARNING;
+
     use super::*;
 
+    /// The health of three regions according to node `a`, which reaches the node `d` or not. It never reaches `b | c`.
+    fn health(reaches_d: bool) -> Health {
+        let peer = |name: &str, reachable| PeerStatus {
+            node: name.to_owned(),
+            region: name.to_owned(),
+            reachable,
+            votes: true,
+            ..PeerStatus::default()
+        };
+        let reply = StatusReply {
+            node: "a".to_owned(),
+            region: "a".to_owned(),
+            standing: Standing::Voting.into(),
+            strong_available: reaches_d,
+            peers: vec![peer("b | c", false), peer("d", reaches_d)],
+            ..StatusReply::default()
+        };
+        Health::of(&[("a".to_owned(), Ok(reply))], LAG_WARNING)
+    }
+
     fn one_lost() -> Health {
-        Health {
-            findings: vec![(Severity::Warning, "a does not reach b | c".to_owned())],
-            regions: 3,
-            regions_up: 2,
-            narrowest: None,
-            nodes: 3,
-            nodes_up: 2,
-        }
+        health(true)
+    }
+
+    #[test]
+    fn check_warns_at_the_same_lag_as_the_console() {
+        let command = CheckArgs::augment_args(clap::Command::new("check"));
+        let stale = command.get_arguments().find(|it| it.get_id() == "stale");
+        let default = stale.unwrap().get_default_values()[0].to_str().unwrap();
+        assert_eq!(ttl(default).unwrap(), LAG_WARNING);
     }
 
     #[test]
     fn a_plugins_first_line_has_verdict_and_figures() {
         let expected = "HANSA WARNING - 2 of 3 regions are up: strong requests will fail if one more region \
              is lost | regions=2;;;0;3 nodes=2;;;0;3\n\
-             WARNING: a does not reach b / c\n";
+             WARNING: a cannot reach b / c\n";
         assert_eq!(nagios(&one_lost()), expected);
     }
 
@@ -212,11 +236,7 @@ mod tests {
             (starts("# HELP "), starts("# TYPE "), starts("hansa_")),
             (6, 6, 6)
         );
-        let refused = Health {
-            regions_up: 1,
-            ..one_lost()
-        };
-        assert!(prometheus(&refused).contains("spare_regions -1\n"));
+        assert!(prometheus(&health(false)).contains("spare_regions -1\n"));
     }
 
     #[test]
@@ -235,6 +255,6 @@ mod tests {
     fn json_says_the_same() {
         let value: serde_json::Value = serde_json::from_str(&json(&one_lost())).unwrap();
         assert_eq!(value["severity"], "warning");
-        assert_eq!(value["findings"][0]["message"], "a does not reach b | c");
+        assert_eq!(value["findings"][0]["message"], "a cannot reach b | c");
     }
 }

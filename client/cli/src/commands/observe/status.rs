@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use clap::Args;
-use hansa_client::admin::{PeerStatus, Standing, StatusReply};
+use hansa_client::admin::{PeerStatus, StatusReply};
+use hansa_node::health::{Membership, Role};
 use serde_json::{Value as Json, json};
 
-use crate::connect::health::{Health, Membership, Role};
 use crate::connect::options::ConnectionOptions;
-use crate::connect::{self, ask_statuses};
+use crate::connect::{self, ask_statuses, cluster_health};
 use crate::terminal::exit::{Code, Failure, told};
 use crate::terminal::output::{Output, OutputOptions, Style};
 use crate::terminal::text::about;
@@ -51,7 +51,7 @@ fn print(output: Output, answers: &[StatusAnswer]) -> Result<(), Failure> {
                 .iter()
                 .map(|it| node_json(it, &membership))
                 .collect();
-            let health = Health::of(answers, Duration::MAX);
+            let health = cluster_health(answers, Duration::MAX);
             output.json(&json!({
                 "nodes": nodes,
                 "can_lose": health.can_lose(),
@@ -89,7 +89,7 @@ fn print(output: Output, answers: &[StatusAnswer]) -> Result<(), Failure> {
                     .flat_map(|it| peer_rows(it, &membership))
                     .collect();
                 output.report(&head, &peers)?;
-                let health = Health::of(answers, Duration::MAX);
+                let health = cluster_health(answers, Duration::MAX);
                 if health.regions > 0 {
                     output.value(format!("\n{}\n", health.can_lose()).as_bytes())?;
                 }
@@ -108,20 +108,6 @@ fn print(output: Output, answers: &[StatusAnswer]) -> Result<(), Failure> {
             }
             Ok(())
         }
-    }
-}
-
-/// Returns the name of a node's state. A node that trusts its store reports `Voting` even if no quorum includes it.
-fn standing(reply: &StatusReply, membership: &Membership<'_>) -> &'static str {
-    match (reply.standing(), membership.role_of(reply)) {
-        (_, Role::Removed) => "removed",
-        (Standing::Asking, _) => "asking",
-        (Standing::Lost, _) => "lost",
-        (Standing::Unspecified, _) => "unknown",
-        (Standing::Voting, Role::Voter) => "voting",
-        (Standing::Voting, Role::Joining) => "joining",
-        (Standing::Voting, Role::Leaving) => "leaving",
-        (Standing::Voting, Role::Unlisted) => "unlisted",
     }
 }
 
@@ -147,7 +133,7 @@ fn node_row((url, answer): &StatusAnswer, membership: &Membership<'_>) -> Vec<St
             url.clone(),
             reply.node.clone(),
             reply.region.clone(),
-            standing(reply, membership).to_owned(),
+            membership.state_of(reply).to_owned(),
             match (reply.drained, reply.witness) {
                 (true, _) => "drained".to_owned(),
                 (_, true) => "witness".to_owned(),
@@ -221,7 +207,7 @@ fn node_json((url, answer): &StatusAnswer, membership: &Membership<'_>) -> Json 
         "epoch": reply.epoch,
         "version": reply.version,
         "uptime_ms": reply.uptime_ms,
-        "standing": standing(reply, membership),
+        "standing": membership.state_of(reply),
         "levels": reply.levels,
         "open_requests": reply.open_requests,
         "writable": reply.writable,
@@ -250,6 +236,8 @@ fn node_json((url, answer): &StatusAnswer, membership: &Membership<'_>) -> Json 
 
 #[cfg(test)]
 mod tests {
+    use hansa_client::admin::Standing;
+
     use super::*;
 
     #[test]
@@ -281,11 +269,11 @@ mod tests {
                 false => member.leaving.push("b".to_owned()),
             }
             let membership = Membership::of([&member, &other].into_iter());
-            assert_eq!(standing(&other, &membership), expected);
+            assert_eq!(membership.state_of(&other), expected);
             assert_eq!(votes(&peer, &membership), expected == "voting");
         }
         other.removed = true;
         let membership = Membership::of(std::iter::once(&other));
-        assert_eq!(standing(&other, &membership), "removed");
+        assert_eq!(membership.state_of(&other), "removed");
     }
 }

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use hansa_client::admin::{Standing, StatusReply};
+use hansa_proto::v1::{Standing, StatusReply};
 
 /// Nodes by name, each with its region and whether it is up.
-pub(crate) type NodesByName<'a> = BTreeMap<&'a str, (&'a str, bool)>;
+pub(super) type NodesByName<'a> = BTreeMap<&'a str, (&'a str, bool)>;
 
 /// The part that a node has in the cluster's quorums.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Role {
+#[non_exhaustive]
+pub enum Role {
     /// The node counts toward quorums.
     Voter,
     /// Rebalancing is adding the node, and it does not vote yet.
@@ -23,7 +24,8 @@ pub(crate) enum Role {
 }
 
 /// The cluster's members, as a set of status replies describes them.
-pub(crate) struct Membership<'a> {
+#[derive(Debug)]
+pub struct Membership<'a> {
     /// The reply with the newest configuration. `None` if no member has answered.
     pub(super) newest: Option<&'a StatusReply>,
     /// All members, including those that are joining or leaving.
@@ -31,7 +33,8 @@ pub(crate) struct Membership<'a> {
 }
 
 impl<'a> Membership<'a> {
-    pub(crate) fn of(replies: impl Iterator<Item = &'a StatusReply>) -> Membership<'a> {
+    /// Determines the members from the reply with the newest configuration.
+    pub fn of(replies: impl Iterator<Item = &'a StatusReply>) -> Membership<'a> {
         let replies: Vec<&StatusReply> = replies.collect();
         let candidates = replies.iter().copied().filter(|it| !it.removed);
         // A node that has not been added yet uses its own topology file and stays in the state `asking`. Version 0.1.0 reports
@@ -69,7 +72,7 @@ impl<'a> Membership<'a> {
     }
 
     /// Returns the role of the node with this name.
-    pub(crate) fn role(&self, node: &str) -> Role {
+    pub fn role(&self, node: &str) -> Role {
         let Some(newest) = self.newest.filter(|_| self.members.contains_key(node)) else {
             return Role::Unlisted;
         };
@@ -81,15 +84,30 @@ impl<'a> Membership<'a> {
     }
 
     /// Returns the role of the node that sent a reply.
-    pub(crate) fn role_of(&self, reply: &StatusReply) -> Role {
+    pub fn role_of(&self, reply: &StatusReply) -> Role {
         match reply.removed {
             true => Role::Removed,
             false => self.role(&reply.node),
         }
     }
 
-    /// Returns all members. Only voters count as up.
-    pub(crate) fn members(&self) -> NodesByName<'a> {
+    /// Returns the name of the state of the node that sent a reply. A node that trusts its store reports `Voting` even if no
+    /// quorum includes it.
+    pub fn state_of(&self, reply: &StatusReply) -> &'static str {
+        match (reply.standing(), self.role_of(reply)) {
+            (_, Role::Removed) => "removed",
+            (Standing::Asking, _) => "asking",
+            (Standing::Lost, _) => "lost",
+            (Standing::Unspecified, _) => "unknown",
+            (Standing::Voting, Role::Voter) => "voting",
+            (Standing::Voting, Role::Joining) => "joining",
+            (Standing::Voting, Role::Leaving) => "leaving",
+            (Standing::Voting, Role::Unlisted) => "unlisted",
+        }
+    }
+
+    /// Returns all members by name, each with its region and whether it is up. Only voters count as up.
+    pub fn members(&self) -> BTreeMap<&'a str, (&'a str, bool)> {
         let mut members = self.members.clone();
         for (node, (_, up)) in &mut members {
             *up &= self.role(node) == Role::Voter;

@@ -2,35 +2,43 @@
 //! the cluster can tolerate.
 //!
 //! A region is *up* if a majority of its nodes is up. Strong operations need a majority of the regions to be up. The
-//! result reflects only what the queried nodes know.
+//! result reflects only what the queried nodes know. `hansa check` and `Cluster.Check`, which the web console shows, both
+//! use this module.
 //!
-//! Read `membership.rs` first. It determines which nodes are members and which of them count toward quorums.
+//! Read `health/membership.rs` first. It determines which nodes are members and which of them count toward quorums.
 
 mod membership;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hansa_client::admin::{Standing, StatusReply};
+use hansa_proto::v1::{Standing, StatusReply};
 
 use self::membership::NodesByName;
-use super::EndpointReply;
 
-pub(crate) use self::membership::{Membership, Role};
+pub use self::membership::{Membership, Role};
 
-/// How bad it is, by the numbers that monitoring plugins end with.
+/// The name or address of a queried node, and its status or the reason of the error that the query returned.
+pub type Answer = (String, Result<StatusReply, String>);
+
+/// The replication lag above which a check gives a warning by default.
+pub const LAG_WARNING: Duration = Duration::from_secs(30);
+
+/// The severity of a problem. The numbers are the exit codes of monitoring plugins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Severity {
+#[non_exhaustive]
+pub enum Severity {
     /// Nothing is wrong.
     Ok = 0,
-    /// Somebody should look, and clients are served.
+    /// Clients are served, but the cluster needs attention.
     Warning = 1,
-    /// Clients are refused.
+    /// Client requests are rejected.
     Critical = 2,
 }
 
 impl Severity {
-    pub(crate) fn name(self) -> &'static str {
+    /// The name in upper case, as monitoring plugins print it.
+    pub fn name(self) -> &'static str {
         match self {
             Severity::Ok => "OK",
             Severity::Warning => "WARNING",
@@ -39,24 +47,28 @@ impl Severity {
     }
 }
 
-/// How a cluster is doing, as far as the nodes that were asked know.
+/// A cluster's health, as far as the queried nodes know.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Health {
-    /// What is wrong, the worst first.
-    pub(crate) findings: Vec<(Severity, String)>,
-    /// The regions that have voters, and those in which a majority of the voters votes and reaches a majority of regions.
-    pub(crate) regions: usize,
-    pub(crate) regions_up: usize,
-    /// The keyspace that can do without the fewest regions since some are read-only for it: its name, its voting regions, and
-    /// those of them that are up.
-    pub(crate) narrowest: Option<(String, usize, usize)>,
-    pub(crate) nodes: usize,
-    pub(crate) nodes_up: usize,
+#[non_exhaustive]
+pub struct Health {
+    /// The problems, the most severe first.
+    pub findings: Vec<(Severity, String)>,
+    /// The number of regions that have voters.
+    pub regions: usize,
+    /// The number of regions in which a majority of the voters is up.
+    pub regions_up: usize,
+    /// Among the keyspaces with read-only regions, the one that can lose the fewest regions: its name, the number of its voting
+    /// regions, and the number of those regions that are up.
+    narrowest: Option<(String, usize, usize)>,
+    /// The number of voters.
+    pub nodes: usize,
+    /// The number of voters that vote and reach a majority of regions.
+    pub nodes_up: usize,
 }
 
 impl Health {
-    /// What these say. Data that is older than `stale` where it could be newer is worth a warning.
-    pub(crate) fn of(answers: &[EndpointReply<StatusReply>], stale: Duration) -> Health {
+    /// Evaluates the answers. A node that lags more than `stale` behind a reachable peer causes a warning.
+    pub fn of(answers: &[Answer], stale: Duration) -> Health {
         let replies = || {
             answers
                 .iter()
@@ -67,8 +79,8 @@ impl Health {
         for (url, answer) in answers {
             match answer {
                 Ok(reply) => findings.extend(of_node(reply, membership.role_of(reply), stale)),
-                Err(error) => {
-                    let what = format!("{url} is not responding: {}", error.reason());
+                Err(reason) => {
+                    let what = format!("{url} is not responding: {reason}");
                     findings.push((Severity::Warning, what));
                 }
             }
@@ -114,21 +126,21 @@ impl Health {
         }
     }
 
-    /// The worst that was found.
-    pub(crate) fn severity(&self) -> Severity {
+    /// The severity of the most severe problem.
+    pub fn severity(&self) -> Severity {
         let worst = self.findings.first();
         worst.map_or(Severity::Ok, |(severity, _)| *severity)
     }
 
-    /// How many regions may be lost before strong requests are refused; `None` when they are.
-    pub(crate) fn spare_regions(&self) -> Option<usize> {
+    /// The number of regions that can fail before strong requests are rejected, or `None` if they are already rejected.
+    pub fn spare_regions(&self) -> Option<usize> {
         let of_all = spare(self.regions, self.regions_up);
         let narrowest = self.narrowest.iter().map(|(_, all, up)| spare(*all, *up));
         narrowest.fold(of_all, Ord::min)
     }
 
-    /// The same in words.
-    pub(crate) fn can_lose(&self) -> String {
+    /// Describes [`Health::spare_regions`] in one sentence.
+    pub fn can_lose(&self) -> String {
         let (up, all) = (self.regions_up, self.regions);
         let mut there = format!("{up} of {all} regions are up");
         if let Some((keyspace, all_voting, up_voting)) = &self.narrowest
@@ -250,14 +262,14 @@ fn of_node(reply: &StatusReply, role: Role, stale: Duration) -> Vec<(Severity, S
 
 #[cfg(test)]
 mod tests {
-    use hansa_client::admin::PeerStatus;
+    use hansa_proto::v1::PeerStatus;
 
     use super::*;
 
-    const STALE: Duration = Duration::from_secs(30);
+    const STALE: Duration = LAG_WARNING;
 
     /// What node `own` of three says, each in a region of its own, that reaches these.
-    fn says(own: usize, reached: &[usize]) -> EndpointReply<StatusReply> {
+    fn says(own: usize, reached: &[usize]) -> Answer {
         let name = |node: usize| (format!("node-{node}"), format!("region-{node}"));
         let peer = |other: usize| {
             let (node, region) = name(other);
@@ -283,7 +295,7 @@ mod tests {
         (format!("http://{own}"), Ok(reply))
     }
 
-    fn health(answers: &[EndpointReply<StatusReply>]) -> (Severity, Option<usize>, usize) {
+    fn health(answers: &[Answer]) -> (Severity, Option<usize>, usize) {
         let health = Health::of(answers, STALE);
         (health.severity(), health.spare_regions(), health.nodes_up)
     }
@@ -369,7 +381,7 @@ mod tests {
     }
 
     /// The reply of `node-0` while rebalancing adds the unreachable `node-3`. `node-2` is down.
-    fn adding(stage: &str, region: &str) -> EndpointReply<StatusReply> {
+    fn adding(stage: &str, region: &str) -> Answer {
         let (url, reply) = says(0, &[1]);
         let mut reply = reply.unwrap();
         reply.peers.push(PeerStatus {
