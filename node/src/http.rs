@@ -16,7 +16,7 @@
 //!
 //! Without certificates, every caller has all permissions. All paths except `/metrics` and `/healthz` are then served
 //! only to the local machine, unless the setting `console` says otherwise. `http/guard.rs` blocks requests that other
-//! websites make through the user's browser.
+//! websites make through the user's browser. `http/probes.rs` reserves connections for `/metrics` and `/healthz`.
 
 mod console;
 mod events;
@@ -24,6 +24,7 @@ mod gateway;
 mod guard;
 pub(crate) mod hints;
 mod openapi;
+pub(crate) mod probes;
 mod rows;
 #[cfg(test)]
 mod tests;
@@ -32,22 +33,36 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
-use axum::middleware::from_fn;
+use axum::middleware::from_fn_with_state;
 use axum::routing::{get, post};
 
 use self::gateway::Gateway;
 pub(crate) use self::gateway::metrics_gate;
+use self::guard::Guard;
 pub use crate::json;
 use crate::json::DescriptorError;
 use crate::limits::HTTP_BODY_BYTES_MAX;
 use crate::service::Edge;
+use crate::settings::HttpSettings;
 
 /// The gateway and the console of a node.
 ///
 /// # Errors
 /// When the descriptors of `hansa.v1` are damaged, which a build of this crate can not bring about.
 pub fn routes(edge: &Arc<Edge>) -> Result<Router, DescriptorError> {
+    routes_with(edge, &HttpSettings::default())
+}
+
+/// Like [`routes`], but browsers may also use these host names and origins.
+pub(crate) fn routes_with(
+    edge: &Arc<Edge>,
+    allowed: &HttpSettings,
+) -> Result<Router, DescriptorError> {
     let gateway = Arc::new(Gateway::new(Arc::clone(edge))?);
+    let guard = Arc::new(Guard {
+        allowed: allowed.clone(),
+        gateway: Arc::clone(&gateway),
+    });
     let routes = Router::new()
         .route(
             "/v1/{service}/{call}",
@@ -60,6 +75,6 @@ pub fn routes(edge: &Arc<Edge>) -> Result<Router, DescriptorError> {
         .merge(console::routes())
         .fallback(hints::nowhere)
         .layer(DefaultBodyLimit::max(HTTP_BODY_BYTES_MAX))
-        .layer(from_fn(guard::guard));
+        .layer(from_fn_with_state(guard, guard::guard));
     Ok(routes)
 }

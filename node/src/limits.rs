@@ -84,7 +84,7 @@ pub const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
 
 // --- peers and sockets
 
-/// Streams open on one peer connection at once: a link, and calls for changes.
+/// Streams open on one peer connection at once: a link, calls for changes, and a call for a report.
 pub const STREAMS_PER_PEER_MAX: u32 = GATHERED_CALLS_MAX as u32 + 8;
 
 /// Connections of clients one node holds at once; one more is closed. Fewer where the process may open few files:
@@ -95,9 +95,12 @@ pub const CLIENT_CONNECTIONS_MAX: usize = 16_384;
 /// being replaced. Fewer where the process may open few files: a quarter of them.
 pub const PEER_CONNECTIONS_MAX: usize = 2 * NODES_MAX;
 
-/// Connections to metrics, `/healthz`, the console and the HTTP gateway one node holds at once; one more is closed. So many that
-/// clients of the gateway hardly keep probes out.
+/// Connections to metrics, `/healthz`, the console and the HTTP gateway one node holds at once; one more is closed. A sixteenth
+/// of them is reserved for `/healthz` and `/metrics`.
 pub const METRICS_CONNECTIONS_MAX: usize = 1024;
+
+/// How long a connection may occupy a place that is reserved for probes. This is Prometheus's default scrape timeout.
+pub(crate) const RESERVED_CONNECTION_LASTS: Duration = Duration::from_secs(10);
 
 /// Longest request over HTTP, bytes: the largest value with most of its bytes escaped. As JSON it takes some ten times that for as
 /// long as it is read, which as many do at once as the runtime has threads.

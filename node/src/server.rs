@@ -65,7 +65,8 @@ use crate::scrub::{self, ScrubParts};
 use crate::service::security::Safeguards;
 use crate::service::{self, Edge};
 use crate::settings::{
-    Join, LiveNames, Names, ServerSettings, Settings, SettingsError, StorageSettings, TopologySpec,
+    HttpSettings, Join, LiveNames, Names, ServerSettings, Settings, SettingsError, StorageSettings,
+    TopologySpec,
 };
 use crate::store::Store;
 use crate::store::keyring::Keyring;
@@ -363,6 +364,7 @@ async fn serve_store(
         store: &store,
         keys: node.keys.as_ref(),
         settings,
+        http: &complete.http,
         certs,
         names,
         me,
@@ -398,6 +400,7 @@ struct ServiceParts<'a> {
     store: &'a Arc<dyn Store>,
     keys: Option<&'a Arc<Keyring>>,
     settings: &'a Settings,
+    http: &'a HttpSettings,
     certs: Option<&'a Arc<Certs>>,
     names: &'a LiveNames,
     me: NodeId,
@@ -458,6 +461,7 @@ impl ServiceParts<'_> {
                 greeting,
                 metrics,
                 self.settings,
+                self.http,
                 self.certs,
             )
             .await?;

@@ -23,15 +23,17 @@
 //! 7. `settings/units.rs`, `settings/filter.rs`, `settings/history.rs`: sizes and durations, the log filter, and the
 //!    size of the change history.
 //! 8. `settings/storage.rs`, `settings/memory.rs`: the size of the cache, and the memory from which its default follows.
-//! 9. `settings/example.rs`: example files.
+//! 9. `settings/http.rs`: the host names and origins that browsers may use.
+//! 10. `settings/example.rs`: example files.
 
 mod example;
 mod fields;
 mod filter;
 mod history;
+mod http;
 pub(crate) mod lines;
 mod live;
-mod memory;
+pub(crate) mod memory;
 mod problem;
 mod server;
 mod source;
@@ -52,6 +54,7 @@ use crate::store::Engine;
 pub use self::example::{NODE_EXAMPLE, TOPOLOGY_EXAMPLE};
 pub use self::fields::{FIELDS, Field};
 pub(crate) use self::filter::{FILTER_ADVICE, parse_filter};
+pub use self::http::HttpSettings;
 pub(crate) use self::live::{Derived, LiveNames};
 pub use self::problem::{Place, Problem, SettingsError};
 pub use self::server::ServerSettings;

@@ -25,6 +25,14 @@ impl Cluster for NodeCluster {
             .answer(self.edge.apply_topology(&asker, request.get_ref()).await)
     }
 
+    async fn check(
+        &self,
+        request: Request<v1::CheckRequest>,
+    ) -> Result<Response<v1::CheckReply>, Status> {
+        let shown = credentials_of(&request);
+        Ok(Response::new(self.edge.check_reply(&shown.who).await))
+    }
+
     async fn join(
         &self,
         request: Request<v1::JoinRequest>,

@@ -2,18 +2,20 @@
 //! events](https://html.spec.whatwg.org/multipage/server-sent-events.html).
 //!
 //! Each reply is one event, whose `id` is the cursor. A browser sends the last ID when it reconnects, so it resumes
-//! automatically. A browser reconnects when a stream ends, but never after a status other than 200. A temporary error
-//! is therefore sent as an event.
+//! automatically. After a status other than 200, a browser hides the response from the page and never reconnects. An error
+//! is therefore sent as an event named `refused`. Only a client that does not accept `text/event-stream`, such as plain
+//! `curl`, gets the status of a permanent error at the start.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{Path, State};
-use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{Extensions, HeaderMap, Uri};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream::{self, StreamExt as _};
+use hansa_consistency::request::Reason;
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value, json};
 
@@ -29,6 +31,12 @@ const LAST_EVENT_ID: &str = "last-event-id";
 /// The fields of the request that say where it begins.
 const STARTS: [&str; 3] = ["cursor", "time_ms", "rows"];
 
+/// The time after which a browser reconnects, in milliseconds.
+const RECONNECT_MS: u32 = 3_000;
+
+/// The same after a permanent error, for a page that does not close the stream.
+const RECONNECT_AFTER_PERMANENT_MS: u32 = 60_000;
+
 type Request = Map<String, Value>;
 
 pub(super) async fn follow(
@@ -41,7 +49,7 @@ pub(super) async fn follow(
     let shown = Arc::new(Credentials::of(&extensions, &headers));
     let mut request = match request(keyspace, uri.query().unwrap_or_default()) {
         Ok(request) => request,
-        Err(failure) => return gateway.answer(Err(failure)),
+        Err(failure) => return reject(&gateway, &headers, failure),
     };
     if let Some(cursor) = headers.get(LAST_EVENT_ID).filter(|it| !it.is_empty()) {
         go_on(
@@ -50,9 +58,7 @@ pub(super) async fn follow(
         );
     }
     let first = match ask(&gateway, &shown, &request).await {
-        Err(failure) if !matches!(failure.http_status(), 429 | 500..) => {
-            return gateway.answer(Err(failure));
-        }
+        Err(failure) if is_permanent(&failure) => return reject(&gateway, &headers, failure),
         first => first,
     };
     request.insert("wait_ms".into(), EVENTS_WAIT_MS.into());
@@ -68,12 +74,59 @@ pub(super) async fn follow(
             ))
         }
     };
+    // A browser remembers the delay across connections, so an earlier permanent error may have changed it.
+    let first = format!("retry: {RECONNECT_MS}\n{first}");
     let events = stream::iter([first]).chain(stream::unfold(request, next));
+    response(Body::from_stream(events.map(Ok::<_, Infallible>)))
+}
+
+fn response(events: Body) -> Response {
     let head = [
         (CONTENT_TYPE, "text/event-stream"),
         (CACHE_CONTROL, "no-store"),
     ];
-    (head, Body::from_stream(events.map(Ok::<_, Infallible>))).into_response()
+    // Without this header, nginx holds events back until its buffer is full.
+    (head, [("x-accel-buffering", "no")], events).into_response()
+}
+
+/// Whether a client accepts server-sent events, as a browser's `EventSource` declares.
+pub(super) fn are_accepted(headers: &HeaderMap) -> bool {
+    let accepted = headers.get_all(ACCEPT).into_iter();
+    let mut accepted = accepted.filter_map(|it| it.to_str().ok());
+    accepted.any(|it| it.to_ascii_lowercase().contains("text/event-stream"))
+}
+
+/// Whether the same request will fail again until the client or an operator changes something.
+fn is_permanent(failure: &Failure) -> bool {
+    // A cursor from a node whose clock is ahead becomes valid with time.
+    !matches!(failure.http_status(), 429 | 500..) && !failure.is(Reason::ClockOutOfBounds)
+}
+
+/// Rejects a stream before its first event.
+pub(super) fn reject(gateway: &Gateway, headers: &HeaderMap, failure: Failure) -> Response {
+    match are_accepted(headers) {
+        true => response(failure_event(gateway, failure).into()),
+        false => gateway.answer(Err(failure)),
+    }
+}
+
+/// A stream that has only one event: this permanent error.
+pub(super) fn permanent_error(error: Value) -> Response {
+    response(error_event(error, true).into())
+}
+
+fn failure_event(gateway: &Gateway, failure: Failure) -> String {
+    let is_permanent = is_permanent(&failure);
+    error_event(gateway.refusal(failure), is_permanent)
+}
+
+fn error_event(mut error: Value, is_permanent: bool) -> String {
+    error["permanent"] = is_permanent.into();
+    let delay = match is_permanent {
+        true => RECONNECT_AFTER_PERMANENT_MS,
+        false => RECONNECT_MS,
+    };
+    format!("retry: {delay}\nevent: refused\ndata: {error}\n\n")
 }
 
 async fn ask(gateway: &Gateway, shown: &Credentials, request: &Request) -> Result<Value, Failure> {
@@ -94,12 +147,7 @@ fn event(
 ) -> (String, Option<Request>) {
     let reply = match outcome {
         Ok(reply) => reply,
-        Err(failure) => {
-            return (
-                format!("event: refused\ndata: {}\n\n", gateway.refusal(failure)),
-                None,
-            );
-        }
+        Err(failure) => return (failure_event(gateway, failure), None),
     };
     let cursor = reply["cursor"].as_str().unwrap_or_default();
     let event = format!("id: {cursor}\ndata: {reply}\n\n");

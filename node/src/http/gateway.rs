@@ -12,6 +12,7 @@ use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
+use hansa_consistency::request::Reason;
 use hansa_proto::v1;
 use serde_json::{Value, json};
 
@@ -166,6 +167,7 @@ impl Gateway {
         let wrong = |why: String| Failure::invalid("", why);
         match call {
             "status" => self.write("StatusReply", &self.edge.status_reply(&shown.who)),
+            "check" => self.write("CheckReply", &self.edge.check_reply(&shown.who).await),
             "topology" => self.write("TopologyReply", &self.edge.topology_reply()),
             "hot_keys" => self.write("HotKeysReply", &self.edge.hot_keys_reply(&asker)),
             "repair" => {
@@ -194,6 +196,15 @@ impl Gateway {
         self.messages
             .write(name, message)
             .map_err(Failure::internal)
+    }
+
+    /// Counts a request that arrived on a connection which is reserved for probes, and returns its error.
+    pub(super) fn too_many_connections(&self) -> Failure {
+        self.edge.metrics.connection_refused("metrics");
+        Failure::refused(
+            Reason::Overloaded,
+            "this node has reached its limit of HTTP connections; retry later or use another node",
+        )
     }
 
     /// A refusal as JSON.

@@ -8,8 +8,9 @@ use serde_json::{Value, json};
 use crate::json::{Messages, words};
 
 /// The calls of `Admin` and `Cluster` that are served.
-pub(super) const ADMIN_CALLS: [&str; 6] = [
+pub(super) const ADMIN_CALLS: [&str; 7] = [
     "status",
+    "check",
     "topology",
     "repair",
     "conflicts",

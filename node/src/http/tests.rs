@@ -26,9 +26,12 @@ const SUITE: &str = concat!(
 
 /// Serves the pages of a node; ends with the test's runtime.
 async fn serve(node: &Running) -> SocketAddr {
+    serve_routes(routes(&node.edge).unwrap()).await
+}
+
+async fn serve_routes(routes: Router) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let routes = routes(&node.edge).unwrap();
     tokio::spawn(async move { axum::serve(listener, routes).await });
     address
 }
@@ -232,6 +235,10 @@ async fn operators_see_the_node_and_people_the_console() {
             "topology",
             json!({"epoch": "3", "regions": [{"name": "here"}]}),
         ),
+        (
+            "check",
+            json!({"nodes": 1, "reports": [{"node": "only", "error": "", "usage": {}}]}),
+        ),
         ("repair", json!({"node": "only", "running": false})),
         ("conflicts", json!({"conflicts": []})),
     ] {
@@ -337,6 +344,121 @@ async fn events_go_on_behind_the_last_id_and_end_with_a_reason() {
         refused.contains(" 200 ") && refused.contains("event: refused"),
         "{refused}"
     );
+}
+
+/// Sends a request without a body, and returns the whole response.
+async fn exchange(address: SocketAddr, request: &str, headers: &[&str]) -> String {
+    let mut socket = TcpStream::connect(address).await.unwrap();
+    let head = format!("{request} HTTP/1.0\r\n{}\r\n\r\n", headers.join("\r\n"));
+    socket.write_all(head.as_bytes()).await.unwrap();
+    let mut text = String::new();
+    socket.read_to_string(&mut text).await.unwrap();
+    text
+}
+
+const LOCALHOST: &str = "host: localhost";
+const EVENT_SOURCE: &str = "accept: text/event-stream";
+
+fn assert_contains(response: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(response.contains(part), "no `{part}` in\n{response}");
+    }
+}
+
+#[tokio::test]
+async fn events_report_every_error_to_a_browser_as_an_event() {
+    let node = run(TOPOLOGY).await;
+    let address = serve(&node).await;
+    let stream = [" 200 ", "x-accel-buffering: no", "event: refused"];
+    for (request, host, status, error) in [
+        (
+            "GET /v1/changes/mars",
+            LOCALHOST,
+            " 404 ",
+            "UNKNOWN_KEYSPACE",
+        ),
+        (
+            "GET /v1/changes/profiles?kye=a",
+            LOCALHOST,
+            " 400 ",
+            "INVALID",
+        ),
+        (
+            "GET /v1/changes/profiles?from=damaged",
+            LOCALHOST,
+            " 400 ",
+            "CURSOR_INVALID",
+        ),
+        (
+            "GET /v1/changes/profiles",
+            "host: db.example",
+            " 403 ",
+            "allowed_hosts",
+        ),
+    ] {
+        let response = exchange(address, request, &[host, EVENT_SOURCE]).await;
+        assert_contains(&response, &stream);
+        assert_contains(&response, &[error, r#""permanent":true"#]);
+        assert_contains(&exchange(address, request, &[host]).await, &[status, error]);
+    }
+    node.edge.begin_to_stop();
+    let response = exchange(
+        address,
+        "GET /v1/changes/profiles",
+        &[LOCALHOST, EVENT_SOURCE],
+    )
+    .await;
+    assert_contains(&response, &stream);
+    assert_contains(&response, &["SHUTTING_DOWN", r#""permanent":false"#]);
+}
+
+#[tokio::test]
+async fn guard_sends_cors_headers_only_to_an_allowed_origin() {
+    let node = run(TOPOLOGY).await;
+    let allowed = HttpSettings {
+        allowed_origins: vec!["https://shop.example".to_owned()],
+        ..HttpSettings::default()
+    };
+    let address = serve_routes(routes_with(&node.edge, &allowed).unwrap()).await;
+    let wanted = "access-control-request-headers: content-type";
+    for (request, expected) in [
+        (
+            "OPTIONS /v1/kv/put",
+            "access-control-allow-headers: content-type",
+        ),
+        ("GET /v1/rows/profiles/ada", r#""found":false"#),
+    ] {
+        let headers = [LOCALHOST, "origin: https://shop.example", wanted];
+        let granted = "access-control-allow-origin: https://shop.example";
+        assert_contains(
+            &exchange(address, request, &headers).await,
+            &[granted, "vary: origin", expected],
+        );
+        let headers = [LOCALHOST, "origin: https://other.example", wanted];
+        let response = exchange(address, request, &headers).await;
+        assert!(
+            response.contains(" 403 ") && !response.contains("access-control"),
+            "{response}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn guard_rejects_clients_on_a_connection_that_is_reserved_for_probes() {
+    let node = run(TOPOLOGY).await;
+    let reserved = routes(&node.edge)
+        .unwrap()
+        .layer(axum::Extension(probes::Reserved));
+    let address = serve_routes(reserved).await;
+    let response = exchange(
+        address,
+        "GET /v1/changes/profiles",
+        &[LOCALHOST, EVENT_SOURCE],
+    )
+    .await;
+    assert_contains(&response, &[" 200 ", "OVERLOADED", r#""permanent":false"#]);
+    let response = exchange(address, "GET /v1/rows/profiles/ada", &[LOCALHOST]).await;
+    assert_contains(&response, &[" 429 ", "retry-after: 1", "OVERLOADED"]);
 }
 
 #[tokio::test]

@@ -395,6 +395,23 @@ impl Peer for PeerService {
         Ok(Response::new(v1::PeerChangesReply { outcome }))
     }
 
+    async fn report(
+        &self,
+        request: Request<v1::PeerReportRequest>,
+    ) -> Result<Response<v1::NodeReport>, Status> {
+        let (shown, names) = (credentials_of(&request), self.edge.names());
+        let (shown, caller) = (shown.current(&names), request.into_inner());
+        let is_member = |it: &NodeId| may_speak_as(&shown.who, *it) && names.takes_part(*it);
+        let is_admitted =
+            caller.cluster_id == names.cluster_id() && !self.edge.access().denies(&shown);
+        match names.node(&caller.node).filter(is_member) {
+            Some(peer) if is_admitted => Ok(Response::new(self.edge.report(&Who::Node(peer)))),
+            _ => Err(refused_peer(
+                "only nodes of the same cluster may request a report on the peer port",
+            )),
+        }
+    }
+
     async fn link(
         &self,
         request: Request<Streaming<PeerFrame>>,

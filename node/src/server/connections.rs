@@ -1,6 +1,8 @@
 //! Accepts connections, up to a limit, because each connection costs a file descriptor and buffers.
 //!
-//! A connection beyond the limit is closed immediately and counted. Existing connections are not affected.
+//! A connection beyond the limit is closed immediately and counted. Existing connections are not affected. The HTTP
+//! listener keeps some of its places as a *reserve* for probes, which it uses only while all other places are taken
+//! (`http/probes.rs`).
 //!
 //! If the cluster has certificates, each TLS handshake runs in its own task and must finish within
 //! [`HANDSHAKE_WITHIN`], so a slow client does not delay others. The first byte distinguishes TLS from plain text, so
@@ -28,14 +30,18 @@ use tonic::transport::server::Connected;
 
 use crate::access::{Credentials, Who};
 use crate::certs::Certs;
+use crate::http::probes::Accepted;
 use crate::limits::{
     CLIENT_CONNECTIONS_MAX, FILES_WANTED, HANDSHAKE_WITHIN, METRICS_CONNECTIONS_MAX,
-    PEER_CONNECTIONS_MAX,
+    PEER_CONNECTIONS_MAX, RESERVED_CONNECTION_LASTS,
 };
 use crate::metrics::Metrics;
 
 /// How long nothing is accepted after the system could not accept: as a rule for want of files.
 const PAUSE: Duration = Duration::from_secs(1);
+
+/// One in this many places of the HTTP listener is reserved for probes.
+const RESERVE_DIVISOR: usize = 16;
 
 /// When the system asks whether a silent connection's other end is still there: after a minute, then three
 /// times, ten seconds apart.
@@ -98,6 +104,8 @@ pub(super) struct Bounded {
     /// For whom.
     name: &'static str,
     room: Arc<Semaphore>,
+    /// The places that are used only while `room` has none.
+    reserve: Arc<Semaphore>,
     metrics: Arc<Metrics>,
     pause: Option<Pin<Box<Sleep>>>,
     /// Where the cluster has certificates.
@@ -122,11 +130,19 @@ impl Bounded {
             listener: TcpListener::from_std(listener)?,
             name,
             room: Arc::new(Semaphore::new(room.min(Semaphore::MAX_PERMITS))),
+            reserve: Arc::new(Semaphore::new(0)),
             metrics: Arc::clone(metrics),
             pause: None,
             entrance,
             entering: JoinSet::new(),
         })
+    }
+
+    /// Moves some of the listener's places to its reserve.
+    pub(super) fn with_reserve(self) -> Bounded {
+        let places = self.room.available_permits().div_ceil(RESERVE_DIVISOR);
+        self.reserve.add_permits(self.room.forget_permits(places));
+        self
     }
 
     /// The next connection there is room for.
@@ -143,7 +159,7 @@ impl Bounded {
             }
             match ready!(self.listener.poll_accept(context)) {
                 Ok((stream, from)) => {
-                    let Ok(room) = Arc::clone(&self.room).try_acquire_owned() else {
+                    let Some(counted) = self.take_place() else {
                         self.metrics.connection_refused(self.name);
                         continue;
                     };
@@ -151,7 +167,6 @@ impl Bounded {
                     let _ = stream.set_nodelay(true);
                     // A host that vanished must not keep its place, also before or between its requests.
                     let _ = socket2::SockRef::from(&stream).set_tcp_keepalive(&probes());
-                    let counted = self.counted(room);
                     let Some(entrance) = self.entrance.clone() else {
                         let stream = Either::Left(stream);
                         let shown = Credentials::plain(Who::Anybody, from.ip());
@@ -169,14 +184,24 @@ impl Bounded {
         }
     }
 
-    fn counted(&self, room: OwnedSemaphorePermit) -> Counted {
+    /// Takes an ordinary place, or else a place in the reserve.
+    fn take_place(&self) -> Option<Counted> {
+        let take = |places: &Arc<Semaphore>| Arc::clone(places).try_acquire_owned().ok();
+        let (room, expiry) = match take(&self.room) {
+            Some(room) => (room, None),
+            None => (
+                take(&self.reserve)?,
+                Some(Box::pin(tokio::time::sleep(RESERVED_CONNECTION_LASTS))),
+            ),
+        };
         self.metrics.connections(self.name, 1);
-        Counted {
+        Some(Counted {
             name: self.name,
             metrics: Arc::clone(&self.metrics),
             is_plain: false,
+            expiry,
             _room: room,
-        }
+        })
     }
 }
 
@@ -275,6 +300,8 @@ struct Counted {
     metrics: Arc<Metrics>,
     /// Plain text where there are certificates.
     is_plain: bool,
+    /// For a place in the reserve, the end of the connection. An idle client must not keep such a place.
+    expiry: Option<Pin<Box<Sleep>>>,
     _room: OwnedSemaphorePermit,
 }
 
@@ -291,7 +318,7 @@ impl Drop for Counted {
 pub(super) struct Connection {
     stream: Transport,
     shown: Credentials,
-    _counted: Counted,
+    counted: Counted,
 }
 
 impl Connection {
@@ -299,7 +326,16 @@ impl Connection {
         Connection {
             stream,
             shown,
-            _counted: counted,
+            counted,
+        }
+    }
+
+    /// Fails if the connection has been in the reserve for too long. Otherwise the task is woken at that time.
+    fn check_expiry(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        let expiry = self.counted.expiry.as_mut();
+        match expiry.is_some_and(|it| it.as_mut().poll(context).is_ready()) {
+            true => Err(io::ErrorKind::TimedOut.into()),
+            false => Ok(()),
         }
     }
 }
@@ -313,9 +349,12 @@ impl Connected for Connection {
     }
 }
 
-impl axum::extract::connect_info::Connected<IncomingStream<'_, Bounded>> for Credentials {
-    fn connect_info(stream: IncomingStream<'_, Bounded>) -> Credentials {
-        stream.io().shown.clone()
+impl axum::extract::connect_info::Connected<IncomingStream<'_, Bounded>> for Accepted {
+    fn connect_info(stream: IncomingStream<'_, Bounded>) -> Accepted {
+        Accepted {
+            shown: stream.io().shown.clone(),
+            is_reserved: stream.io().counted.expiry.is_some(),
+        }
     }
 }
 
@@ -325,7 +364,9 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_read(context, into)
+        let this = self.get_mut();
+        this.check_expiry(context)?;
+        Pin::new(&mut this.stream).poll_read(context, into)
     }
 }
 
@@ -335,7 +376,9 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().stream).poll_write(context, bytes)
+        let this = self.get_mut();
+        this.check_expiry(context)?;
+        Pin::new(&mut this.stream).poll_write(context, bytes)
     }
 
     fn poll_write_vectored(
@@ -343,7 +386,9 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().stream).poll_write_vectored(context, slices)
+        let this = self.get_mut();
+        this.check_expiry(context)?;
+        Pin::new(&mut this.stream).poll_write_vectored(context, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -408,6 +453,29 @@ mod tests {
         drop(served);
         let _third = TcpStream::connect(address).await.unwrap();
         bounded.next().await.unwrap().unwrap();
+    }
+
+    #[tokio::test]
+    async fn reserve_is_used_last_and_closes_idle_connections() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let address = listener.local_addr().unwrap();
+        let bounded = Bounded::new(listener, "metrics", 2, &metrics(), None).unwrap();
+        let mut bounded = bounded.with_reserve();
+
+        let _first = TcpStream::connect(address).await.unwrap();
+        let ordinary = bounded.next().await.unwrap().unwrap();
+        assert!(ordinary.counted.expiry.is_none());
+        let _second = TcpStream::connect(address).await.unwrap();
+        let mut reserved = bounded.next().await.unwrap().unwrap();
+        assert!(bounded.take_place().is_none());
+
+        let expiry = reserved.counted.expiry.as_mut().unwrap();
+        expiry.as_mut().reset(tokio::time::Instant::now());
+        let error = reserved.read_u8().await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        drop((reserved, ordinary));
+        assert!(bounded.take_place().unwrap().expiry.is_none());
     }
 
     #[test]

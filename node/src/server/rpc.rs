@@ -21,19 +21,19 @@ use tonic::transport::Server;
 
 use super::connections::{Bounded, ConnectionLimits, Entrance};
 use super::{Listeners, ServeError, start_error};
-use crate::access::Credentials;
 use crate::certs::Certs;
 use crate::greeting::Greeting;
 use crate::grpc::health::{self, Reporter};
 use crate::grpc::{client_routes, peer_routes};
 use crate::http;
+use crate::http::probes::{self, Accepted};
 use crate::limits::{
     CONNECTION_WINDOW_BYTES, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES,
     STREAMS_PER_CONNECTION_MAX, STREAMS_PER_PEER_MAX,
 };
 use crate::metrics::{self, Metrics};
 use crate::service::Edge;
-use crate::settings::Settings;
+use crate::settings::{HttpSettings, Settings};
 
 /// How long the last refusals may take to leave.
 const LAST_WORDS_WITHIN: Duration = Duration::from_millis(250);
@@ -71,10 +71,14 @@ impl Health {
 }
 
 /// Console and gateway, where they may be served.
-fn pages(settings: &Settings, edge: &Arc<Edge>) -> Result<Router, ServeError> {
+fn pages(
+    settings: &Settings,
+    allowed: &HttpSettings,
+    edge: &Arc<Edge>,
+) -> Result<Router, ServeError> {
     let shown = |it: SocketAddr| settings.console.is_served_on(it.ip());
     match settings.metrics_listen.is_some_and(shown) {
-        true => http::routes(edge).map_err(undescribed),
+        true => http::routes_with(edge, allowed).map_err(undescribed),
         false => Ok(Router::new()),
     }
 }
@@ -132,6 +136,7 @@ impl Rpc {
         greeting: Arc<Greeting>,
         metrics: Arc<Metrics>,
         settings: &Settings,
+        allowed: &HttpSettings,
         certs: Option<&Arc<Certs>>,
     ) -> Result<Health, ServeError> {
         let (reporter, health) = health::service().await;
@@ -161,8 +166,8 @@ impl Rpc {
             keeping.spawn_on(keeper, &self.handle);
         }
         if let Some(listener) = for_metrics {
-            let pages = pages(settings, edge)?;
-            self.show(listener, metrics, pages, Arc::clone(edge));
+            let pages = pages(settings, allowed, edge)?;
+            self.show(listener.with_reserve(), metrics, pages, Arc::clone(edge));
         }
         let reporter = Arc::new(reporter);
         let (keeper, kept) = (Arc::clone(&reporter), Arc::clone(edge));
@@ -199,7 +204,8 @@ impl Rpc {
     fn show(&mut self, listener: Bounded, metrics: Arc<Metrics>, pages: Router, edge: Arc<Edge>) {
         let gate = from_fn_with_state(Arc::clone(&edge), http::metrics_gate);
         let pages = metrics::pages(metrics, edge).route_layer(gate).merge(pages);
-        let pages = pages.into_make_service_with_connect_info::<Credentials>();
+        let pages = pages.layer(from_fn(probes::connection));
+        let pages = pages.into_make_service_with_connect_info::<Accepted>();
         let server = axum::serve(listener, pages).with_graceful_shutdown(self.stopping());
         let logged = async {
             if let Err(error) = server.await {

@@ -5,6 +5,7 @@
 //! other files are independent of each other:
 //!
 //! - `admin/health.rs`: the consistency levels that the node can serve now.
+//! - `admin/check.rs`: the health of the whole cluster, and the resources of every node.
 //! - `admin/backup.rs`: reading shards for a backup, and merging them back in.
 //! - `admin/repair.rs`: starting a repair and reporting its progress.
 //! - `admin/conflicts.rs`: reading the conflict log.
@@ -12,6 +13,7 @@
 //! - `admin/trips.rs`: round-trip times between other regions.
 
 pub(crate) mod backup;
+mod check;
 mod conflicts;
 pub(crate) mod health;
 mod lost;
@@ -30,6 +32,7 @@ use hansa_consistency::topology::Topology;
 use hansa_proto::v1;
 use tokio::sync::{Mutex, Semaphore};
 
+use self::check::PeerReports;
 use self::health::DriverWatchdog;
 use self::trips::Trips;
 use super::Edge;
@@ -50,6 +53,7 @@ pub(super) struct AdminState {
     /// Of shards read and pages merged for backups.
     backup_capacity: Arc<Semaphore>,
     trips: Trips,
+    reports: PeerReports,
 }
 
 impl AdminState {
@@ -59,6 +63,7 @@ impl AdminState {
             digest_turn: Mutex::default(),
             backup_capacity: Arc::new(Semaphore::new(BACKUP_CALLS_MAX)),
             trips: Trips::default(),
+            reports: PeerReports::default(),
         }
     }
 }

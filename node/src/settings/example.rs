@@ -25,6 +25,12 @@ metrics_listen = "127.0.0.1:9464"
 # Without certificates, anyone who can reach them can read and write all data.
 console = "local"
 
+# Host names by which browsers may address the console and the gateway, besides localhost and IP addresses.
+allowed_hosts = []
+
+# Origins, such as "https://shop.example.com", whose pages may use the whole gateway.
+allowed_origins = []
+
 # Directory that contains ca.crt and this node's NODE.crt and NODE.key, as created by `hansa certs create`.
 # "off" disables TLS, so anyone who can reach a port can read and write all data.
 certs = "off"

@@ -14,7 +14,7 @@ pub struct Field {
 }
 
 /// Every setting of a node.
-pub const FIELDS: [Field; 28] = [
+pub const FIELDS: [Field; 30] = [
     Field {
         name: "node",
         environment: "HANSA_NODE",
@@ -58,6 +58,20 @@ pub const FIELDS: [Field; 28] = [
         help: "Whether to serve the web console (`/ui`) and the HTTP gateway (`/v1`) on `metrics_listen`: `on`, `off` or \
                `local`. `local` serves them only if `metrics_listen` is a loopback address. Without certificates, \
                anyone who can reach them can read and write all data.",
+    },
+    Field {
+        name: "allowed_hosts",
+        environment: "HANSA_ALLOWED_HOSTS",
+        default: Some(""),
+        help: "Host names by which browsers may address the web console and the HTTP gateway, besides `localhost` and IP \
+               addresses. In the flag or environment variable, separate the names with commas.",
+    },
+    Field {
+        name: "allowed_origins",
+        environment: "HANSA_ALLOWED_ORIGINS",
+        default: Some(""),
+        help: "Origins, such as `https://shop.example.com`, whose pages may use the whole HTTP gateway. In the flag or \
+               environment variable, separate the origins with commas.",
     },
     Field {
         name: "certs",

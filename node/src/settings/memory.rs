@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Component, Path};
 
 /// The available memory in bytes, or `None` if the system does not report it.
-pub(super) fn available_bytes() -> Option<u64> {
+pub(crate) fn available_bytes() -> Option<u64> {
     available_under(Path::new("/"))
 }
 
@@ -20,11 +20,19 @@ fn available_under(root: &Path) -> Option<u64> {
     limits.chain(machine_bytes(&read("proc/meminfo"))).min()
 }
 
+/// The resident memory of this process in bytes, or `None` if the system does not report it.
+pub(crate) fn resident_bytes() -> Option<u64> {
+    size_after("VmRSS:", &fs::read_to_string("/proc/self/status").ok()?)
+}
+
 fn machine_bytes(meminfo: &str) -> Option<u64> {
-    let total = meminfo
-        .lines()
-        .find_map(|it| it.strip_prefix("MemTotal:"))?;
-    let kibibytes: u64 = total.trim().strip_suffix("kB")?.trim().parse().ok()?;
+    size_after("MemTotal:", meminfo)
+}
+
+/// Reads a line such as `MemTotal: 1024 kB` from a file of `/proc`, and returns the size in bytes.
+fn size_after(label: &str, text: &str) -> Option<u64> {
+    let size = text.lines().find_map(|it| it.strip_prefix(label))?;
+    let kibibytes: u64 = size.trim().strip_suffix("kB")?.trim().parse().ok()?;
     kibibytes.checked_mul(1024)
 }
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::topology::name_problem;
 use super::{
-    Join, Names, Partial, Place, Problem, Settings, SettingsError, StorageSettings, TopologySpec,
-    Zones, build,
+    HttpSettings, Join, Names, Partial, Place, Problem, Settings, SettingsError, StorageSettings,
+    TopologySpec, Zones, build,
 };
 
 /// All settings of a node.
@@ -17,6 +17,8 @@ pub struct ServerSettings {
     pub node: Settings,
     /// The settings of the store.
     pub storage: StorageSettings,
+    /// The host names and origins that browsers may use.
+    pub http: HttpSettings,
     /// The zones of the topology.
     pub zones: Zones,
     /// The zone that this node announces when it joins by URL.
@@ -29,6 +31,7 @@ impl From<Settings> for ServerSettings {
         ServerSettings {
             node,
             storage: StorageSettings::default(),
+            http: HttpSettings::default(),
             zones: Zones::new(),
             joining_zone: None,
         }
@@ -99,6 +102,7 @@ impl ServerSettings {
         Ok(ServerSettings {
             node,
             storage: StorageSettings::read(partial)?,
+            http: HttpSettings::read(partial)?,
             zones,
             joining_zone: zone.map(str::to_owned),
         })

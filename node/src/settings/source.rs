@@ -59,6 +59,8 @@ struct NodeFile {
     peer_listen: Option<String>,
     metrics_listen: Option<String>,
     console: Option<String>,
+    allowed_hosts: Option<Vec<String>>,
+    allowed_origins: Option<Vec<String>>,
     certs: Option<String>,
     plain: Option<String>,
     keys: Option<String>,
@@ -161,6 +163,9 @@ impl Partial {
         take("peer_listen", file.peer_listen);
         take("metrics_listen", file.metrics_listen);
         take("console", file.console);
+        let list = |entries: Vec<String>| entries.join(",");
+        take("allowed_hosts", file.allowed_hosts.map(list));
+        take("allowed_origins", file.allowed_origins.map(list));
         take("certs", file.certs);
         take("plain", file.plain);
         take("keys", file.keys);

@@ -41,6 +41,30 @@ fn message(node: &Running, from: u16) -> Body {
 }
 
 #[tokio::test]
+async fn peer_reports_are_sent_only_to_members_of_the_cluster() {
+    let node = run(TOPOLOGY_EXAMPLE).await;
+    let names = node.edge.names();
+    let mut client = PeerClient::new(channel(node.peers).await);
+    let request = |cluster_id: &str, node: &str| v1::PeerReportRequest {
+        cluster_id: cluster_id.to_owned(),
+        node: node.to_owned(),
+    };
+    let report = client
+        .report(request(names.cluster_id(), "eu-central-1"))
+        .await;
+    let report = report.unwrap().into_inner();
+    assert_eq!(report.node, "us-east-1");
+    let usage = report.usage.unwrap();
+    assert!(usage.disk_bytes > Some(0), "{usage:?}");
+    for stranger in [
+        request("other", "eu-central-1"),
+        request(names.cluster_id(), "mars-1"),
+    ] {
+        client.report(stranger).await.unwrap_err();
+    }
+}
+
+#[tokio::test]
 async fn a_peer_of_ours_is_greeted_and_heard() {
     let node = run(TOPOLOGY_EXAMPLE).await;
     let names = &node.edge.names();

@@ -117,6 +117,7 @@ fn toml_type(setting: &Setting) -> &'static str {
         ("bool", _) => "boolean",
         ("BTreeMap<String, String>", _) => "table of strings",
         ("Vec<RegionFile>" | "Vec<KeyspaceFile>", _) => "array of tables",
+        ("Vec<String>", _) => "array of strings",
         ("Vec<Holder>", _) => "array of strings or tables",
         ("Nodes", _) => "array of tables, or integer",
         ("toml::Value", "format_max") => "integer or string",

@@ -32,6 +32,14 @@ pub(crate) struct NodeArgs {
     /// that address is a loopback address [env: HANSA_CONSOLE] [default: local]
     #[arg(long, value_name = "WHERE")]
     console: Option<String>,
+    /// Host names by which browsers may address the console and the HTTP gateway, separated by commas [env:
+    /// HANSA_ALLOWED_HOSTS]
+    #[arg(long, value_name = "LIST")]
+    allowed_hosts: Option<String>,
+    /// Origins whose pages may use the HTTP gateway, such as `https://shop.example.com`, separated by commas [env:
+    /// HANSA_ALLOWED_ORIGINS]
+    #[arg(long, value_name = "LIST")]
+    allowed_origins: Option<String>,
     /// Storage engine: fjall, sled or memory [env: HANSA_ENGINE] [default: fjall]
     #[arg(long, value_name = "ENGINE")]
     engine: Option<String>,
@@ -119,6 +127,8 @@ impl NodeArgs {
             ("peer_listen", &self.peer_listen),
             ("metrics_listen", &self.metrics_listen),
             ("console", &self.console),
+            ("allowed_hosts", &self.allowed_hosts),
+            ("allowed_origins", &self.allowed_origins),
             ("engine", &self.engine),
             ("cache", &self.cache),
             ("verify", &self.verify),

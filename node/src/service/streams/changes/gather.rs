@@ -64,6 +64,11 @@ impl Neighbours {
             None => lock(&self.channels).remove(&peer),
         };
     }
+
+    /// Returns the connection of the link to a peer, if the link is up.
+    pub(crate) fn get(&self, peer: NodeId) -> Option<Channel> {
+        lock(&self.channels).get(&peer).cloned()
+    }
 }
 
 /// A failure, and the node to blame for it.
@@ -238,7 +243,7 @@ impl Edge {
         }
         let names = self.names();
         let failed = |why: &str| not_here(&format!("node `{}` {why}", names.node_name(node)));
-        let channel = lock(&self.neighbours().channels).get(&node).cloned();
+        let channel = self.neighbours().get(node);
         let mut peer =
             PeerClient::new(channel.ok_or_else(|| failed("is not connected to this node"))?)
                 .max_decoding_message_size(MESSAGE_BYTES_MAX);

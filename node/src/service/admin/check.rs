@@ -1,0 +1,200 @@
+//! `Cluster.Check`: the cluster's health and the resources of every node, as seen from this node.
+//!
+//! The node requests a report from each reachable peer, over the connection of its peer link, and evaluates the reports with
+//! [`Health`], as `hansa check` does. Nothing is sent while no client calls.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use hansa_consistency::replica::PeerStatus;
+use hansa_proto::v1;
+use hansa_proto::v1::peer_client::PeerClient;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+use tonic::Code;
+
+use crate::access::Who;
+use crate::health::{Answer, Health, LAG_WARNING, Membership};
+use crate::limits::MESSAGE_BYTES_MAX;
+use crate::service::Edge;
+use crate::settings::memory;
+
+/// The time in which a peer must send its report. It covers several round trips between regions.
+const REPORT_WITHIN: Duration = Duration::from_secs(2);
+
+/// How long the peers' reports are reused, so that the traffic between nodes does not grow with the number of callers.
+const REUSED_FOR: Duration = Duration::from_secs(1);
+
+/// The error of a peer that this node cannot call.
+const UNREACHABLE: &str = "UNREACHABLE";
+
+/// The error of a peer whose version does not send reports.
+const NOT_SERVED: &str = "NOT_SERVED";
+
+/// The latest reports of the peers, and the time of their arrival. The lock is held while they are requested.
+#[derive(Default)]
+pub(super) struct PeerReports(Mutex<Option<(Instant, Vec<v1::NodeReport>)>>);
+
+impl Edge {
+    /// Returns the health of the cluster and a report for each node.
+    pub(crate) async fn check_reply(&self, asker: &Who) -> v1::CheckReply {
+        let mut reports = self.peer_reports().await;
+        reports.push(self.report(asker));
+        evaluate(reports)
+    }
+
+    /// Returns this node's report.
+    pub(crate) fn report(&self, asker: &Who) -> v1::NodeReport {
+        let status = self.status_reply(asker);
+        let disk = rustix::fs::statvfs(self.default_levels().dir()).ok();
+        let disk = disk.filter(|it| it.f_blocks > 0);
+        v1::NodeReport {
+            node: status.node.clone(),
+            region: status.region.clone(),
+            status: Some(status),
+            usage: Some(v1::NodeUsage {
+                store_bytes: self.metrics.store_bytes(),
+                disk_bytes: disk
+                    .as_ref()
+                    .map(|it| it.f_blocks.saturating_mul(it.f_frsize)),
+                disk_free_bytes: disk.map(|it| it.f_bavail.saturating_mul(it.f_frsize)),
+                memory_bytes: memory::resident_bytes(),
+                memory_limit_bytes: memory::available_bytes(),
+            }),
+            moving: self.moving(&self.names()),
+            ..v1::NodeReport::default()
+        }
+    }
+
+    async fn peer_reports(&self) -> Vec<v1::NodeReport> {
+        let mut latest = self.admin.reports.0.lock().await;
+        if let Some((at, reports)) = &*latest
+            && at.elapsed() < REUSED_FOR
+        {
+            return reports.clone();
+        }
+        let status = self.driver.status();
+        let calls = join_all(status.peers.iter().map(|peer| self.peer_report(peer)));
+        let reports = calls.await;
+        *latest = Some((Instant::now(), reports.clone()));
+        reports
+    }
+
+    async fn peer_report(&self, peer: &PeerStatus) -> v1::NodeReport {
+        let names = self.names();
+        let without_report = |error: &str| v1::NodeReport {
+            node: names.node_name(peer.node).to_owned(),
+            region: names.region_name(peer.region).to_owned(),
+            error: error.to_owned(),
+            ..v1::NodeReport::default()
+        };
+        let channel = self.neighbours().get(peer.node);
+        let Some(channel) = channel.filter(|_| peer.reachable) else {
+            return without_report(UNREACHABLE);
+        };
+        let mut client = PeerClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let request = v1::PeerReportRequest {
+            cluster_id: names.cluster_id().to_owned(),
+            node: names.node_name(self.node).to_owned(),
+        };
+        match timeout(REPORT_WITHIN, client.report(request)).await {
+            Ok(Ok(report)) => report.into_inner(),
+            Ok(Err(status)) if status.code() == Code::Unimplemented => without_report(NOT_SERVED),
+            Ok(Err(_)) => without_report(UNREACHABLE),
+            Err(_) => without_report("DEADLINE_EXCEEDED"),
+        }
+    }
+}
+
+/// Derives the cluster's health and the state of each node from the reports.
+fn evaluate(mut reports: Vec<v1::NodeReport>) -> v1::CheckReply {
+    reports.sort_by(|a, b| (&a.region, &a.node).cmp(&(&b.region, &b.node)));
+    // A node of an older version is not a problem. Its peers' replies say whether it is up.
+    let queried = reports.iter().filter(|it| it.error != NOT_SERVED);
+    let answers: Vec<Answer> = queried
+        .map(|it| {
+            (
+                it.node.clone(),
+                it.status.clone().ok_or_else(|| it.error.clone()),
+            )
+        })
+        .collect();
+    let health = Health::of(&answers, LAG_WARNING);
+    let membership = Membership::of(answers.iter().filter_map(|(_, it)| it.as_ref().ok()));
+    for report in &mut reports {
+        if let Some(status) = &mut report.status {
+            report.state = membership.state_of(status).to_owned();
+            // With these lists, the reply would grow with the square of the cluster's size.
+            status.peers.clear();
+            status.trips.clear();
+            status.keyspaces.clear();
+        }
+    }
+    let findings = health
+        .findings
+        .iter()
+        .map(|(severity, message)| v1::Finding {
+            severity: severity.name().to_lowercase(),
+            message: message.clone(),
+        });
+    v1::CheckReply {
+        severity: health.severity().name().to_lowercase(),
+        can_lose: health.can_lose(),
+        spare_regions: health.spare_regions().map(|it| it as u32),
+        regions: health.regions as u32,
+        regions_up: health.regions_up as u32,
+        nodes: health.nodes as u32,
+        nodes_up: health.nodes_up as u32,
+        findings: findings.collect(),
+        reports,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The reports of a cluster of two regions in which `b` has sent no report.
+    fn reports(error: &str) -> Vec<v1::NodeReport> {
+        let named = |name: &str| v1::NodeReport {
+            node: name.to_owned(),
+            region: name.to_owned(),
+            ..v1::NodeReport::default()
+        };
+        let (mut a, mut b) = (named("a"), named("b"));
+        a.status = Some(v1::StatusReply {
+            node: "a".to_owned(),
+            region: "a".to_owned(),
+            standing: v1::Standing::Voting.into(),
+            strong_available: true,
+            peers: vec![v1::PeerStatus {
+                node: "b".to_owned(),
+                region: "b".to_owned(),
+                reachable: true,
+                votes: true,
+                ..v1::PeerStatus::default()
+            }],
+            ..v1::StatusReply::default()
+        });
+        b.error = error.to_owned();
+        vec![b, a]
+    }
+
+    #[test]
+    fn check_counts_a_node_of_an_older_version_as_up() {
+        let reply = evaluate(reports(NOT_SERVED));
+        assert_eq!((reply.severity.as_str(), reply.nodes_up), ("ok", 2));
+        let states: Vec<_> = reply.reports.iter().map(|it| it.state.as_str()).collect();
+        assert_eq!(states, ["voting", ""]);
+    }
+
+    #[test]
+    fn check_warns_about_a_node_that_does_not_send_its_report() {
+        let reply = evaluate(reports("DEADLINE_EXCEEDED"));
+        assert_eq!(reply.severity, "warning");
+        assert_eq!(
+            reply.findings[0].message,
+            "b is not responding: DEADLINE_EXCEEDED"
+        );
+    }
+}
