@@ -599,6 +599,10 @@ rules! {
     JoinedUnequal: Simulator;
 
     @test_builds_only
+    /// A descending scan returns its rows in ascending order.
+    DescendingScanAscends: Simulator;
+    /// A page of a descending scan skips its first row.
+    DescendingPageSkipsRow: Simulator;
     /// Rebalancing ignores zones, so several replicas of a shard can share a zone.
     ZonesIgnored: Script("every_shard_survives_the_failure_of_a_zone");
     /// A cluster accepts zones before all nodes can read stored format 3.

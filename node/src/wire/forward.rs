@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode;
-use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, RegionId};
+use hansa_consistency::key::{ClusterId, KeyRange, KeyspaceId, NodeId, Order, RegionId};
 use hansa_consistency::record::RequestId;
 use hansa_consistency::register::Expect;
 use hansa_consistency::request::{
@@ -119,12 +119,20 @@ fn command_to(command: Command) -> WireCommand {
             cluster: cluster.0,
             state: state.to_record(),
         }),
-        Command::Scan(scan) => WireCommand::Scan(v1::ForwardedScan {
-            keyspace: u32::from(scan.keyspace.0),
-            from: scan.from,
-            to: scan.to,
-            limit: scan.limit as u32,
-        }),
+        Command::Scan(scan) => {
+            let range = scan.range();
+            let forwarded = v1::ForwardedScan {
+                keyspace: u32::from(scan.keyspace.0),
+                from: range.start().clone(),
+                to: range.end().clone(),
+                limit: scan.limit as u32,
+            };
+            // A separate command, because an older node would ignore a new field and return the wrong rows.
+            match scan.order().is_descending() {
+                true => WireCommand::DescendingScan(forwarded),
+                false => WireCommand::Scan(forwarded),
+            }
+        }
     }
 }
 
@@ -164,13 +172,18 @@ fn command_from(command: WireCommand) -> Read<Command> {
             let state = stored(&body.state, "state")?;
             Command::Merge(row(body.row)?, ClusterId(body.cluster), state)
         }
-        WireCommand::Scan(scan) => Command::Scan(Scan {
-            keyspace: KeyspaceId(small(scan.keyspace, "keyspace")?),
-            from: scan.from,
-            to: scan.to,
-            limit: scan.limit as usize,
-        }),
+        WireCommand::Scan(scan) => scan_from(scan, Order::Ascending)?,
+        WireCommand::DescendingScan(scan) => scan_from(scan, Order::Descending)?,
     })
+}
+
+fn scan_from(scan: v1::ForwardedScan, order: Order) -> Read<Command> {
+    if scan.from > scan.to {
+        return Err(WireError { what: "scan range" });
+    }
+    let keyspace = KeyspaceId(small(scan.keyspace, "keyspace")?);
+    let (range, limit) = (KeyRange::new(scan.from, scan.to), scan.limit as usize);
+    Ok(Command::Scan(Scan::new(keyspace, &range, order, limit)))
 }
 
 /// The outcome of a request as it goes back.

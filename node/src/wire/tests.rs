@@ -167,8 +167,15 @@ fn commands() -> Vec<Command> {
         Command::Scan(Scan {
             keyspace: KeyspaceId(3),
             from: bytes.clone(),
-            to: bytes,
+            to: Bytes::from_static(b"\xff\xff\xff"),
             limit: 1000,
+        }),
+        // A descending scan.
+        Command::Scan(Scan {
+            keyspace: KeyspaceId(3),
+            from: Bytes::from_static(b"\xff\xff\xff"),
+            to: bytes,
+            limit: 1,
         }),
     ]
 }
