@@ -603,6 +603,10 @@ rules! {
     DescendingScanAscends: Simulator;
     /// A page of a descending scan skips its first row.
     DescendingPageSkipsRow: Simulator;
+    /// Fencing numbers restart at 1 after a deleted row is garbage-collected.
+    FenceRestarts: Simulator;
+    /// A failed compare-and-set reports the value of any replica as the current value.
+    StaleCurrentValue: Simulator;
     /// Rebalancing ignores zones, so several replicas of a shard can share a zone.
     ZonesIgnored: Script("every_shard_survives_the_failure_of_a_zone");
     /// A cluster accepts zones before all nodes can read stored format 3.
