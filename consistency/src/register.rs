@@ -73,11 +73,13 @@
 //! 7. [`delegation`]: saves a round trip when two regions are a quorum.
 //! 8. [`watermark`]: replaces the slots of rows that were garbage-collected.
 //! 9. [`bundle`]: several registers in one strong value.
+//! 10. [`fence`]: fencing numbers, and the value that a failed compare-and-set reports.
 
 pub mod acceptor;
 pub mod batch;
 pub mod bundle;
 pub mod delegation;
+pub mod fence;
 pub mod kept;
 pub mod proposer;
 pub mod reader;

@@ -144,7 +144,11 @@ impl Base {
     /// operations, to reply with once it is chosen.
     pub fn propose(mut self, batches: &[Batch], place: Place) -> (Arc<StrongValue>, Vec<Outcome>) {
         if self.accepted == Ballot::ZERO {
-            self.value.begin_above(&place.floor);
+            let mut floor = place.floor;
+            if place.rules.broken(Mutant::FenceRestarts) {
+                floor.strong_version = 0;
+            }
+            self.value.begin_above(&floor);
         }
         let mut outcomes = Vec::new();
         for batch in batches {

@@ -31,6 +31,7 @@
 //! Checks in addition to the history checkers:
 //!
 //! - [`invariants`]: protocol invariants that clients cannot observe.
+//! - `sim/fences.rs`: fencing numbers rise, and failed conditions report current values.
 //! - [`readers`]: the guarantees of change streams.
 //! - [`liveness`]: operations succeed after healing.
 //! - [`repair`]: damaged rows are repaired.
@@ -49,6 +50,7 @@
 pub mod client;
 pub mod disk;
 pub mod faults;
+mod fences;
 pub mod focus;
 pub mod forgotten;
 pub mod invariants;
@@ -268,6 +270,14 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
         text += &repair::differences(&world);
         violations.push(("converges".into(), text));
     }
+    violations.extend(
+        world
+            .fences
+            .violations
+            .iter()
+            .take(3)
+            .map(|v| named("fences", v)),
+    );
     violations.extend(untold.iter().take(3).map(|u| named("changes", u)));
     violations.extend(unrepaired.iter().map(|u| named("repair", u)));
     violations.extend(unanswered.iter().take(3).map(|u| named("liveness", u)));

@@ -158,7 +158,7 @@ pub(crate) fn condition_failed(etag: Bytes, context: Context) -> Refusal {
         context,
         ..Refusal::not_applied(
             Reason::ConditionFailed,
-            "the condition was not met, so nothing was written; read the current value before you retry",
+            "the condition was not met, so nothing was written; base the next attempt on the current value",
         )
     }
 }
@@ -177,8 +177,9 @@ fn answer(
         Outcome::ConditionFailed { etag } => Err(condition_failed(etag.clone(), context.clone())),
         Outcome::Unknown => Err(Refusal::maybe_applied(
             Reason::UnknownOutcome,
-            "the request is older than the key's deduplication history, so the write may already have been applied; \
-             read the key to check",
+            "the request ID is older than the key's deduplication history, or a later request with the same `session` came \
+             first, so the write may already have been applied; read the key to check. Concurrent writes need different \
+             `session` numbers",
         )),
         Outcome::Overflow => Err(overflow(crate::value::Overflow)),
         Outcome::TooManySiblings => Err(unwritable(Unwritable::TooMany)),

@@ -322,6 +322,7 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         Mutant::ForgottenWhenAgreed
         | Mutant::RetiredTooEarly
         | Mutant::RetiredWins
+        | Mutant::FenceRestarts
         | Mutant::NoFloor => Some(Shape::Forgetting),
         Mutant::PromiseNotDurable => Some(Shape::Crashing),
         // A clock goes back only over a restart shorter than it ran ahead.

@@ -33,6 +33,7 @@ use hansa_jepsen_check::workload::Generator;
 
 use super::client::{self, Asked, Open, Process};
 use super::faults::{self, Faults};
+use super::fences::Fences;
 use super::forgotten::Forgotten;
 use super::invariants::Invariants;
 use super::late_writes::Late;
@@ -157,6 +158,7 @@ pub struct World {
     pub history: History,
     /// What was watched.
     pub invariants: Invariants,
+    pub(super) fences: Fences,
     readers: Option<Readers>,
     /// What disks lost.
     pub losses: Losses,
@@ -266,6 +268,7 @@ impl World {
             profile,
             history: History::default(),
             invariants: Invariants::default(),
+            fences: Fences::default(),
             readers: None,
             losses: Losses::default(),
             late: Late::default(),

@@ -1,7 +1,14 @@
 //! Combines the replies of multi-request operations, and checks invariants on replies.
 
+use bytes::Bytes;
+use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::Row;
-use hansa_consistency::request::{Answer, Command, Level, Refusal, Reply};
+use hansa_consistency::port::{Family, Reader as _};
+use hansa_consistency::record::Record as Stored;
+use hansa_consistency::register::fence::is_current;
+use hansa_consistency::request::{Answer, Command, Found, Level, Reason, Refusal, Reply};
+use hansa_consistency::topology::ValueType;
+use hansa_jepsen_check::history::Record;
 
 use super::{CLIENT_US, Todo, World};
 use crate::sim::client::{self, Asked, Open};
@@ -47,8 +54,61 @@ impl World {
         self.processes[index].open.take()
     }
 
+    /// Shows a strong operation on a register or bundle to the checker of fencing numbers.
+    fn watch_fences(&mut self, open: &Open, result: &Result<Reply, Refusal>) {
+        let Asked::One(request) = &open.asked else {
+            return;
+        };
+        let Some(row) = request
+            .command
+            .row()
+            .filter(|_| request.level == Level::Strong)
+        else {
+            return;
+        };
+        let Some(holds @ (ValueType::Register | ValueType::Bundle)) = self.topology.holds(row)
+        else {
+            return;
+        };
+        let (began_ns, now_ns) = (self.first_attempt_ns(&open.record), self.now_ns());
+        match result.as_ref().map(|reply| &reply.answer) {
+            Ok(Answer::Written { etag, .. }) => {
+                self.fences.replied(row, etag, true, began_ns, now_ns)
+            }
+            Ok(Answer::Read {
+                found: Found::Value(_),
+                etag,
+                ..
+            }) => self.fences.replied(row, etag, false, began_ns, now_ns),
+            Err(refusal) if refusal.reason == Reason::ConditionFailed => {
+                for node in self.nodes.values() {
+                    let Ok(stored) = node.disk.get(Family::Data, row.as_bytes()) else {
+                        continue;
+                    };
+                    let stored = stored.and_then(|it| Stored::from_record(&it).ok());
+                    let etag = stored.map_or_else(Bytes::new, |it| it.state.etag());
+                    if is_current(holds, &refusal.etag, &etag, self.rules) {
+                        self.fences.reported(row, &refusal.etag, &etag, began_ns);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// When an operation began. A retry returns the outcome of an earlier attempt with the same request ID.
+    fn first_attempt_ns(&self, record: &Record) -> u64 {
+        let mut attempts = self.history.records.iter();
+        let first = record
+            .request_id
+            .as_ref()
+            .and_then(|id| attempts.find(|it| it.request_id.as_ref() == Some(id)));
+        first.unwrap_or(record).invoke_ns
+    }
+
     /// Watches who decided a strong operation, and the version that a weak read of one register showed.
     pub(super) fn watch(&mut self, open: &Open, result: &Result<Reply, Refusal>) {
+        self.watch_fences(open, result);
         if let (Asked::One(request), Ok(reply)) = (&open.asked, result)
             && let Some(row) = request
                 .command
