@@ -15,6 +15,7 @@ use hansa_consistency::limits::VALUE_BYTES_MAX;
 use hansa_consistency::request::{Applied, Reason, Refusal};
 use hansa_consistency::session::{SessionToken, TokenError};
 use hansa_proto::v1;
+use prost::Message as _;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
@@ -51,6 +52,18 @@ pub const EDGE_REASONS: [&str; 22] = [
     "INTERNAL",
 ];
 
+/// The largest encoded row that a unary call's status carries. A status travels in trailers, which many gRPC clients limit to 8 KiB.
+const CURRENT_IN_STATUS_BYTES_MAX: usize = 2048;
+
+/// Information that only some failures have.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct Details {
+    /// The regions that serve the keyspace, if this region does not.
+    regions: Vec<String>,
+    /// For a failed compare-and-set: the row's current contents.
+    current: Option<v1::BatchRow>,
+}
+
 /// A refused request on its way to a client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
@@ -69,8 +82,8 @@ pub struct Failure {
     pub session_token: Box<[u8]>,
     /// When repeating makes sense.
     pub retry_after: Option<Duration>,
-    /// Where the keyspace answers, if not here. Behind one pointer: every request has room for a failure.
-    regions: Option<Arc<Vec<String>>>,
+    /// Behind one pointer, because every request has room for a failure.
+    details: Option<Arc<Details>>,
 }
 
 impl Failure {
@@ -84,7 +97,7 @@ impl Failure {
             etag: Box::default(),
             session_token: Box::default(),
             retry_after: None,
-            regions: None,
+            details: None,
         }
     }
 
@@ -293,7 +306,10 @@ impl Failure {
             regions.join(", ")
         );
         Failure {
-            regions: Some(Arc::new(regions)),
+            details: Some(Arc::new(Details {
+                regions,
+                current: None,
+            })),
             ..Failure::new(Code::PermissionDenied, "RESIDENCY", message)
         }
     }
@@ -360,6 +376,12 @@ impl Failure {
         Failure { field, ..self }
     }
 
+    /// The same failed condition, with the row's current contents.
+    pub(crate) fn with_current(mut self, row: v1::BatchRow) -> Failure {
+        Arc::make_mut(self.details.get_or_insert_default()).current = Some(row);
+        self
+    }
+
     /// As the status of a unary call. `server` is the node's hybrid clock, zero where there is none.
     pub fn into_status(self, server: Hlc) -> Status {
         let mut metadata = HashMap::new();
@@ -370,16 +392,19 @@ impl Failure {
             }
         };
         put("field", self.field.to_owned());
-        put(
-            "regions",
-            self.regions
-                .as_ref()
-                .map_or_else(String::new, |it| it.join(",")),
-        );
         put("etag", hex(&self.etag));
         put("session_token", hex(&self.session_token));
         if server > Hlc::ZERO {
             put("server_hlc", server.0.to_string());
+        }
+        if let Some(details) = &self.details {
+            put("regions", details.regions.join(","));
+            if let Some(row) = &details.current
+                && row.encoded_len() <= CURRENT_IN_STATUS_BYTES_MAX
+            {
+                // A row that was never written encodes to no bytes, which must differ from a missing key.
+                metadata.insert("current".to_owned(), hex(&row.encode_to_vec()));
+            }
         }
         let mut details = ErrorDetails::with_error_info(self.reason, DOMAIN, metadata);
         if let Some(after) = self.retry_after {
@@ -391,17 +416,20 @@ impl Failure {
     /// As a Pipe says it. `server` is the node's hybrid clock.
     pub fn into_error(self, server: Hlc) -> v1::Error {
         let retry_after = self.retry_after.unwrap_or_default();
+        let message = self.text();
+        let details = self.details.map(Arc::unwrap_or_clone).unwrap_or_default();
         v1::Error {
             code: self.code as i32,
             reason: self.reason.to_owned(),
             applied: applied_to_wire(self.applied).into(),
-            message: self.text(),
+            message,
             etag: self.etag.into(),
             retry_after_ms: retry_after.as_nanos().div_ceil(1_000_000) as u32,
             session_token: self.session_token.into(),
             field: self.field.to_owned(),
             server_hlc: server.0,
-            regions: self.regions.map(Arc::unwrap_or_clone).unwrap_or_default(),
+            regions: details.regions,
+            current: details.current,
         }
     }
 
@@ -577,6 +605,23 @@ mod tests {
         assert_eq!(info.metadata["etag"], "01ff");
         assert_eq!(info.metadata["server_hlc"], "77");
         assert_eq!(info.metadata["session_token"], hex(&token));
+    }
+
+    #[test]
+    fn a_status_carries_the_current_value_only_if_it_fits_into_trailers() {
+        for (bytes, fits) in [(2000, true), (3000, false)] {
+            let row = v1::BatchRow {
+                found: true,
+                content: Some(v1::batch_row::Content::Value(vec![7; bytes].into())),
+                ..v1::BatchRow::default()
+            };
+            let failure = Failure::refused(Reason::ConditionFailed, "no").with_current(row.clone());
+            let status = failure.clone().into_status(Hlc::ZERO);
+            let info = status.get_details_error_info().unwrap();
+            let expected = fits.then(|| hex(&row.encode_to_vec()));
+            assert_eq!(info.metadata.get("current"), expected.as_ref());
+            assert_eq!(failure.into_error(Hlc::ZERO).current, Some(row));
+        }
     }
 
     #[test]

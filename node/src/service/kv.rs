@@ -29,6 +29,7 @@ use futures_util::stream::FuturesOrdered;
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::limits::ATOMIC_CHANGES_MAX;
 use hansa_consistency::register::Expect;
+use hansa_consistency::register::fence::fence_of;
 use hansa_consistency::request::{self, Answer, Applied, Command, Found, Level};
 use hansa_proto::v1;
 use hansa_proto::v1::compare_and_set_request::Expect as WireExpect;
@@ -127,7 +128,10 @@ impl Edge {
         let header = self.header_at(wire::reached(reply.level, None), &reply);
         match reply.answer {
             Answer::Written { etag, total } => Ok(Written {
-                header,
+                header: v1::ReplyHeader {
+                    fence: fence(reply.level, &etag),
+                    ..header
+                },
                 etag,
                 total,
             }),
@@ -153,11 +157,12 @@ impl Edge {
         let names = self.names();
         let options = wire::options(&names, now, request.options, default, within)?;
         let served = self.read(&options, row).await?;
-        let header = Some(self.read_header(&served));
+        let mut header = self.read_header(&served);
         let (found, etag, expires_at_ms) = read(served.reply.answer)?;
         let found = target.part(found, &request.sort)?;
+        header.fence = fence_of_read(served.reply.level, &found, &etag);
         Ok(v1::GetReply {
-            header,
+            header: Some(header),
             found: found != Found::Nothing,
             content: wire::content!(get_reply, found),
             etag,
@@ -433,12 +438,28 @@ impl Batch {
             return Err(Failure::reply_too_large());
         }
         self.rows.push(v1::BatchRow {
+            fence: fence_of_read(served.reply.level, &found, &etag),
             found: found != Found::Nothing,
             content: wire::content!(batch_row, found),
             etag,
             expires_at_ms,
         });
         Ok(())
+    }
+}
+
+/// The fencing number of a reply about the write with this etag, or 0 if there is none.
+fn fence(level: Level, etag: &[u8]) -> u64 {
+    fence_of(etag)
+        .filter(|_| level == Level::Strong)
+        .unwrap_or(0)
+}
+
+/// The fencing number of a read. An absent row has none, because its tombstone may have been collected.
+fn fence_of_read(level: Level, found: &Found, etag: &[u8]) -> u64 {
+    match found {
+        Found::Value(_) => fence(level, etag),
+        _ => 0,
     }
 }
 

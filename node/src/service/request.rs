@@ -17,8 +17,10 @@
 //! 5. `request/repeated.rs`: retries that are not marked as retries.
 //! 6. `request/slow.rs`: the log of slow requests.
 //! 7. `request/closing.rs`: ending long-lived streams at shutdown.
+//! 8. `request/current.rs`: the current value in the error of a failed compare-and-set.
 
 pub(crate) mod closing;
+mod current;
 pub(crate) mod gate;
 mod needs;
 pub(crate) mod parts;

@@ -1,0 +1,107 @@
+//! Adds the row's current value to the error of a failed compare-and-set.
+//!
+//! The core reports only the version that the condition found. It has logged that version before it replies, so an eventual read
+//! almost always shows it, or a later strong write, without a round trip between regions. Otherwise a strong read follows.
+//!
+//! A compare-and-set requires the permission to get its row, and has passed the residency check. The reads take the same path as a
+//! client's get, which decrypts the value and selects the register of a bundle.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::mutants::Rules;
+use hansa_consistency::register::fence::{fence_of, is_current};
+use hansa_consistency::request::Reason;
+use hansa_proto::v1;
+use hansa_proto::v1::pipe_reply::Body as Reply;
+use hansa_proto::v1::pipe_request::Body as Ask;
+use tokio::time::timeout;
+
+use crate::failure::Failure;
+use crate::service::Edge;
+use crate::service::kv::TransportTimeout;
+use crate::wire;
+
+impl Edge {
+    /// Serves a compare-and-set. If its condition fails, the error has the current value, unless that cannot be read in time.
+    pub(super) async fn compare_and_set_or_read(
+        &self,
+        id: Option<KeyspaceId>,
+        request: v1::CompareAndSetRequest,
+        within: TransportTimeout,
+    ) -> Result<Reply, Failure> {
+        let began = Instant::now();
+        let deadline_ms = request.options.as_ref().map_or(0, |it| it.deadline_ms);
+        let get = v1::GetRequest {
+            keyspace: request.keyspace.clone(),
+            key: request.key.clone(),
+            sort: request.sort.clone(),
+            field: request.field.clone(),
+            ..v1::GetRequest::default()
+        };
+        let body = Ask::CompareAndSet(request);
+        let mut failure = match self.call_in(id, body, within, self.batch_capacity()).await {
+            Err(failure) if failure.is(Reason::ConditionFailed) => failure,
+            other => return other,
+        };
+        // The outcome is definite. A slow read must not turn it into a timeout at the client, whose outcome would be unknown.
+        let budget = wire::budget(deadline_ms, within).unwrap_or_default();
+        let time = budget.saturating_sub(began.elapsed()) / 2;
+        let read = timeout(time, self.read_current(id, get, &failure, time)).await;
+        let Ok(Some(mut reply)) = read else {
+            return Err(failure);
+        };
+        if let Some(header) = reply.header.take() {
+            failure.session_token = header.session_token[..].into();
+        }
+        Err(failure.with_current(row_of(reply)))
+    }
+
+    /// Returns a linearizable read that is at least as new as the version that the condition found.
+    async fn read_current(
+        &self,
+        id: Option<KeyspaceId>,
+        get: v1::GetRequest,
+        failure: &Failure,
+        time: Duration,
+    ) -> Option<v1::GetReply> {
+        let holds = self.target(&get.keyspace).ok()?.policy.value_type;
+        for level in [v1::Level::Eventual, v1::Level::Strong] {
+            let options = v1::RequestOptions {
+                level: level.into(),
+                session_token: Bytes::copy_from_slice(&failure.session_token),
+                ..v1::RequestOptions::default()
+            };
+            let body = Ask::Get(v1::GetRequest {
+                options: Some(options),
+                ..get.clone()
+            });
+            let read = self.call_in(id, body, Some(time), self.batch_capacity());
+            if let Ok(Reply::Get(reply)) = read.await
+                && (level == v1::Level::Strong
+                    || is_current(holds, &failure.etag, &reply.etag, Rules::default()))
+            {
+                return Some(reply);
+            }
+        }
+        None
+    }
+}
+
+fn row_of(reply: v1::GetReply) -> v1::BatchRow {
+    use v1::batch_row::Content as Row;
+    use v1::get_reply::Content as Got;
+    let is_register = matches!(reply.content, Some(Got::Value(_)));
+    v1::BatchRow {
+        found: reply.found,
+        fence: fence_of(&reply.etag).filter(|_| is_register).unwrap_or(0),
+        content: reply.content.map(|content| match content {
+            Got::Value(value) => Row::Value(value),
+            Got::Total(total) => Row::Total(total),
+            Got::Siblings(siblings) => Row::Siblings(siblings),
+        }),
+        etag: reply.etag,
+        expires_at_ms: reply.expires_at_ms,
+    }
+}
