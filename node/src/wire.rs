@@ -464,16 +464,7 @@ fn request_id(
     id: &v1::RequestId,
     default_level: Level,
 ) -> Result<(RequestId, Option<(NodeId, Level)>), Failure> {
-    let zero = |field| Failure::invalid(field, "the value is required and must not be 0");
-    if id.session == 0 {
-        return Err(zero("options.request_id.session"));
-    }
-    if id.seq == 0 {
-        return Err(zero("options.request_id.seq"));
-    }
-    if id.issued_hlc == 0 {
-        return Err(zero("options.request_id.issued_hlc"));
-    }
+    request_ids::check_complete(id)?;
     let retry_of = match id.attempt {
         0 => None,
         _ => {
@@ -545,6 +536,7 @@ pub(crate) fn header(
         receipt: Some(receipt_to_wire(names, node, receipt)),
         server_hlc: told(hlc, node).0,
         epoch: names.epoch(),
+        fence: 0,
     }
 }
 

@@ -5,6 +5,7 @@ use hansa_consistency::key::NodeId;
 use hansa_consistency::limits::CLOCKS_APART_MAX_MS;
 use hansa_proto::v1;
 
+use crate::failure::Failure;
 use crate::limits::NODES_MAX;
 
 /// The attempt of a request id that named none.
@@ -23,6 +24,22 @@ pub(crate) fn told(hlc: Hlc, node: NodeId) -> Hlc {
 /// Who told it.
 pub(crate) fn teller(issued_hlc: u64) -> NodeId {
     NodeId((issued_hlc & ((1 << NODE_BITS) - 1)) as u16)
+}
+
+/// Rejects a request ID that lacks a required field.
+pub(crate) fn check_complete(id: &v1::RequestId) -> Result<(), Failure> {
+    let fields = [
+        ("options.request_id.session", id.session),
+        ("options.request_id.seq", id.seq.into()),
+        ("options.request_id.issued_hlc", id.issued_hlc),
+    ];
+    match fields.into_iter().find(|(_, value)| *value == 0) {
+        Some((field, _)) => Err(Failure::invalid(
+            field,
+            "the value is required and must not be 0",
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Whether a request id named its attempt, or came over a `Pipe`.

@@ -1,4 +1,4 @@
-//! Routes retries that are not marked as retries.
+//! Issues request IDs to HTTP clients, and routes retries that are not marked as retries.
 //!
 //! A client that gets no reply to an HTTP or unary gRPC write resends the identical request, so its request ID has no
 //! attempt number and no node. Below level `strong`, only the node that received the first attempt can recognize the
@@ -8,11 +8,13 @@
 //! On a `Pipe`, an ID without an attempt number is a first attempt, because clients there take clock values from
 //! several nodes.
 
+use hansa_consistency::clock::Hlc;
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_request::Body;
 
+use crate::failure::Failure;
 use crate::service::Edge;
-use crate::wire::request_ids::{UNSAID, teller};
+use crate::wire::request_ids::{UNSAID, check_complete, teller};
 
 /// The options of a request.
 pub(crate) fn options(body: &mut Body) -> &mut Option<v1::RequestOptions> {
@@ -35,21 +37,74 @@ pub(crate) fn options(body: &mut Body) -> &mut Option<v1::RequestOptions> {
 }
 
 impl Edge {
-    /// Adds to the request id of a call that came by itself where it belongs, unless it says so.
-    pub(super) fn assign_first_node(&self, options: &mut Option<v1::RequestOptions>) {
-        let Some(options) = options else {
-            return;
-        };
-        let id = options.request_id.as_mut();
-        let Some(id) = id.filter(|id| id.attempt == 0) else {
-            return;
-        };
-        let teller = teller(id.issued_hlc);
-        let known = usize::from(teller.0) < self.names().nodes().len();
-        let node = if known { teller } else { self.node };
-        id.attempt = UNSAID;
-        id.first_node = self.names().node_name(node).to_owned();
-        // That of the options, or the default then as now: see `same_default`.
-        id.first_level = options.level;
+    /// Serves `POST /v1/kv/request_id`: returns an ID for one write.
+    ///
+    /// The ID has its own session, so concurrent writes cannot overtake it. Its clock value is current and names this node, so the
+    /// write depends neither on another node nor on records that a restart has lost.
+    ///
+    /// The call requires no permission: it reveals only the node's clock, which every error reports too.
+    pub(crate) fn new_request_id(&self) -> Result<v1::RequestId, Failure> {
+        self.takes_clients()?;
+        if self.is_witness(&self.names()) {
+            return Err(Failure::closed("a witness and does not serve clients"));
+        }
+        if self.is_joining() {
+            return Err(Failure::closed("still joining the cluster"));
+        }
+        Ok(v1::RequestId {
+            session: rand::random::<u64>().max(1),
+            seq: 1,
+            issued_hlc: self.hlc().0,
+            ..v1::RequestId::default()
+        })
     }
+
+    /// Validates the request ID of a unary or HTTP call. If the ID has no attempt number, assigns it to the node that issued it.
+    pub(super) fn assign_first_node(
+        &self,
+        options: &mut Option<v1::RequestOptions>,
+        is_strong: bool,
+    ) -> Result<(), Failure> {
+        let Some(v1::RequestOptions {
+            request_id: Some(id),
+            level,
+            ..
+        }) = options
+        else {
+            return Ok(());
+        };
+        check_complete(id)?;
+        // A counter or a Unix time would count as a very old ID, whose outcome is unknown.
+        if id.issued_hlc < Hlc::from_ms(self.driver.now().wall_ms / 2).0 {
+            return Err(not_issued("the value is not a server clock value"));
+        }
+        if id.attempt > 0 {
+            return Ok(());
+        }
+        let names = self.names();
+        let node = match teller(id.issued_hlc) {
+            issuer if usize::from(issuer.0) < names.nodes().len() => issuer,
+            // The row itself remembers strong writes, so the node does not matter.
+            _ if is_strong => self.node,
+            // The issuer may have just joined, and may have applied the write. Removed nodes keep their numbers.
+            _ => {
+                return Err(not_issued(
+                    "the value was not issued by a node that this node knows; if this is a retry, send it to the node \
+                     that issued the ID",
+                ));
+            }
+        };
+        id.attempt = UNSAID;
+        id.first_node = names.node_name(node).to_owned();
+        // That of the options, or the default then as now: see `same_default`.
+        id.first_level = *level;
+        Ok(())
+    }
+}
+
+fn not_issued(problem: &str) -> Failure {
+    let message = format!(
+        "{problem}. For a new write, copy `server_hlc` from a reply without rounding it, or get an ID from POST /v1/kv/request_id"
+    );
+    Failure::invalid("options.request_id.issued_hlc", message)
 }

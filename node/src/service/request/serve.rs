@@ -66,11 +66,7 @@ impl Edge {
         asked: RequestContext<'_>,
     ) -> Result<Reply, Failure> {
         changes::allow_for_waiting(&mut body);
-        let options = repeated::options(&mut body);
-        if asked.batch_capacity.is_none() {
-            self.assign_first_node(options);
-        }
-        let options = options.clone();
+        let options = repeated::options(&mut body).clone();
         let room = asked.batch_capacity.unwrap_or(self.batch_capacity());
         let asker = self.identify(asked.shown).await;
         let names = self.names();
@@ -94,6 +90,9 @@ impl Edge {
                 self.permit(&asker, need)
             })?;
             asker.spend(self.driver.now().monotonic)?;
+            if asked.batch_capacity.is_none() {
+                self.assign_first_node(repeated::options(&mut body), level == "strong")?;
+            }
             let known = known_etag(&body, options.as_ref())?;
             let (stretch, hides_total) = (stretch?, self.hides_total(&asker, id, &body));
             if level == "strong" {
@@ -104,6 +103,9 @@ impl Edge {
                 // Boxed, or every request would have room for it.
                 Ask::Changes(_) | Ask::Pull(_) | Ask::Consumers(_) | Ask::Overlap(_) => {
                     Box::pin(self.call_long(&asker, id, level, body, &asked)).await?
+                }
+                Ask::CompareAndSet(request) => {
+                    Box::pin(self.compare_and_set_or_read(id, request, within)).await?
                 }
                 _ => self.call_in(id, body, within, room).await?,
             };
@@ -172,7 +174,7 @@ impl Edge {
     }
 
     /// A call about a keyspace, whose values may be encrypted.
-    async fn call_in(
+    pub(super) async fn call_in(
         &self,
         id: Option<KeyspaceId>,
         body: Ask,

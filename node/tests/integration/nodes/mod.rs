@@ -3,6 +3,7 @@
 mod certs;
 mod changes;
 mod exchange;
+mod http_writes;
 mod membership;
 mod repair;
 mod repeated;
