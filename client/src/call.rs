@@ -178,6 +178,26 @@ impl<R> Call<R> {
         }
     }
 
+    /// Returns the same call with another way to decode its reply.
+    pub(crate) fn decoded_by<T>(self, decode: Decode<T>) -> Call<T> {
+        Call {
+            caller: self.caller,
+            body: self.body,
+            effect: self.effect,
+            decode,
+            level: self.level,
+            wishes: self.wishes,
+            time: self.time,
+            ack_regions: self.ack_regions,
+            ttl: self.ttl,
+            context: self.context,
+            field: self.field,
+            naming: self.naming,
+            traceparent: self.traceparent,
+            node: self.node,
+        }
+    }
+
     /// Sets the consistency level.
     ///
     /// By default, a call on a client uses the keyspace's default level, and a call on a session
@@ -416,11 +436,17 @@ impl<R> Call<R> {
                 outcome
             }
             Caller::Client(client) => {
-                let mut loan = names.then(|| client.lanes().borrow());
+                let mut loan = names.then(|| client.lanes().borrow(&progress.unknown));
                 if let Some(loan) = &mut loan {
                     plan.request = Some(loan.lane.take());
                 }
-                execute(client, &plan, progress).await
+                let outcome = execute(client, &plan, progress).await;
+                if let Some(loan) = &mut loan {
+                    loan.is_outcome_known = !outcome
+                        .as_ref()
+                        .is_err_and(|it| it.applied() == Applied::Maybe);
+                }
+                outcome
             }
         }
     }
@@ -476,7 +502,7 @@ impl Call<Written> {
     ///
     /// The server returns `UNKNOWN_OUTCOME` and does not apply the write again if it cannot
     /// determine the outcome. The same happens if it has accepted a later write to that row from
-    /// the same session or client. The server rejects a retry whose [`level`](Call::level) differs
+    /// the same [`Session`]. The server rejects a retry whose [`level`](Call::level) differs
     /// from the first attempt's.
     ///
     /// Because the earlier call may have been applied, errors from the retry report

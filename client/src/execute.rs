@@ -61,7 +61,7 @@ pub(crate) struct CallPlan {
 pub(crate) struct CallProgress {
     pub(crate) attempts: AtomicU32,
     /// A write is out that may have been applied.
-    unknown: AtomicBool,
+    pub(crate) unknown: AtomicBool,
     /// Any request at all was sent.
     sent: AtomicBool,
     /// An earlier call of the session is still under way.

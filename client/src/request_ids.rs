@@ -6,10 +6,12 @@
 //!
 //! A [`Lane`] is one such session. A call outside a [`Session`](crate::Session) borrows an idle lane from a pool until
 //! it finishes. Servers remember a bounded number of sessions, so the pool reuses lanes and grows only to the peak
-//! number of concurrent calls.
+//! number of concurrent calls. A lane whose write has an unknown outcome is discarded instead: its next write to the same
+//! row would replace the record that [`Call::repeat`](crate::Call::repeat) needs.
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::{Serialize, Serializer};
@@ -130,10 +132,15 @@ impl Lane {
 pub(crate) struct Lanes(Mutex<Vec<Lane>>);
 
 impl Lanes {
-    /// Borrows a lane; it comes back when the loan is dropped.
-    pub(crate) fn borrow(&self) -> BorrowedLane<'_> {
+    /// Borrows a lane for one write. `may_be_applied` is set while an attempt of that write may have been applied.
+    pub(crate) fn borrow<'a>(&'a self, may_be_applied: &'a AtomicBool) -> BorrowedLane<'a> {
         let lane = self.idle().pop().unwrap_or_else(Lane::random);
-        BorrowedLane { lanes: self, lane }
+        BorrowedLane {
+            lanes: self,
+            lane,
+            may_be_applied,
+            is_outcome_known: false,
+        }
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<Lane>> {
@@ -141,17 +148,22 @@ impl Lanes {
     }
 }
 
-/// A borrowed lane.
+/// A borrowed lane. Dropping it returns it to the pool, unless the outcome of its write is unknown.
 #[derive(Debug)]
 pub(crate) struct BorrowedLane<'a> {
     lanes: &'a Lanes,
     /// The lane.
     pub(crate) lane: Lane,
+    may_be_applied: &'a AtomicBool,
+    /// Whether the call ended with a success or with an error that applied nothing.
+    pub(crate) is_outcome_known: bool,
 }
 
 impl Drop for BorrowedLane<'_> {
     fn drop(&mut self) {
-        self.lanes.idle().push(self.lane);
+        if self.is_outcome_known || !self.may_be_applied.load(Ordering::Relaxed) {
+            self.lanes.idle().push(self.lane);
+        }
     }
 }
 
@@ -195,15 +207,16 @@ mod tests {
     #[test]
     fn calls_at_the_same_time_have_different_sessions_and_later_ones_reuse_them() {
         let lanes = Lanes::default();
-        let (first, second) = (lanes.borrow(), lanes.borrow());
+        let unsent = AtomicBool::new(false);
+        let (first, second) = (lanes.borrow(&unsent), lanes.borrow(&unsent));
         assert_ne!(first.lane.session, second.lane.session);
         let mut seen = [first.lane.session, second.lane.session];
         drop((first, second));
-        let mut again = lanes.borrow();
+        let mut again = lanes.borrow(&unsent);
         assert!(seen.contains(&again.lane.session));
         let taken = again.lane.take();
         drop(again);
-        let next = lanes.borrow();
+        let next = lanes.borrow(&unsent);
         assert_eq!(
             (next.lane.session, next.lane.next_seq),
             (taken.0, taken.1 + 1)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{asked, builder, three};
+use super::{asked, builder, three, until};
 use crate::fake::{Cluster, Fault, Node, Seen};
 use crate::{
     Applied, Call, Client, Consistency, ErrorKind, Expect, RequestId, Unfinished, Written,
@@ -78,6 +78,28 @@ async fn an_error_of_unknown_outcome_says_what_to_repeat_it_by() {
             assert_eq!(error.unfinished(), Some(&expected), "{level} {fault:?}");
         }
     }
+}
+
+#[tokio::test]
+async fn the_session_of_a_write_with_an_unknown_outcome_is_not_reused() {
+    let (cluster, client) = three().await;
+    let session = |written: Written| written.receipt.request_id.unwrap().session;
+    let first = session(increment(&client).await.unwrap());
+    cluster.nodes[1].fault(refuse(Applied::No));
+    increment(&client).await.unwrap_err();
+    cluster.nodes[1].fault(refuse(Applied::Maybe));
+    let error = increment(&client).await.unwrap_err();
+    assert_eq!(error.unfinished().unwrap().id.session, first);
+    // A later write in that session would make the server forget the unfinished one.
+    let second = session(increment(&client).await.unwrap());
+    assert_ne!(second, first);
+
+    cluster.nodes[1].fault(Fault::Silence);
+    tokio::select! {
+        reply = increment(&client).into_future() => panic!("{reply:?}"),
+        () = until(|| cluster.seen().len() == 5) => {}
+    }
+    assert_ne!(session(increment(&client).await.unwrap()), second);
 }
 
 #[tokio::test]
