@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::etag::Etag;
+use crate::reply::Found;
 use crate::request_ids::{RequestId, Unfinished};
 
 /// Whether a failed call may have changed any data.
@@ -47,8 +48,8 @@ pub enum ErrorKind {
     /// The outcome of a write is unknown: it may have been applied, or may still be applied later.
     /// Retry it with [`Call::repeat`](crate::Call::repeat), or read the row before you write again.
     Indeterminate,
-    /// A condition failed, and nothing was applied. Read the row again before you retry.
-    /// [`Error::etag`] returns its current version.
+    /// A condition failed, and nothing was applied. After a compare-and-set,
+    /// [`Error::current`] returns the row on which to base the next attempt.
     Conflict,
     /// The serving node found corrupt data in its store. Contact an operator.
     Corrupt,
@@ -113,12 +114,28 @@ struct Details {
     message: String,
     field: String,
     etag: Etag,
+    current: Option<CurrentRow>,
     session_token: Bytes,
     retry_after: Option<Duration>,
     endpoint: String,
     attempts: u32,
     regions: Vec<String>,
     named: Option<Unfinished>,
+}
+
+/// The row that a failed compare-and-set reports.
+#[derive(Clone)]
+struct CurrentRow {
+    found: Found,
+    /// 0 if there is none.
+    fence: u64,
+}
+
+impl fmt::Debug for CurrentRow {
+    /// Omits the value, because errors end up in logs.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CurrentRow").finish_non_exhaustive()
+    }
 }
 
 impl Error {
@@ -136,6 +153,7 @@ impl Error {
             message: message.into(),
             field: String::new(),
             etag: Etag::default(),
+            current: None,
             session_token: Bytes::new(),
             retry_after: None,
             endpoint: String::new(),
@@ -167,6 +185,12 @@ impl Error {
 
     pub(crate) fn with_etag(mut self, etag: Etag) -> Error {
         self.0.etag = etag;
+        self
+    }
+
+    /// Sets the fencing number and the contents of the row that failed a condition.
+    pub(crate) fn with_current(mut self, current: Option<(u64, Found)>) -> Error {
+        self.0.current = current.map(|(fence, found)| CurrentRow { found, fence });
         self
     }
 
@@ -267,6 +291,23 @@ impl Error {
     /// `None` if the row was never written.
     pub fn etag(&self) -> Option<&Etag> {
         (!self.0.etag.is_empty()).then_some(&self.0.etag)
+    }
+
+    /// For a compare-and-set whose condition failed, returns the row as a strong read found it at or
+    /// after the failure. Base the next attempt on this value and on its own etag, which can be
+    /// newer than [`etag`](Error::etag).
+    ///
+    /// Returns `None` if the node could not read the row in time, or is too old to report it. Read
+    /// the row at level strong in that case.
+    pub fn current(&self) -> Option<&Found> {
+        self.0.current.as_ref().map(|row| &row.found)
+    }
+
+    /// Returns the [fencing number](crate::Fenced) of the [`current`](Error::current) value, if it
+    /// has one.
+    pub fn current_fence(&self) -> Option<u64> {
+        let row = self.0.current.as_ref()?;
+        (row.fence > 0).then_some(row.fence)
     }
 
     /// Returns how long to wait before retrying, if the server suggested a delay.

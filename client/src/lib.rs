@@ -32,6 +32,7 @@
 //!   [export](Session::export) a session and [resume](Client::resume) it in another process.
 //! * [`Changes`] streams the changes to a keyspace and fails over between regions.
 //! * [`Consumer`] pulls changes and acknowledges them. The cluster stores its position.
+//! * [`Lock`] is a lock with a renewed lease and a fencing number.
 //! * [`Receipt`] is part of every reply. It reports the level reached, the staleness, the nodes
 //!   involved and the number of round trips between regions.
 //! * [`Error`] reports whether a failed write may have been [applied](Error::applied). It also has
@@ -129,7 +130,8 @@
 //! Four small files refine the choice of endpoint and the decision to send: `hedge.rs` (slow
 //! reads), `stall.rs` (stalled writes), `write_time.rs` (writes near their deadline) and
 //! `residency.rs` (keys that must stay in their regions). `pages.rs`, `changes.rs`, `consumer.rs`
-//! and `cache.rs` build on single calls. `admin.rs` calls one node directly.
+//! and `cache.rs` build on single calls, as do `fence.rs` and `lock.rs`. `admin.rs` calls one node
+//! directly.
 
 #![forbid(unsafe_code)]
 
@@ -137,6 +139,11 @@
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/build/rust-sdk.md")]
 struct Guide;
+
+/// Compiles the example in the guide to locks as a doctest.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/build/locks.md")]
+struct LockGuide;
 
 pub mod admin;
 mod atomic;
@@ -153,8 +160,10 @@ mod etag;
 mod execute;
 #[cfg(any(test, feature = "fake"))]
 pub mod fake;
+mod fence;
 mod hedge;
 mod key;
+mod lock;
 mod operations;
 mod pages;
 mod pipe;
@@ -184,7 +193,9 @@ pub use consumer::{Consumer, ConsumerSpec, Failed};
 pub use dial::Certs;
 pub use error::{Applied, Error, ErrorKind};
 pub use etag::{Etag, InvalidEtag};
+pub use fence::Fenced;
 pub use key::{Field, Key};
+pub use lock::{Lock, LockBuilder};
 pub use operations::Expect;
 pub use pages::{Paged, Pages};
 pub use reply::{

@@ -6,6 +6,7 @@ mod credentials;
 mod deadlines;
 mod discovery;
 mod health;
+mod locks;
 mod naming;
 mod operations;
 mod retries;

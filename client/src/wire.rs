@@ -298,6 +298,7 @@ pub(crate) fn error(refusal: v1::Error, is_read: bool) -> Error {
         .with_field(refusal.field)
         .with_regions(refusal.regions)
         .with_etag(Etag(refusal.etag))
+        .with_current(refusal.current.map(|row| (row.fence, found(row))))
         .with_session_token(refusal.session_token)
         .with_retry_after(hint)
 }
@@ -411,21 +412,22 @@ pub(crate) fn written(body: ReplyBody, about: CallSummary) -> Option<Written> {
     })
 }
 
+fn found(row: v1::BatchRow) -> Found {
+    let value = row.content.map(|content| match content {
+        v1::batch_row::Content::Value(bytes) => Value::Bytes(bytes),
+        v1::batch_row::Content::Total(total) => Value::Total(total),
+        v1::batch_row::Content::Siblings(siblings) => Value::Siblings(siblings.values),
+    });
+    Found {
+        value: row.found.then(|| value.unwrap_or(Value::Member)),
+        etag: Etag(row.etag),
+        expires_at: expiry(row.expires_at_ms),
+    }
+}
+
 pub(crate) fn batch(body: ReplyBody, about: CallSummary) -> Option<Batch> {
     let ReplyBody::BatchGet(reply) = body else {
         return None;
-    };
-    let found = |row: v1::BatchRow| {
-        let value = row.content.map(|content| match content {
-            v1::batch_row::Content::Value(bytes) => Value::Bytes(bytes),
-            v1::batch_row::Content::Total(total) => Value::Total(total),
-            v1::batch_row::Content::Siblings(siblings) => Value::Siblings(siblings.values),
-        });
-        Found {
-            value: row.found.then(|| value.unwrap_or(Value::Member)),
-            etag: Etag(row.etag),
-            expires_at: expiry(row.expires_at_ms),
-        }
     };
     Some(Batch {
         rows: reply.rows.into_iter().map(found).collect(),

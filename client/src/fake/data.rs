@@ -43,6 +43,8 @@ pub(super) struct Rejection {
     pub(super) applied: v1::Applied,
     pub(super) message: &'static str,
     pub(super) etag: Bytes,
+    /// For a failed compare-and-set: the row.
+    pub(super) current: Option<Box<v1::BatchRow>>,
 }
 
 fn refused(code: i32, reason: &'static str, message: &'static str) -> Rejection {
@@ -53,6 +55,7 @@ fn refused(code: i32, reason: &'static str, message: &'static str) -> Rejection 
         applied: v1::Applied::No,
         message,
         etag,
+        current: None,
     }
 }
 
@@ -105,6 +108,8 @@ pub(super) struct FakeStore {
     pub(super) executed: u64,
     /// Replies to strong writes, by session and number.
     answered: BTreeMap<(u64, u32), Reply>,
+    /// The fencing numbers of strong writes to registers, by etag.
+    fences: BTreeMap<Bytes, u64>,
 }
 
 fn type_of(keyspace: &str) -> Option<&'static str> {
@@ -159,11 +164,39 @@ impl FakeStore {
         self.rows
             .retain(|_, stored| stored.expires_at_ms == 0 || stored.expires_at_ms > now);
         let mut reply = self.execute(request)?;
-        set_header(&mut reply, header(self.version));
+        let mut header = header(self.version);
+        if header.level() == v1::Level::Strong {
+            header.fence = self.fence_reply(request, &mut reply);
+        }
+        set_header(&mut reply, header);
         if let (true, Some(id)) = (strong, id) {
             self.answered.insert(id, reply.clone());
         }
         Ok(reply)
+    }
+
+    /// Returns the fencing number for the header of a strong reply, and sets those of a batch's rows.
+    fn fence_reply(&mut self, request: &Request, reply: &mut Reply) -> u64 {
+        let is_register = |keyspace: &str| type_of(keyspace) == Some("register");
+        match (request, reply) {
+            (Request::Delete(r), _) if !is_register(&r.keyspace) => 0,
+            (Request::Put(_) | Request::Delete(_) | Request::CompareAndSet(_), _) => {
+                self.fences.insert(etag(self.version), self.version);
+                self.version
+            }
+            (_, Reply::Get(row)) => self.fence_of(&row.etag),
+            (_, Reply::BatchGet(batch)) => {
+                for row in &mut batch.rows {
+                    row.fence = self.fence_of(&row.etag);
+                }
+                0
+            }
+            _ => 0,
+        }
+    }
+
+    fn fence_of(&self, etag: &Bytes) -> u64 {
+        self.fences.get(etag).copied().unwrap_or(0)
     }
 
     fn execute(&mut self, request: &Request) -> Result<Reply, Rejection> {
@@ -278,7 +311,21 @@ impl FakeStore {
             let etag = found.map(|found| etag(found.version)).unwrap_or_default();
             let message = "the row does not match the condition";
             let refused = refused(10, "CONDITION_FAILED", message);
-            return Err(Rejection { etag, ..refused });
+            let current = Some(Box::new(v1::BatchRow {
+                found: found.is_some(),
+                content: found.and_then(|found| match &found.content {
+                    RowValue::Bytes(bytes) => Some(v1::batch_row::Content::Value(bytes.clone())),
+                    _ => None,
+                }),
+                etag: etag.clone(),
+                expires_at_ms: found.map_or(0, |found| found.expires_at_ms),
+                fence: self.fence_of(&etag),
+            }));
+            return Err(Rejection {
+                etag,
+                current,
+                ..refused
+            });
         }
         let etag = self.write(name.clone(), r.value.clone().map(RowValue::Bytes));
         self.end_after(&name, r.ttl_ms);
@@ -355,6 +402,7 @@ impl FakeStore {
             let name = (r.keyspace.clone(), key.key.clone(), key.sort.clone(), None);
             let stored = self.rows.get(&name);
             v1::BatchRow {
+                fence: 0,
                 found: stored.is_some(),
                 content: stored.and_then(|stored| match &stored.content {
                     RowValue::Bytes(bytes) => Some(v1::batch_row::Content::Value(bytes.clone())),

@@ -206,6 +206,7 @@ impl Service {
             }),
             server_hlc: HLC + version,
             epoch: 1,
+            fence: 0,
         };
         if let Request::Changes(request) = body
             && lock(&self.shared.options).serves_changes
@@ -225,6 +226,7 @@ impl Service {
                 applied,
                 message,
                 etag,
+                current,
             } = refused;
             Reply::Error(v1::Error {
                 code,
@@ -232,6 +234,7 @@ impl Service {
                 applied: applied.into(),
                 message: message.to_owned(),
                 etag,
+                current: current.map(|row| *row),
                 ..v1::Error::default()
             })
         })

@@ -1,0 +1,345 @@
+//! A lock with a renewed lease and a fencing number.
+//!
+//! A lock is one register with a time to live, and every step is a strong compare-and-set. The Python and TypeScript SDKs follow
+//! the same protocol, which `docs/build/locks.md` specifies. `lock/lease.rs` decides when to renew and when the lock is lost.
+
+mod lease;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::runtime::Handle;
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep};
+
+use self::lease::{Lease, usable_part};
+use crate::client::{Client, DEADLINE_MAX, TTL_MIN};
+use crate::error::{Applied, Error, ErrorKind};
+use crate::key::Key;
+use crate::operations::Expect;
+
+/// The lease of a lock that does not set one.
+const LEASE_DEFAULT: Duration = Duration::from_secs(10);
+/// The first and the longest pause between two attempts to acquire a lock.
+const PAUSE: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
+
+/// Locks.
+impl Client {
+    /// Describes a lock that is stored in one register. Call [`acquire`](LockBuilder::acquire) to
+    /// take it.
+    ///
+    /// Use a register keyspace with `mixing = "strong_only"`, and do not write the key in other
+    /// ways. The user needs the permissions `get`, `put` and `delete`.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use hansa_client::{Client, Error};
+    /// # async fn send_invoices(fence: u64) {}
+    /// # async fn run(client: &Client) -> Result<(), Error> {
+    /// let wait = Duration::from_secs(30);
+    /// if let Some(lock) = client.lock("locks", "invoices").acquire(wait).await? {
+    ///     tokio::select! {
+    ///         () = send_invoices(lock.fence()) => {}
+    ///         () = lock.lost() => eprintln!("the lock was lost"),
+    ///     }
+    ///     lock.release().await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn lock(&self, keyspace: impl Into<String>, key: impl Into<Key>) -> LockBuilder {
+        LockBuilder {
+            client: self.clone(),
+            keyspace: keyspace.into(),
+            key: key.into(),
+            lease: LEASE_DEFAULT,
+            owner: String::new(),
+        }
+    }
+}
+
+/// The name and the options of a [`Lock`].
+#[derive(Clone)]
+#[must_use = "the lock is not taken until `acquire` is awaited"]
+#[non_exhaustive]
+pub struct LockBuilder {
+    client: Client,
+    keyspace: String,
+    key: Key,
+    lease: Duration,
+    owner: String,
+}
+
+impl fmt::Debug for LockBuilder {
+    /// Omits the key, because keys and values stay out of logs.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LockBuilder")
+            .field("keyspace", &self.keyspace)
+            .field("lease", &self.lease)
+            .finish_non_exhaustive()
+    }
+}
+
+impl LockBuilder {
+    /// Sets how long the lock stays taken after its last renewal. The default is 10 s, and the
+    /// minimum is [`TTL_MIN`].
+    ///
+    /// A shorter lease frees the lock of a crashed holder sooner. A longer lease survives longer
+    /// outages.
+    pub fn lease(mut self, lease: Duration) -> LockBuilder {
+        self.lease = lease;
+        self
+    }
+
+    /// Sets a description of the holder, such as a host name. It is stored in the register for
+    /// people to read.
+    pub fn owner(mut self, owner: impl Into<String>) -> LockBuilder {
+        self.owner = owner.into();
+        self
+    }
+
+    /// Tries to take the lock until `wait` has passed. With a `wait` of zero, it tries once.
+    ///
+    /// Returns `None` if another holder has the lock. Waiting clients are not served in order, and
+    /// the lock is not reentrant. The last attempt can end after `wait`, by up to two deadlines of
+    /// the client. This method is cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Temporary errors and unknown outcomes are retried until `wait` has passed, and then the last
+    /// one is returned. Other errors are returned immediately. After an error, the caller does not
+    /// hold the lock.
+    pub async fn acquire(self, wait: Duration) -> Result<Option<Lock>, Error> {
+        let began = Instant::now();
+        let value = format!(
+            "hansa-lock/1 {:032x} {}",
+            rand::random::<u128>(),
+            self.owner
+        );
+        let mut claim = Claim {
+            register: Arc::new(Register {
+                options: self,
+                value: value.into(),
+            }),
+            runtime: Handle::current(),
+            may_be_stored: false,
+        };
+        let [mut pause, longest] = PAUSE;
+        loop {
+            let outcome = match claim.attempt().await {
+                Ok((fence, sent)) => return Ok(Some(Lock::start(claim, fence, sent))),
+                Err(error) if error.kind() == ErrorKind::Conflict => Ok(None),
+                Err(error) if is_temporary(&error) => Err(error),
+                Err(error) => return Err(error),
+            };
+            let left = wait.saturating_sub(began.elapsed());
+            if left.is_zero() {
+                return outcome;
+            }
+            sleep(pause.mul_f64(0.5 + rand::random::<f64>() / 2.0).min(left)).await;
+            pause = (pause * 2).min(longest);
+        }
+    }
+}
+
+fn is_temporary(error: &Error) -> bool {
+    use ErrorKind::{Indeterminate, Overloaded, Unavailable, Unreachable};
+    matches!(
+        error.kind(),
+        Indeterminate | Overloaded | Unavailable | Unreachable
+    )
+}
+
+/// A lock's register, and the value that identifies one holder.
+struct Register {
+    options: LockBuilder,
+    value: Bytes,
+}
+
+impl Register {
+    fn is_ours(&self) -> Expect {
+        Expect::Value(self.value.clone())
+    }
+
+    /// Stores the holder's value for one lease if the condition holds. Returns the write's fencing number.
+    async fn write(&self, expect: Expect, time: Duration) -> Result<Option<u64>, Error> {
+        let LockBuilder {
+            client,
+            keyspace,
+            key,
+            lease,
+            ..
+        } = &self.options;
+        let call = client.cas(keyspace, key.clone(), expect, Some(self.value.clone()));
+        let call = call.ttl(*lease).deadline(time.min(DEADLINE_MAX));
+        Ok(call.fenced().await?.fence)
+    }
+
+    /// Deletes the register if it still has the holder's value.
+    async fn release(&self) -> Result<(), Error> {
+        let LockBuilder {
+            client,
+            keyspace,
+            key,
+            ..
+        } = &self.options;
+        match client
+            .cas(keyspace, key.clone(), self.is_ours(), None)
+            .await
+        {
+            Err(error) if error.kind() != ErrorKind::Conflict => Err(error),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// One client's attempts to hold a register. Dropping it releases the register in the background.
+struct Claim {
+    register: Arc<Register>,
+    runtime: Handle,
+    /// Whether the register may have this client's value, now or after a delayed write.
+    may_be_stored: bool,
+}
+
+impl Claim {
+    /// Tries once to take the lock. Returns the fencing number, and the time before the successful write was sent.
+    async fn attempt(&mut self) -> Result<(u64, Instant), Error> {
+        let error = match self.write(Expect::Absent).await {
+            Err(error) if error.kind() == ErrorKind::Conflict => error,
+            other => return other,
+        };
+        let value = &self.register.value;
+        let may_be_ours = error.current().is_none_or(|it| it.bytes() == Some(value));
+        if !(self.may_be_stored && may_be_ours) {
+            return Err(error);
+        }
+        // An earlier attempt may have been applied at an unknown time. Only another write starts a known lease.
+        let expect = self.register.is_ours();
+        self.write(expect).await
+    }
+
+    async fn write(&mut self, expect: Expect) -> Result<(u64, Instant), Error> {
+        let options = &self.register.options;
+        let usable = usable_part(options.lease);
+        // A lease that is too short must fail as an invalid time to live, not as an invalid deadline.
+        let time = options.client.deadline().min(usable.max(TTL_MIN));
+        // The future may be dropped while the write is in flight.
+        let was_stored = std::mem::replace(&mut self.may_be_stored, true);
+        let sent = Instant::now();
+        match self.register.write(expect, time).await {
+            Ok(Some(fence)) if sent.elapsed() < usable => Ok((fence, sent)),
+            Ok(Some(_)) => Err(Error::new(
+                ErrorKind::Unavailable,
+                Applied::Maybe,
+                "DEADLINE_EXCEEDED",
+                "the lease ran out before the reply arrived: use a longer lease",
+            )),
+            Ok(None) => Err(Error::new(
+                ErrorKind::Invalid,
+                Applied::Maybe,
+                "NOT_SERVED",
+                "the node returned no fencing number, so the lock is being released: use a \
+                 register keyspace, and upgrade all nodes",
+            )),
+            Err(error) => {
+                self.may_be_stored = was_stored || error.applied() == Applied::Maybe;
+                Err(error)
+            }
+        }
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        if self.may_be_stored {
+            let register = Arc::clone(&self.register);
+            self.runtime.spawn(async move {
+                if let Err(error) = register.release().await {
+                    tracing::debug!(%error, "cannot release a lock; its lease will run out");
+                }
+            });
+        }
+    }
+}
+
+/// A lock that this client holds. A background task renews its lease.
+///
+/// A process can be paused just after it has checked [`is_held`](Lock::is_held), and clocks can
+/// jump. The lease alone therefore cannot protect an external resource. Send the
+/// [`fence`](Lock::fence) with each request, and make the resource reject lower numbers.
+///
+/// Dropping the lock releases it in the background. Call [`release`](Lock::release) to wait for
+/// that, for example before the process exits.
+#[must_use = "dropping the lock releases it"]
+#[non_exhaustive]
+pub struct Lock {
+    claim: Claim,
+    fence: u64,
+    lease: Arc<Lease>,
+    renewal: AbortHandle,
+}
+
+impl fmt::Debug for Lock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lock")
+            .field("fence", &self.fence)
+            .field("is_held", &self.is_held())
+            .finish_non_exhaustive()
+    }
+}
+
+impl Lock {
+    fn start(claim: Claim, fence: u64, sent: Instant) -> Lock {
+        let register = Arc::clone(&claim.register);
+        let lease = Arc::new(Lease::new(register.options.lease, sent));
+        let renew = move |time| {
+            let register = Arc::clone(&register);
+            async move { register.write(register.is_ours(), time).await.map(drop) }
+        };
+        let renewal = claim.runtime.spawn(Arc::clone(&lease).keep(sent, renew));
+        Lock {
+            claim,
+            fence,
+            lease,
+            renewal: renewal.abort_handle(),
+        }
+    }
+
+    /// Returns the fencing number. It is greater than that of every earlier holder of this lock,
+    /// and does not change when the lease is renewed.
+    pub fn fence(&self) -> u64 {
+        self.fence
+    }
+
+    /// Returns whether the lease is still valid. Once this is false, it stays false.
+    pub fn is_held(&self) -> bool {
+        self.lease.valid_until().is_some()
+    }
+
+    /// Waits until the lock is lost, because the lease was not renewed in time or the register was
+    /// changed. This method is cancel safe.
+    pub async fn lost(&self) {
+        self.lease.lost().await;
+    }
+
+    /// Releases the lock. Releasing a lost lock succeeds and does not affect its new holder.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the register could not be deleted. The lease is no longer renewed, so the lock
+    /// becomes free when the lease runs out.
+    pub async fn release(mut self) -> Result<(), Error> {
+        self.renewal.abort();
+        let released = self.claim.register.release().await;
+        self.claim.may_be_stored = false;
+        released
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        self.renewal.abort();
+    }
+}
