@@ -262,6 +262,10 @@ fn of_other(error: &Error, doing: &str, hansa: &str, after: &str) -> String {
                      ...`), and use --force to overwrite it"
             )
         }
+        (_, ErrorKind::Conflict) if error.current().is_some() => {
+            "check the current value, then repeat the command with a condition that matches it"
+                .to_owned()
+        }
         (_, ErrorKind::Conflict) => {
             "read the row again, then repeat the command with its current etag".to_owned()
         }

@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use clap::{Args, ValueEnum};
 use comfy_table::presets::NOTHING;
 use comfy_table::{Cell, ContentArrangement, Table};
-use hansa_client::{Bytes, Receipt, Value};
+use hansa_client::{Bytes, Error, Receipt, Value};
 use serde_json::{Map, Value as Json, json};
 
 use super::exit::Failure;
@@ -174,6 +174,13 @@ impl Output {
         }
     }
 
+    /// A reply's fencing number, on standard error.
+    pub(crate) fn explain_fence(self, wanted: bool, fence: Option<u64>) {
+        if let Some(fence) = fence.filter(|_| wanted && !self.is_json()) {
+            let _ = writeln!(io::stderr(), "fence      {fence}");
+        }
+    }
+
     /// What a reply cost and is worth, on standard error.
     pub(crate) fn explain(self, wanted: bool, receipt: &Receipt) {
         // In JSON the receipt is part of the reply.
@@ -243,6 +250,7 @@ fn failure_json(failure: &Failure) -> Json {
         shown["doing"] = doing.as_str().into();
         shown["field"] = error.field().into();
         shown["etag"] = error.etag().map(ToString::to_string).into();
+        shown["current"] = current_json(error).into();
         let after = error.retry_after().map(|time| time.as_millis() as u64);
         shown["retry_after_ms"] = after.into();
         shown["endpoint"] = error.endpoint().into();
@@ -268,6 +276,44 @@ fn failure_json(failure: &Failure) -> Json {
         fields.retain(|_, value| !value.is_null() && value.as_str() != Some(""));
     }
     json!({"error": shown})
+}
+
+/// The row that a failed compare-and-set reports, with the fields of `hansa kv get`.
+fn current_json(error: &Error) -> Option<Json> {
+    let row = error.current()?;
+    let mut object = Map::new();
+    object.insert("found".to_owned(), row.value.is_some().into());
+    if let Some(value) = &row.value {
+        put_value(&mut object, value);
+    }
+    put_expiry(&mut object, row.expires_at);
+    object.insert("etag".to_owned(), row.etag.to_string().into());
+    if let Some(fence) = error.current_fence() {
+        object.insert("fence".to_owned(), fence.into());
+    }
+    Some(object.into())
+}
+
+/// The etag and the value that a failed condition reports. A long value is cut.
+fn current_text(error: &Error) -> String {
+    const SHOWN_CHARACTERS_MAX: usize = 200;
+    let mut text = String::new();
+    let etag = error.current().map(|row| &row.etag).or(error.etag());
+    if let Some(etag) = etag.filter(|etag| !etag.is_empty()) {
+        text += &format!("current etag: {etag}\n");
+    }
+    match error.current().map(|row| &row.value) {
+        Some(Some(value)) => {
+            let mut shown = show_value(Encoding::Raw, value);
+            if let Some((end, _)) = shown.char_indices().nth(SHOWN_CHARACTERS_MAX) {
+                shown.replace_range(end.., "... (use -o json for the whole value)");
+            }
+            text += &format!("current value: {shown}\n");
+        }
+        Some(None) => text += "the row is absent\n",
+        None => {}
+    }
+    text
 }
 
 /// What to do next, where there is more to it than correcting the command.
@@ -307,10 +353,8 @@ fn failure_text(failure: &Failure) -> String {
     if let Some(stopped) = failure.stopped() {
         text += &format!("lines: {stopped}\n");
     }
-    if let Failure::Call(error, _) = failure.cause()
-        && let Some(etag) = error.etag()
-    {
-        text += &format!("current etag: {etag}\n");
+    if let Failure::Call(error, _) = failure.cause() {
+        text += &current_text(error);
     }
     if let Some(next) = next(failure) {
         text += &format!("next: {next}\n");

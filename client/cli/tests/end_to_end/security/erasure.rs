@@ -16,7 +16,7 @@ fn an_erased_subject_stays_unreadable_whatever_is_restored() {
         bank.ends(
             &format!("kv cas patients {subject} Rome --if-value Lyon @fr"),
             1,
-            "",
+            "current value: Oslo",
         );
         bank.ok(&format!("kv put drafts {subject} one --ack-regions 2 @de"));
         bank.ok(&format!("kv put drafts {subject} two --ack-regions 2 @fr"));
@@ -27,6 +27,8 @@ fn an_erased_subject_stays_unreadable_whatever_is_restored() {
             "kv cas accounts {subject} 11 --sort giro --if-value 10 @de"
         ));
     }
+    let taken = "kv cas accounts ada 12 --sort giro --if-absent @de";
+    bank.ends(taken, 1, "current value: 11");
     let siblings = bank.ends("kv get drafts ada @de", 0, "one");
     assert!(siblings.contains("two"), "{siblings}");
     for asked in [

@@ -229,6 +229,11 @@ fn compare_and_set_tells_a_failed_condition_by_its_exit_code() {
         "{}",
         err(&again)
     );
+    assert!(
+        err(&again).contains("current value: 1\n"),
+        "{}",
+        err(&again)
+    );
     assert_eq!(
         code(&world.run(&["kv", "cas", "profiles", "k", "2", "--if-etag", etag])),
         0
@@ -244,6 +249,34 @@ fn compare_and_set_tells_a_failed_condition_by_its_exit_code() {
             .iter()
             .all(|seen| seen.level == Consistency::Strong)
     );
+}
+
+#[test]
+fn json_has_the_fence_and_the_value_that_failed_a_condition() {
+    let world = World::new();
+    let cas = [
+        "kv",
+        "cas",
+        "profiles",
+        "k",
+        "1",
+        "--if-absent",
+        "-o",
+        "json",
+    ];
+    let written = json(out(&world.run(&cas)));
+    assert!(written["fence"].is_u64(), "{written}");
+    let failed = json(err(&world.run(&cas)));
+    let current = &failed["error"]["current"];
+    assert_eq!(current["value"], "1");
+    assert_eq!(
+        (&current["etag"], &current["fence"]),
+        (&written["etag"], &written["fence"])
+    );
+    let get = [
+        "kv", "get", "profiles", "k", "--level", "strong", "-o", "json",
+    ];
+    assert_eq!(json(out(&world.run(&get)))["fence"], written["fence"]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 
-use hansa_client::{Bytes, Etag, Field, Value};
+use hansa_client::{Bytes, Etag, Fenced, Field, Value};
 use serde_json::{Map, json};
 
 use super::args::{ElementArgs, FieldKind, KeyArgs};
@@ -18,12 +18,16 @@ pub(super) async fn get(
 ) -> Result<Code, Failure> {
     let key = work.key(&args)?;
     let call = call!(work, get(&args.keyspace, key.clone()));
-    let got = work
+    let Fenced {
+        reply: got, fence, ..
+    } = work
         .on_field(call, &args, kind.unwrap_or_default().of())?
+        .fenced()
         .await?;
     let explain = work.options.explain;
     work.output.explain(explain, &got.receipt);
     work.output.explain_expiry(explain, got.found.expires_at);
+    work.output.explain_fence(explain, fence);
     let found = got.found.value.is_some();
     let printed = if work.output.is_json() {
         let mut object = Map::new();
@@ -41,6 +45,7 @@ pub(super) async fn get(
         }
         put_expiry(&mut object, got.found.expires_at);
         object.insert("etag".to_owned(), got.found.etag.to_string().into());
+        object.extend(fence.map(|fence| ("fence".to_owned(), fence.into())));
         object.insert("receipt".to_owned(), receipt(&got.receipt));
         work.output.json(&object.into())
     } else {

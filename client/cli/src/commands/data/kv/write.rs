@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hansa_client::{Applied, Call, Etag, Expect, Field, Written};
+use hansa_client::{Applied, Call, Etag, Expect, Fenced, Field, Written};
 use serde_json::json;
 
 use super::args::{ElementArgs, FieldKind, KeyArgs, ValueArgs};
@@ -128,11 +128,16 @@ pub(super) async fn done(work: &KvContext<'_>, call: Call<Written>) -> Result<Co
         None => call,
     };
     let mut interrupt = Interrupt::new()?;
-    let written = tokio::select! {
-        written = call.into_future() => written?,
+    let Fenced {
+        reply: written,
+        fence,
+        ..
+    } = tokio::select! {
+        written = call.fenced().into_future() => written?,
         () = interrupt.heard() => return Err(Failure::Interrupted(Applied::Maybe, "")),
     };
     work.output.explain(work.options.explain, &written.receipt);
+    work.output.explain_fence(work.options.explain, fence);
     let printed = if work.output.is_json() {
         let mut shown = json!({"receipt": receipt(&written.receipt)});
         if !written.etag.is_empty() {
@@ -140,6 +145,9 @@ pub(super) async fn done(work: &KvContext<'_>, call: Call<Written>) -> Result<Co
         }
         if let Some(total) = written.total {
             shown["total"] = whole(total);
+        }
+        if let Some(fence) = fence {
+            shown["fence"] = fence.into();
         }
         work.output.json(&shown)
     } else {
