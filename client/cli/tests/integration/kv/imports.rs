@@ -85,6 +85,8 @@ fn a_table_is_imported_alike_however_it_was_saved() {
         semicolons.as_bytes().to_vec(),
         format!("sep=;\r\n{semicolons}").into_bytes(),
         utf16(tabs),
+        format!("Customers,,,\n\"March, 2024\"\n\n{TABLE}").into_bytes(),
+        "name, id, price, note\nAnna, 1, 12.5, \"a, b\"\n\"say \"\"hi\"\"\", 2, 7, \n".into(),
         // An empty column, empty rows, and the same header again, as after `cat a.csv b.csv`.
         TABLE.replace('\n', ",\n").into_bytes(),
         TABLE.replace("2,", "\n,,,\n2,").into_bytes(),
@@ -112,6 +114,137 @@ fn a_table_is_imported_alike_however_it_was_saved() {
         &[&columns[..], &["--value", "Name", "--encoding", "latin1"]].concat(),
     );
     assert_eq!(json(&latin)["value"], "K\u{f6}ln");
+}
+
+/// Imports a file into `profiles` by its column `id`, and returns the rows as `key=value`.
+fn imported_by_id(file: &str, more: &[&str]) -> Vec<String> {
+    let options = [&["--keyspace", "profiles", "--key", "id"], more].concat();
+    let row = |line: &str| {
+        let write = json(line);
+        let text = |field: &str| write[field].as_str().unwrap().to_owned();
+        format!("{}={}", text("key"), text("value"))
+    };
+    let mut rows: Vec<String> = imported(file.as_bytes(), &options)
+        .lines()
+        .map(row)
+        .collect();
+    rows.sort_unstable();
+    rows
+}
+
+#[test]
+fn import_converts_only_the_chosen_columns_and_never_keys() {
+    let table = "id;part;price\n1.100;2.200;12,50\n1100;7;3\n";
+    assert_eq!(
+        imported_by_id(table, &["--cells", "comma"]),
+        [
+            r#"1.100={"id":"1.100","part":"2200","price":"12.50"}"#,
+            r#"1100={"id":"1100","part":"7","price":"3"}"#
+        ]
+    );
+    assert_eq!(
+        imported_by_id(table, &["--cells", "comma", "--convert", "price"])[0],
+        r#"1.100={"id":"1.100","part":"2.200","price":"12.50"}"#
+    );
+    let options = [
+        "--keyspace",
+        "carts",
+        "--key",
+        "id",
+        "--sort",
+        "price",
+        "--element",
+        "part",
+        "--cells",
+        "comma",
+    ];
+    let shown = imported(table.as_bytes(), &options);
+    for part in [r#""element":"2.200""#, r#""sort":"12,50""#] {
+        assert!(shown.contains(part), "{shown}");
+    }
+}
+
+#[test]
+fn import_stores_ordinary_cells_unchanged() {
+    let value = ["--value", "v"];
+    assert_eq!(
+        imported_by_id("id,v\n1, Anna\n2,TRUE\n3,31.01.2024\n", &value),
+        ["1= Anna", "2=TRUE", "3=31.01.2024"]
+    );
+    assert_eq!(
+        imported_by_id("id\tv\n1\t\"Big sale\n2\tTea\n3\tScreen 12\"\n", &value),
+        ["1=\"Big sale", "2=Tea", "3=Screen 12\""]
+    );
+    assert_eq!(
+        imported_by_id("\"Report,today\nid,v\n1,a\n", &["--skip-lines", "1"]),
+        [r#"1={"id":"1","v":"a"}"#]
+    );
+    assert_eq!(imported_by_id("[no],id,v\n7,1,a\n", &value), ["1=a"]);
+}
+
+#[test]
+fn import_reads_plain_json_records() {
+    let records = [
+        r#"{"id":9007199254740993,"home":{"town":"Lyon","zip":69001}}"#,
+        r#"{"home":"Oslo","id":"ada"}"#,
+    ];
+    for file in [
+        records.join("\n"),
+        format!("[\n  {}\n]", records.join(",\n  ").replace(':', ": ")),
+    ] {
+        assert_eq!(
+            imported_by_id(&file, &[]),
+            [
+                format!("9007199254740993={}", records[0]),
+                format!("ada={}", records[1])
+            ]
+        );
+        assert_eq!(
+            imported_by_id(&file, &["--value", "home"]),
+            [
+                r#"9007199254740993={"town":"Lyon","zip":69001}"#,
+                "ada=Oslo"
+            ]
+        );
+    }
+    let without_key = World::new().fed(&["kv", "import", "-"], records[0].as_bytes());
+    assert!(
+        err(&without_key).contains("--key FIELD"),
+        "{}",
+        err(&without_key)
+    );
+}
+
+#[test]
+fn import_reports_records_that_overwrite_each_other() {
+    let world = World::new();
+    let import = [
+        "kv",
+        "import",
+        "-",
+        "--keyspace",
+        "profiles",
+        "--key",
+        "id",
+        "--value",
+        "v",
+    ];
+    let table = b"id,v\n1,a\n2,b\n1,c\n1,d\n";
+    let text = world.fed(&import, table);
+    assert_eq!((code(&text), out(&text)), (0, "imported 4\n"));
+    assert!(
+        err(&text).contains("line 4 overwrites 2, line 5 overwrites 4;"),
+        "{}",
+        err(&text)
+    );
+    assert_eq!(out(&world.run(&["kv", "get", "profiles", "1"])), "d");
+    let report = json(out(
+        &world.fed(&[&import[..], &["-o", "json"]].concat(), table)
+    ));
+    assert_eq!(report["overwritten"], 2);
+    assert!(report["warnings"][0].is_string(), "{report}");
+    let sorted = world.fed(&[&import[..], &["--sort", "v"]].concat(), table);
+    assert_eq!((code(&sorted), err(&sorted)), (0, ""));
 }
 
 #[test]
@@ -160,6 +293,7 @@ fn what_is_not_plain_in_a_table_is_refused_by_its_line_before_anything_is_writte
         "--key",
         "id",
     ];
+    let long_key = format!("id,name\n1,Anna\n{},Bert\n", "x".repeat(4097));
     for (table, more, parts) in [
         (
             "id;price\n1;7\n2;12,5\n",
@@ -171,11 +305,30 @@ fn what_is_not_plain_in_a_table_is_refused_by_its_line_before_anything_is_writte
             &[],
             ["line 2", "1250 with --cells comma"],
         ),
-        ("id,day\n1,1/2/2024\n", &[], ["line 2", "2024-01-31"]),
         (
-            "id,name\n1, Anna\n",
+            "id,name\n1,\"a\"b\"c\"\n",
             &[],
-            ["line 2", "leading or trailing whitespace"],
+            ["line 2", "after the closing quote"],
+        ),
+        (
+            "id;price\n1;7\n",
+            &["--cells", "comma", "--convert", "price,id"],
+            ["column `id` is a key", "--convert"],
+        ),
+        (
+            long_key.as_str(),
+            &[],
+            ["line 3", "has 4097 bytes, but the limit is 4096"],
+        ),
+        (
+            "[{\"id\":1},{\"ID\":2}]",
+            &[],
+            ["entry 2: there is no field `id`", "`ID`"],
+        ),
+        (
+            "{\"id\":1}",
+            &["--cells", "comma"],
+            ["contains JSON", "--cells"],
         ),
         ("id,name\n1.0,Anna\n", &[], ["line 2", "may be 1"]),
         (
@@ -198,9 +351,14 @@ fn what_is_not_plain_in_a_table_is_refused_by_its_line_before_anything_is_writte
             ["line 2", "a quote is not closed"],
         ),
         (
-            "Customers\nid,name\n1,Anna\n",
+            "Customers\nnumber,name\n1,Anna\n",
             &[],
-            ["line 1: there is no column `id`", "`Customers`"],
+            ["line 2: there is no column `id`", "`number`, `name`"],
+        ),
+        (
+            "Exported,today\nid,name\n1,Anna\n",
+            &[],
+            ["line 1", "--skip-lines 1"],
         ),
         (
             "id,name,name\n1,Anna,Visby\n",

@@ -5,8 +5,8 @@
 //!
 //! # Invariants
 //!
-//! * A regular file is parsed completely before the first write, so a syntax error leaves the cluster unchanged. A pipe
-//!   can be read only once and is not checked in advance.
+//! * A regular file is parsed completely before the first write, so a syntax error or an oversized row leaves the cluster
+//!   unchanged. A pipe can be read only once and is not checked in advance.
 //! * Writes to the same row take effect in file order. The exception is increments that only add, which commute.
 //! * No write starts after the first failure or signal. An import is not atomic, so the command reports which lines
 //!   failed and which lines have an unknown outcome.
@@ -17,8 +17,9 @@
 //! 2. This file: the loop that starts writes and collects their outcomes.
 //! 3. `file.rs`: opens the input and selects a parser.
 //! 4. `text.rs`: decodes other character encodings to UTF-8.
-//! 5. `json.rs` and `csv/`: the two parsers.
+//! 5. `json/` and `csv/`: the two parsers.
 //! 6. `order.rs`: decides which writes may run concurrently.
+//! 7. `warnings.rs`: duplicate keys and other findings that do not stop the import.
 
 pub(super) mod args;
 mod csv;
@@ -26,6 +27,7 @@ pub(super) mod file;
 mod json;
 mod order;
 mod text;
+mod warnings;
 
 use std::collections::{BTreeMap, HashMap};
 use std::thread;
@@ -40,6 +42,7 @@ use tokio::task::{Id, JoinError, JoinSet};
 use self::args::ImportArgs;
 use self::file::{ChangeReader, Item, Origin};
 use self::order::{RowId, WriteScheduler};
+use self::warnings::Overwrites;
 use super::line::{Change, Write};
 use super::write::living;
 use super::{KvContext, call};
@@ -51,6 +54,15 @@ use crate::terminal::progress::ProgressBar;
 /// Changes after which a stored session moves its reserve of request numbers on; well below the
 /// reserve.
 const RESERVE_EVERY: u64 = 1 << 18;
+
+/// The cluster's limit for a partition key and a sort key combined, in bytes.
+const KEY_BYTES_MAX: usize = 4096;
+
+/// The cluster's limit for a set element, in bytes.
+const ELEMENT_BYTES_MAX: usize = 4096;
+
+/// The cluster's limit for a value, in bytes.
+const VALUE_BYTES_MAX: usize = 1 << 20;
 
 /// Changes that are read ahead.
 const AHEAD: usize = 64;
@@ -68,6 +80,8 @@ struct Import<'a> {
     applied: u64,
     /// Lines whose values have ended since they were written down.
     expired: u64,
+    /// Present for plain records. In the export format, several writes to one row are intentional.
+    overwrites: Option<Overwrites>,
     failed: Vec<u64>,
     maybe: BTreeMap<u64, Option<String>>,
     /// Lines looked at, and the last of them.
@@ -81,7 +95,7 @@ struct Import<'a> {
 }
 
 pub(super) async fn run(work: &KvContext<'_>, args: &ImportArgs) -> Result<Code, Failure> {
-    let open = || ChangeReader::open(&args.file, args.encoding, args.table().as_ref());
+    let open = || ChangeReader::open(&args.file, args.encoding, args.records().as_ref());
     // What a pipe says can be read once only.
     let checked = args.file.is_file().then(open).transpose()?;
     let changes = open()?;
@@ -118,7 +132,33 @@ fn wanted(changes: ChangeReader, args: &ImportArgs) -> impl Iterator<Item = Item
     let is_wanted =
         move |(number, _): &Item| lines.as_ref().is_none_or(|lines| lines.contain(*number));
     let changes = changes.take_while(move |(number, _)| *number <= last);
-    changes.filter(is_wanted)
+    let changes = changes.filter(is_wanted);
+    changes.map(|(number, write)| (number, write.and_then(within_limits)))
+}
+
+/// Rejects a write that every node would reject because of its size.
+fn within_limits(write: Write) -> Result<Write, String> {
+    if write.key.partition.is_empty() {
+        return Err("the key is empty, but a partition key needs at least one byte".to_owned());
+    }
+    let key_bytes = write.key.partition.len() + write.key.sort.len();
+    let (value, element) = match &write.change {
+        Change::Put(value) => (value.len(), 0),
+        Change::Add(element) | Change::Remove(element) => (0, element.len()),
+        _ => (0, 0),
+    };
+    for (part, bytes, limit) in [
+        ("key, with its sort key,", key_bytes, KEY_BYTES_MAX),
+        ("value", value, VALUE_BYTES_MAX),
+        ("element", element, ELEMENT_BYTES_MAX),
+    ] {
+        if bytes > limit {
+            return Err(format!(
+                "the {part} has {bytes} bytes, but the limit is {limit} bytes: shorten or remove it"
+            ));
+        }
+    }
+    Ok(write)
 }
 
 /// Reads on a thread of its own that nobody waits for: standard input may be silent when a signal comes.
@@ -184,6 +224,7 @@ impl<'a> Import<'a> {
             lines: HashMap::new(),
             applied: 0,
             expired: 0,
+            overwrites: args.records().map(|_| Overwrites::default()),
             failed: Vec::new(),
             maybe: BTreeMap::new(),
             looked_at: 0,
@@ -209,6 +250,9 @@ impl<'a> Import<'a> {
         self.looked_at += 1;
         match write {
             Ok(write) => {
+                if let (Some(overwrites), Change::Put(_)) = (&mut self.overwrites, &write.change) {
+                    overwrites.record(number, &write.key);
+                }
                 let row = self.order.take((number, write));
                 self.begin(&row);
             }
@@ -298,6 +342,13 @@ impl<'a> Import<'a> {
 
     /// How many writes were applied, also when one failed.
     fn report(mut self) -> Result<Code, Failure> {
+        let output = self.work.output;
+        let overwrites = self.overwrites.take().unwrap_or_default();
+        let mut warnings = self.origin.warnings.messages();
+        warnings.extend(overwrites.messages(self.origin.unit));
+        for warning in &warnings {
+            output.remark(&format!("warning: {warning}"));
+        }
         if let Some(worst) = self.worst {
             self.failed.extend(self.order.give_up());
             self.failed.sort_unstable();
@@ -310,17 +361,19 @@ impl<'a> Import<'a> {
                 last: self.last,
             })));
         }
-        let output = self.work.output;
-        let (applied, expired) = (self.applied, self.expired);
-        let printed = match (output.is_json(), expired) {
-            (true, 0) => output.json(&json!({"imported": applied})),
-            (true, _) => output.json(&json!({"imported": applied, "expired": expired})),
-            (false, 0) => output.value(format!("imported {applied}\n").as_bytes()),
-            (false, _) => {
-                let line = format!("imported {applied}, skipped {expired} that had expired\n");
-                output.value(line.as_bytes())
-            }
-        };
+        let mut json = json!({"imported": self.applied});
+        let mut text = format!("imported {}", self.applied);
+        if self.expired > 0 {
+            json["expired"] = self.expired.into();
+            text = format!("{text}, skipped {} that had expired", self.expired);
+        }
+        if overwrites.count() > 0 {
+            json["overwritten"] = overwrites.count().into();
+        }
+        if !warnings.is_empty() {
+            json["warnings"] = warnings.into();
+        }
+        let printed = output.either(&json, &(text + "\n"));
         let printed = match self.applied {
             0 => printed,
             _ => printed.map_err(Failure::afterwards),

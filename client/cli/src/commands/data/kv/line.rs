@@ -112,7 +112,7 @@ pub(crate) fn read(text: &str, begins: Option<u64>) -> Result<Write, String> {
 }
 
 /// With the line of the file instead of that of the text.
-fn json_error(error: &serde_json::Error, begins: Option<u64>) -> String {
+pub(super) fn json_error(error: &serde_json::Error, begins: Option<u64>) -> String {
     let text = error.to_string();
     let (line, column) = (error.line(), error.column());
     let what = text.strip_suffix(&format!(" at line {line} column {column}"));

@@ -20,19 +20,20 @@ pub(crate) struct ImportArgs {
     /// Character encoding of a file that is not UTF-8 or UTF-16, such as windows-1252, shift_jis or gbk
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     pub(crate) encoding: Option<&'static Encoding>,
-    /// CSV and TSV: keyspace to import all rows into
+    /// Keyspace to import all records into
     #[arg(long, requires = "key")]
     keyspace: Option<String>,
-    /// CSV and TSV: column that contains the partition key
+    /// Column or JSON field that contains the partition key. With this option, the file contains CSV, TSV or plain JSON
+    /// records
     #[arg(long, value_name = "COLUMN", requires = "keyspace")]
     key: Option<String>,
-    /// CSV and TSV: column that contains the sort key
+    /// Column or JSON field that contains the sort key
     #[arg(long, value_name = "COLUMN", requires = "key")]
     sort: Option<String>,
-    /// CSV and TSV: column to store as the value [default: the whole row as a JSON object]
+    /// Column or JSON field to store as the value [default: the whole record as a JSON object]
     #[arg(long, value_name = "COLUMN", requires = "key", conflicts_with_all = ["amount", "element"])]
     value: Option<String>,
-    /// CSV and TSV: column that contains the amount to add to a counter
+    /// Column or JSON field that contains the amount to add to a counter
     #[arg(
         long,
         value_name = "COLUMN",
@@ -40,16 +41,36 @@ pub(crate) struct ImportArgs {
         conflicts_with = "element"
     )]
     amount: Option<String>,
-    /// CSV and TSV: column that contains the element to add to a set
+    /// Column or JSON field that contains the element to add to a set
     #[arg(long, value_name = "COLUMN", requires = "key")]
     element: Option<String>,
     /// CSV and TSV: cell separator, as one character or `tab` [default: comma, semicolon, tab or vertical bar, detected
     /// from the header]
     #[arg(long, value_name = "SIGN", requires = "key", value_parser = separator)]
     separator: Option<char>,
-    /// CSV and TSV: interpretation of ambiguous cells
+    /// CSV and TSV: meaning of double quotes [default: csv; in a tab-separated file, detected from the first row that
+    /// contains a quote]
+    #[arg(long, value_name = "HOW", requires = "key", value_enum)]
+    quotes: Option<Quotes>,
+    /// CSV and TSV: number of lines above the header [default: title lines are detected and skipped]
+    #[arg(long, value_name = "N", requires = "key")]
+    skip_lines: Option<u64>,
+    /// CSV and TSV: interpretation of ambiguous numbers; keys are never converted
     #[arg(long, value_name = "HOW", requires = "key", value_enum)]
     cells: Option<Cells>,
+    /// CSV and TSV: apply --cells only to this column and to --amount, and import the other columns unchanged. Repeat the
+    /// option or separate columns with commas
+    #[arg(long, value_name = "COLUMN", requires = "cells")]
+    convert: Vec<String>,
+}
+
+/// The meaning of double quotes in a table.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Quotes {
+    /// Quotes enclose a cell, and a quote inside a cell is doubled, as in RFC 4180
+    Csv,
+    /// Quotes are ordinary characters, and each line is one row
+    None,
 }
 
 /// How the cells of a table are meant.
@@ -63,9 +84,9 @@ pub(crate) enum Cells {
     Comma,
 }
 
-/// Which columns of a table are wanted, and how it is written.
+/// The options that turn plain records, which are rows of a table or JSON objects, into writes.
 #[derive(Clone, Debug)]
-pub(crate) struct TableArgs {
+pub(crate) struct RecordArgs {
     pub(crate) keyspace: String,
     pub(crate) key: String,
     pub(crate) sort: Option<String>,
@@ -73,13 +94,16 @@ pub(crate) struct TableArgs {
     pub(crate) amount: Option<String>,
     pub(crate) element: Option<String>,
     pub(crate) separator: Option<char>,
+    pub(crate) quotes: Option<Quotes>,
+    pub(crate) skip_lines: Option<u64>,
     pub(crate) cells: Option<Cells>,
+    pub(crate) convert: Vec<String>,
 }
 
 impl ImportArgs {
-    /// If the file is a table.
-    pub(crate) fn table(&self) -> Option<TableArgs> {
-        Some(TableArgs {
+    /// Returns `None` if the file contains writes in the export format instead of plain records.
+    pub(crate) fn records(&self) -> Option<RecordArgs> {
+        Some(RecordArgs {
             keyspace: self.keyspace.clone()?,
             key: self.key.clone()?,
             sort: self.sort.clone(),
@@ -87,7 +111,10 @@ impl ImportArgs {
             amount: self.amount.clone(),
             element: self.element.clone(),
             separator: self.separator,
+            quotes: self.quotes,
+            skip_lines: self.skip_lines,
             cells: self.cells,
+            convert: self.convert.clone(),
         })
     }
 }

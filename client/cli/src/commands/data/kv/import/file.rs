@@ -1,17 +1,18 @@
 //! The input file of `import` and `atomic`. Each JSON object or CSV row describes one write.
 
 use std::fs::File;
-use std::io::{self, Read, stdin};
+use std::io::{self, BufRead as _, Cursor, Read, stdin};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use encoding_rs::Encoding;
 
-use super::args::TableArgs;
+use super::args::RecordArgs;
 use super::csv::CsvReader;
-use super::json::JsonReader;
-use super::text::text_of;
+use super::json::{BYTES_MAX, JsonReader};
+use super::text::{Text, text_of};
+use super::warnings::Warnings;
 use crate::commands::data::kv::line::Write;
 use crate::terminal::exit::Failure;
 
@@ -35,6 +36,7 @@ pub(crate) struct Origin {
     pub(crate) unit: &'static str,
     /// Bytes of the whole file; 0 when that is not known.
     pub(crate) size: u64,
+    pub(super) warnings: Warnings,
     taken: Arc<AtomicU64>,
 }
 
@@ -57,11 +59,11 @@ pub(crate) struct ChangeReader {
 }
 
 impl ChangeReader {
-    /// Of the file at `path`, or of standard input when that is `-`. Without a `table` it holds JSON objects.
+    /// Of the file at `path`, or of standard input when that is `-`. Without `records`, it holds writes in the export format.
     pub(crate) fn open(
         path: &Path,
         encoding: Option<&'static Encoding>,
-        table: Option<&TableArgs>,
+        records: Option<&RecordArgs>,
     ) -> Result<ChangeReader, Failure> {
         let (source, name, size): (Box<dyn Read + Send>, _, _) = match path.as_os_str() == "-" {
             true => (Box::new(stdin()), "standard input".to_owned(), 0),
@@ -77,23 +79,57 @@ impl ChangeReader {
             name,
             unit: "line",
             size,
+            warnings: Warnings::default(),
             taken: Arc::default(),
         };
         let failed = |error: io::Error| Failure::local(format!("{}: {error}", origin.name));
-        let text = text_of(source, encoding, Arc::clone(&origin.taken)).map_err(failed)?;
+        let mut text = text_of(source, encoding, Arc::clone(&origin.taken)).map_err(failed)?;
+        let mut table = None;
+        if let Some(args) = records {
+            let (head, is_json) = detect_json(&mut text).map_err(failed)?;
+            text = Box::new(Cursor::new(head).chain(text));
+            // A title or a column name may look like JSON. These two options therefore select the table parser.
+            if !is_json || args.separator.is_some() || args.skip_lines.is_some() {
+                table = Some(args);
+            } else if args.quotes.is_some() || args.cells.is_some() {
+                return Err(Failure::local(format!(
+                    "{} contains JSON: remove --quotes, --cells and --convert, which apply only \
+                     to CSV and TSV",
+                    origin.name
+                )));
+            }
+        }
         let items: Box<dyn Iterator<Item = Item> + Send> = match table {
-            Some(table) => {
-                let table = CsvReader::new(text, table);
-                Box::new(table.map_err(|(line, what)| origin.wrong(line, &what))?)
+            Some(args) => {
+                let rows = CsvReader::new(text, args, &origin.warnings);
+                Box::new(rows.map_err(|(line, what)| origin.wrong(line, &what))?)
             }
             None => {
-                let objects = JsonReader::new(text).map_err(failed)?;
+                let objects = JsonReader::new(text, records.cloned()).map_err(failed)?;
                 origin.unit = objects.unit();
                 Box::new(objects)
             }
         };
         Ok(ChangeReader { origin, items })
     }
+}
+
+/// Reads the first two characters that are not whitespace. Returns the bytes that were read, and whether they start a
+/// JSON object or an array of objects. One character is not enough, because a header can start with `[id]`.
+fn detect_json(text: &mut Text) -> io::Result<(Vec<u8>, bool)> {
+    let (mut head, mut start) = (Vec::new(), Vec::new());
+    while start.len() < 2
+        && head.len() < BYTES_MAX
+        && let Some(&byte) = text.fill_buf()?.first()
+    {
+        text.consume(1);
+        head.push(byte);
+        if !byte.is_ascii_whitespace() {
+            start.push(byte);
+        }
+    }
+    let is_json = matches!(start[..], [b'{', b'"' | b'}'] | [b'[', b'{' | b']']);
+    Ok((head, is_json))
 }
 
 impl Iterator for ChangeReader {

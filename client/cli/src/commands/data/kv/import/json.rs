@@ -1,10 +1,16 @@
 //! Reads writes from JSON. The objects may be one per line, pretty-printed over several lines, or inside an array.
+//!
+//! Each object is either a write in the export format (`kv/line.rs`) or, with `--key`, a plain record (`record.rs`).
+
+mod record;
 
 use std::io::{self, BufRead as _, Read as _};
 
+use self::record::Record;
+use super::args::RecordArgs;
 use super::file::{Item, TEXT_ADVICE, TOO_LONG};
 use super::text::Text;
-use crate::commands::data::kv::line::read;
+use crate::commands::data::kv::line::{Write, read};
 
 /// Of one object: the largest value fits however it is escaped, with its key.
 pub(super) const BYTES_MAX: usize = 8 << 20;
@@ -27,6 +33,8 @@ pub(super) struct JsonReader {
     line: u64,
     /// Entries of the array so far.
     entries: u64,
+    /// Set if the objects are plain records.
+    records: Option<RecordArgs>,
 }
 
 /// How deep in an object a text is.
@@ -52,12 +60,13 @@ impl Depth {
 
 impl JsonReader {
     /// Reads as far as tells whether it is an array.
-    pub(super) fn new(text: Text) -> io::Result<JsonReader> {
+    pub(super) fn new(text: Text, records: Option<RecordArgs>) -> io::Result<JsonReader> {
         let mut objects = JsonReader {
             text,
             form: JsonLayout::Lines,
             line: 1,
             entries: 0,
+            records,
         };
         if objects.peek()? == Some(b'[') {
             objects.text.consume(1);
@@ -88,6 +97,20 @@ impl JsonReader {
                 return Ok(found);
             }
         }
+    }
+
+    fn write(&self, text: &str, begins: Option<u64>) -> Result<Write, String> {
+        if let Some(args) = &self.records {
+            return Record::parse(text, begins)?.into_write(args);
+        }
+        read(text, begins).map_err(|what| match Record::parse(text, begins) {
+            Ok(record) if !record.has("keyspace") && !record.has("op") => {
+                "the object has no `keyspace` and no `op`: to import plain records, run `kv import` \
+                 with --keyspace and --key FIELD"
+                    .to_owned()
+            }
+            _ => what,
+        })
     }
 
     /// The next object; `None` after the last.
@@ -150,11 +173,7 @@ impl JsonReader {
                 };
             }
             Some(_) => {
-                return Err(
-                    "expected a JSON object: each array entry must be a write in the format that \
-                     `kv export` prints"
-                        .to_owned(),
-                );
+                return Err("expected a JSON object: each array entry must be an object".to_owned());
             }
             None => {
                 return Err("the array is not closed: the file appears to be truncated".to_owned());
@@ -212,7 +231,7 @@ impl Iterator for JsonReader {
         };
         self.line += newlines(&object);
         let text = String::from_utf8(object).map_err(|_| TEXT_ADVICE.to_owned());
-        Some((number, text.and_then(|text| read(&text, begins))))
+        Some((number, text.and_then(|text| self.write(&text, begins))))
     }
 }
 
@@ -225,7 +244,7 @@ mod tests {
     const CHANGE: &str = r#"{"keyspace":"p","key":"k}\"{","op":"delete"}"#;
 
     fn numbers_and_errors(text: impl Into<Vec<u8>>) -> Vec<(u64, Option<String>)> {
-        let objects = JsonReader::new(Box::new(Cursor::new(text.into()))).unwrap();
+        let objects = JsonReader::new(Box::new(Cursor::new(text.into())), None).unwrap();
         objects
             .map(|(number, write)| (number, write.err()))
             .collect()

@@ -54,6 +54,14 @@ fn unmarked(head: &[u8]) -> Option<&'static Encoding> {
     }
 }
 
+/// Removes a fraction that consists of zeros, as in `5.00`.
+pub(super) fn without_zero_fraction(number: &str) -> &str {
+    match number.split_once('.') {
+        Some((whole, zeros)) if !zeros.is_empty() && zeros.bytes().all(|it| it == b'0') => whole,
+        _ => number,
+    }
+}
+
 struct Counted {
     source: Box<dyn Read + Send>,
     taken: Arc<AtomicU64>,

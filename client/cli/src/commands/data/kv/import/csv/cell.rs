@@ -1,7 +1,7 @@
 //! Interprets the cells of a CSV file.
 //!
-//! Spreadsheets format numbers, dates and booleans according to the user's locale, so the same table can be saved in
-//! several ways. An ambiguous cell is rejected unless `--cells` selects an interpretation.
+//! Spreadsheets format numbers according to the user's locale, so the same table can be saved in several ways. An
+//! ambiguous number is rejected unless `--cells` selects an interpretation. Keys are never converted.
 
 use std::net::Ipv4Addr;
 
@@ -14,6 +14,10 @@ const GROUP_MARKS: [char; 4] = ['\u{a0}', '\u{202f}', '\'', '\u{2019}'];
 const ERRORS: [&str; 8] = [
     "#DIV/0!", "#N/A", "#NAME?", "#NULL!", "#NUM!", "#REF!", "#VALUE!", "#SPILL!",
 ];
+
+/// How to import a rejected cell anyway.
+const UNCHANGED: &str = "import it unchanged: use --cells text, or use --convert to name only the columns that \
+     --cells should convert";
 
 /// A cell as it stands in the file.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -29,41 +33,55 @@ impl Cell {
         self.text.trim().is_empty()
     }
 
-    /// What it says. `points` tells that its file surely writes decimal points: commas separate its cells.
+    /// Returns the text of a key or a set element, which is never converted.
     ///
     /// # Errors
-    /// Why that is not plain, and which option settles it.
-    pub(super) fn read(&self, cells: Option<Cells>, points: bool) -> Result<String, String> {
+    /// If a spreadsheet or a data frame library appears to have changed the original text.
+    pub(super) fn identifier(&self) -> Result<String, String> {
+        let bare = self.text.trim();
+        check_intact(bare)?;
+        match bare.strip_suffix(".0") {
+            Some(whole) if whole.parse::<i64>().is_ok() => Err(format!(
+                "`{bare}` may be {whole} formatted as a decimal number: correct the cell, or \
+                 {UNCHANGED}"
+            )),
+            _ => Ok(self.text.clone()),
+        }
+    }
+
+    /// Returns the text of any other cell. `points` means that the file surely uses decimal points, because commas
+    /// separate its cells.
+    ///
+    /// # Errors
+    /// Why the cell is ambiguous, and which option resolves that.
+    pub(super) fn value(&self, cells: Option<Cells>, points: bool) -> Result<String, String> {
         if cells == Some(Cells::Text) {
             return Ok(self.text.clone());
         }
         let bare = self.text.trim();
-        if !self.quoted && bare != self.text && cells.is_none() {
-            return Err(format!(
-                "`{}` has leading or trailing whitespace: keep it with --cells text, or trim \
-                     it with --cells point or --cells comma",
-                self.text
-            ));
-        }
+        check_intact(bare)?;
+        let Some(cells) = cells else {
+            return unambiguous(bare, points).map(|()| self.text.clone());
+        };
         let text = if self.quoted { &self.text } else { bare };
-        if ERRORS.contains(&bare) {
-            return Err(format!(
-                "`{bare}` is a spreadsheet error value: correct the cell, or import it \
-                     unchanged with --cells text"
-            ));
-        }
-        if is_shortened(bare) {
-            return Err(format!(
-                "`{bare}` is in scientific notation and may have lost digits: format the \
-                     column as a number or as text in the spreadsheet and save it again, or \
-                     import the cell unchanged with --cells text"
-            ));
-        }
-        match cells {
-            None => unambiguous(bare, points).map(|()| text.to_owned()),
-            Some(cells) => Ok(tidied(bare, cells)?.unwrap_or_else(|| text.to_owned())),
-        }
+        Ok(tidied(bare, cells)?.unwrap_or_else(|| text.to_owned()))
     }
+}
+
+/// Rejects text that a spreadsheet writes in place of a cell's real content.
+fn check_intact(text: &str) -> Result<(), String> {
+    if ERRORS.contains(&text) {
+        return Err(format!(
+            "`{text}` is a spreadsheet error value: correct the cell, or {UNCHANGED}"
+        ));
+    }
+    if is_shortened(text) {
+        return Err(format!(
+            "`{text}` is in scientific notation and may have lost digits: format the column as a \
+             number or as text in the spreadsheet and save it again, or {UNCHANGED}"
+        ));
+    }
+    Ok(())
 }
 
 /// The one way in which it is written everywhere; `None` if it is neither a number nor a truth value.
@@ -78,15 +96,13 @@ fn tidied(text: &str, cells: Cells) -> Result<Option<String>, String> {
     match other {
         // 12.5 says the same to everybody.
         Some(other) if number.is_none() && other != text => Err(format!(
-            "`{text}` is not a number with a decimal {name}: correct the cell, or import all \
-                 cells unchanged with --cells text"
+            "`{text}` is not a number with a decimal {name}: correct the cell, or {UNCHANGED}"
         )),
         _ => Ok(number),
     }
 }
 
 fn unambiguous(text: &str, points: bool) -> Result<(), String> {
-    let advice = "or import it unchanged with --cells text";
     let (point, comma) = (with_point(text), with_comma(text));
     let is_plain = |number: &Option<String>| number.as_deref().is_none_or(|number| number == text);
     if !is_plain(&point) || !(points && point.is_some() || is_plain(&comma)) {
@@ -94,21 +110,9 @@ fn unambiguous(text: &str, points: bool) -> Result<(), String> {
         let ways = ways.map(|(number, name)| Some(format!("{} with --cells {name}", number?)));
         let ways: Vec<String> = ways.into_iter().flatten().collect();
         return Err(format!(
-            "`{text}` looks like a number in a regional format: import it as {}, {advice}",
+            "`{text}` looks like a number in a regional format: import it as {}, or \
+             unchanged with --cells text",
             ways.join(", ")
-        ));
-    }
-    if is_local_date(text) {
-        return Err(format!(
-            "`{text}` looks like a date in a regional format: rewrite it in the form \
-                 2024-01-31, {advice} (any --cells value keeps dates unchanged)"
-        ));
-    }
-    if matches!(text, "TRUE" | "FALSE") {
-        let lower = text.to_lowercase();
-        return Err(format!(
-            "`{text}` looks like a spreadsheet boolean: import it as {lower} with --cells \
-                 point or --cells comma, {advice}"
         ));
     }
     Ok(())
@@ -173,24 +177,6 @@ fn is_shortened(text: &str) -> bool {
     is_number && !digits.is_empty() && digits.bytes().all(|it| it.is_ascii_digit())
 }
 
-/// 31.01.2024, 1/31/2024, 2024/1/31 and the like, also with a time behind it.
-fn is_local_date(text: &str) -> bool {
-    let day = text.split_whitespace().next().unwrap_or_default();
-    ['/', '.', '-'].into_iter().any(|mark| {
-        let parts: Vec<&str> = day.split(mark).collect();
-        let numeric = parts
-            .iter()
-            .all(|it| !it.is_empty() && it.bytes().all(|it| it.is_ascii_digit()));
-        let lengths: Vec<usize> = parts.iter().map(|it| it.len()).collect();
-        numeric
-            && match lengths[..] {
-                [1 | 2, 1 | 2, 4] => true,
-                [1 | 2, 1 | 2, 2] | [4, 1 | 2, 1 | 2] => mark == '/',
-                _ => false,
-            }
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -228,16 +214,21 @@ mod tests {
             "(a)",
             "50 %",
             "2024",
+            "TRUE",
+            " Anna",
+            "31.01.2024",
+            "1/31/24 12:30",
+            "2024/01/31",
         ] {
             for points in [false, true] {
-                assert_eq!(cell(text, false).read(None, points).as_deref(), Ok(text));
+                assert_eq!(cell(text, false).value(None, points).as_deref(), Ok(text));
             }
         }
         assert_eq!(
-            cell("1.250", false).read(None, true).as_deref(),
+            cell("1.250", false).value(None, true).as_deref(),
             Ok("1.250")
         );
-        assert_eq!(cell(" a ", true).read(None, true).as_deref(), Ok(" a "));
+        assert_eq!(cell(" a ", true).value(None, true).as_deref(), Ok(" a "));
     }
 
     #[test]
@@ -252,13 +243,8 @@ mod tests {
             ("\u{2212}5", "-5", "-5"),
             ("(12)", "-12", "-12"),
             ("12-", "-12", "-12"),
-            ("TRUE", "true", "true"),
-            ("31.01.2024", "31.01.2024", "31.01.2024"),
-            ("1/31/24 12:30", "1/31/24 12:30", "1/31/24 12:30"),
-            ("2024/01/31", "2024/01/31", "2024/01/31"),
-            (" Anna", "Anna", "Anna"),
         ] {
-            let read = |cells| cell(text, false).read(cells, false);
+            let read = |cells| cell(text, false).value(cells, false);
             let refused = read(None).unwrap_err();
             assert!(refused.contains("--cells text"), "{refused}");
             assert_eq!(read(Some(Cells::Text)).as_deref(), Ok(text));
@@ -269,12 +255,34 @@ mod tests {
     }
 
     #[test]
+    fn a_number_format_also_trims_cells_and_lowercases_booleans() {
+        for (text, stored) in [
+            ("TRUE", "true"),
+            (" Anna", "Anna"),
+            ("1.2.2024", "1.2.2024"),
+        ] {
+            let value = cell(text, false).value(Some(Cells::Comma), false);
+            assert_eq!(value.as_deref(), Ok(stored));
+        }
+    }
+
+    #[test]
+    fn an_identifier_is_never_converted() {
+        for text in ["1.100", "12,5", "(12)", "12-", "TRUE", " a"] {
+            assert_eq!(cell(text, false).identifier().as_deref(), Ok(text));
+        }
+        for damaged in ["1.0", "4.00638E+12", "#N/A"] {
+            assert!(cell(damaged, false).identifier().is_err(), "{damaged}");
+        }
+    }
+
+    #[test]
     fn what_a_spreadsheet_has_damaged_is_only_taken_as_text() {
         for text in ["4.00638E+12", "4,00638E+12", "1e-05", "#N/A"] {
             for cells in [None, Some(Cells::Point), Some(Cells::Comma)] {
-                assert!(cell(text, true).read(cells, true).is_err(), "{text}");
+                assert!(cell(text, true).value(cells, true).is_err(), "{text}");
             }
-            assert!(cell(text, false).read(Some(Cells::Text), true).is_ok());
+            assert!(cell(text, false).value(Some(Cells::Text), true).is_ok());
         }
     }
 }

@@ -1,149 +1,283 @@
-//! Splits delimiter-separated text, as saved by spreadsheets and databases, into rows and cells.
+//! Splits lines into rows and cells.
+//!
+//! There are two standards. In CSV (RFC 4180), double quotes enclose a cell that contains a separator, a line break or a
+//! quote. In TSV (the IANA type `text/tab-separated-values`), each line is a row and a quote is an ordinary character.
+//! Spreadsheets apply the CSV rules to tab-separated files too. Without `--quotes`, the first row that contains a quote
+//! therefore decides how a tab-separated file is read, and a later row that contradicts it is an error.
 
-use std::io::BufRead as _;
-
-use csv_core::{ReadFieldResult, Reader, ReaderBuilder};
+use std::mem::take;
 
 use super::cell::Cell;
+use super::lines::Lines;
+use crate::commands::data::kv::import::args::Quotes;
 use crate::commands::data::kv::import::file::{TEXT_ADVICE, TOO_LONG};
 use crate::commands::data::kv::import::json::BYTES_MAX;
-use crate::commands::data::kv::import::text::Text;
+use crate::commands::data::kv::import::warnings::{WarningKind, Warnings};
 
-/// A row, and the line where it begins.
+const QUOTING_ADVICE: &str = "enclose the whole cell in double quotes and double each quote inside it, or use --quotes none if \
+     the file does not use quoting";
+
+/// One row of the file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Row {
+    /// The number of its first line.
     pub(super) line: u64,
+    /// The number of lines that it spans.
+    pub(super) line_count: usize,
     pub(super) cells: Vec<Cell>,
+    /// How many of its separators are followed by a space.
+    pub(super) spaced_separators: usize,
 }
 
-/// The rows that are left.
+impl Row {
+    /// Whether the row has `width` cells, apart from blank cells after those.
+    pub(super) fn has_width(&self, width: usize) -> bool {
+        let extra = self.cells.get(width..);
+        extra.is_some_and(|extra| extra.iter().all(Cell::is_blank))
+    }
+
+    /// Whether a cell contains a quote without being quoted, which no program that uses quoting writes.
+    fn has_stray_quote(&self) -> bool {
+        let mut cells = self.cells.iter();
+        cells.any(|cell| !cell.quoted && cell.text.contains('"'))
+    }
+}
+
+/// The parser's position in a cell.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// Before any character other than a space.
+    Start,
+    Unquoted,
+    Quoted,
+    /// After a quote in a quoted cell. The quote closes the cell unless another quote follows.
+    AfterQuote,
+    /// In the spaces after a closing quote.
+    Closed,
+}
+
+/// Parses the row that starts `offset` lines below the next line, without consuming it.
+pub(super) fn peek_row(
+    lines: &mut Lines,
+    offset: usize,
+    separator: u8,
+    quotes: Quotes,
+) -> Result<Option<Row>, String> {
+    let mut row = Row {
+        line: lines.number() + offset as u64,
+        line_count: 0,
+        cells: Vec::new(),
+        spaced_separators: 0,
+    };
+    // Handwritten CSV often has spaces around a quoted cell.
+    let allows_padding = separator != b'\t';
+    let (mut text, mut state, mut size) = (Vec::new(), State::Start, 0);
+    while let Some(line) = lines.peek(offset + row.line_count)? {
+        row.line_count += 1;
+        size += line.content.len() + line.ending.len();
+        if size > BYTES_MAX {
+            return Err(format!("{TOO_LONG}; check for a quote that is not closed"));
+        }
+        for &byte in &line.content {
+            state = match (state, byte) {
+                (State::Quoted, b'"') => State::AfterQuote,
+                (State::Quoted, _) | (State::AfterQuote, b'"') => {
+                    text.push(byte);
+                    State::Quoted
+                }
+                _ if byte == separator => {
+                    row.cells.push(cell(take(&mut text), state)?);
+                    State::Start
+                }
+                (State::Start, b'"') if quotes == Quotes::Csv => {
+                    text.clear();
+                    State::Quoted
+                }
+                (State::Start, b' ') if allows_padding => {
+                    row.spaced_separators += usize::from(text.is_empty() && !row.cells.is_empty());
+                    text.push(byte);
+                    State::Start
+                }
+                (State::Start | State::Unquoted, _) => {
+                    text.push(byte);
+                    State::Unquoted
+                }
+                (State::AfterQuote | State::Closed, b' ') if allows_padding => State::Closed,
+                (State::AfterQuote | State::Closed, _) => {
+                    return Err(format!(
+                        "unexpected text after the closing quote of cell {}; {QUOTING_ADVICE}",
+                        row.cells.len() + 1
+                    ));
+                }
+            };
+        }
+        if state != State::Quoted {
+            row.cells.push(cell(text, state)?);
+            return Ok(Some(row));
+        }
+        text.extend_from_slice(line.ending);
+    }
+    match row.line_count {
+        0 => Ok(None),
+        _ => Err(format!("a quote is not closed; {QUOTING_ADVICE}")),
+    }
+}
+
+fn cell(text: Vec<u8>, end: State) -> Result<Cell, String> {
+    Ok(Cell {
+        text: String::from_utf8(text).map_err(|_| TEXT_ADVICE.to_owned())?,
+        quoted: matches!(end, State::AfterQuote | State::Closed),
+    })
+}
+
+/// What is known about the quoting of a file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Quoting {
+    /// Set with `--quotes`.
+    Given(Quotes),
+    /// CSV quoting, because the separator is not a tab.
+    Standard,
+    /// Tab-separated, and no row has contained a quote yet.
+    Unknown,
+    /// Tab-separated, and inferred from the row in this line.
+    Inferred(Quotes, u64),
+}
+
+/// The rows that are left, starting with the header.
 pub(super) struct Rows {
-    text: Text,
-    reader: Reader,
-    /// The line of what is read next, from 1.
-    line: u64,
-    /// The last byte ended a line of its own kind: a line feed behind it ends none.
-    after_return: bool,
-}
-
-/// One field as it stands in the file, with its quotes and what ends it.
-struct Field {
-    raw: Vec<u8>,
-    text: Vec<u8>,
-    /// What ended it was read, too.
-    ended: bool,
-    last: bool,
+    lines: Lines,
+    separator: u8,
+    /// The number of cells in the header.
+    width: usize,
+    quoting: Quoting,
+    warnings: Warnings,
 }
 
 impl Rows {
-    pub(super) fn new(text: Text, separator: u8, line: u64) -> Rows {
+    pub(super) fn new(
+        lines: Lines,
+        separator: u8,
+        width: usize,
+        quotes: Option<Quotes>,
+        warnings: Warnings,
+    ) -> Rows {
+        let quoting = match quotes {
+            Some(quotes) => Quoting::Given(quotes),
+            None if separator == b'\t' => Quoting::Unknown,
+            None => Quoting::Standard,
+        };
         Rows {
-            text,
-            reader: ReaderBuilder::new().delimiter(separator).build(),
-            line,
-            after_return: false,
+            lines,
+            separator,
+            width,
+            quoting,
+            warnings,
         }
     }
 
-    /// The next row in which something stands; `None` after the last.
+    /// Returns the next row that is not blank, or `None` after the last row. An error includes its line number.
     pub(super) fn next(&mut self) -> Result<Option<Row>, (u64, String)> {
         loop {
-            let Some(row) = self.row()? else {
+            let line = self.lines.number();
+            let Some(row) = self.peek().map_err(|what| (line, what))? else {
                 return Ok(None);
             };
+            self.lines.consume(row.line_count);
             if !row.cells.iter().all(Cell::is_blank) {
                 return Ok(Some(row));
             }
         }
     }
 
-    fn row(&mut self) -> Result<Option<Row>, (u64, String)> {
-        let mut row = Row {
-            line: self.line,
-            cells: Vec::new(),
+    /// Explains how to fix a row that does not have as many cells as the header.
+    pub(super) fn width_advice(&self) -> String {
+        match self.quoting {
+            Quoting::Inferred(Quotes::None, line) => format!(
+                "line {line} shows that the file does not use quoting; if it does, use --quotes csv"
+            ),
+            Quoting::Given(Quotes::None) => {
+                "with --quotes none, a cell cannot contain a separator or a line break".to_owned()
+            }
+            _ => "put quotes around cells that contain a separator or a line break".to_owned(),
+        }
+    }
+
+    fn parse(&mut self, offset: usize, quotes: Quotes) -> Result<Option<Row>, String> {
+        peek_row(&mut self.lines, offset, self.separator, quotes)
+    }
+
+    fn peek(&mut self) -> Result<Option<Row>, String> {
+        match self.quoting {
+            Quoting::Given(quotes) | Quoting::Inferred(quotes @ Quotes::None, _) => {
+                self.parse(0, quotes)
+            }
+            Quoting::Standard => {
+                let row = self.parse(0, Quotes::Csv)?;
+                if let Some(row) = row.as_ref().filter(|row| self.may_hide_rows(row)) {
+                    let (first, last) = (row.line, row.line + row.line_count as u64 - 1);
+                    self.warnings.add_once(WarningKind::JoinedLines, || {
+                        format!(
+                            "lines {first} to {last} were read as one row because of their quotes; \
+                             if they are separate rows, import the file with --quotes none"
+                        )
+                    });
+                }
+                Ok(row)
+            }
+            Quoting::Unknown | Quoting::Inferred(Quotes::Csv, _) => self.peek_tab_separated(),
+        }
+    }
+
+    /// Parses a row of a tab-separated file that may use quoting.
+    fn peek_tab_separated(&mut self) -> Result<Option<Row>, String> {
+        let Some(literal) = self.parse(0, Quotes::None)? else {
+            return Ok(None);
         };
-        loop {
-            let field = self.field().map_err(|what| (self.line, what))?;
-            let Some(field) = field else {
-                return Ok(None);
-            };
-            let mut raw = &field.raw[..];
-            if row.cells.is_empty() {
-                // The end of the line before, and empty lines.
-                let ends = raw.iter().take_while(|byte| b"\r\n".contains(byte)).count();
-                self.count(&raw[..ends]);
-                raw = &raw[ends..];
-                row.line = self.line;
-            }
-            self.count(raw);
-            if field.ended {
-                raw = &raw[..raw.len().saturating_sub(1)];
-            }
-            let cell = cell(raw, field.text).map_err(|what| (row.line, what))?;
-            row.cells.push(cell);
-            if field.last {
-                return Ok(Some(row));
-            }
+        if !literal.has_stray_quote() {
+            return Ok(Some(literal));
         }
-    }
-
-    fn field(&mut self) -> Result<Option<Field>, String> {
-        let (mut raw, mut text, mut piece) = (Vec::new(), Vec::new(), [0; 1024]);
-        loop {
-            let ready = self.text.fill_buf().map_err(|error| error.to_string())?;
-            let at_end = ready.is_empty();
-            let (result, read, written) = self.reader.read_field(ready, &mut piece);
-            raw.extend_from_slice(&ready[..read]);
-            text.extend_from_slice(&piece[..written]);
-            self.text.consume(read);
-            match result {
-                ReadFieldResult::End => return Ok(None),
-                ReadFieldResult::Field { record_end: last } => {
-                    return Ok(Some(Field {
-                        raw,
-                        text,
-                        ended: !at_end,
-                        last,
-                    }));
+        let (line, is_literal_valid) = (literal.line, literal.has_width(self.width));
+        let quoted = match self.parse(0, Quotes::Csv) {
+            quoted if !is_literal_valid => quoted?,
+            quoted => quoted.ok().flatten().filter(|row| {
+                row.has_width(self.width) && !row.has_stray_quote() && !self.may_hide_rows(row)
+            }),
+        };
+        match (quoted, self.quoting) {
+            (None, Quoting::Inferred(_, earlier)) => Err(format!(
+                "this line has a quote that does not enclose a cell, but line {earlier} has a \
+                 quoted cell: use --quotes none if all quotes are part of the text, or --quotes \
+                 csv if quotes enclose cells"
+            )),
+            (None, _) => {
+                self.quoting = Quoting::Inferred(Quotes::None, line);
+                Ok(Some(literal))
+            }
+            (Some(row), Quoting::Unknown) => {
+                self.quoting = Quoting::Inferred(Quotes::Csv, line);
+                if is_literal_valid && row.line_count == 1 {
+                    self.warnings.add_once(WarningKind::RemovedQuotes, || {
+                        format!(
+                            "the quotes around cells were removed, first in line {line}; if they \
+                             are part of the text, import the file with --quotes none"
+                        )
+                    });
                 }
-                _ if raw.len() > BYTES_MAX => {
-                    return Err(format!("{TOO_LONG}; check for a quote that is not closed"));
-                }
-                ReadFieldResult::InputEmpty | ReadFieldResult::OutputFull => {}
+                Ok(Some(row))
             }
+            (row, _) => Ok(row),
         }
     }
 
-    fn count(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            let ends = *byte == b'\r' || (*byte == b'\n' && !self.after_return);
-            self.line += u64::from(ends);
-            self.after_return = *byte == b'\r';
-        }
+    /// Whether the first line of the next row, and one of its other lines, would each be a complete row without quoting.
+    fn may_hide_rows(&mut self, row: &Row) -> bool {
+        let width = self.width;
+        let mut is_complete = |offset| {
+            let literal = self.parse(offset, Quotes::None);
+            matches!(literal, Ok(Some(literal)) if literal.has_width(width))
+        };
+        width > 1 && row.line_count > 1 && is_complete(0) && (1..row.line_count).any(is_complete)
     }
-}
-
-/// A cell from how it stands in the file and what that means, if its quotes are in order: else its text may be that of several cells.
-fn cell(raw: &[u8], text: Vec<u8>) -> Result<Cell, String> {
-    let quotes = raw.iter().filter(|byte| **byte == b'"').count();
-    let text = String::from_utf8(text).map_err(|_| TEXT_ADVICE.to_owned())?;
-    let quoted = raw.starts_with(b"\"");
-    let advice = "enclose the whole cell in double quotes, and double each quote inside it";
-    if quoted && quotes % 2 == 1 {
-        return Err(format!("a quote is not closed; {advice}"));
-    }
-    if quoted && !raw.ends_with(b"\"") {
-        return Err(format!(
-            "unexpected text after the closing quote in `{text}`; {advice}"
-        ));
-    }
-    if !quoted && text.trim_start().starts_with('"') {
-        return Err(format!(
-            "there is whitespace before the opening quote of `{}`: remove the whitespace",
-            text.trim()
-        ));
-    }
-    Ok(Cell { text, quoted })
 }
 
 #[cfg(test)]
@@ -152,53 +286,115 @@ mod tests {
 
     use super::*;
 
-    /// The line of a row, and the texts of its cells.
-    type Texts = (u64, Vec<String>);
+    /// The line of a row, and its cells joined with `|`.
+    type Parsed = (u64, String);
 
-    fn rows(text: &str) -> Result<Vec<Texts>, (u64, String)> {
-        let mut rows = Rows::new(Box::new(Cursor::new(text.to_owned().into_bytes())), b',', 1);
+    /// Parses rows of two cells, and returns them with the warnings.
+    fn parse(
+        text: &str,
+        separator: u8,
+        quotes: Option<Quotes>,
+    ) -> Result<(Vec<Parsed>, String), (u64, String)> {
+        let lines = Lines::new(Box::new(Cursor::new(text.as_bytes().to_vec())));
+        let warnings = Warnings::default();
+        let mut rows = Rows::new(lines, separator, 2, quotes, warnings.clone());
         let mut all = Vec::new();
         while let Some(row) = rows.next()? {
-            all.push((
-                row.line,
-                row.cells.into_iter().map(|cell| cell.text).collect(),
-            ));
+            let texts: Vec<String> = row.cells.into_iter().map(|cell| cell.text).collect();
+            all.push((row.line, texts.join("|")));
         }
-        Ok(all)
+        Ok((all, warnings.messages().concat()))
+    }
+
+    fn cells(text: &str, separator: u8, quotes: Option<Quotes>) -> Vec<String> {
+        let (rows, _) = parse(text, separator, quotes).unwrap();
+        rows.into_iter().map(|(_, cells)| cells).collect()
     }
 
     #[test]
-    fn rows_are_the_same_with_every_line_end_and_know_their_lines() {
+    fn rows_have_the_same_cells_and_line_numbers_with_every_line_ending() {
         let text = "a,b\n\n1,\"x\ny\"\n,\n2,\"say \"\"hi\"\"\"";
-        let row = |line, cells: [&str; 2]| (line, cells.map(str::to_owned).to_vec());
         for end in ["\n", "\r\n", "\r"] {
-            let wanted = vec![
-                row(1, ["a", "b"]),
-                row(3, ["1", &format!("x{end}y")]),
-                row(6, ["2", "say \"hi\""]),
+            let rows = vec![
+                (1, "a|b".to_owned()),
+                (3, format!("1|x{end}y")),
+                (6, "2|say \"hi\"".to_owned()),
             ];
+            let expected = Ok((rows, String::new()));
             let text = text.replace('\n', end);
-            assert_eq!(rows(&text), Ok(wanted.clone()), "{end:?}");
-            assert_eq!(rows(&(text + end + end)), Ok(wanted), "{end:?}");
+            assert_eq!(parse(&text, b',', None), expected, "{end:?}");
+            assert_eq!(parse(&(text + end + end), b',', None), expected, "{end:?}");
         }
     }
 
     #[test]
-    fn quotes_that_are_out_of_order_are_named() {
-        for (text, line, part) in [
-            ("a,b\n1,\"x\n2,y\n", 2, "a quote is not closed"),
-            ("a,b\n1,\"x\"y\n", 2, "after the closing quote"),
-            (
-                "a,b\n1, \"x,y\"\n",
-                2,
-                "whitespace before the opening quote",
-            ),
+    fn csv_rejects_malformed_quoted_cells() {
+        for (cell, part) in [
+            ("\"x\n2,y", "a quote is not closed"),
+            ("\"x\"y", "after the closing quote of cell 2"),
+            ("\"a\"b\"c\"", "after the closing quote of cell 2"),
+            ("\"a\" \"c\"", "after the closing quote of cell 2"),
         ] {
-            let (at, error) = rows(text).unwrap_err();
-            assert!(at == line && error.contains(part), "{at}: {error}");
+            let (line, error) = parse(&format!("a,b\n1,{cell}\n"), b',', None).unwrap_err();
+            assert!(line == 2 && error.contains(part), "{line}: {error}");
         }
-        assert_eq!(rows("5\" pipe,x").unwrap()[0].1[0], "5\" pipe");
-        let endless = format!("a\n\"{}", "x".repeat(BYTES_MAX + 1));
-        assert!(rows(&endless).unwrap_err().1.contains("not closed"));
+        let endless = format!("a,b\n1,\"{}", ("x".repeat(1 << 20) + "\n").repeat(8));
+        let (_, error) = parse(&endless, b',', None).unwrap_err();
+        assert!(error.contains("longer than 8 MiB"), "{error}");
+    }
+
+    #[test]
+    fn csv_accepts_inch_signs_and_spaces_around_quoted_cells() {
+        let text = "5\" pipe, x \n1, \"x,y\" \n";
+        assert_eq!(cells(text, b',', None), ["5\" pipe| x ", "1|x,y"]);
+    }
+
+    #[test]
+    fn csv_warns_when_quotes_join_complete_rows() {
+        let text = "1,\"Big sale\n2,Tea\n3,Screen 12\"\n";
+        let (rows, warning) = parse(text, b',', None).unwrap();
+        assert_eq!(rows.len(), 1);
+        assert!(warning.contains("lines 1 to 3"), "{warning}");
+        assert_eq!(parse(text, b',', Some(Quotes::Csv)).unwrap().1, "");
+        assert_eq!(cells(text, b',', Some(Quotes::None)).len(), 3);
+    }
+
+    #[test]
+    fn tsv_without_quoting_keeps_every_row_and_every_quote() {
+        for text in [
+            "1\t\"Big sale\n2\tTea\n3\tScreen 12\"\n4\tRice",
+            "1\t\"Big sale\n\n3\tScreen 12\"",
+            "1\t\"Big sale\n2\"\t",
+            "1\t\"Big sale\n2\tTea",
+            "1\t\"a\"b\"c\"\n2\t\"Hamlet\"",
+            "1\tScreen 12\"\n2\t\"Hamlet\"",
+            "\"1\tScreen 12\"",
+        ] {
+            let lines = text.lines().filter(|line| !line.is_empty());
+            let expected: Vec<String> = lines.map(|line| line.replace('\t', "|")).collect();
+            assert_eq!(cells(text, b'\t', None), expected);
+        }
+    }
+
+    #[test]
+    fn tsv_from_a_spreadsheet_is_unquoted() {
+        let text = "1\t\"x\ny\"\n\"2\t3\"\tz\n4\t\"12\"\"\"\n";
+        let (rows, warning) = parse(text, b'\t', None).unwrap();
+        let rows: Vec<String> = rows.into_iter().map(|(_, cells)| cells).collect();
+        assert_eq!(rows, ["1|x\ny", "2\t3|z", "4|12\""]);
+        assert_eq!(warning, "");
+    }
+
+    #[test]
+    fn tsv_with_ambiguous_quotes_warns_or_needs_the_option() {
+        let (rows, warning) = parse("1\t\"Hamlet\"\n", b'\t', None).unwrap();
+        assert_eq!(rows[0].1, "1|Hamlet");
+        assert!(warning.contains("--quotes none"), "{warning}");
+
+        let mixed = "1\t\"Hamlet\"\n2\t\"Big sale\n3\tScreen 12\"\n";
+        let (line, error) = parse(mixed, b'\t', None).unwrap_err();
+        assert!(line == 2 && error.contains("line 1 has"), "{error}");
+        assert_eq!(cells(mixed, b'\t', Some(Quotes::None)).len(), 3);
+        assert_eq!(cells(mixed, b'\t', Some(Quotes::Csv)).len(), 2);
     }
 }
