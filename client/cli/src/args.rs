@@ -196,11 +196,12 @@ Examples:
   hansa topology apply --set keyspaces.orders.type=register --wait 30s
   hansa topology back")]
     Topology(TopologyArgs),
-    /// List keyspaces and their most requested keys
+    /// Create, drop and list keyspaces
     #[command(after_help = "\
-To create, change or drop a keyspace, use `hansa topology apply`.
+To change the settings of a keyspace, use `hansa topology apply`.
 
-Example:
+Examples:
+  hansa keyspace create orders --type register
   hansa keyspace list")]
     Keyspace {
         #[command(flatten)]

@@ -6,7 +6,7 @@
 //!
 //! The files, from routine work to disaster recovery:
 //!
-//! 1. `keyspace.rs`: list keyspaces and their most requested keys.
+//! 1. `keyspace.rs`: create, drop and list keyspaces, and list their most requested keys.
 //! 2. `region.rs`: list regions with their health and replication lag.
 //! 3. `node.rs`: drain a node before maintenance, and resume it afterwards.
 //! 4. `topology/`: show, plan, apply and roll back topology changes.

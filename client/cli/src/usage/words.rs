@@ -43,6 +43,8 @@ const ELSEWHERE: &[(&str, &[&str])] = &[
         &["load", "copy", "mongoimport", "batch-write-item"],
     ),
     ("kv export", &["dump", "mongoexport"]),
+    ("keyspace create", &["create-table", "createcollection"]),
+    ("keyspace drop", &["delete-table", "drop-table"]),
     (
         "keyspace list",
         &["tables", "list-tables", "describe-table", "describe", "dbs"],

@@ -1,18 +1,42 @@
-//! `hansa keyspace`: lists keyspaces with their type, default level and placement, and lists the most requested keys.
+//! `hansa keyspace`: creates, drops and lists keyspaces, and lists the most requested keys.
+//!
+//! `create` and `drop` change the topology, and are implemented in `topology/keyspaces.rs`.
 
 use clap::Subcommand;
 use hansa_client::Admin;
 use hansa_client::admin::{HotKey, KeyspaceInfo, TopologyReply};
 use serde_json::{Map, Value as Json, json};
 
+use super::topology::keyspaces::{CreateKeyspaceArgs, DropKeyspaceArgs};
 use crate::connect::options::ConnectionOptions;
 use crate::connect::{answered, ask_all};
 use crate::terminal::exit::{Code, Failure, told};
 use crate::terminal::output::{Output, OutputOptions, put_bytes};
 use crate::terminal::text::{Encoding, span};
 
-#[derive(Subcommand, Clone, Copy, Debug)]
+#[derive(Subcommand, Clone, Debug)]
 pub(crate) enum KeyspaceCommand {
+    /// Create a keyspace while the cluster serves requests
+    #[command(after_help = "\
+This is a short form of `hansa topology apply`, and has the same requirements and output. If the keyspace already \
+exists with the given settings, the command succeeds. If it has other settings, the command exits with code 2 and \
+changes nothing. Creating a keyspace that was dropped less than 24 hours ago restores its data.
+
+Examples:
+  hansa keyspace create orders --type register
+  hansa keyspace create baskets --type set --ttl 7d
+  hansa keyspace create locks --type register --mixing strong_only")]
+    Create(Box<CreateKeyspaceArgs>),
+    /// Drop a keyspace, and delete its data after 24 hours
+    #[command(after_help = "\
+This is a short form of `hansa topology apply`, and has the same requirements and output. Requests to the keyspace \
+are rejected immediately. To undo the drop before the data is deleted, create the keyspace again with its previous \
+settings. The command also succeeds if the keyspace does not exist.
+
+Examples:
+  hansa keyspace drop orders
+  hansa keyspace drop orders --purge")]
+    Drop(DropKeyspaceArgs),
     /// List keyspaces with their type, default level and placement
     #[command(after_help = "\
 The default level applies to requests that do not specify a level. Change it with `hansa tune apply`. Change the \
@@ -41,9 +65,15 @@ pub(crate) async fn run(
     command: KeyspaceCommand,
 ) -> Result<Code, Failure> {
     let output = Output::new(printing.format);
-    if let KeyspaceCommand::HotKeys = command {
-        return hot_keys(reach, output).await;
+    match command {
+        KeyspaceCommand::Create(args) => args.run(reach, output).await,
+        KeyspaceCommand::Drop(args) => args.run(reach, output).await,
+        KeyspaceCommand::List => list(reach, output).await,
+        KeyspaceCommand::HotKeys => hot_keys(reach, output).await,
     }
+}
+
+async fn list(reach: &ConnectionOptions, output: Output) -> Result<Code, Failure> {
     let answers = ask_all(reach, |admin| async move { admin.topology().await }).await;
     // The one that knows the newest default levels.
     let newest = answered(answers)?;

@@ -15,10 +15,12 @@
 //! 3. `effects.rs`: the side effects that a plan reports.
 //! 4. `apply.rs`: applying a change and rolling it back.
 //! 5. `status.rs`: the progress of rebalancing.
+//! 6. `keyspaces.rs`: `hansa keyspace create` and `drop`, which are short forms of `apply`.
 
 mod apply;
 pub(crate) mod args;
 mod effects;
+pub(super) mod keyspaces;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};

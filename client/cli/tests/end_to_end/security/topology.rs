@@ -195,7 +195,23 @@ fn a_dropped_keyspace_comes_back_until_it_is_purged_and_its_name_is_free_then() 
         0,
         "after 24 hours",
     );
-    apply(&bank, "--set keyspaces.stock=none");
+    bank.until("keyspace drop stock", 0, "kept for 24 hours");
+    let create = "keyspace create stock --type counter --shards 2 --default-level session";
+    bank.ends(create, 0, "restored with its data");
+    bank.ends(GET, 0, "7");
+    assert_eq!(
+        bank.json("keyspace create", create)["changes"],
+        serde_json::json!([])
+    );
+    bank.ends(
+        "keyspace create stock --type set",
+        2,
+        "already exists with other settings",
+    );
+    // As an assignment of `topology apply`, this name would reset a field of `stock`.
+    let missing = bank.json("keyspace drop", "keyspace drop stock.default_level --purge");
+    assert_eq!(missing["changes"], serde_json::json!([]));
+    bank.ok("keyspace drop stock");
     bank.ends(GET, 3, "UNKNOWN_KEYSPACE");
     assert!(!bank.ok("keyspace list").contains("stock"));
     bank.ends(
@@ -223,8 +239,10 @@ fn a_dropped_keyspace_comes_back_until_it_is_purged_and_its_name_is_free_then() 
 
     // A node that was away hears of it, and one on an empty disk numbers the keyspaces behind it as all do.
     bank.stop(US);
-    let purge = "topology apply --set keyspaces.stock=none --purge stock";
+    let purge = "keyspace drop stock --purge --no-wait";
     bank.ends(purge, 0, "- the data of keyspaces.stock");
+    bank.ends(purge, 0, "there is no keyspace `stock`");
+    let purge = "topology apply --set keyspaces.stock=none --purge stock";
     bank.ends(purge, 0, "nothing to change");
     bank.start_all();
     apply(

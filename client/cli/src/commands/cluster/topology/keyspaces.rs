@@ -1,0 +1,242 @@
+//! `hansa keyspace create` and `drop`: short forms of `hansa topology apply`.
+//!
+//! Each command looks at the current topology, and applies its change only to that epoch. It therefore never modifies a
+//! keyspace that someone else has created in the meantime.
+
+use std::time::Duration;
+
+use clap::Args;
+use hansa_node::settings::{Span, is_name};
+
+use super::args::{ApplyTopologyArgs, TargetTopologyArgs};
+use super::{NodeTopology, RunningTopology, apply};
+use crate::commands::local::config::wrong;
+use crate::connect::options::ConnectionOptions;
+use crate::terminal::exit::{Code, Failure};
+use crate::terminal::output::Output;
+use crate::terminal::parse::ttl;
+
+/// How often a change is tried while other changes advance the epoch. A script may create several keyspaces at once.
+const ATTEMPTS_MAX: u32 = 20;
+
+/// The pause between attempts, in which a node that is behind can learn the newest epoch.
+const RETRY_AFTER: Duration = Duration::from_millis(250);
+
+const TYPES: [&str; 9] = [
+    "register", "counter", "quota", "set", "map", "multi", "distinct", "bundle", "keys",
+];
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct CreateKeyspaceArgs {
+    /// Name of the keyspace
+    #[arg(value_parser = name)]
+    name: String,
+    /// Type of the values; cannot be changed later
+    #[arg(long = "type", value_name = "TYPE", value_parser = TYPES)]
+    value_type: String,
+    /// Default time to live, such as 10m or 30d [default: values do not expire]
+    #[arg(long, value_name = "TIME", value_parser = ttl)]
+    ttl: Option<Duration>,
+    /// Level of requests that do not specify one [default: eventual, or strong if only strong writes are accepted]
+    #[arg(long, value_name = "LEVEL", value_parser = ["eventual", "session", "strong"])]
+    default_level: Option<String>,
+    /// Whether writes of all levels are accepted, or only strong writes [default: strong_wins]
+    #[arg(long, value_name = "HOW", value_parser = ["strong_wins", "strong_only"])]
+    mixing: Option<String>,
+    /// Regions that store the keyspace, separated by commas [default: all regions]
+    #[arg(long, value_name = "LIST")]
+    regions: Option<String>,
+    /// Number of replicas in each region [default: 1]
+    #[arg(long, value_name = "N")]
+    replicas: Option<u16>,
+    /// Number of shards; cannot be changed later [default: 64]
+    #[arg(long, value_name = "N")]
+    shards: Option<u16>,
+    /// Set any other field of the keyspace, such as residency=restricted; may be repeated
+    #[arg(long, value_name = "FIELD=VALUE", value_parser = assignment)]
+    set: Vec<String>,
+    #[command(flatten)]
+    waiting: WaitOptions,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct DropKeyspaceArgs {
+    /// Name of the keyspace
+    #[arg(value_parser = name)]
+    name: String,
+    /// Delete the data now instead of after 24 hours; this cannot be undone
+    #[arg(long)]
+    purge: bool,
+    #[command(flatten)]
+    waiting: WaitOptions,
+}
+
+#[derive(Args, Clone, Copy, Debug)]
+struct WaitOptions {
+    /// Wait up to this long for all nodes to adopt the change; exit with code 6 if the time runs out after the change was
+    /// committed
+    #[arg(long, value_name = "TIME", value_parser = ttl, default_value = "30s")]
+    wait: Duration,
+    /// Return as soon as the change is committed
+    #[arg(long, conflicts_with = "wait")]
+    no_wait: bool,
+}
+
+fn name(text: &str) -> Result<String, &'static str> {
+    let advice = "expected 1 to 64 characters from a-z, 0-9, `-`, `_` and `.`, starting with a letter or digit";
+    is_name(text).then(|| text.to_owned()).ok_or(advice)
+}
+
+fn assignment(text: &str) -> Result<String, &'static str> {
+    // With a dot in the field, the path would name another keyspace.
+    match text.split_once('=') {
+        Some((field, _)) if !field.contains('.') => Ok(text.to_owned()),
+        _ => Err("expected a field of the keyspace and its value, such as residency=restricted"),
+    }
+}
+
+/// The options of `topology apply` that a command stands for.
+#[derive(Default)]
+struct KeyspaceChange {
+    set: Vec<String>,
+    purge: Vec<String>,
+    /// Printed once the change is committed.
+    note: Option<String>,
+}
+
+impl NodeTopology {
+    fn has_keyspace(&self, name: &str) -> bool {
+        let mut keyspaces = self.described.topology.keyspaces.iter();
+        keyspaces.any(|it| it.name == name)
+    }
+
+    /// Whether a keyspace of this name has been dropped but not purged.
+    fn has_dropped(&self, name: &str) -> bool {
+        self.dropped.iter().any(|it| it.name == name)
+    }
+}
+
+impl CreateKeyspaceArgs {
+    pub(crate) async fn run(
+        &self,
+        reach: &ConnectionOptions,
+        output: Output,
+    ) -> Result<Code, Failure> {
+        commit(reach, self.waiting, output, |current| self.change(current)).await
+    }
+
+    fn change(&self, current: &NodeTopology) -> Result<KeyspaceChange, Failure> {
+        let name = &self.name;
+        let fields = [
+            ("type", Some(self.value_type.clone())),
+            ("ttl", self.ttl.map(|it| Span(it).to_string())),
+            ("default_level", self.default_level.clone()),
+            ("mixing", self.mixing.clone()),
+            ("regions", self.regions.clone()),
+            ("replicas", self.replicas.map(|it| it.to_string())),
+            ("shards", self.shards.map(|it| it.to_string())),
+        ];
+        let fields = fields
+            .into_iter()
+            .filter_map(|(field, value)| Some(format!("{field}={}", value?)));
+        let fields = fields.chain(self.set.iter().cloned());
+        let set: Vec<String> = fields.map(|it| format!("keyspaces.{name}.{it}")).collect();
+        if current.has_keyspace(name) {
+            let wanted = current.pool.with_values(&current.described, &set);
+            let changes = current.described.drift_of(&wanted.map_err(wrong)?);
+            if !changes.is_empty() {
+                let changes: Vec<String> = changes.iter().map(ToString::to_string).collect();
+                return Err(Failure::local(format!(
+                    "keyspace `{name}` already exists with other settings ({}); choose another \
+                     name, or change the keyspace with `hansa topology apply`",
+                    changes.join("; ")
+                )));
+            }
+        }
+        let note = current.has_dropped(name).then(|| {
+            format!(
+                "the dropped keyspace `{name}` was restored with its data; for an empty keyspace, \
+                 run `hansa keyspace drop {name} --purge` and create it again"
+            )
+        });
+        Ok(KeyspaceChange {
+            set,
+            purge: Vec::new(),
+            note,
+        })
+    }
+}
+
+impl DropKeyspaceArgs {
+    pub(crate) async fn run(
+        &self,
+        reach: &ConnectionOptions,
+        output: Output,
+    ) -> Result<Code, Failure> {
+        commit(reach, self.waiting, output, |current| {
+            Ok(self.change(current))
+        })
+        .await
+    }
+
+    fn change(&self, current: &NodeTopology) -> KeyspaceChange {
+        let name = &self.name;
+        let mut change = KeyspaceChange::default();
+        // If no keyspace is called `carts.ttl`, the same assignment would reset the time to live of `carts`.
+        if current.has_keyspace(name) {
+            change.set.push(format!("keyspaces.{name}=none"));
+        }
+        if change.set.is_empty() && !current.has_dropped(name) {
+            change.note = Some(format!("there is no keyspace `{name}`"));
+        } else if self.purge {
+            change.purge.push(name.clone());
+        } else {
+            change.note = Some(format!(
+                "the data of `{name}` is kept for 24 hours after the drop; to delete it now, run \
+                 `hansa keyspace drop {name} --purge`"
+            ));
+        }
+        change
+    }
+}
+
+/// Applies the change that `plan` derives from the current topology. Plans again if the epoch has advanced meanwhile.
+async fn commit(
+    reach: &ConnectionOptions,
+    waiting: WaitOptions,
+    output: Output,
+    plan: impl Fn(&NodeTopology) -> Result<KeyspaceChange, Failure>,
+) -> Result<Code, Failure> {
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        let running = RunningTopology::ask(reach).await?;
+        let (_, current) = running.newest()?;
+        let KeyspaceChange { set, purge, note } = plan(current)?;
+        let args = ApplyTopologyArgs {
+            wanted: TargetTopologyArgs {
+                file: None,
+                set,
+                leave: Vec::new(),
+            },
+            if_epoch: Some(current.described.topology.epoch),
+            accept_loss: Vec::new(),
+            purge,
+            max_rate: None,
+            wait: (!waiting.no_wait).then_some(waiting.wait),
+        };
+        match apply::run(reach, &args, output).await {
+            Err(Failure::Call(error, _))
+                if error.reason() == "CONDITION_FAILED" && attempts < ATTEMPTS_MAX =>
+            {
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+            outcome => {
+                if let (Ok(_), Some(note)) = (&outcome, note) {
+                    output.remark(&note);
+                }
+                return outcome;
+            }
+        }
+    }
+}
