@@ -13,13 +13,26 @@ use super::ports::Ports;
 use super::secure::{self, CERTS};
 use super::shape::{REGIONS, Shape};
 
-/// The demo's keyspaces and their types.
+/// The keyspaces of the sample data, and their types.
 const KEYSPACES: [(&str, &str); 4] = [
     ("carts", "set"),
     ("stock", "counter"),
     ("profiles", "register"),
     ("counters", "counter"),
 ];
+
+/// An empty keyspace for each remaining type. They come last in the topology, because a kept directory that was created
+/// without them accepts only appended keyspaces.
+const EMPTY_KEYSPACES: [(&str, &str); 5] = [
+    ("tickets", "quota"),
+    ("customers", "map"),
+    ("notes", "multi"),
+    ("visitors", "distinct"),
+    ("shipments", "bundle"),
+];
+
+/// The shards of each empty keyspace. Few shards keep the demo's startup and background work small.
+const EMPTY_KEYSPACE_SHARDS: u16 = 8;
 
 /// Present once the data set is loaded.
 const LOADED: &str = "dataset-loaded";
@@ -156,6 +169,10 @@ impl Files {
                 shape.nodes_per_region
             );
         }
+        for (name, value_type) in EMPTY_KEYSPACES {
+            topology += &keyspace(shape, name, value_type);
+            let _ = writeln!(topology, "shards = {EMPTY_KEYSPACE_SHARDS}");
+        }
         write(self.path.join("topology.toml"), topology)?;
         for node in 0..shape.nodes() {
             let text = settings(shape, ports, plan, args, node);
@@ -198,13 +215,15 @@ fn topology(shape: &Shape, ports: Ports, cluster: &str) -> String {
         }
     }
     for (name, value_type) in KEYSPACES {
-        let replicas = shape.nodes_per_region;
-        let _ = write!(
-            text,
-            "\n[[keyspaces]]\nname = \"{name}\"\ntype = \"{value_type}\"\nreplicas = {replicas}\n"
-        );
+        text += &keyspace(shape, name, value_type);
     }
     text
+}
+
+/// The table of a keyspace that has a replica on every node.
+fn keyspace(shape: &Shape, name: &str, value_type: &str) -> String {
+    let replicas = shape.nodes_per_region;
+    format!("\n[[keyspaces]]\nname = \"{name}\"\ntype = \"{value_type}\"\nreplicas = {replicas}\n")
 }
 
 /// The cache of each node. All nodes share one machine, so the default would be too large.
@@ -242,7 +261,7 @@ fn settings(
 
 #[cfg(test)]
 mod tests {
-    use hansa_node::settings::{Partial, Settings, StorageSettings};
+    use hansa_node::settings::{Partial, Settings, StorageSettings, TopologySpec};
 
     use super::super::links;
     use super::super::ports::BASE_DEFAULT;
@@ -270,6 +289,27 @@ mod tests {
                 assert!(!loaded.settings.dial.contains_key(&neighbour));
             }
         }
+    }
+
+    #[test]
+    fn the_demo_has_a_keyspace_of_every_type_and_keeps_the_earlier_keyspaces_first() {
+        let shape = Shape::new(1, &[]);
+        let ports = Ports::new(BASE_DEFAULT, shape.nodes(), links::count(&shape)).unwrap();
+        let files = Files::temporary().unwrap();
+        let args = super::super::tests::parse(&["--secure"]).unwrap();
+        files.write_settings(&shape, ports, &[], &args).unwrap();
+        let path = files.path().join("topology.toml");
+        let spec = TopologySpec::from_text(&path, &fs::read_to_string(&path).unwrap()).unwrap();
+        let keyspaces = &spec.topology.keyspaces;
+        for value_type in [
+            "register", "counter", "quota", "set", "distinct", "multi", "map", "bundle",
+        ] {
+            assert!(
+                keyspaces.iter().any(|it| it.value_type == value_type),
+                "{value_type}"
+            );
+        }
+        assert_eq!(keyspaces[KEYSPACES.len()].name, "profiles-de");
     }
 
     #[test]
