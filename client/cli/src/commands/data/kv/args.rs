@@ -356,7 +356,7 @@ Example:
 }
 
 const IMPORT_HELP: &str = "\
-In JSON input, each object is one write, in the format that `hansa kv export` prints. Objects can be on one line \
+Without --key, each JSON object is one write, in the format that `hansa kv export` prints. Objects can be on one line \
 each, span several lines, or be the entries of an array. For example:
   {\"keyspace\":\"profiles\",\"key\":\"alice\",\"op\":\"put\",\"value\":\"Anna\"}
 
@@ -374,8 +374,9 @@ The fields are:
 For binary data, use key_base64, sort_base64, field_base64, value_base64 or element_base64 instead of the string \
 field.
 
-A CSV or TSV file must start with a header row, and options such as --key select columns by name. Cells are imported \
-as strings. An ambiguous cell, such as 12,5 or 31.01.2024, is rejected unless --cells specifies how to interpret it.
+With --keyspace and --key, the file contains plain records: JSON objects, or CSV or TSV rows below a header. Options \
+such as --key select fields or columns by name. Cells are imported as strings. An ambiguous number, such as 12,5, is \
+rejected unless --cells specifies how to interpret it. The command warns about records that have the same key.
 
 Writes to the same row are applied in file order. A regular file is validated completely before the first write. \
 After a failed line or Ctrl-C, the import starts no further writes. The error then lists every line that was not \
@@ -389,6 +390,8 @@ Examples:
   hansa kv import backup.jsonl --level eventual
   hansa kv export carts | hansa kv import - --endpoint http://127.0.0.1:8101
   hansa kv import customers.csv --keyspace profiles --key id
+  hansa kv import customers.json --keyspace profiles --key id --value address
+  hansa kv import articles.csv --keyspace profiles --key sku --cells comma --convert price
   hansa kv import stock.tsv --keyspace stock --key article --amount pieces --cells comma";
 
 /// Changes of rows under one partition key.
