@@ -1,13 +1,15 @@
 //! Follows a change stream at level `stable`, which delivers each change once and in the same order on every node.
 
-use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+mod history;
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
 use hansa_client::{Applied, ChangePage, Changes, Client, Error, Start};
 
-/// How often a sink says what holds it up: an outage of hours must not fill the log.
-const LOG_INTERVAL: Duration = Duration::from_secs(30);
+use crate::health::{Dependency, Health};
+pub(crate) use history::{HistoryProbe, cursor_time_ms, is_too_old};
 
 /// How long to pause before a call is made again: as long as a stream does.
 pub(crate) const PAUSE: Duration = Duration::from_millis(500);
@@ -18,39 +20,13 @@ pub(crate) struct Source {
     pub(crate) name: String,
     pub(crate) keyspace: String,
     pub(crate) key_prefix: String,
+    pub(crate) health: Arc<Health>,
 }
 
 /// Pages of changes, over errors that pass.
 pub(crate) struct Follower<'a> {
-    name: &'a str,
+    source: &'a Source,
     changes: Changes,
-    log: ThrottledLog,
-}
-
-/// Says what holds a sink up, but not too often.
-pub(crate) struct ThrottledLog {
-    name: String,
-    logged_at: Mutex<Option<Instant>>,
-}
-
-impl ThrottledLog {
-    pub(crate) fn new(name: &str) -> ThrottledLog {
-        ThrottledLog {
-            name: name.to_owned(),
-            logged_at: Mutex::new(None),
-        }
-    }
-
-    pub(crate) fn warn(&self, what: &str) {
-        let mut logged_at = self
-            .logged_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        if logged_at.is_none_or(|it| it.elapsed() >= LOG_INTERVAL) {
-            eprintln!("sink {}: {what}", self.name);
-            *logged_at = Some(Instant::now());
-        }
-    }
 }
 
 impl Source {
@@ -59,9 +35,8 @@ impl Source {
             .changes(&self.keyspace)
             .key_prefix(self.key_prefix.clone());
         Follower {
-            name: &self.name,
+            source: self,
             changes: changes.stable().from(start),
-            log: ThrottledLog::new(&self.name),
         }
     }
 }
@@ -69,6 +44,7 @@ impl Source {
 impl Follower<'_> {
     /// The next page. Loses nothing when the future is dropped.
     pub(crate) async fn next(&mut self) -> anyhow::Result<ChangePage> {
+        let health = &self.source.health;
         loop {
             match self
                 .changes
@@ -82,19 +58,27 @@ impl Follower<'_> {
                         eprintln!(
                             "sink {}: region {} lost some writes that it acknowledged before \
                              {until}",
-                            self.name, lost.region
+                            self.source.name, lost.region
                         );
                     }
-                    if !page.waits_for.is_empty() {
-                        self.log.warn(&format!(
-                            "waiting for these replicas to catch up: {}",
-                            page.waits_for.join(", ")
-                        ));
+                    if page.waits_for.is_empty() {
+                        health.reached(Dependency::Cluster);
+                    } else {
+                        health.waiting(
+                            Dependency::Cluster,
+                            &format!(
+                                "waiting for these replicas to catch up: {}",
+                                page.waits_for.join(", ")
+                            ),
+                        );
                     }
                     return Ok(page);
                 }
                 Err(error) if Changes::goes_on_after(&error) => {
-                    self.log.warn(&format!("retrying after an error: {error}"))
+                    health.waiting(
+                        Dependency::Cluster,
+                        &format!("retrying after an error: {error}"),
+                    );
                 }
                 Err(error) => return Err(error.into()),
             }

@@ -1,9 +1,9 @@
 //! The Delta table sink: stores changes as Parquet files for analytics.
 //!
 //! A Delta table consists of data files and a log of numbered *commits*. A data file becomes part of the table only
-//! when a commit lists it. This sink stores its cursor in the same commit, so the data and the position advance
-//! atomically. Each change therefore appears in the table exactly once, even if a sink crashes or several copies of it
-//! run.
+//! when a commit lists it. This sink stores a *mark* in the same commit, which contains its cursor, so the data and the
+//! position advance atomically. Each change therefore appears in the table exactly once, even if a sink crashes or
+//! several copies of it run.
 //!
 //! For example, two processes resume from commit 7, and both write data files. Only one of them can create commit 8.
 //! The other process discards the changes that it has read, and resumes from the cursor in commit 8. No commit lists
@@ -12,112 +12,167 @@
 //! Reading order:
 //!
 //! 1. This file: buffers changes and decides when to commit.
-//! 2. `log.rs`: reads and writes the commits.
-//! 3. `columns.rs`: the table's schema and the Parquet encoding.
-//! 4. `location.rs`: opens the directory or bucket that stores the table.
+//! 2. `table.rs`: appends to the table and writes checkpoints, using `delta_kernel`.
+//! 3. `mark.rs`: stores and finds the mark, and detects missing changes.
+//! 4. `protocol.rs`: checks that the table's protocol and schema allow the sink to write.
+//! 5. `columns.rs`: the table's schema, and the conversion of changes to rows.
+//! 6. `location.rs`: opens the directory or bucket that stores the table.
 
 mod columns;
 mod location;
-mod log;
+mod mark;
+mod protocol;
+mod table;
+#[cfg(test)]
+mod tests;
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::ensure;
 use hansa_client::{Change, Client, Cursor, Start};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
-use crate::follow::Source;
+use crate::follow::{HistoryProbe, Source, cursor_time_ms};
+use crate::health::Dependency;
 pub(crate) use location::TableLocation;
-use log::{DeltaTable, StreamPosition};
+use mark::Mark;
+use table::Table;
 
-/// How many bytes of changes wait for a commit before it is made early: they are in memory, and make files of a good size.
-const WAITING_BYTES_MAX: usize = 64 << 20;
+/// The size of the buffered changes at which the sink commits early. It bounds memory, and gives files of a good size.
+const BUFFERED_BYTES_MAX: usize = 64 << 20;
 
-/// How often the cursor is committed while nothing changes, so that it stays within the nodes' history.
-const IDLE_EVERY: Duration = Duration::from_secs(600);
+/// How often the sink commits while nothing changes. Each commit also checks what other programs did to the table.
+const IDLE_COMMIT_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Where a table is, and how often it gets a commit.
+/// The shortest time between two writes of the cursor file, which limits requests while the sink catches up.
+const CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The location of a table, and its commit interval.
 pub(crate) struct Lake {
     pub(crate) location: TableLocation,
     pub(crate) every: Duration,
 }
 
-/// Feeds the table until an error that does not pass.
+/// Feeds the table until a permanent error occurs.
 pub(crate) async fn run(client: &Client, source: &Source, lake: &Lake) -> anyhow::Result<()> {
-    let mut table = DeltaTable::new(lake.location.open()?);
+    let (store, root) = lake.location.open()?;
+    let table = Table::new(store, root);
     loop {
-        feed(client, source, lake.every, &mut table).await?;
-        eprintln!(
-            "sink {}: another writer committed first; resuming from its commit",
-            source.name
+        feed(client, source, lake.every, &table).await?;
+        source.health.warn(
+            "the table's latest commit is from another writer; resuming from the cursor of that \
+             commit",
         );
     }
 }
 
-/// Goes on from the newest commit. Returns when another writer was first.
+/// Resumes from the table's mark. Returns when another writer has replaced the mark.
 async fn feed(
     client: &Client,
     source: &Source,
     every: Duration,
-    table: &mut DeltaTable,
+    table: &Table,
 ) -> anyhow::Result<()> {
-    let mark = table.newest_mark().await?;
-    if let Some(mark) = &mark {
-        ensure!(
-            mark.keyspace == source.keyspace && mark.key_prefix == source.key_prefix,
-            "the table was created for keyspace {:?} with key prefix {:?}: use the same `from` \
-             settings, or set `to` to a new location",
-            mark.keyspace,
-            mark.key_prefix
-        );
-    }
-    let mut position = mark.as_ref().map_or(0, |it| it.position);
-    // A new table is committed with the first page, so that readers find it at once.
-    let mut due = Instant::now()
-        + if mark.is_some() {
-            every
-        } else {
-            Duration::ZERO
-        };
-    let mut follower = source.follow(
-        client,
-        mark.map_or(Start::Rows, |it| Start::Cursor(Cursor::new(it.cursor))),
+    let mut saved = access(source, table, Table::resume)
+        .await?
+        .unwrap_or_else(|| Mark::initial(&source.keyspace, &source.key_prefix));
+    ensure!(
+        saved.keyspace == source.keyspace && saved.key_prefix == source.key_prefix,
+        "the table was created for keyspace {:?} with key prefix {:?}: use the same `from` \
+         settings, or set `to` to a new location",
+        saved.keyspace,
+        saved.key_prefix
     );
+    // A new table is committed with the first page, so that readers find it at once.
+    let (start, mut due) = if saved.is_initial() {
+        (Start::Rows, Instant::now())
+    } else {
+        let cursor = Cursor::new(saved.cursor.clone());
+        (Start::Cursor(cursor), Instant::now() + every)
+    };
+    let mut follower = source.follow(client, start);
     let mut page = follower.next().await?;
-    let mut committed_at = None::<Instant>;
-    let (mut days, mut bytes) = (BTreeMap::<String, Vec<(i64, Change)>>::new(), 0);
+    let mut time_ms = cursor_time_ms(&page);
+    let mut probe = HistoryProbe::default();
+    let (mut committed_at, mut saved_at) = (None::<Instant>, Instant::now());
+    let (mut buffered, mut bytes) = (Vec::<Change>::new(), 0);
     loop {
-        for change in page.changes.drain(..) {
-            (position, bytes) = (position + 1, bytes + columns::bytes(&change));
-            days.entry(columns::day(&change))
-                .or_default()
-                .push((position, change));
-        }
-        if bytes < WAITING_BYTES_MAX && Instant::now() < due {
-            if let Ok(next) = timeout_at(due, follower.next()).await {
-                page = next?;
-            }
-            continue;
-        }
-        if !days.is_empty() || committed_at.is_none_or(|it| it.elapsed() >= IDLE_EVERY) {
-            let mut files = Vec::new();
-            for (day, changes) in std::mem::take(&mut days) {
-                let file =
-                    tokio::task::spawn_blocking(move || columns::parquet(&changes)).await??;
-                files.push(table.write(&day, file).await?);
-            }
-            let mark = StreamPosition {
-                keyspace: source.keyspace.clone(),
-                key_prefix: source.key_prefix.clone(),
-                cursor: page.cursor.to_string(),
-                position,
-            };
-            if !table.commit(files, &mark).await? {
+        bytes += page.changes.iter().map(columns::bytes).sum::<usize>();
+        buffered.append(&mut page.changes);
+        let is_due = Instant::now() >= due;
+        let must_commit = if buffered.is_empty() {
+            is_due && committed_at.is_none_or(|it| it.elapsed() >= IDLE_COMMIT_INTERVAL)
+        } else {
+            is_due
+                || bytes >= BUFFERED_BYTES_MAX
+                || probe.is_running_out(client, source, saved.time_ms).await
+        };
+        let next = saved.advanced(buffered.len(), page.cursor.to_string(), time_ms);
+        if must_commit {
+            let changes = std::mem::take(&mut buffered);
+            if !commit(source, table, saved, next.clone(), changes).await? {
                 return Ok(());
             }
-            committed_at = Some(Instant::now());
+            (saved, saved_at, bytes) = (next, Instant::now(), 0);
+            committed_at = Some(saved_at);
+        } else if buffered.is_empty()
+            && next.cursor != saved.cursor
+            && saved_at.elapsed() >= CURSOR_SAVE_INTERVAL
+        {
+            let mark = next.clone();
+            access(source, table, move |it| it.save_cursor(&mark)).await?;
+            (saved, saved_at) = (next, Instant::now());
         }
-        (due, bytes) = (Instant::now() + every, 0);
+        if is_due || must_commit {
+            due = Instant::now() + every;
+        }
+        let wake = due.min(Instant::now() + CURSOR_SAVE_INTERVAL);
+        if let Ok(next_page) = timeout_at(wake, follower.next()).await {
+            page = next_page?;
+            time_ms = cursor_time_ms(&page);
+        }
     }
+}
+
+/// Appends the changes that lead from `base` to `next`. Returns false if the table has neither of these marks.
+async fn commit(
+    source: &Source,
+    table: &Table,
+    base: Mark,
+    next: Mark,
+    changes: Vec<Change>,
+) -> anyhow::Result<bool> {
+    let (count, first_position) = (changes.len(), base.position + 1);
+    let days = spawn_blocking(move || columns::days(first_position, &changes)).await??;
+    let Some(snapshot) = access(source, table, move |it| it.append(&base, &next, &days)).await?
+    else {
+        return Ok(false);
+    };
+    source.health.delivered(count);
+    let table = table.clone();
+    if let Err(error) = spawn_blocking(move || table.checkpoint_if_due(&snapshot)).await? {
+        source.health.warn(&format!(
+            "the commit succeeded, but the checkpoint or its clean-up failed: {error:#}"
+        ));
+    }
+    Ok(true)
+}
+
+/// Runs a blocking operation on the table, and repeats it for as long as the object store is unavailable.
+async fn access<T: Send + 'static>(
+    source: &Source,
+    table: &Table,
+    operation: impl Fn(&Table) -> anyhow::Result<T> + Send + Sync + 'static,
+) -> anyhow::Result<T> {
+    let operation = Arc::new(operation);
+    let attempt = || {
+        let (table, operation) = (table.clone(), Arc::clone(&operation));
+        async move { spawn_blocking(move || operation(&table)).await? }
+    };
+    source
+        .health
+        .wait_out(Dependency::Destination, table::is_temporary, attempt)
+        .await
 }

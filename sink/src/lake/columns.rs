@@ -1,18 +1,35 @@
-//! Defines the table's columns, and encodes changes as a Parquet file.
+//! Defines the table's columns, and converts changes to rows.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use anyhow::Context as _;
+use delta_kernel::arrow::array::{
+    ArrayRef, BinaryArray, BooleanArray, Int64Array, RecordBatch, StringArray,
+    TimestampMicrosecondArray,
+};
+use delta_kernel::schema::{DataType, StructField, StructType};
 use hansa_client::{Bytes, Change, Value};
-use parquet::basic::Compression;
-use parquet::data_type::{BoolType, ByteArray, ByteArrayType, DataType, Int64Type};
-use parquet::file::properties::WriterProperties;
-use parquet::file::writer::{SerializedColumnWriter, SerializedFileWriter};
-use parquet::schema::parser::parse_message_type;
-use serde_json::{Value as Json, json};
 
 use crate::event::{field, id};
 use crate::follow::milliseconds;
+
+/// The column that numbers the changes.
+pub(super) const POSITION: &str = "position";
+
+/// The partition column: the day in UTC on which a change was written.
+pub(super) const DAY: &str = "day";
+
+const DAY_MS: i64 = 24 * 3600 * 1000;
+
+/// The last millisecond of the year 9999. Statistics and most readers cannot represent later times.
+const TIME_MS_MAX: i64 = 253_402_300_799_999;
+
+/// The rows for one partition.
+pub(super) struct Day {
+    /// Days since 1970.
+    pub(super) date: i32,
+    pub(super) rows: RecordBatch,
+}
 
 /// One row of the table: a change, or one of its values where it has several.
 struct Row<'a> {
@@ -34,7 +51,7 @@ enum Cell {
 
 const COLUMNS: &[(&str, Cell)] = &[
     ("id", Cell::Text(|it| Some(id(it.change).to_string()))),
-    ("position", Cell::Long(|it| Some(it.position))),
+    (POSITION, Cell::Long(|it| Some(it.position))),
     (
         "kind",
         Cell::Text(|it| Some(it.change.kind.name().to_owned())),
@@ -60,7 +77,7 @@ const COLUMNS: &[(&str, Cell)] = &[
     ),
     (
         "expires",
-        Cell::Time(|it| Some(milliseconds(it.change.expires_at?).saturating_mul(1000))),
+        Cell::Time(|it| Some(milliseconds(it.change.expires_at?).min(TIME_MS_MAX) * 1000)),
     ),
     ("region", Cell::Text(|it| Some(it.change.region.clone()))),
     ("etag", Cell::Text(|it| Some(it.change.etag.to_string()))),
@@ -68,14 +85,27 @@ const COLUMNS: &[(&str, Cell)] = &[
 ];
 
 impl Cell {
-    /// Its type in Delta's schema; in Parquet's, with the annotation.
-    fn types(&self) -> (&'static str, &'static str, &'static str) {
+    fn data_type(&self) -> DataType {
         match self {
-            Cell::Text(_) => ("string", "binary", "(STRING)"),
-            Cell::Binary(_) => ("binary", "binary", ""),
-            Cell::Long(_) => ("long", "int64", ""),
-            Cell::Time(_) => ("timestamp", "int64", "(TIMESTAMP(MICROS,true))"),
-            Cell::Flag(_) => ("boolean", "boolean", ""),
+            Cell::Text(_) => DataType::STRING,
+            Cell::Binary(_) => DataType::BINARY,
+            Cell::Long(_) => DataType::LONG,
+            Cell::Time(_) => DataType::TIMESTAMP,
+            Cell::Flag(_) => DataType::BOOLEAN,
+        }
+    }
+
+    fn array(&self, rows: &[Row]) -> ArrayRef {
+        let rows = rows.iter();
+        match self {
+            Cell::Text(of) => Arc::new(rows.map(of).collect::<StringArray>()),
+            Cell::Binary(of) => Arc::new(rows.map(of).collect::<BinaryArray>()),
+            Cell::Long(of) => Arc::new(rows.map(of).collect::<Int64Array>()),
+            Cell::Time(of) => {
+                let times: TimestampMicrosecondArray = rows.map(of).collect();
+                Arc::new(times.with_timezone("UTC"))
+            }
+            Cell::Flag(of) => Arc::new(rows.map(of).collect::<BooleanArray>()),
         }
     }
 }
@@ -114,74 +144,33 @@ pub(super) fn bytes(change: &Change) -> usize {
         + held.map(Bytes::len).sum::<usize>()
 }
 
-/// The day in UTC on which a change was written: the table's partition.
-pub(super) fn day(change: &Change) -> String {
-    let time = humantime::format_rfc3339_seconds(change.written_at).to_string();
-    time.chars().take_while(|&it| it != 'T').collect()
-}
-
-/// The table's schema: the columns of the files, and the partition.
-pub(super) fn delta_schema() -> Json {
+/// The table's schema: the columns of the files, and the partition column.
+pub(super) fn schema() -> anyhow::Result<StructType> {
     let columns = COLUMNS
         .iter()
-        .map(|(name, cell)| (*name, cell.types().0))
-        .chain([("day", "date")]);
-    let fields: Vec<Json> = columns
-        .map(|(name, kind)| json!({"name": name, "type": kind, "nullable": true, "metadata": {}}))
-        .collect();
-    json!({"type": "struct", "fields": fields})
+        .map(|(name, cell)| (*name, cell.data_type()))
+        .chain([(DAY, DataType::DATE)]);
+    let fields = columns.map(|(name, data_type)| StructField::nullable(name, data_type));
+    Ok(StructType::try_new(fields)?)
 }
 
-/// A file of these changes, each with its position.
-pub(super) fn parquet(changes: &[(i64, Change)]) -> anyhow::Result<Vec<u8>> {
-    let declare = |(name, cell): &(&str, Cell)| {
-        let (_, physical, annotation) = cell.types();
-        format!("optional {physical} {name} {annotation};")
-    };
-    let schema = parse_message_type(&format!(
-        "message change {{ {} }}",
-        COLUMNS.iter().map(declare).collect::<String>()
-    ))?;
-    let properties = WriterProperties::builder()
-        .set_compression(Compression::SNAPPY)
-        .build();
-    let mut file = SerializedFileWriter::new(Vec::new(), Arc::new(schema), Arc::new(properties))?;
-    let rows: Vec<Row> = changes
-        .iter()
-        .flat_map(|(position, change)| rows(*position, change))
-        .collect();
-    let mut group = file.next_row_group()?;
-    for (name, cell) in COLUMNS {
-        let column = group
-            .next_column()?
-            .with_context(|| format!("internal error: the Parquet schema has no column {name}"))?;
-        let rows = rows.iter();
-        match cell {
-            Cell::Text(of) => {
-                write::<ByteArrayType>(column, rows.map(|it| Some(of(it)?.into_bytes().into())))
-            }
-            Cell::Binary(of) => {
-                write::<ByteArrayType>(column, rows.map(|it| of(it).map(ByteArray::from)))
-            }
-            Cell::Long(of) | Cell::Time(of) => write::<Int64Type>(column, rows.map(of)),
-            Cell::Flag(of) => write::<BoolType>(column, rows.map(of)),
-        }?;
+/// Numbers the changes from `first_position`, and groups their rows by partition.
+pub(super) fn days(first_position: i64, changes: &[Change]) -> anyhow::Result<Vec<Day>> {
+    let mut by_date = BTreeMap::<i32, Vec<Row>>::new();
+    for (position, change) in (first_position..).zip(changes) {
+        let date = (milliseconds(change.written_at) / DAY_MS) as i32;
+        by_date
+            .entry(date)
+            .or_default()
+            .extend(rows(position, change));
     }
-    group.close()?;
-    Ok(file.into_inner()?)
-}
-
-fn write<T: DataType>(
-    mut column: SerializedColumnWriter<'_>,
-    cells: impl Iterator<Item = Option<T::T>>,
-) -> parquet::errors::Result<()> {
-    let (mut values, mut are_there) = (Vec::new(), Vec::new());
-    for cell in cells {
-        are_there.push(i16::from(cell.is_some()));
-        values.extend(cell);
+    let mut days = Vec::new();
+    for (date, rows) in by_date {
+        let arrays = COLUMNS
+            .iter()
+            .map(|(name, cell)| (*name, cell.array(&rows)));
+        let rows = RecordBatch::try_from_iter(arrays)?;
+        days.push(Day { date, rows });
     }
-    column
-        .typed::<T>()
-        .write_batch(&values, Some(&are_there), None)?;
-    column.close()
+    Ok(days)
 }

@@ -1,12 +1,26 @@
 //! The table, read by DuckDB and delta-rs.
 
+mod history;
+mod node;
+mod s3;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde_json::Value as Json;
 
 use crate::world::{World, has_python, python, recipe, until};
+
+/// The manual's query for the latest values.
+fn query() -> &'static str {
+    let manual = include_str!("../../../docs/build/delta-tables.md");
+    let mut blocks = manual
+        .split("```")
+        .filter_map(|it| it.strip_prefix("python\n"));
+    blocks.find(|it| it.contains("duckdb")).unwrap()
+}
 
 /// The newest commit, and how many changes the table has with it.
 fn newest(table: &Path) -> Option<(PathBuf, u64)> {
@@ -48,6 +62,11 @@ async fn each_change_is_there_once_after_kills_and_with_two_sinks() {
     let (mut running, mut written) = (vec![world.run(&sinks)], 1);
     holds(written).await;
 
+    // This row expires after its commit, and the query must leave it out.
+    let expiring = world.client.put("profiles", "orders/expiring", "soon gone");
+    expiring.ttl(Duration::from_secs(4)).await.unwrap();
+    written += 1;
+
     for round in 0..6 {
         for order in 0..50 {
             world
@@ -80,18 +99,19 @@ async fn each_change_is_there_once_after_kills_and_with_two_sinks() {
             .all(|it| it.0.try_wait().unwrap().is_none())
     );
     drop(running);
+    until("the expiration", async || {
+        world.get("orders/expiring").await.is_none()
+    })
+    .await;
 
     let report = "\nimport glob, json\n\
         counts = duckdb.sql('SELECT count(*), count(DISTINCT id), count(DISTINCT position) FROM changes').fetchall()[0]\n\
         print(json.dumps([counts, len(glob.glob('orders/*/*.parquet')) - len(files), dict(newest)]))";
-    let said = python(
-        world.folder.path(),
-        &(here(recipe("python", "duckdb")) + report),
-    );
+    let said = python(world.folder.path(), &(here(query().to_owned()) + report));
     let (counts, uncommitted, values): ([u64; 3], u64, BTreeMap<String, String>) =
         serde_json::from_str(&said).unwrap();
     assert_eq!(counts, [written; 3]);
-    assert!(uncommitted >= 2, "{uncommitted}");
+    assert!(uncommitted >= 1, "{uncommitted}");
     let mut database = BTreeMap::new();
     for key in (0..20)
         .map(|it| format!("orders/{it}"))

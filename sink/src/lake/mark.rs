@@ -1,0 +1,305 @@
+//! The mark, which records how much of the change stream a table contains.
+//!
+//! The mark is stored in three places:
+//!
+//! | Place | Purpose |
+//! | --- | --- |
+//! | `commitInfo.hansa` in each commit | Makes the cursor atomic with the data. |
+//! | Two `txn` actions, with the position and the ID | Identify the mark in checkpoints, which drop `commitInfo`. |
+//! | The *cursor file* `_hansa/POSITION-ID.json` | Keeps the mark after a log clean-up. It is written before the commit. |
+//!
+//! Only a commit with rows gets a new ID. Marks with the same ID describe the same table contents, and no followed key
+//! changed between their cursors. Any sink may therefore overwrite the cursor file with a later cursor, without a commit
+//! and without a lock. This keeps the cursor of a quiet table within the cluster's change history.
+
+use std::sync::Arc;
+
+use anyhow::{Context as _, bail, ensure};
+use delta_kernel::arrow::array::{
+    ArrayRef, AsArray as _, Int64Array, RecordBatch, StringArray, StructArray,
+};
+use delta_kernel::arrow::datatypes::Int64Type;
+use delta_kernel::engine::arrow_conversion::TryFromArrow as _;
+use delta_kernel::engine::arrow_data::{ArrowEngineData, EngineDataArrowExt as _};
+use delta_kernel::expressions::{Expression, lit};
+use delta_kernel::schema::{SchemaRef, StructType};
+use delta_kernel::{EngineData, SnapshotRef, Version};
+use serde::{Deserialize, Serialize};
+use serde_json::Value as Json;
+use url::Url;
+use uuid::Uuid;
+
+use super::columns::POSITION;
+use super::table::Table;
+
+/// The application ID of the `txn` action whose version is the mark's position.
+pub(super) const POSITION_APP_ID: &str = "hansa-sink";
+
+/// The application ID of the `txn` action whose version is the mark's ID.
+pub(super) const MARK_APP_ID: &str = "hansa-sink.mark";
+
+/// The directory of the cursor files. `VACUUM` skips names that start with an underscore.
+const CURSORS: &str = "_hansa/";
+
+/// The operations with which a user changes selected rows on purpose, for example to erase a person's data.
+const ROW_OPERATIONS: [&str; 3] = ["DELETE", "UPDATE", "MERGE"];
+
+/// The position of a table in its change stream.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Mark {
+    pub(super) keyspace: String,
+    pub(super) key_prefix: String,
+    /// Empty if the sink has not read anything yet.
+    pub(super) cursor: String,
+    /// The number of changes in the table.
+    pub(super) position: i64,
+    /// Identifies the table's contents. It is derived from the cursor if the commit has no ID.
+    #[serde(default)]
+    pub(super) id: i64,
+    /// The position before the commit. `None` in commits of hansa-sink 0.2, which have no `txn` actions either.
+    previous: Option<i64>,
+    /// The approximate Unix time that the cursor stands for.
+    pub(super) time_ms: Option<i64>,
+}
+
+/// The parts of a commit that concern the mark.
+struct Commit {
+    mark: Option<Mark>,
+    /// Whether the commit removes data wholesale, as `RESTORE` and an overwrite do.
+    discards_data: bool,
+}
+
+/// Returns 53 bits of a UUID, so that every JSON parser reads the number exactly.
+fn short_id(uuid: Uuid) -> i64 {
+    (uuid.as_u128() % (1 << 53)) as i64
+}
+
+impl Mark {
+    /// The mark of a table that has no contents yet.
+    pub(super) fn initial(keyspace: &str, key_prefix: &str) -> Mark {
+        Mark {
+            keyspace: keyspace.to_owned(),
+            key_prefix: key_prefix.to_owned(),
+            cursor: String::new(),
+            position: 0,
+            id: short_id(Uuid::new_v4()),
+            previous: Some(0),
+            time_ms: None,
+        }
+    }
+
+    pub(super) fn is_initial(&self) -> bool {
+        self.cursor.is_empty()
+    }
+
+    /// The mark after `changes` further changes, which end at `cursor`.
+    pub(super) fn advanced(&self, changes: usize, cursor: String, time_ms: Option<i64>) -> Mark {
+        Mark {
+            cursor,
+            position: self.position + changes as i64,
+            id: match changes {
+                0 => self.id,
+                _ => short_id(Uuid::new_v4()),
+            },
+            previous: Some(self.position),
+            time_ms,
+            ..self.clone()
+        }
+    }
+
+    /// The mark as the `hansa` field of a `commitInfo` action, and the schema of that row.
+    pub(super) fn commit_info(&self) -> anyhow::Result<(Box<dyn EngineData>, SchemaRef)> {
+        let text = |it: &str| Arc::new(StringArray::from(vec![it])) as ArrayRef;
+        let long = |it: Option<i64>| Arc::new(Int64Array::from(vec![it])) as ArrayRef;
+        let fields = StructArray::try_from(vec![
+            ("keyspace", text(&self.keyspace)),
+            ("key_prefix", text(&self.key_prefix)),
+            ("cursor", text(&self.cursor)),
+            ("position", long(Some(self.position))),
+            ("id", long(Some(self.id))),
+            ("previous", long(self.previous)),
+            ("time_ms", long(self.time_ms)),
+        ])?;
+        let row = RecordBatch::try_from_iter([("hansa", Arc::new(fields) as ArrayRef)])?;
+        let schema = StructType::try_from_arrow(row.schema())?;
+        Ok((Box::new(ArrowEngineData::new(row)), Arc::new(schema)))
+    }
+}
+
+impl Table {
+    /// Returns the mark of the table at `snapshot`. Fails if another program has removed the newest changes.
+    pub(super) fn find_mark(&self, snapshot: &SnapshotRef) -> anyhow::Result<Mark> {
+        let (mut found, mut is_data_discarded) = (None, false);
+        for version in (0..=snapshot.version()).rev() {
+            let Some(commit) = self.read_commit(version)? else {
+                break;
+            };
+            if let Some(mark) = commit.mark {
+                found = Some((version, mark));
+                break;
+            }
+            is_data_discarded |= commit.discards_data;
+        }
+        let id = snapshot.get_app_id_version(MARK_APP_ID, &*self.engine)?;
+        let checkpoint = snapshot.log_segment().checkpoint_version;
+        // Readers ignore the commits up to the checkpoint. Such a commit may have been written after a log clean-up,
+        // so it counts only if the `txn` action or the data confirms it.
+        let (mark, must_check_data) = match (found, id) {
+            (Some((_, mark)), Some(id)) if mark.id == id => (mark, is_data_discarded),
+            (Some((version, mark)), _) if mark.previous.is_none() || id.is_none() => {
+                (mark, is_data_discarded || Some(version) <= checkpoint)
+            }
+            (_, Some(id)) => (self.mark_of_cleaned_commit(snapshot, id)?, true),
+            (_, None) => bail!(
+                "the location contains a table with no commit from hansa-sink: set `to` to a new \
+                 location"
+            ),
+        };
+        ensure!(
+            !must_check_data || self.ends_at(snapshot, mark.position)?,
+            "the sink has written {} changes, but the table's rows do not end at that position, \
+             so the sink did not commit. Another program has probably restored or overwritten the \
+             table: restore the table to the sink's last commit, or set `to` to a new location",
+            mark.position
+        );
+        Ok(mark)
+    }
+
+    /// Checks that each commit of the sink continues where the one before it ended. Looks at the newest `commits`
+    /// commits, but not beyond the checkpoint.
+    pub(super) fn check_continuity(
+        &self,
+        snapshot: &SnapshotRef,
+        commits: u64,
+    ) -> anyhow::Result<()> {
+        let checkpoint = snapshot.log_segment().checkpoint_version;
+        let after_checkpoint = checkpoint.map_or(0, |it| it + 1);
+        let oldest = after_checkpoint.max((snapshot.version() + 1).saturating_sub(commits));
+        let mut newer = None::<(Version, i64)>;
+        for version in (oldest..=snapshot.version()).rev() {
+            let Some(mark) = self.read_commit(version)?.and_then(|it| it.mark) else {
+                continue;
+            };
+            if let Some((newer_version, previous)) = newer {
+                ensure!(
+                    previous == mark.position,
+                    "the table has a gap, so the sink did not commit: commit {version} ends at \
+                     position {}, but commit {newer_version} continues from position {previous}. \
+                     A program that does not use conditional writes has probably overwritten a \
+                     commit: set `to` to a new location",
+                    mark.position
+                );
+            }
+            let Some(previous) = mark.previous else {
+                break;
+            };
+            newer = Some((version, previous));
+        }
+        Ok(())
+    }
+
+    /// Writes the cursor file of a mark.
+    pub(super) fn save_cursor(&self, mark: &Mark) -> anyhow::Result<()> {
+        let url = self.cursor_url(mark.position, mark.id)?;
+        let storage = self.engine.storage_handler();
+        storage
+            .put(&url, serde_json::to_vec(mark)?.into(), true)
+            .context("cannot write the table's cursor file")
+    }
+
+    /// Returns the contents of the mark's cursor file if they are newer than the mark.
+    pub(super) fn with_newest_cursor(&self, mark: Mark) -> anyhow::Result<Mark> {
+        let saved = self.read_cursor(mark.position, mark.id)?;
+        Ok(saved
+            .filter(|it| it.time_ms >= mark.time_ms)
+            .unwrap_or(mark))
+    }
+
+    /// Deletes the cursor files whose position is below the position of `snapshot`.
+    pub(super) fn delete_old_cursors(&self, snapshot: &SnapshotRef) -> anyhow::Result<()> {
+        let position = snapshot.get_app_id_version(POSITION_APP_ID, &*self.engine)?;
+        let first_kept = self.cursor_url(position.unwrap_or(0), 0)?;
+        let storage = self.engine.storage_handler();
+        for file in storage.list_from(&self.root.join(CURSORS)?)? {
+            let url = file?.location;
+            if url < first_kept {
+                storage.delete(&url)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn mark_of_cleaned_commit(&self, snapshot: &SnapshotRef, id: i64) -> anyhow::Result<Mark> {
+        let position = snapshot.get_app_id_version(POSITION_APP_ID, &*self.engine)?;
+        let position = position.unwrap_or(0);
+        self.read_cursor(position, id)?.with_context(|| {
+            format!(
+                "the sink's last commit is no longer in the log, and the table's file \
+                 {CURSORS}{position:020}-{id}.json is missing: restore that file, or set `to` to \
+                 a new location"
+            )
+        })
+    }
+
+    fn cursor_url(&self, position: i64, id: i64) -> anyhow::Result<Url> {
+        Ok(self
+            .root
+            .join(&format!("{CURSORS}{position:020}-{id}.json"))?)
+    }
+
+    fn read_cursor(&self, position: i64, id: i64) -> anyhow::Result<Option<Mark>> {
+        let url = self.cursor_url(position, id)?;
+        let corrupt = format!("the table's file {} is corrupt: delete it", url.path());
+        let mark = self.read(url)?.map(|it| serde_json::from_slice(&it));
+        mark.transpose().context(corrupt)
+    }
+
+    /// Returns `None` if a log clean-up has deleted the commit.
+    fn read_commit(&self, version: Version) -> anyhow::Result<Option<Commit>> {
+        let Some(bytes) = self.read(self.commit_url(version)?)? else {
+            return Ok(None);
+        };
+        let corrupt = || {
+            format!(
+                "commit {version} of the table is corrupt: restore it from a backup, or set `to` \
+                 to a new location"
+            )
+        };
+        let (mut mark, mut removes_data, mut is_row_operation) = (None, false, false);
+        for action in serde_json::Deserializer::from_slice(&bytes).into_iter::<Json>() {
+            let action = action.with_context(corrupt)?;
+            if let Some(json) = action.pointer("/commitInfo/hansa") {
+                let mut parsed = Mark::deserialize(json).with_context(corrupt)?;
+                if parsed.previous.is_none() {
+                    let name = format!("{} {}", parsed.position, parsed.cursor);
+                    parsed.id = short_id(Uuid::new_v5(&Uuid::nil(), name.as_bytes()));
+                }
+                mark = Some(parsed);
+            }
+            let operation = action["commitInfo"]["operation"].as_str();
+            is_row_operation |= operation.is_some_and(|it| ROW_OPERATIONS.contains(&it));
+            removes_data |= action["remove"]["dataChange"] == true;
+        }
+        Ok(Some(Commit {
+            mark,
+            discards_data: removes_data && !is_row_operation,
+        }))
+    }
+
+    /// Whether the highest position in the table's rows is `position`. Statistics exclude almost all files.
+    fn ends_at(&self, snapshot: &SnapshotRef, position: i64) -> anyhow::Result<bool> {
+        let predicate = Expression::column([POSITION]).ge(lit(position));
+        let scan = Arc::clone(snapshot)
+            .scan_builder()
+            .with_schema(snapshot.schema().project(&[POSITION])?)
+            .with_predicate(Arc::new(predicate))
+            .build()?;
+        let mut highest = 0;
+        for data in scan.execute(Arc::clone(&self.engine))? {
+            let rows = data?.try_into_record_batch()?;
+            let positions = rows.column(0).as_primitive::<Int64Type>();
+            highest = positions.iter().flatten().fold(highest, i64::max);
+        }
+        Ok(highest == position)
+    }
+}
