@@ -2,17 +2,21 @@
 //! window.
 //!
 //! The counts are kept in memory. The saved cursor precedes the current window, so the sink counts that window again
-//! after a restart.
+//! after a restart. If that cursor is about to leave the cluster's change history, the sink saves a newer cursor together
+//! with the counts up to it.
 
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use hansa_client::{Bytes, Call, Change, ChangeKind, Client, Consistency, Cursor, Start, Value};
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
-use crate::follow::{PAUSE, Source, may_pass, milliseconds};
+use crate::follow::{HistoryProbe, Source, cursor_time_ms, is_too_old, may_pass, milliseconds};
+use crate::health::Dependency;
 
 /// How many subjects one window may have: some 100 MB with keys of usual length.
 const SUBJECTS_MAX: usize = 1_000_000;
@@ -22,6 +26,9 @@ const SUBJECT_BYTES_MAX: usize = 2048;
 
 /// How long an alert's row lives: as long as a restart can read back by default, so that it finds what was alerted.
 const ALERT_LIVES: Duration = Duration::from_secs(24 * 3600);
+
+/// The largest size of saved counts. A value can have at most 1 MiB.
+const SAVED_BYTES_MAX: usize = 900 << 10;
 
 /// What is counted, and where alerts go.
 pub(crate) struct AlertRule {
@@ -48,30 +55,79 @@ struct Window {
     counts: HashMap<Bytes, u64>,
     /// When its first change was read.
     opened_at: Instant,
-    /// A cursor before that change.
-    before: Cursor,
+    /// The state from which a restarted sink can count the window again.
+    restart: Restart,
 }
 
-/// Counts until an error that does not pass.
+/// A state from which the sink can resume.
+#[derive(Clone)]
+struct Restart {
+    /// The value of the sink's row: a cursor, or [`SavedCounts`] as JSON.
+    value: Bytes,
+    /// The Unix time of the cursor, if it is known.
+    time_ms: Option<i64>,
+}
+
+/// The counts of a window up to a cursor.
+#[derive(Serialize, Deserialize)]
+struct SavedCounts {
+    cursor: String,
+    from_ms: i64,
+    /// Subjects in Base64, with their counts.
+    counts: Vec<(String, u64)>,
+}
+
+/// Counts until a permanent error occurs.
 pub(crate) async fn run(client: &Client, source: &Source, rule: &AlertRule) -> anyhow::Result<()> {
-    let saved = insist(source, || {
+    let row = insist(source, || {
         client
             .get(&rule.alerts, &*source.name)
             .level(Consistency::Eventual)
     })
     .await?;
-    let mut saved = saved
-        .bytes()
-        .map(|it| Cursor::new(String::from_utf8_lossy(it)));
-    let mut follower = source.follow(client, saved.clone().map_or(Start::Now, Start::Cursor));
-    let (mut last, mut open) = (saved.clone(), None::<Window>);
+    let mut saved = row.bytes().cloned();
+    let mut last = saved.clone().map(|value| Restart {
+        value,
+        time_ms: None,
+    });
+    let (start, mut open) = match &last {
+        None => (Start::Now, None),
+        Some(restart) => {
+            let (cursor, window) = restart.load().with_context(|| {
+                format!(
+                    "the row {:?} in keyspace {:?} is not a saved position: delete the row",
+                    source.name, rule.alerts
+                )
+            })?;
+            (Start::Cursor(cursor), window)
+        }
+    };
+    let mut follower = source.follow(client, start);
+    let mut probe = HistoryProbe::default();
     let length_ms = rule.window.as_millis() as i64;
+    let mut fallbacks = fallback_starts(rule.window);
     loop {
-        let page = follower.next().await?;
+        let page = match follower.next().await {
+            Ok(page) => page,
+            // The missing writes cannot be counted any more. Stopping would lose all later alerts too.
+            Err(error) if is_too_old(&error) => {
+                let start = fallbacks.next().ok_or(error)?;
+                source.health.warn(
+                    "the saved position is older than the cluster's change history; resuming \
+                     within the history, so alerts for the writes in between are missing",
+                );
+                follower = source.follow(client, start);
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
+        fallbacks = fallback_starts(rule.window);
+        let after = Restart {
+            value: page.cursor.to_string().into(),
+            time_ms: cursor_time_ms(&page),
+        };
         // A stream from now begins with a page without changes.
-        let before = last
-            .replace(page.cursor.clone())
-            .unwrap_or_else(|| page.cursor.clone());
+        let before = last.replace(after.clone()).unwrap_or_else(|| after.clone());
         for change in &page.changes {
             let Some(subject) = rule.subject(change) else {
                 continue;
@@ -82,33 +138,95 @@ pub(crate) async fn run(client: &Client, source: &Source, rule: &AlertRule) -> a
                 from_ms,
                 counts: HashMap::new(),
                 opened_at: Instant::now(),
-                before: before.clone(),
+                restart: before.clone(),
             });
             if window.count(subject.clone())? - 1 == rule.above {
                 alert(client, source, rule, &subject, window.from_ms).await?;
             }
         }
+        source.health.delivered(page.changes.len());
         let is_over = |window: &Window| {
             let stale = page.receipt.staleness.filter(|_| !page.more);
             stale.is_some_and(|it| window.opened_at.elapsed() > rule.window + it)
         };
-        let safe = open
-            .as_ref()
-            .filter(|it| !is_over(it))
-            .map_or(&page.cursor, |it| &it.before);
-        if saved.as_ref() != Some(safe) {
+        let value = match open.as_mut().filter(|it| !is_over(it)) {
+            None => after.value,
+            Some(window) => {
+                let saved_ms = window.restart.time_ms;
+                if probe.is_running_out(client, source, saved_ms).await {
+                    match window.with_counts(&page.cursor)? {
+                        Some(value) => window.restart = Restart { value, ..after },
+                        None => source.health.warn(
+                            "the window is longer than the cluster's change history and has too \
+                             many subjects to save, so a restart may miss alerts: shorten \
+                             `window`, or raise `history_bytes`",
+                        ),
+                    }
+                }
+                window.restart.value.clone()
+            }
+        };
+        if saved.as_ref() != Some(&value) {
             insist(source, || {
                 client
-                    .put(&rule.alerts, &*source.name, safe.to_string())
+                    .put(&rule.alerts, &*source.name, value.clone())
                     .level(Consistency::Eventual)
             })
             .await?;
-            saved = Some(safe.clone());
+            saved = Some(value);
         }
     }
 }
 
+/// The positions to try when a cursor has left the history: one window ago, half a window ago and so on, and then now.
+fn fallback_starts(window: Duration) -> impl Iterator<Item = Start> + Send {
+    let ages = (0..u64::BITS).map(move |halvings| window.as_secs() >> halvings);
+    ages.take_while(|&seconds| seconds > 0)
+        .map(|seconds| Start::Time(SystemTime::now() - Duration::from_secs(seconds)))
+        .chain([Start::Now])
+}
+
+impl Restart {
+    /// Returns the cursor, and the window if its counts were saved.
+    fn load(&self) -> anyhow::Result<(Cursor, Option<Window>)> {
+        if !self.value.starts_with(b"{") {
+            return Ok((Cursor::new(String::from_utf8_lossy(&self.value)), None));
+        }
+        let saved: SavedCounts = serde_json::from_slice(&self.value)?;
+        let mut counts = HashMap::new();
+        for (subject, count) in saved.counts {
+            counts.insert(Bytes::from(STANDARD.decode(subject)?), count);
+        }
+        let window = Window {
+            from_ms: saved.from_ms,
+            counts,
+            opened_at: Instant::now(),
+            restart: self.clone(),
+        };
+        Ok((Cursor::new(saved.cursor), Some(window)))
+    }
+}
+
 impl Window {
+    /// Encodes a cursor with the counts, which must include every change up to it. Returns `None` if they are too large.
+    fn with_counts(&self, cursor: &Cursor) -> anyhow::Result<Option<Bytes>> {
+        let (mut counts, mut bytes) = (Vec::new(), 0);
+        for (subject, &count) in &self.counts {
+            let subject = STANDARD.encode(subject);
+            bytes += format!("[{subject:?},{count}],").len();
+            if bytes > SAVED_BYTES_MAX {
+                return Ok(None);
+            }
+            counts.push((subject, count));
+        }
+        let saved = SavedCounts {
+            cursor: cursor.to_string(),
+            from_ms: self.from_ms,
+            counts,
+        };
+        Ok(Some(serde_json::to_vec(&saved)?.into()))
+    }
+
     fn count(&mut self, subject: Bytes) -> anyhow::Result<u64> {
         ensure!(
             self.counts.len() < SUBJECTS_MAX || self.counts.contains_key(&subject),
@@ -190,16 +308,9 @@ async fn insist<R: Send + 'static>(
     source: &Source,
     call: impl Fn() -> Call<R>,
 ) -> anyhow::Result<R> {
-    let mut has_said = false;
-    loop {
-        match call().await {
-            Err(error) if may_pass(&error) => {
-                if !std::mem::replace(&mut has_said, true) {
-                    eprintln!("sink {}: retrying after an error: {error}", source.name);
-                }
-                tokio::time::sleep(PAUSE).await;
-            }
-            outcome => return outcome.context("cannot access the `alerts` keyspace"),
-        }
-    }
+    source
+        .health
+        .wait_out(Dependency::Cluster, may_pass, || call().into_future())
+        .await
+        .context("cannot access the `alerts` keyspace")
 }
