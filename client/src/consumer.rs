@@ -24,6 +24,7 @@ use crate::consistency::Consistency;
 use crate::error::Error;
 use crate::reply::{Delivery, Handle};
 use crate::wire;
+use crate::wire::consumers::Pulled;
 
 /// The configuration of a named consumer: the changes that it receives and how it handles failures.
 /// It cannot be changed after the consumer is created.
@@ -145,6 +146,7 @@ pub struct Consumer {
     node: Option<String>,
     /// The pull in flight. It remains here if its caller's future is dropped.
     pending: Option<PendingPull>,
+    generation: Option<u64>,
 }
 
 impl fmt::Debug for Consumer {
@@ -170,8 +172,30 @@ impl Consumer {
         self
     }
 
-    /// Pulls up to `max` changes, with at most one change per partition key. Waits up to `wait` for
-    /// the first change.
+    /// Allows a pull to return up to `max` changes of one partition key, oldest first. `max` can be
+    /// at most 1000. The default is 1.
+    ///
+    /// Process the changes of each key in order, and skip the rest of a key's changes after one
+    /// fails. The changes after a failed or released change are delivered again, even if you
+    /// acknowledge them as done, and do not use up a try. Nodes of version 0.1.0 ignore this
+    /// setting.
+    #[must_use]
+    pub fn max_per_key(mut self, max: u32) -> Consumer {
+        self.request.max_per_key = max;
+        self
+    }
+
+    /// Returns a number that changes whenever the consumer is rewound or created again, as reported
+    /// by the last pull. A worker that maintains a copy can use it to notice that it may have
+    /// missed deletes.
+    ///
+    /// Returns `None` until a node has reported the number. Nodes of version 0.1.0 do not report it.
+    pub fn generation(&self) -> Option<u64> {
+        self.generation
+    }
+
+    /// Pulls up to `max` changes, by default with [at most one](Consumer::max_per_key) per partition
+    /// key. Waits up to `wait` for the first change.
     ///
     /// `max` can be at most 1000, and `wait` at most 30 s.
     ///
@@ -225,8 +249,15 @@ impl Consumer {
         let Some(outcome) = outcome else {
             return Ok(Vec::new());
         };
-        self.node = outcome.as_ref().ok().map(|it| it.0.clone());
-        let (node, mut deliveries) = outcome?;
+        self.node = outcome.as_ref().ok().map(|it| it.node.clone());
+        let Pulled {
+            node,
+            mut deliveries,
+            generation,
+        } = outcome?;
+        if generation != 0 {
+            self.generation = Some(generation);
+        }
         // A canceled call may have requested more changes than this one.
         if max > 0 && deliveries.len() > max as usize {
             let surplus = deliveries.split_off(max as usize);
@@ -260,12 +291,43 @@ impl Consumer {
             after_ms: it.after.map(milliseconds),
             why: it.why,
         });
-        let body = Body::Ack(v1::AckRequest {
-            keyspace: self.request.keyspace.clone(),
-            consumer: self.request.consumer.clone(),
+        let request = v1::AckRequest {
             done: done.into_iter().map(|it| it.text).collect(),
             failed: failed.collect(),
             ..v1::AckRequest::default()
+        };
+        self.send_ack(node, request).await
+    }
+
+    /// Returns changes from one pull to the node, for example because the system that should
+    /// receive them is down. The node delivers them again immediately, and does not count an
+    /// attempt.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no node responds. The changes then count as failed when the
+    /// [acknowledgment timeout](Consumer::answer_within) is over.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is safe to cancel in the same way as [`ack`](Consumer::ack).
+    pub async fn release(&self, handles: Vec<Handle>) -> Result<(), Error> {
+        let Some(node) = handles.first().map(|it| it.node.clone()) else {
+            return Ok(());
+        };
+        let request = v1::AckRequest {
+            released: handles.into_iter().map(|it| it.text).collect(),
+            ..v1::AckRequest::default()
+        };
+        self.send_ack(node, request).await.map(drop)
+    }
+
+    /// Sends the request from its own task, and returns the handles that are no longer valid.
+    async fn send_ack(&self, node: String, request: v1::AckRequest) -> Result<Vec<Handle>, Error> {
+        let body = Body::Ack(v1::AckRequest {
+            keyspace: self.request.keyspace.clone(),
+            consumer: self.request.consumer.clone(),
+            ..request
         });
         let mut call = Call::new(&self.client, Idempotency::Read, body, wire::consumers::lost);
         call.node = Some(node.clone());
@@ -291,6 +353,7 @@ impl Client {
             },
             node: None,
             pending: None,
+            generation: None,
         }
     }
 

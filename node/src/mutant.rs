@@ -65,6 +65,8 @@ pub(crate) enum DiskMutant {
     SavedBeforeDone,
     /// A consumer delivers a change while an earlier change of the same key is not yet acknowledged.
     KeyOvertaken,
+    /// A consumer accepts a change as done, although an earlier change of the same key in the same pull has failed.
+    FollowerNotRecalled,
     /// A new log position is announced to change streams before its group commit is durable.
     TipBeforeSync,
     /// The rebalancing stage is dropped from a page of changes that another node of the region sent.
@@ -242,7 +244,7 @@ mod chosen {
 
     impl DiskMutant {
         /// All mutants, in declaration order.
-        const ALL: [DiskMutant; 31] = [
+        const ALL: [DiskMutant; 32] = [
             DiskMutant::SyncSkipped,
             DiskMutant::SyncSkippedAtTimes,
             DiskMutant::RepliedBeforeSync,
@@ -271,6 +273,7 @@ mod chosen {
             DiskMutant::AuditNotSynced,
             DiskMutant::SavedBeforeDone,
             DiskMutant::KeyOvertaken,
+            DiskMutant::FollowerNotRecalled,
             DiskMutant::TipBeforeSync,
             DiskMutant::StageDropped,
             DiskMutant::AllRulesValidated,

@@ -16,6 +16,7 @@ use crate::client::{Client, DEADLINE_MAX};
 use crate::error::Error;
 use crate::reply::Delivery;
 use crate::wire;
+use crate::wire::consumers::Pulled;
 
 /// The longest time for which a reply waits for the next `pull`. Other workers cannot receive its changes during this time.
 const KEPT_MAX: Duration = Duration::from_secs(1);
@@ -26,8 +27,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The pause between requests to cancel a pull. The first request can overtake the pull.
 const CANCEL_PAUSE: Duration = Duration::from_millis(500);
 
-/// The name of the node that replied and the changes that it delivered.
-pub(super) type PullOutcome = Result<(String, Vec<Delivery>), Error>;
+pub(super) type PullOutcome = Result<Pulled, Error>;
 
 /// Holds the outcome until either the caller or the task takes it.
 #[derive(Default)]
@@ -93,8 +93,8 @@ impl PullParameters {
             self.cancel().await;
         }
         let _ = timeout(self.kept_for(), caller.closed()).await;
-        if let Some(Ok((node, deliveries))) = slot.replace(None) {
-            self.release(node, deliveries).await;
+        if let Some(Ok(pulled)) = slot.replace(None) {
+            self.release(pulled.node, pulled.deliveries).await;
         }
     }
 

@@ -6,8 +6,16 @@ use hansa_proto::v1::pipe_reply::Body;
 use super::{CallSummary, changes, receipt};
 use crate::reply::{Delivery, Handle};
 
-/// The node that answered, and what it handed out.
-pub(crate) fn pulled(body: Body, about: CallSummary) -> Option<(String, Vec<Delivery>)> {
+/// The reply to a pull.
+pub(crate) struct Pulled {
+    /// The name of the node that replied.
+    pub(crate) node: String,
+    pub(crate) deliveries: Vec<Delivery>,
+    /// The consumer's generation, or 0 if the node did not report it.
+    pub(crate) generation: u64,
+}
+
+pub(crate) fn pulled(body: Body, about: CallSummary) -> Option<Pulled> {
     let Body::Pull(reply) = body else {
         return None;
     };
@@ -24,7 +32,11 @@ pub(crate) fn pulled(body: Body, about: CallSummary) -> Option<(String, Vec<Deli
     };
     let deliveries = reply.deliveries.into_iter().map(delivery);
     let deliveries = deliveries.collect::<Option<_>>()?;
-    Some((node, deliveries))
+    Some(Pulled {
+        node,
+        deliveries,
+        generation: reply.generation,
+    })
 }
 
 pub(crate) fn lost(body: Body, _: CallSummary) -> Option<Vec<String>> {

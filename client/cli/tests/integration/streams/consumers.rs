@@ -168,9 +168,28 @@ fn a_consumer_begins_with_the_rows_is_rewound_and_repeats_what_is_not_answered()
         let both = vec![first.handle.clone(), second.handle];
         assert_eq!(worker.ack(both, Vec::new()).await.unwrap(), [first.handle]);
 
+        let generation = worker.generation().unwrap();
+        assert_eq!(hasty.generation(), Some(generation));
         let begin = Start::Time(std::time::UNIX_EPOCH);
         client.rewind_consumer("copy", &begin).await.unwrap();
         assert_eq!(keys(take(&mut worker, ROWS + 1).await).len(), ROWS + 1);
+        assert_ne!(worker.generation(), Some(generation));
+
+        for value in ["1", "2", "3", "4"] {
+            client.put("orders", "hot", value).await.unwrap();
+        }
+        let (mut worker, begun) = (worker.max_per_key(3), Instant::now());
+        let mut values = Vec::new();
+        while values.len() < 3 {
+            assert!(begun.elapsed() < PATIENCE);
+            let pulled = worker.pull(10, WAIT).await.unwrap();
+            assert!(pulled.iter().all(|it| it.attempt == 1), "{pulled:?}");
+            values = pulled.iter().map(|it| text(it).1).collect();
+            let handles = pulled.into_iter().map(|it| it.handle).collect();
+            worker.release(handles).await.unwrap();
+        }
+        assert_eq!(values, ["1", "2", "3"]);
+        assert_eq!(take(&mut worker, 4).await.len(), 4);
         client.delete_consumer("copy").await.unwrap();
         let gone = worker.pull(1, PATIENCE / 2).await.unwrap_err();
         assert_eq!(gone.reason(), "UNKNOWN_CONSUMER");

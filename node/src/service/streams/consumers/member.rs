@@ -196,7 +196,7 @@ impl Edge {
             async { self.changes(request, None).await.map(drop) }
         });
         try_join_all(first_pages).await?;
-        member.send_modify(|it| it.spec = Some(spec.clone()));
+        member.send_modify(|it| (it.spec, it.run) = (Some(spec.clone()), run));
         let slices = (0..spec.slices).map(|it| Box::pin(self.keep_slice(member, name, spec, it)));
         let outcome = tokio::select! {
             outcome = self.keep_lease(name, member, run) => outcome,

@@ -86,6 +86,7 @@ impl Edge {
                 ..v1::ReplyHeader::default()
             }),
             deliveries: parking.changes.drain(..).map(delivery).collect(),
+            ..v1::PullReply::default()
         };
         let bytes = snapshot.encode_to_vec();
         let manifest = Manifest {

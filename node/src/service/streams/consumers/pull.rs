@@ -90,6 +90,7 @@ impl Drop for Unsent {
 struct PullOptions {
     id: u64,
     most: usize,
+    most_per_key: usize,
     answer: Duration,
     /// Until when it waits for a change; for this node to have asked for its slices.
     waits_until: Duration,
@@ -160,6 +161,7 @@ impl Edge {
         }
         let ms = |it: u32| Duration::from_millis(it.into());
         let most = [1, PULLED_DEFAULT, CONSUMER_OPEN_MAX as u32];
+        let most_per_key = [1, 1, CONSUMER_OPEN_MAX as u32];
         let wait = bounded("wait_ms", request.wait_ms, [0, 0, CHANGES_WAIT_MAX_MS])?;
         let budget = wire::budget(options.deadline_ms, within)?;
         // What is found at the end of a wait has to be decrypted yet.
@@ -167,6 +169,7 @@ impl Edge {
         Ok(PullOptions {
             id: request.pull_id,
             most: bounded("max", request.max, most)? as usize,
+            most_per_key: bounded("max_per_key", request.max_per_key, most_per_key)? as usize,
             answer: ms(bounded("answer_ms", request.answer_ms, CONSUMER_ANSWER_MS)?),
             waits_until: self.after(ms(wait).min(budget)),
             deadline: self.after(budget),
@@ -195,9 +198,14 @@ impl Edge {
             });
             let until = {
                 let state = member.borrow();
+                let generation = state.run;
                 if deliveries.is_empty() && pulling.is_canceled(&state) {
                     let header = Some(self.own_header(v1::Level::Eventual, &Context::new(), None));
-                    return Ok(Some(v1::PullReply { header, deliveries }));
+                    return Ok(Some(v1::PullReply {
+                        header,
+                        deliveries,
+                        generation,
+                    }));
                 }
                 if let Some(ended) = state.ended.clone().filter(|_| deliveries.is_empty()) {
                     return ended.map(|()| None);
@@ -209,7 +217,11 @@ impl Edge {
                     let level = spec.ok_or_else(changes::late)?.level;
                     let level = v1::Level::try_from(level).unwrap_or(v1::Level::Eventual);
                     let header = Some(self.own_header(level, &state.seen, None));
-                    return Ok(Some(v1::PullReply { header, deliveries }));
+                    return Ok(Some(v1::PullReply {
+                        header,
+                        deliveries,
+                        generation,
+                    }));
                 }
                 let turns = turns.filter_map(Window::next_turn);
                 turns.filter(|it| *it > now).fold(until, Duration::min)
@@ -291,7 +303,8 @@ impl MemberState {
         }
     }
 
-    /// The oldest first, whatever their slice: so none starves.
+    /// Takes the oldest change of each key, oldest first across all slices, so that no key starves. Later changes of those
+    /// keys fill the remaining capacity.
     fn hand_out(&mut self, now: Duration, wanted: &PullOptions) -> Vec<v1::Delivery> {
         if now >= self.lease_until {
             return Vec::new();
@@ -302,15 +315,33 @@ impl MemberState {
             due.extend(oldest.map(|(number, it)| (it.hlc, *slice, number, it.encoded_len())));
         }
         due.sort_unstable();
-        let (mut deliveries, mut bytes) = (Vec::new(), 0);
+        let (mut deliveries, mut heads, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let until = now + wanted.answer;
         for (_, slice, number, size) in due.into_iter().take(wanted.most) {
             bytes += size;
             if bytes > PAGE_BYTES_MAX && !deliveries.is_empty() {
                 break;
             }
             let window = self.windows.get_mut(&slice);
-            deliveries
-                .extend(window.and_then(|it| it.hand_out(number, wanted.id, now + wanted.answer)));
+            deliveries.extend(window.and_then(|it| it.hand_out(number, wanted.id, until)));
+            heads.push((slice, number));
+        }
+        for (slice, head) in heads {
+            let Some(window) = self.windows.get_mut(&slice) else {
+                continue;
+            };
+            let room = (wanted.most_per_key - 1).min(wanted.most - deliveries.len());
+            let fitting = window
+                .followers(head)
+                .take(room)
+                .map_while(|(number, change)| {
+                    bytes += change.encoded_len();
+                    (bytes <= PAGE_BYTES_MAX).then_some(number)
+                });
+            let followers: Vec<u64> = fitting.collect();
+            for number in followers {
+                deliveries.extend(window.hand_out(number, wanted.id, until));
+            }
         }
         deliveries
     }

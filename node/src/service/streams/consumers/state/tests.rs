@@ -1,6 +1,7 @@
 //! Randomized tests in which members and workers join, fail and leave while they share one register. `tests/parking.rs`
-//! covers parked changes.
+//! covers parked changes, and `tests/followers.rs` covers pulls with several changes of one key.
 
+mod followers;
 mod parking;
 
 use std::collections::{BTreeMap, BTreeSet};

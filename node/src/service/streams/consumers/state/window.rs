@@ -1,11 +1,12 @@
 //! The window of one slice: the changes that a member has read and that are not yet done.
 //!
-//! Only the oldest change of each partition key is delivered. A key's changes therefore stay in order across failures,
-//! and a failing key does not block other keys. All times are on the monotonic clock.
+//! The delivery of a partition key always starts with its oldest change. A key's changes therefore stay in order across
+//! failures, and a failing key does not block other keys. All times are on the monotonic clock.
 //!
-//! Read this file first, then `window/retries.rs` for acknowledgements and retries, and `window/parking.rs` for moving
-//! the cursor past failing keys.
+//! Read this file first, then `window/retries.rs` for acknowledgements and retries, `window/followers.rs` for delivering
+//! several changes of a key at once, and `window/parking.rs` for moving the cursor past failing keys.
 
+mod followers;
 mod parking;
 mod retries;
 
@@ -20,6 +21,7 @@ use hansa_consistency::clock::Hlc;
 use hansa_proto::v1;
 use prost::Message as _;
 
+use self::followers::Follower;
 pub(crate) use self::parking::Parking;
 use super::{Progress, ResumePoint};
 use crate::limits::{CONSUMER_OPEN_BYTES, CONSUMER_OPEN_MAX};
@@ -91,6 +93,8 @@ struct OpenChange {
     delivery: u32,
     /// The ID of the pull that received the last delivery, or 0 if that pull had no ID.
     pull: u64,
+    /// Set if the last delivery was together with an earlier change of the key.
+    follower: Option<Follower>,
 }
 
 /// A write to the dead letters that a change waits for.
@@ -195,6 +199,7 @@ impl Window {
             attempt: 0,
             delivery: 0,
             pull: 0,
+            follower: None,
         };
         self.open.insert(self.numbered, open);
     }
@@ -206,7 +211,9 @@ impl Window {
         due.filter_map(|(number, _)| Some((*number, &self.open.get(number)?.change)))
     }
 
-    /// Delivers a change that is due to the pull with the ID `pull`. The change must be acknowledged by `until`.
+    /// Delivers a change to the pull with the ID `pull`. The change must be acknowledged by `until`.
+    ///
+    /// The change must be due, or be the next of the [followers](Window::followers) of a change that this pull has received.
     pub(crate) fn hand_out(
         &mut self,
         number: u64,
@@ -216,7 +223,13 @@ impl Window {
         let open = self.open.get_mut(&number)?;
         open.attempt = open.attempt.saturating_add(1);
         (open.delivery, open.pull) = (open.delivery.saturating_add(1), pull);
-        self.turns.insert(number, DeliveryState::Out(until));
+        open.follower = match self.turns.get_mut(&number) {
+            Some(turn) => {
+                *turn = DeliveryState::Out(until);
+                None
+            }
+            None => Some(Follower::Out(until)),
+        };
         let handle = Handle {
             window: self.id,
             number,
@@ -247,13 +260,20 @@ impl Window {
     }
 
     fn undo_delivery(&mut self, number: u64) {
-        if let Some(turn) = self.turns.get_mut(&number)
-            && matches!(turn, DeliveryState::Out(_))
-            && let Some(open) = self.open.get_mut(&number)
-        {
-            *turn = DeliveryState::Due(Duration::ZERO);
-            open.attempt = open.attempt.saturating_sub(1);
+        let Some(open) = self.open.get_mut(&number) else {
+            return;
+        };
+        match self.turns.get_mut(&number) {
+            Some(turn @ DeliveryState::Out(_)) => {
+                *turn = DeliveryState::Due(Duration::ZERO);
+                open.attempt = open.attempt.saturating_sub(1);
+            }
+            None if matches!(open.follower, Some(Follower::Out(_))) => {
+                open.recall();
+            }
+            _ => return,
         }
+        self.recall_after(number);
     }
 
     /// When a change is due, or late, next.
@@ -304,28 +324,34 @@ impl Window {
         self.close(chore.number);
     }
 
-    fn close(&mut self, number: u64) {
+    /// Removes the oldest change of a key, and the followers after it that are already done.
+    fn close(&mut self, mut number: u64) {
+        while let Some(next) = self.remove(number).filter(|it| self.promote(*it)) {
+            number = next;
+        }
+    }
+
+    /// Removes the oldest change of a key, and returns the number of the key's next change.
+    fn remove(&mut self, number: u64) -> Option<u64> {
         let open = self.open.get(&number);
         let is_parked = open.is_some_and(|it| matches!(it.source, ChangeOrigin::Parked(_)));
         if is_parked {
             self.stopped_at = Some(self.position());
         }
-        let Some(OpenChange { change, .. }) = self.open.remove(&number) else {
-            return;
-        };
+        let change = self.open.remove(&number)?.change;
         self.turns.remove(&number);
         self.bytes -= change.encoded_len();
         let next = self.keys.get_mut(&change.key).and_then(|it| {
             it.pop_front();
             it.front().copied()
         });
-        match next {
-            Some(next) => drop(self.turns.insert(next, DeliveryState::Due(Duration::ZERO))),
-            None => drop(self.keys.remove(&change.key)),
+        if next.is_none() {
+            self.keys.remove(&change.key);
         }
         if is_parked {
             self.drop_finished_snapshot();
         }
+        next
     }
 
     /// The position after the last page that was read.

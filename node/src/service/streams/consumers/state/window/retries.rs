@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{ChangeOrigin, DeliveryState, Handle, Window};
+use super::{ChangeOrigin, DeliveryState, Follower, Handle, Window};
 use crate::limits::CONSUMER_PAUSES;
 
 impl Window {
@@ -14,18 +14,32 @@ impl Window {
         now: Duration,
         failed: Option<(Option<Duration>, &str)>,
     ) -> bool {
-        let Some(open) = self.open.get(&handle.number) else {
+        let Some(open) = self.open.get_mut(&handle.number) else {
             return handle.number <= self.numbered;
         };
         if open.delivery != handle.delivery || open.delivery == 0 {
             return false;
         }
-        let (is_letter, attempt) = (matches!(open.source, ChangeOrigin::Letter(_)), open.attempt);
+        let [first, longest] = CONSUMER_PAUSES;
+        let doubled = first.saturating_mul(1 << open.attempt.saturating_sub(1).min(20));
+        let failed = failed.map(|(pause, why)| (now + pause.unwrap_or(doubled).min(longest), why));
+        match (&open.follower, failed) {
+            (None, _) => {}
+            // The worker expects a failed change to be delivered again, so only a success is lost.
+            (Some(Follower::Recalled), _) => return failed.is_some(),
+            (Some(Follower::Out(_)), None) => {
+                open.follower = Some(Follower::Done);
+                return true;
+            }
+            (Some(Follower::Out(_)), Some((again, why))) => {
+                open.follower = Some(Follower::Failed(again, why.to_owned()));
+                return true;
+            }
+            (Some(Follower::Done | Follower::Failed(..)), _) => return true,
+        }
+        let is_letter = matches!(open.source, ChangeOrigin::Letter(_));
         match (self.turns.get(&handle.number), failed) {
-            (Some(DeliveryState::Out(_)), Some((pause, why))) => {
-                let [first, longest] = CONSUMER_PAUSES;
-                let doubled = first.saturating_mul(1 << attempt.saturating_sub(1).min(20));
-                let again = now + pause.unwrap_or(doubled).min(longest);
+            (Some(DeliveryState::Out(_)), Some((again, why))) => {
                 self.fail(handle.number, again, why);
             }
             (Some(DeliveryState::Out(_) | DeliveryState::Due(_)), None) if is_letter => {
@@ -50,12 +64,13 @@ impl Window {
         !late.is_empty()
     }
 
-    fn fail(&mut self, number: u64, again: Duration, why: &str) {
+    pub(super) fn fail(&mut self, number: u64, again: Duration, why: &str) {
         let attempt = self.open.get(&number).map_or(0, |it| it.attempt);
         let turn = match self.tries {
             Some(tries) if attempt >= tries => DeliveryState::Dead(why.to_owned()),
             _ => DeliveryState::Due(again),
         };
         self.turns.insert(number, turn);
+        self.recall_after(number);
     }
 }

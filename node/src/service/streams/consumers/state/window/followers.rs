@@ -1,0 +1,92 @@
+//! Delivers several changes of one partition key in one pull.
+//!
+//! The oldest open change of a key is its *head*. A *follower* is a later change of the key that is delivered together with
+//! the head. A follower's answer takes effect only when all earlier changes of the key are done. If an earlier change fails
+//! or is released instead, the follower is *recalled*: it is delivered again later, and has not used a try.
+//!
+//! For example, a worker receives changes 1, 2 and 3 of a key, and reports that 2 failed and the others are done. Change 1
+//! is done. Change 2 is retried, and change 3 is delivered again after it. The last change that a worker processes is
+//! therefore always the key's newest change.
+
+use std::time::Duration;
+
+use hansa_proto::v1;
+
+use super::{ChangeOrigin, DeliveryState, OpenChange, Window};
+use crate::mutant::{DiskMutant, DiskRules};
+
+/// The state of a change whose last delivery was as a follower.
+#[derive(Debug)]
+pub(super) enum Follower {
+    /// The change must be acknowledged by this time.
+    Out(Duration),
+    Done,
+    /// The change failed for this reason, and is due again at this time.
+    Failed(Duration, String),
+    /// The delivery no longer counts, whatever its answer is.
+    Recalled,
+}
+
+impl Window {
+    /// The changes that may be delivered together with the head `number`, oldest first. The head must be in its first attempt:
+    /// a change that has failed is retried alone, and so is a redelivered dead letter.
+    pub(crate) fn followers(&self, number: u64) -> impl Iterator<Item = (u64, &v1::Change)> {
+        let is_new = |it: &OpenChange| !matches!(it.source, ChangeOrigin::Letter(_));
+        let head = self.open.get(&number);
+        let head = head.filter(|it| it.attempt == 1 && is_new(it));
+        let of_key = head.and_then(|it| self.keys.get(&it.change.key));
+        of_key
+            .into_iter()
+            .flatten()
+            .skip(1)
+            .map_while(move |number| {
+                let open = self.open.get(number).filter(|it| is_new(it))?;
+                Some((*number, &open.change))
+            })
+    }
+
+    /// Recalls the followers of this change's key that come after it.
+    pub(super) fn recall_after(&mut self, number: u64) {
+        if DiskRules::of_process().broken(DiskMutant::FollowerNotRecalled) {
+            return;
+        }
+        let open = self.open.get(&number);
+        let Some(of_key) = open.and_then(|it| self.keys.get(&it.change.key)) else {
+            return;
+        };
+        for later in of_key.range(of_key.partition_point(|it| *it <= number)..) {
+            if !self.open.get_mut(later).is_some_and(OpenChange::recall) {
+                break;
+            }
+        }
+    }
+
+    /// Makes a change the head of its key. Returns whether it is already done, in which case the caller must close it.
+    pub(super) fn promote(&mut self, number: u64) -> bool {
+        let is_delivered = |it: &mut Follower| !matches!(it, Follower::Recalled);
+        let open = self.open.get_mut(&number);
+        let turn = match open.and_then(|it| it.follower.take_if(is_delivered)) {
+            Some(Follower::Done) => return true,
+            Some(Follower::Failed(again, why)) => {
+                self.fail(number, again, &why);
+                return false;
+            }
+            Some(Follower::Out(until)) => DeliveryState::Out(until),
+            Some(Follower::Recalled) | None => DeliveryState::Due(Duration::ZERO),
+        };
+        self.turns.insert(number, turn);
+        false
+    }
+}
+
+impl OpenChange {
+    /// Undoes the change's delivery as a follower. Returns whether there was such a delivery.
+    pub(super) fn recall(&mut self) -> bool {
+        if matches!(self.follower, None | Some(Follower::Recalled)) {
+            return false;
+        }
+        self.follower = Some(Follower::Recalled);
+        self.attempt = self.attempt.saturating_sub(1);
+        true
+    }
+}
